@@ -1,83 +1,73 @@
-//! The leader's side of the gates' links: it wakes waiting clients, and passes published messages on.
+//! The leader's side of Redis' blocking commands and pub/sub.
 //!
-//! Nothing of this is in the log, and nothing is queued. A link is a position in the [`History`], which
-//! every node has, so a gate continues at the next leader where it left the previous one.
+//! Each gate keeps one [link] to the leader, over which it reports its blocked clients
+//! ([`waiters`]) and its subscriptions ([`topics`]). The hub tells the gate when to wake a client,
+//! and passes published messages on.
+//!
+//! Nothing of this is in the log, and no message is queued. A link is a position in the
+//! [`History`], which every node has, so a gate continues at the next leader where it left the
+//! previous one.
+//!
+//! The hub runs on the event loop. So its work is cut into small pieces, each of which returns its
+//! cost in *steps*.
 
+mod link;
+mod subscribers;
 #[cfg(test)]
 mod tests;
 mod topics;
 mod waiters;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
+use self::link::{Link, PendingUpdate};
+use self::subscribers::Subscribers;
 use self::topics::Topics;
-use self::waiters::Waiters;
+use self::waiters::{WaiterId, Waiters};
 use super::history::History;
-use crate::kv::{Effect, Executed, KeyRange, Right, State};
+use crate::kv::{Effect, Executed, State};
 use crate::model::{Index, Time};
 use crate::node::driver::{BUSY, ClientId, Clients, Requester};
-use crate::redis::link::{Change, Notice, Refusal, Topic, TopicKind, Update, Waiter};
+use crate::redis::link::{Change, Notice, Refusal, Update};
 use crate::redis::{Counts, Subscriptions};
-use crate::wire::{RefusalCode, Reply, ReplyBody, encode_refused, open_answer};
+use crate::wire::{RefusalCode, encode_refused, open_answer};
 
 const MAX_LINKS: usize = 1024;
 
-/// The most that the subscriptions of all links may weigh, and as much their waiters.
-const MAX_WEIGHT: usize = 64 << 20;
+/// The most memory that the waiters of all links may take, as their `weight` estimates it.
+const MAX_WAITER_WEIGHT: usize = 64 << 20;
 
-/// The same for the patterns among them, which each `PUBLISH` is matched with.
-const MAX_PATTERN_WEIGHT: usize = 2 << 20;
-
-/// What a byte after a pattern's first star adds to that. So no `PUBLISH` runs out of steps.
-const TAIL_BYTE_WEIGHT: usize = 64;
-
-/// The work of one turn, about 2 ms. A step is a lookup or so; the last entry or update may exceed this.
+/// The work of one turn, about 2 ms. A step is about one lookup. The last piece of work may exceed
+/// this.
 const TURN_STEPS: usize = 8192;
 
-/// Sending so many bytes counts as a step.
-const STEP_BYTES: usize = 256;
+/// Carrying out a change takes a step for this much of its weight.
+const WEIGHT_PER_STEP: usize = 64;
 
-/// A reply with so many bytes of messages takes no further entry.
-const REPLY_BYTES: usize = 64 << 10;
+/// The work of removing one subscription.
+const UNSUBSCRIBE_STEPS: usize = 4;
+
+/// Each link hears from the leader this often within an election timeout.
+const HEARTBEATS_PER_ELECTION_TIMEOUT: u32 = 4;
+
+/// After this many election timeouts of silence, a gate looks for a new leader.
+const SILENT_ELECTION_TIMEOUTS: u128 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Hub {
     links: BTreeMap<ClientId, Link>,
-    /// The links that may have something to do, in the order of their turns.
-    busy: VecDeque<ClientId>,
+    /// The links that may have something to do, in the order in which they are served.
+    scheduled: VecDeque<ClientId>,
     /// The links that have ended, and whose waiters and subscriptions are still to be removed.
     ended: Vec<(ClientId, Topics)>,
     waiters: Waiters,
-    subscriptions: Subscriptions,
-    topic_weight: usize,
-    pattern_weight: usize,
-    /// When all links hear from the leader next.
-    progress_at: Time,
+    subscribers: Subscribers,
+    next_heartbeat: Time,
+    /// What is left of [`TURN_STEPS`].
     steps_left: usize,
-}
-
-#[derive(Debug)]
-struct Link {
-    /// The request that has opened it. Notices are further replies to that.
-    request: u64,
-    /// Its user; `None` if everybody may do everything.
-    requester: Option<Arc<Requester>>,
-    topics: Topics,
-    /// It has got its messages up to this entry.
-    through: Index,
-    /// Whether the gate is still saying what it had subscribed to. Messages wait for that.
-    is_restoring: bool,
-    /// The request that isn't answered yet, and its changes.
-    update: Option<(u64, Vec<Change>)>,
-    /// That is carried out when the link has got its messages up to this entry.
-    update_after: Index,
-    is_busy: bool,
-    /// Whether its gate has let a claim run out, and has sent nothing since. No element is kept for it.
-    is_silent: bool,
 }
 
 /// What the hub uses of the node.
@@ -89,17 +79,18 @@ pub(super) struct Context<'a> {
     pub(super) election_timeout: Duration,
 }
 
+/// What the node calls.
 impl Hub {
     /// How many clients subscribe to each topic, and how many wait for an element of each key.
     pub(super) fn counts(&self) -> (Subscriptions, Counts) {
-        (self.subscriptions.clone(), self.waiters.counts.clone())
+        (self.subscribers.counts.clone(), self.waiters.counts.clone())
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.links.is_empty() && self.ended.is_empty()
     }
 
-    /// Takes a gate's request. The node leads.
+    /// Handles a gate's request. The caller has checked that this node leads.
     pub(super) fn update(
         &mut self,
         context: &mut Context<'_>,
@@ -107,40 +98,22 @@ impl Hub {
         update: Update,
         requester: Option<Arc<Requester>>,
     ) {
-        let is_restoring = matches!(update, Update::Restore(_));
-        let has_ended = self.ended.iter().any(|(id, _)| *id == client);
-        let is_full = self.links.len() + self.ended.len() >= MAX_LINKS;
+        let ends_restoring = matches!(update, Update::Change(_));
         match (update, self.links.get_mut(&client)) {
-            (Update::Open(_), None) if is_full || has_ended => {
-                context.clients.refuse(client, request, RefusalCode::Busy, BUSY);
-            }
-            (Update::Open(after), None) => {
-                let (topics, through) = (Topics::default(), after.min(context.history.last()));
-                let (is_restoring, update, is_busy, is_silent) = (true, None, false, false);
-                let link = Link {
-                    request,
-                    requester,
-                    topics,
-                    through,
-                    is_restoring,
-                    update,
-                    update_after: Index::ZERO,
-                    is_busy,
-                    is_silent,
-                };
-                self.links.insert(client, link);
-                context.answer(client, request);
+            (Update::Open(delivered_through), None) => {
+                // A gate that has no position yet names a future entry.
+                let delivered_through = delivered_through.min(context.history.last());
+                self.open(context, Link::new(client, request, requester, delivered_through));
             }
             (Update::Restore(changes) | Update::Change(changes), Some(link))
-                if link.update.is_none() =>
+                if link.pending_update.is_none() =>
             {
-                // Only subscriptions have a place among the messages. Waiters don't queue behind those.
-                let has_place = link.is_restoring
-                    || changes.iter().any(|change| matches!(change, Change::Subscribers(..)));
-                link.update_after = if has_place { context.history.last() } else { Index::ZERO };
-                (link.is_restoring, link.is_silent) = (link.is_restoring && is_restoring, false);
-                (link.update, link.requester) = (Some((request, changes)), requester);
-                self.resume(client);
+                link.queue_update(request, changes, context.history.last());
+                if ends_restoring {
+                    link.is_restoring = false;
+                }
+                link.requester = requester;
+                link.schedule(&mut self.scheduled);
             }
             _ => {
                 let text = "a link is opened once, and then takes one update at a time";
@@ -149,95 +122,127 @@ impl Hub {
         }
     }
 
-    /// The history has got another batch of entries.
-    pub(super) fn applied(&mut self, context: &mut Context<'_>) {
-        let Some(batch) = context.history.latest().filter(|_| !self.links.is_empty()) else {
+    fn open(&mut self, context: &mut Context<'_>, link: Link) {
+        let is_full = self.links.len() + self.ended.len() >= MAX_LINKS;
+        // The clean-up of the client's earlier link would remove the waiters of the new one.
+        let is_cleaning_up = self.ended.iter().any(|(client, _)| *client == link.client);
+        if is_full || is_cleaning_up {
+            context.clients.refuse(link.client, link.opening_request, RefusalCode::Busy, BUSY);
             return;
-        };
-        let (mut has_messages, mut last_key) = (false, &[][..]);
-        for (key, effect) in batch.entries().filter_map(Executed::of).flat_map(|it| it.effects()) {
+        }
+        context.acknowledge(link.client, link.opening_request);
+        self.links.insert(link.client, link);
+    }
+
+    /// Looks at the batch of entries that the history has just got.
+    pub(super) fn applied(&mut self, context: &mut Context<'_>) {
+        if self.links.is_empty() {
+            return;
+        }
+        let Some(batch) = context.history.latest() else { return };
+        let mut has_messages = false;
+        let mut previous_key: &[u8] = &[];
+        let effects =
+            batch.entries().filter_map(Executed::of).flat_map(|executed| executed.effects());
+        for (key, effect) in effects {
             if matches!(effect, Effect::Publish(_)) {
                 has_messages = true;
-            } else if !self.waiters.is_empty() && std::mem::replace(&mut last_key, key) != key {
-                self.waiters.touch(key);
+            } else if !self.waiters.is_empty() && key != previous_key {
+                // A command often has many effects on one key, and one lookup is enough for them.
+                previous_key = key;
+                self.waiters.mark_changed(key);
             }
         }
+        // A key can also vanish without an effect: when it expires, or another kind of client
+        // deletes it.
         if self.waiters.await_deletions() {
-            batch.events(Index::ZERO).iter().for_each(|it| self.waiters.touch(it.event.key));
-        }
-        for (client, link) in &mut self.links {
-            let may_get_some = has_messages && (link.is_restoring || !link.topics.is_empty());
-            if !may_get_some && link.through.next() == batch.first() {
-                link.through = batch.last();
-            } else if !std::mem::replace(&mut link.is_busy, true) {
-                self.busy.push_back(*client);
+            for change in batch.events(Index::ZERO) {
+                self.waiters.mark_changed(change.event.key);
             }
         }
-        // At once, since a short history may not keep this batch.
+        for link in self.links.values_mut() {
+            let may_get_messages = has_messages && (link.is_restoring || !link.topics.is_empty());
+            let was_up_to_date = link.delivered_through.next() == batch.first();
+            if was_up_to_date && !may_get_messages {
+                link.delivered_through = batch.last();
+            } else {
+                link.schedule(&mut self.scheduled);
+            }
+        }
+        // This can't wait, since a short history may not keep the batch.
         self.work(context);
     }
 
-    /// A turn begins.
+    /// Begins a turn of the event loop, and sends heartbeats if they are due.
     pub(super) fn tick(&mut self, context: &mut Context<'_>) {
         self.steps_left = TURN_STEPS;
-        if context.now < self.progress_at {
+        if context.now < self.next_heartbeat {
             return;
         }
-        self.progress_at = context.now + context.election_timeout / 4;
-        for (client, link) in &self.links {
-            if context.clients.takes_more(*client) {
-                link.tell(*client, Vec::new(), context.clients);
+        self.next_heartbeat =
+            context.now + context.election_timeout / HEARTBEATS_PER_ELECTION_TIMEOUT;
+        for link in self.links.values() {
+            if context.clients.takes_more(link.client) {
+                link.send_heartbeat(context.clients);
             }
         }
     }
 
-    /// Does what this turn allows, and returns whether that was anything.
+    /// Does as much as this turn allows, and returns whether that was anything.
     pub(super) fn work(&mut self, context: &mut Context<'_>) -> bool {
-        let before = self.steps_left;
+        let steps_before = self.steps_left;
         while self.steps_left > 0 && self.has_work(context.now) {
-            // Each kind of work gets its share.
-            let steps = self.serve_next(context) + self.clear_next() + self.wake_next(context);
+            // One piece of each kind, so that none starves the others.
+            let mut steps = self.serve_next_link(context);
+            steps += self.clean_up_next();
+            steps += self.wake_next(context);
             self.steps_left = self.steps_left.saturating_sub(steps);
         }
-        self.steps_left < before
+        self.steps_left < steps_before
     }
 
     fn has_work(&self, now: Time) -> bool {
-        let is_overdue = self.waiters.overdue(now).is_some();
-        !self.busy.is_empty() || !self.ended.is_empty() || self.waiters.has_work() || is_overdue
+        !self.scheduled.is_empty()
+            || !self.ended.is_empty()
+            || self.waiters.has_work()
+            || self.waiters.expired_claim(now).is_some()
     }
 
+    /// When the hub needs its next turn.
     pub(super) fn deadline(&self, now: Time) -> Option<Time> {
-        let progress = (!self.links.is_empty()).then_some(self.progress_at);
         let work = self.has_work(now).then_some(now);
-        [work, progress, self.waiters.deadline()].into_iter().flatten().min()
+        let heartbeat = (!self.links.is_empty()).then_some(self.next_heartbeat);
+        [work, heartbeat, self.waiters.deadline()].into_iter().flatten().min()
     }
 
-    /// The link may be able to go on.
+    /// Schedules the link of this client, if it has one: its connection may have room again.
     pub(super) fn resume(&mut self, client: ClientId) {
-        if let Some(link) = self.links.get_mut(&client)
-            && !std::mem::replace(&mut link.is_busy, true)
-        {
-            self.busy.push_back(client);
+        if let Some(link) = self.links.get_mut(&client) {
+            link.schedule(&mut self.scheduled);
         }
     }
 
-    /// Ends the links whose users have other rights now. Their gates register everything again.
+    /// Ends the links whose users have other rights now. Their gates then register everything again.
     pub(super) fn review(&mut self, clients: &mut Clients, state: &State) {
-        let changed = self.links.iter().filter(|(client, link)| {
-            link.requester != Some(clients.requester(**client, state.permissions()))
-        });
-        for client in changed.map(|(client, _)| *client).collect::<Vec<_>>() {
+        let mut outdated = Vec::new();
+        for link in self.links.values() {
+            let requester = clients.requester(link.client, state.permissions());
+            if link.requester != Some(requester) {
+                outdated.push(link.client);
+            }
+        }
+        for client in outdated {
             self.end(client, clients, RefusalCode::NotYet, "the user's rights have changed");
         }
     }
 
-    /// Ends all links, and returns what is left to free.
+    /// Ends all links, and leaves an empty hub. Returns the old one, so that the caller can free it
+    /// on another thread.
     pub(super) fn end_all(&mut self, clients: &mut Clients, code: RefusalCode, text: &str) -> Hub {
         while let Some((client, _)) = self.links.first_key_value() {
             self.end(*client, clients, code, text);
         }
-        std::mem::take(self)
+        mem::take(self)
     }
 
     /// Ends the link of this client, if it has one.
@@ -249,190 +254,132 @@ impl Hub {
         text: &str,
     ) {
         let Some(link) = self.links.remove(&client) else { return };
-        clients.tell(client, |out| encode_refused(link.request, code, None, text, out));
-        if let Some((request, _)) = link.update {
-            clients.refuse(client, request, code, text);
+        clients.tell(client, |out| encode_refused(link.opening_request, code, None, text, out));
+        if let Some(update) = link.pending_update {
+            clients.refuse(client, update.request, code, text);
         }
         self.ended.push((client, link.topics));
     }
+}
 
-    /// Removes one waiter or subscription of a link that has ended.
-    fn clear_next(&mut self) -> usize {
-        let Some((client, topics)) = self.ended.last_mut() else { return 0 };
-        if let Some(id) = self.waiters.any_of(*client) {
-            return self.waiters.forget(id);
-        }
-        match topics.any() {
-            Some(topic) => {
-                let before = topics.set(&topic, 0);
-                self.count(&topic, before, 0);
-            }
-            None => drop(self.ended.pop()),
-        }
-        4
-    }
-
-    fn wake_next(&mut self, context: &mut Context<'_>) -> usize {
-        if let Some(id) = self.waiters.overdue(context.now) {
-            self.links.entry(id.0).and_modify(|link| link.is_silent = true);
-            return self.waiters.forget(id);
-        }
-        let (woken, steps) = self.waiters.wake_next(context.state, context.now);
-        if let Some((client, ticket)) = woken {
-            let link = self.links.get(&client);
-            link.inspect(|link| link.notify(client, &Notice::Wake(ticket), context.clients));
-            if link.is_none_or(|link| link.is_silent) {
-                self.waiters.forget((client, ticket));
-            }
-        }
-        steps
-    }
-
-    /// Carries out the update of the next busy link if that is due, or else gives it some messages.
-    fn serve_next(&mut self, context: &mut Context<'_>) -> usize {
-        let Some(client) = self.busy.pop_front() else { return 0 };
+/// The pieces of work. Each returns its steps.
+impl Hub {
+    /// Sends some messages to the next scheduled link, or carries out its update if that is due.
+    fn serve_next_link(&mut self, context: &mut Context<'_>) -> usize {
+        let Some(client) = self.scheduled.pop_front() else { return 0 };
         let Some(link) = self.links.get_mut(&client) else { return 1 };
-        link.is_busy = false;
-        let is_behind = !link.is_restoring && link.through < context.history.last();
-        if is_behind && (link.update.is_none() || link.through < link.update_after) {
+        link.is_scheduled = false;
+        let is_lagging = !link.is_restoring && link.delivered_through < context.history.last();
+        if is_lagging && !link.is_update_due() {
+            // The link is resumed when its connection has room again.
             if !context.clients.takes_more(client) {
                 return 1;
             }
-            let steps = link.catch_up(client, context);
-            self.resume(client);
+            let steps = link.send_messages(context);
+            link.schedule(&mut self.scheduled);
             return steps;
         }
-        let Some((request, changes)) = link.update.take() else { return 1 };
-        let (mut notices, mut steps) = (Vec::new(), 1);
+
+        let Some(PendingUpdate { request, changes, .. }) = link.pending_update.take() else {
+            return 1;
+        };
+        if is_lagging {
+            link.schedule(&mut self.scheduled);
+        }
+        let mut refusals = Vec::new();
+        let mut steps = 1;
         for change in changes {
-            steps += change.weight() / 64;
-            if let Some(refusal) = self.change(client, change) {
-                refusal.encode(&mut notices);
+            steps += change.weight() / WEIGHT_PER_STEP;
+            if let Err(refusal) = self.apply_change(client, change) {
+                refusal.encode(&mut refusals);
             }
         }
-        self.links[&client].tell(client, notices, context.clients);
-        context.answer(client, request);
-        if is_behind {
-            self.resume(client);
-        }
+        self.links[&client].send_notices(refusals, context.clients);
+        context.acknowledge(client, request);
         steps
     }
 
-    /// Carries out a change, or returns its refusal.
-    fn change(&mut self, client: ClientId, change: Change) -> Option<Notice> {
-        let link = self.links.get_mut(&client)?;
+    /// Carries out one change of an update. The error is the notice that refuses it.
+    fn apply_change(&mut self, client: ClientId, change: Change) -> Result<(), Notice> {
+        let Some(link) = self.links.get_mut(&client) else { return Ok(()) };
         match change {
-            Change::Forget(ticket) => _ = self.waiters.forget((client, ticket)),
+            Change::Forget(ticket) => {
+                self.waiters.remove(WaiterId { link: client, ticket });
+            }
             Change::Wait(waiter) => {
-                self.waiters.forget((client, waiter.ticket));
+                // A client that waits again after a wake-up still has its claim.
+                self.waiters.remove(WaiterId { link: client, ticket: waiter.ticket });
                 if !link.may_wait(&waiter) {
-                    return Some(Notice::WaitRefused(waiter.ticket, Refusal::Denied));
+                    return Err(Notice::WaitRefused(waiter.ticket, Refusal::Denied));
                 }
-                if self.waiters.weight() + waiter.weight() > MAX_WEIGHT {
-                    return Some(Notice::WaitRefused(waiter.ticket, Refusal::Full));
+                if self.waiters.weight() + waiter.weight() > MAX_WAITER_WEIGHT {
+                    return Err(Notice::WaitRefused(waiter.ticket, Refusal::Full));
                 }
                 self.waiters.add(client, waiter);
             }
             Change::Subscribers(topic, count) => {
                 let is_new = count > 0 && link.topics.count(&topic) == 0;
-                let is_full = self.topic_weight >= MAX_WEIGHT
-                    || topic.kind == TopicKind::Pattern
-                        && self.pattern_weight >= MAX_PATTERN_WEIGHT;
                 if is_new && !link.may_read(&topic) {
-                    return Some(Notice::TopicRefused(topic, Refusal::Denied));
+                    return Err(Notice::TopicRefused(topic, Refusal::Denied));
                 }
-                if is_new && is_full {
-                    return Some(Notice::TopicRefused(topic, Refusal::Full));
+                if is_new && !self.subscribers.has_room_for(&topic) {
+                    return Err(Notice::TopicRefused(topic, Refusal::Full));
                 }
-                let before = link.topics.set(&topic, count);
-                self.count(&topic, before, count);
+                let old_count = link.topics.set(&topic, count);
+                self.subscribers.change(&topic, old_count, count);
             }
         }
-        None
+        Ok(())
     }
 
-    /// A link had `before` subscribers of the topic, and has `after` now.
-    fn count(&mut self, topic: &Topic, before: u32, after: u32) {
-        self.subscriptions.change(topic, before, after);
-        let change = |sum: &mut usize, weight: usize| {
-            *sum = *sum + weight * usize::from(after > 0) - weight * usize::from(before > 0);
-        };
-        change(&mut self.topic_weight, topic.weight());
-        if topic.kind == TopicKind::Pattern {
-            change(
-                &mut self.pattern_weight,
-                topic.weight() + TAIL_BYTE_WEIGHT * topic.tail_bytes(),
-            );
+    /// Removes one waiter or subscription of a link that has ended.
+    fn clean_up_next(&mut self) -> usize {
+        let Some((client, topics)) = self.ended.last_mut() else { return 0 };
+        if let Some(waiter) = self.waiters.any_of(*client) {
+            return self.waiters.remove(waiter);
         }
-    }
-}
-
-impl Link {
-    fn may_wait(&self, waiter: &Waiter) -> bool {
-        let may_read =
-            |it: &Requester| waiter.keys.iter().all(|key| it.key(Right::Read, key).is_ok());
-        self.requester.as_deref().is_none_or(may_read)
-    }
-
-    fn may_read(&self, topic: &Topic) -> bool {
-        self.requester.as_ref().is_none_or(|requester| match topic.prefix() {
-            Some(prefix) => requester.keys(Right::Read, &KeyRange::prefix(prefix)).is_ok(),
-            None => requester.key(Right::Read, &topic.name).is_ok(),
-        })
-    }
-
-    /// Sends the messages of the next entries, and returns the work done. Those of one entry are in one
-    /// reply, so an index says exactly what a gate has got.
-    fn catch_up(&mut self, client: ClientId, context: &mut Context<'_>) -> usize {
-        let (next, mut messages, mut steps) = (self.through.next(), Vec::new(), 1);
-        let Some(batch) = context.history.piece(next).filter(|_| !self.topics.is_empty()) else {
-            self.through = context.history.last();
-            if !self.topics.is_empty() {
-                self.notify(client, &Notice::Gap, context.clients);
-            }
-            return steps;
-        };
-        for entry in batch.entries().skip_while(|entry| entry.id().index < next) {
-            if !messages.is_empty() && messages.len() + entry.bytes().len() > REPLY_BYTES {
-                break;
-            }
-            for (channel, effect) in Executed::of(entry).into_iter().flat_map(|it| it.effects()) {
-                steps += 1;
-                if let Effect::Publish(message) = effect
-                    && self.topics.want(channel, &mut steps)
-                {
-                    Notice::put_message(channel, message, &mut messages);
-                }
-            }
-            self.through = entry.id().index;
+        if let Some(topic) = topics.any() {
+            let old_count = topics.set(&topic, 0);
+            self.subscribers.change(&topic, old_count, 0);
+        } else {
+            self.ended.pop();
         }
-        steps += batch.len() / 8 + messages.len() / STEP_BYTES;
-        if !messages.is_empty() {
-            self.tell(client, messages, context.clients);
+        UNSUBSCRIBE_STEPS
+    }
+
+    /// Ends a claim that has expired, or wakes a waiter whose key is ready.
+    fn wake_next(&mut self, context: &mut Context<'_>) -> usize {
+        if let Some(waiter) = self.waiters.expired_claim(context.now) {
+            if let Some(link) = self.links.get_mut(&waiter.link) {
+                link.is_unresponsive = true;
+            }
+            return self.waiters.remove(waiter);
+        }
+        let (woken, steps) = self.waiters.wake_next(context.state, context.now);
+        let Some(waiter) = woken else { return steps };
+        let link = self.links.get(&waiter.link);
+        if let Some(link) = link {
+            link.send_notice(&Notice::Wake(waiter.ticket), context.clients);
+        }
+        // Reserve no element for a gate that probably won't fetch it.
+        if link.is_none_or(|link| link.is_unresponsive) {
+            self.waiters.remove(waiter);
         }
         steps
-    }
-
-    fn notify(&self, client: ClientId, notice: &Notice, clients: &mut Clients) {
-        let mut notices = Vec::new();
-        notice.encode(&mut notices);
-        self.tell(client, notices, clients);
-    }
-
-    fn tell(&self, client: ClientId, notices: Vec<u8>, clients: &mut Clients) {
-        let body = ReplyBody::Events { through: self.through, events: Bytes::from(notices) };
-        clients.tell(client, |out| Reply { id: self.request, body }.encode(out));
     }
 }
 
 impl Context<'_> {
-    /// Answers an update with the milliseconds of silence after which the gate should look for a new leader.
-    fn answer(&mut self, client: ClientId, request: u64) {
-        let patience_ms = u32::try_from(2 * self.election_timeout.as_millis()).unwrap_or(u32::MAX);
-        let (index, time) = (self.history.last(), self.state.log_time());
+    /// Answers an update. The answer has the milliseconds of silence after which the gate should
+    /// look for a new leader.
+    fn acknowledge(&mut self, client: ClientId, request: u64) {
+        let silence_ms = SILENT_ELECTION_TIMEOUTS * self.election_timeout.as_millis();
+        let silence_ms = u32::try_from(silence_ms).unwrap_or(u32::MAX);
+        let index = self.history.last();
+        let log_time = self.state.log_time();
         self.clients.reply(client, |out| {
-            let frame = open_answer(request, index, time, Some(Duration::ZERO), out);
-            out.extend_from_slice(&patience_ms.to_le_bytes());
+            let frame = open_answer(request, index, log_time, Some(Duration::ZERO), out);
+            out.extend_from_slice(&silence_ms.to_le_bytes());
             frame.seal(out);
         });
     }

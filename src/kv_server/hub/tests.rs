@@ -1,3 +1,8 @@
+//! Runs the hub with two gates, `A` and `B`, on a leader without a cluster.
+
+use bytes::Bytes;
+
+use super::subscribers::MAX_PATTERN_WEIGHT;
 use super::waiters::CLAIM_TIME;
 use super::*;
 use crate::kv::effect::EffectLog;
@@ -5,12 +10,17 @@ use crate::kv::{
     Command, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, MapKind, Operation,
 };
 use crate::model::{BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
-use crate::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket};
-use crate::wire::{FrameReader, Incoming, Traffic};
+use crate::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Topic, TopicKind, Waiter};
+use crate::wire::{FrameReader, Incoming, Reply, ReplyBody, Traffic};
 
 const A: ClientId = ClientId(1);
 const B: ClientId = ClientId(2);
-const NOW: Update = Update::Open(Index(u64::MAX));
+
+/// Opens a link that wants no earlier messages.
+const OPEN_FROM_NOW: Update = Update::Open(Index(u64::MAX));
+
+/// Stands for the answer to an update among the notices that a gate reads.
+const ANSWER: Option<Notice> = None;
 
 /// A leader that commits each entry at once.
 struct Leader {
@@ -37,14 +47,16 @@ impl Leader {
         let mut level = Vec::new();
         FeatureLevel { level: FEATURE_LEVEL, version: FEATURE_LEVEL_SINCE }.encode(&mut level);
         leader.apply(EntryKind::FEATURE_LEVEL, &level);
-        [A, B].into_iter().for_each(|client| leader.clients.connect(client));
+        leader.clients.connect(A);
+        leader.clients.connect(B);
         leader
     }
 
     fn with_links() -> Leader {
         let mut leader = Leader::new();
         for client in [A, B] {
-            leader.update(client, NOW);
+            leader.update(client, OPEN_FROM_NOW);
+            // The first change ends the restoring.
             leader.change(client, []);
         }
         leader
@@ -67,8 +79,8 @@ impl Leader {
     }
 
     fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> Index {
-        let (id, mut batch) =
-            (LogId::new(Term(1), self.history.last().next()), BatchBuilder::default());
+        let id = LogId::new(Term(1), self.history.last().next());
+        let mut batch = BatchBuilder::default();
         batch.push(EntryHeader { kind, id, time: LogTime(1) }, payload);
         let batch = batch.take().expect("it has an entry");
         self.history
@@ -81,16 +93,16 @@ impl Leader {
 
     fn execute(&mut self, effects: &[(&str, Effect<'_>)]) -> Index {
         let mut log = EffectLog::default();
-        effects.iter().for_each(|(key, effect)| log.push(key.as_bytes(), *effect));
+        for (key, effect) in effects {
+            log.push(key.as_bytes(), *effect);
+        }
         self.apply(EntryKind::COMMAND, &Executed::encode(None, &[], &log))
     }
 
     fn set(&mut self, key: &str, kind: MapKind, fields: &[&str]) -> Index {
-        let effect = |field: &'_ &str| field.as_bytes().to_vec();
-        let fields: Vec<Vec<u8>> = fields.iter().map(effect).collect();
-        let effects =
-            fields.iter().map(|field| (key, Effect::SetField { kind, field, value: b"" }));
-        self.execute(&effects.collect::<Vec<_>>())
+        let set_field = |field| (key, Effect::SetField { kind, field, value: b"" });
+        let effects: Vec<_> = fields.iter().map(|field| set_field(field.as_bytes())).collect();
+        self.execute(&effects)
     }
 
     fn publish(&mut self, channel: &str, message: &str) -> Index {
@@ -106,7 +118,7 @@ impl Leader {
         self.update(client, Update::Change(changes.into_iter().collect()));
     }
 
-    /// What a gate reads until nothing more comes. An answer is `None`.
+    /// What a gate reads until nothing more comes: notices, and [`ANSWER`].
     fn read(&mut self, client: ClientId) -> Vec<Option<Notice>> {
         let mut read = Vec::new();
         loop {
@@ -121,14 +133,10 @@ impl Leader {
                 let Some(frame) = reader.frame().expect("the frames are whole") else { continue };
                 match frame.decode().expect("it is a reply") {
                     Incoming::Reply(Reply { body: ReplyBody::Events { events, .. }, .. }) => {
-                        read.extend(
-                            Notice::decode_all(&events)
-                                .expect("they are notices")
-                                .into_iter()
-                                .map(Some),
-                        );
+                        let notices = Notice::decode_all(&events).expect("they are notices");
+                        read.extend(notices.into_iter().map(Some));
                     }
-                    _ => read.push(None),
+                    _ => read.push(ANSWER),
                 }
             }
             self.clients.sent(client, bytes.len());
@@ -150,6 +158,7 @@ fn wait(number: u32, awaited: Awaited, attempt: Index, keys: &[&'static str]) ->
     Change::Wait(Waiter { ticket: ticket(number), awaited, attempt, keys })
 }
 
+/// A client that is blocked on the key `list`. It also names an absent key, and `list` twice.
 fn pop(number: u32) -> Change {
     wait(number, Awaited::List, Index(1), &["other", "list", "list"])
 }
@@ -170,11 +179,16 @@ fn message(channel: &'static str, message: impl Into<Bytes>) -> Notice {
 fn a_list_that_has_expired_wakes_nobody_while_it_waits_for_its_deletion() {
     let mut leader = Leader::with_links();
     leader.set("list", MapKind::List, &["a"]);
-    let (keys, end) =
-        ((0..5000).map(|number| number.to_string()), Effect::SetEnd(Some(LogTime(1))));
-    let keys = Vec::from_iter(keys);
-    let effects = keys.iter().flat_map(|key| [(&key[..], Effect::Put(b"")), (key, end)]);
-    leader.execute(&Vec::from_iter(effects.chain([("list", end)])));
+    // So many keys expire at once that one entry can't delete them all.
+    let other_keys: Vec<String> = (0..5000).map(|number| number.to_string()).collect();
+    let expire_now = Effect::SetEnd(Some(LogTime(1)));
+    let mut effects = Vec::new();
+    for key in &other_keys {
+        effects.push((&key[..], Effect::Put(b"")));
+        effects.push((key, expire_now));
+    }
+    effects.push(("list", expire_now));
+    leader.execute(&effects);
     assert!(leader.machine.get(b"list").is_some());
     leader.change(A, [pop(1)]);
     assert_eq!(leader.notices(A), []);
@@ -198,18 +212,25 @@ fn a_claim_passes_on_when_its_gate_reports_leaves_or_is_silent() {
     leader.set("list", MapKind::List, &["a"]);
     leader.change(A, [pop(1), pop(2), pop(3), pop(6)]);
     leader.change(B, [pop(4), pop(5)]);
-    assert_eq!(leader.hub.counts().1.get(b"list"), 6);
+    assert_eq!(leader.hub.waiters.counts.get(b"list"), 6);
     assert_eq!(leader.notices(A), [wake(1)]);
+
+    // The gate reports that its client has gone.
     leader.change(A, [Change::Forget(ticket(1))]);
     assert_eq!(leader.notices(A), [wake(2)]);
+
+    // The gate stays silent, so its next client is woken without a claim.
     leader.now = leader.now + CLAIM_TIME;
     leader.act(|_, _| {});
     assert_eq!((leader.notices(A), leader.notices(B)), (vec![wake(3)], vec![wake(4)]));
+
+    // The first gate responds again, and the one with the claim leaves.
     leader.change(A, []);
     leader.act(|hub, context| hub.end(B, context.clients, RefusalCode::Stopping, ""));
     assert_eq!(leader.notices(A), [wake(6)]);
+
     leader.change(A, [Change::Forget(ticket(6))]);
-    assert_eq!(leader.hub.counts().1.get(b"list"), 0);
+    assert_eq!(leader.hub.waiters.counts.get(b"list"), 0);
     let Hub { waiters, ended, .. } = &leader.hub;
     assert!(waiters.is_empty() && waiters.weight() == 0 && ended.is_empty());
     assert_eq!(waiters.deadline(), None);
@@ -221,7 +242,8 @@ fn a_stream_wakes_all_who_may_not_have_seen_its_last_change() {
     let written = leader.set("stream", MapKind::Stream, &["a"]);
     let later = leader.execute(&[]);
     let read = |number, awaited, attempt| wait(number, awaited, attempt, &["stream"]);
-    let (alone, group) = (Awaited::Stream, Awaited::Group);
+    let alone = Awaited::Stream;
+    let group = Awaited::Group;
     leader.change(A, [read(1, alone, later), read(2, alone, written), read(3, group, later)]);
     assert_eq!(leader.notices(A), [wake(2)]);
     leader.set("stream", MapKind::Stream, &["b"]);
@@ -241,7 +263,8 @@ fn a_stream_wakes_all_who_may_not_have_seen_its_last_change() {
 fn a_link_gets_a_message_once_if_a_channel_or_the_prefix_of_a_pattern_fits() {
     let mut leader = Leader::with_links();
     leader.publish("news", "too early");
-    let patterns = ["a*", "ab?", "abz*", "new[s]"].map(|it| subscribe(TopicKind::Pattern, it));
+    let patterns =
+        ["a*", "ab?", "abz*", "new[s]"].map(|pattern| subscribe(TopicKind::Pattern, pattern));
     leader.change(A, patterns.into_iter().chain([subscribe(TopicKind::Channel, "news")]));
     leader.change(B, [subscribe(TopicKind::Shard, "news")]);
     for channel in ["news", "b", "ac", ""] {
@@ -264,11 +287,11 @@ fn a_link_continues_where_it_was_or_learns_of_the_gap() {
     leader.change(A, [subscribe(TopicKind::Channel, "d")]);
     leader.publish("d", "4");
     let expected = [
-        None,
-        None,
+        ANSWER,
+        ANSWER,
         Some(message("c", "2")),
         Some(message("c", "3")),
-        None,
+        ANSWER,
         Some(message("d", "4")),
     ];
     assert_eq!(leader.read(A), expected);
@@ -288,25 +311,34 @@ fn a_link_continues_where_it_was_or_learns_of_the_gap() {
 fn messages_for_a_slow_gate_wait_in_the_history() {
     let mut leader = Leader::with_links();
     leader.change(A, [subscribe(TopicKind::Channel, "c")]);
-    let messages: Vec<String> = (0..40).map(|it| it.to_string().repeat(50_000)).collect();
-    messages.iter().for_each(|it| _ = leader.publish("c", it));
+    let texts: Vec<String> = (0..40).map(|number| number.to_string().repeat(50_000)).collect();
+    for text in &texts {
+        leader.publish("c", text);
+    }
     assert!(leader.clients.has_room(A), "less than a MiB waits for it");
-    assert!(leader.notices(A).into_iter().eq(messages.into_iter().map(|it| message("c", it))));
+    assert!(leader.notices(A).into_iter().eq(texts.into_iter().map(|text| message("c", text))));
 }
 
 #[test]
 fn patterns_beyond_the_limit_are_refused_until_others_have_gone() {
     let mut leader = Leader::with_links();
+    // That is the weight of a pattern of 3904 bytes.
+    const WEIGHT: usize = 4096;
     let pattern = |number: usize| subscribe(TopicKind::Pattern, format!("{number:3904}"));
-    let (each, most) = (MAX_UPDATE_WEIGHT / 4096, MAX_PATTERN_WEIGHT / 4096);
-    (0..most).step_by(each).for_each(|first| leader.change(A, (first..first + each).map(pattern)));
+    let per_update = MAX_UPDATE_WEIGHT / WEIGHT;
+    for first in (0..MAX_PATTERN_WEIGHT / WEIGHT).step_by(per_update) {
+        leader.change(A, (first..first + per_update).map(pattern));
+    }
     assert_eq!(leader.notices(A), []);
     leader.change(B, [pattern(0)]);
     assert!(matches!(leader.notices(B)[..], [Notice::TopicRefused(_, Refusal::Full)]));
     leader.act(|hub, context| hub.end(A, context.clients, RefusalCode::Stopping, ""));
     leader.change(B, [pattern(0)]);
-    assert_eq!((leader.notices(B), leader.hub.topic_weight), (vec![], 4096));
-    assert!(Update::decode(&Update::Change((0..=each).map(pattern).collect()).encode()).is_err());
+    assert_eq!(leader.notices(B), []);
+    assert_eq!(leader.hub.subscribers.weight, WEIGHT);
+
+    let too_heavy = Update::Change((0..=per_update).map(pattern).collect());
+    assert!(Update::decode(&too_heavy.encode()).is_err());
 }
 
 #[test]
@@ -324,21 +356,24 @@ fn a_slow_gate_s_waiters_pass_its_messages_and_its_subscriptions_wait_only_for_e
     leader.set("list", MapKind::List, &["a"]);
     leader.read(A);
     let flood = |leader: &mut Leader| {
-        (0..40).for_each(|_| _ = leader.publish("c", &"m".repeat(50_000)));
+        for _ in 0..40 {
+            leader.publish("c", &"m".repeat(50_000));
+        }
     };
     flood(&mut leader);
     leader.change(A, [pop(1)]);
     leader.change(A, [subscribe(TopicKind::Channel, "d")]);
     flood(&mut leader);
     // What comes between the messages, and after how many of them.
-    let (mut messages, mut others) = (0, Vec::new());
+    let mut others = Vec::new();
+    let mut messages = 0;
     for read in leader.read(A) {
         match read {
             Some(Notice::Message(..)) => messages += 1,
             other => others.push((other, messages)),
         }
     }
-    let early = others[0].1;
+    let (_, early) = others[0];
     assert!(early < 40 && messages == 80, "{early} of {messages}");
-    assert_eq!(others, [(None, early), (Some(wake(1)), early), (None, 40)]);
+    assert_eq!(others, [(ANSWER, early), (Some(wake(1)), early), (ANSWER, 40)]);
 }

@@ -1,4 +1,4 @@
-//! What one link subscribes to.
+//! What the clients of one gate subscribe to. A *topic* is a channel, a shard channel or a pattern.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -7,62 +7,86 @@ use bytes::Bytes;
 
 use crate::redis::link::{Topic, TopicKind};
 
+/// A count for each name. Names whose count is 0 are absent.
+type NameCounts = BTreeMap<Bytes, u32>;
+
 #[derive(Debug, Default)]
 pub(super) struct Topics {
     /// The number of subscribers for each name, by kind.
-    counts: [BTreeMap<Bytes, u32>; TopicKind::ALL.len()],
-    /// The literal prefixes of the patterns, and how many have each. The link gets all channels that begin
-    /// with one, so the event loop never matches a pattern: the gate does.
-    prefixes: BTreeMap<Bytes, u32>,
+    subscribers: [NameCounts; TopicKind::ALL.len()],
+    /// The text before the first wildcard of each pattern, and how many patterns have it. The link
+    /// gets all channels that begin with such a prefix, so the event loop never matches a pattern:
+    /// the gate does.
+    prefixes: NameCounts,
 }
 
 impl Topics {
     pub(super) fn is_empty(&self) -> bool {
-        self.counts.iter().all(BTreeMap::is_empty)
+        self.subscribers.iter().all(BTreeMap::is_empty)
     }
 
+    /// The number of subscribers of a topic.
     pub(super) fn count(&self, topic: &Topic) -> u32 {
-        self.counts[topic.kind as usize].get(&topic.name).copied().unwrap_or(0)
+        self.subscribers[topic.kind as usize].get(&topic.name).copied().unwrap_or(0)
     }
 
+    /// Any topic that has subscribers.
     pub(super) fn any(&self) -> Option<Topic> {
         TopicKind::ALL.into_iter().find_map(|kind| {
-            Some(Topic { kind, name: self.counts[kind as usize].first_key_value()?.0.clone() })
+            let (name, _) = self.subscribers[kind as usize].first_key_value()?;
+            Some(Topic { kind, name: name.clone() })
         })
     }
 
-    /// Sets the number of subscribers, and returns the previous one.
+    /// Sets the number of subscribers of a topic, and returns the previous one.
     pub(super) fn set(&mut self, topic: &Topic, count: u32) -> u32 {
-        let before = put(&mut self.counts[topic.kind as usize], topic.name.clone(), count);
+        let old_count =
+            replace_count(&mut self.subscribers[topic.kind as usize], topic.name.clone(), count);
         if let Some(prefix) = topic.prefix() {
-            let patterns = self.prefixes.get(prefix).unwrap_or(&0) + count.min(1) - before.min(1);
-            put(&mut self.prefixes, Bytes::copy_from_slice(prefix), patterns);
+            // The pattern counts once for its prefix, however many subscribers it has.
+            let old_patterns = self.prefixes.get(prefix).copied().unwrap_or(0);
+            let patterns = old_patterns + u32::from(count > 0) - u32::from(old_count > 0);
+            replace_count(&mut self.prefixes, Bytes::copy_from_slice(prefix), patterns);
         }
-        before
+        old_count
     }
 
-    /// Whether the link gets the messages of a channel, as an entry names it. Adds its work to `steps`.
-    pub(super) fn want(&self, channel: &[u8], steps: &mut usize) -> bool {
-        let (kind, mut name) = Topic::of_entry(channel);
-        let is_named = self.counts[kind as usize].contains_key(name);
-        if is_named || kind == TopicKind::Shard {
-            return is_named;
+    /// Whether the link gets the messages of a channel, as an entry of the log names it. Adds its
+    /// lookups to `steps`.
+    pub(super) fn wants(&self, channel: &[u8], steps: &mut usize) -> bool {
+        let (kind, name) = Topic::of_entry(channel);
+        if self.subscribers[kind as usize].contains_key(name) {
+            return true;
         }
-        // A prefix of the name is also a prefix of everything that sorts between the two.
-        while let Some((nearest, _)) =
-            self.prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(name))).next_back()
-        {
+        // Patterns don't apply to shard channels.
+        kind != TopicKind::Shard && self.has_prefix_of(name, steps)
+    }
+
+    /// Whether one of the prefixes is a prefix of this name.
+    fn has_prefix_of(&self, mut name: &[u8], steps: &mut usize) -> bool {
+        while let Some(nearest) = self.greatest_prefix_up_to(name) {
             *steps += 1;
-            let common = nearest.iter().zip(name).take_while(|(one, other)| one == other).count();
+            let common = nearest.iter().zip(name).take_while(|(left, right)| left == right).count();
             if common == nearest.len() {
                 return true;
             }
+            // A prefix of the name would also be a prefix of `nearest`, which sorts between the
+            // two. So only their common part is left to search: for `abd`, after finding `abc`,
+            // search `ab`.
             name = &name[..common];
         }
         false
     }
+
+    fn greatest_prefix_up_to(&self, name: &[u8]) -> Option<&Bytes> {
+        let up_to_name = (Bound::Unbounded, Bound::Included(name));
+        let (prefix, _) = self.prefixes.range::<[u8], _>(up_to_name).next_back()?;
+        Some(prefix)
+    }
 }
 
-fn put(counts: &mut BTreeMap<Bytes, u32>, name: Bytes, count: u32) -> u32 {
-    if count == 0 { counts.remove(&name) } else { counts.insert(name, count) }.unwrap_or(0)
+/// Sets the count of a name, and returns the previous one.
+fn replace_count(counts: &mut NameCounts, name: Bytes, count: u32) -> u32 {
+    let old_count = if count == 0 { counts.remove(&name) } else { counts.insert(name, count) };
+    old_count.unwrap_or(0)
 }

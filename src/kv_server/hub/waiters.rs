@@ -1,5 +1,13 @@
-//! The clients that wait for keys, and which of them to wake. That depends only on the applied state, so
-//! nothing is missed between a client's attempt and its registration.
+//! The clients that are blocked on keys (`BLPOP`, `XREAD BLOCK` and the like), and which of them to
+//! wake.
+//!
+//! A woken client repeats its command. Whom to wake depends only on the applied state, so nothing
+//! is missed between a client's attempt and its registration here.
+//!
+//! - A list or sorted set wakes one client for each element, in the order of their tickets. The
+//!   element is then *claimed*: it wakes nobody else until the client's gate reports back, or the
+//!   claim expires.
+//! - A stream wakes all clients that may not have seen its last change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,40 +23,66 @@ use crate::redis::link::{Awaited, Ticket, Waiter};
 /// How long an element is reserved for a woken client whose gate doesn't report.
 pub(super) const CLAIM_TIME: Duration = Duration::from_secs(1);
 
-/// The link of a waiter, and its ticket.
-pub(super) type WaiterId = (ClientId, Ticket);
+/// A ticket is unique within its link.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct WaiterId {
+    pub(super) link: ClientId,
+    pub(super) ticket: Ticket,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    all: BTreeMap<WaiterId, Waiter>,
+    by_id: BTreeMap<WaiterId, Waiter>,
+    /// Each key that has waiters or claims.
     queues: BTreeMap<Bytes, Queue>,
     /// The keys that may have something for their waiters.
-    changed: VecDeque<Bytes>,
-    /// The woken clients that an element is reserved for, with its key and the end of the claim.
-    claims: BTreeMap<WaiterId, (Bytes, Time)>,
-    claim_ends: BTreeSet<(Time, WaiterId)>,
-    /// The claims of each key, and its waiters that will have one.
+    changed_keys: VecDeque<Bytes>,
+    claims: BTreeMap<WaiterId, Claim>,
+    claims_by_expiry: BTreeSet<(Time, WaiterId)>,
+    /// For each key, its claims and the waiters that pop from it. A new client's command leaves
+    /// that many elements to them.
     pub(super) counts: Counts,
     /// How many wait for [`Awaited::Group`].
-    groups: usize,
+    group_readers: usize,
+    /// An estimate of the waiters' memory in bytes.
     weight: usize,
 }
 
+/// An element that is reserved for a woken client.
+#[derive(Debug)]
+struct Claim {
+    key: Bytes,
+    expires_at: Time,
+}
+
+/// The waiters of one key.
 #[derive(Debug, Default)]
 struct Queue {
     places: BTreeSet<Place>,
     claims: usize,
+    /// Whether the key is in `changed_keys`.
     is_changed: bool,
 }
 
-/// Those that wait for an element are sorted by ticket, those that wait for a change by their last attempt.
-type Place = (Awaited, Index, Ticket, ClientId);
-
-fn place(link: ClientId, waiter: &Waiter) -> Place {
-    let attempt = if pops(waiter.awaited) { Index::ZERO } else { waiter.attempt };
-    (waiter.awaited, attempt, waiter.ticket, link)
+/// A waiter's place in a queue. The derived order compares the fields from top to bottom.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Place {
+    awaited: Awaited,
+    /// The entry of a stream reader's last attempt. It is 0 for those that pop, so they are ordered
+    /// by ticket.
+    attempt: Index,
+    ticket: Ticket,
+    link: ClientId,
 }
 
+impl Place {
+    fn of(link: ClientId, waiter: &Waiter) -> Place {
+        let attempt = if pops(waiter.awaited) { Index::ZERO } else { waiter.attempt };
+        Place { awaited: waiter.awaited, attempt, ticket: waiter.ticket, link }
+    }
+}
+
+/// Whether such a waiter takes an element away.
 const fn pops(awaited: Awaited) -> bool {
     matches!(awaited, Awaited::List | Awaited::SortedSet)
 }
@@ -58,9 +92,9 @@ impl Waiters {
         self.queues.is_empty()
     }
 
-    /// Whether the deletion of a key can wake somebody.
+    /// Whether the deletion of a key can wake a client.
     pub(super) const fn await_deletions(&self) -> bool {
-        self.groups > 0
+        self.group_readers > 0
     }
 
     pub(super) const fn weight(&self) -> usize {
@@ -68,94 +102,108 @@ impl Waiters {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !self.changed.is_empty()
+        !self.changed_keys.is_empty()
     }
 
+    /// When the next claim expires.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.claim_ends.first().map(|(end, _)| *end)
+        self.claims_by_expiry.first().map(|(expires_at, _)| *expires_at)
     }
 
-    /// Adds a waiter that isn't known.
+    /// The client of a claim that has expired.
+    pub(super) fn expired_claim(&self, now: Time) -> Option<WaiterId> {
+        let (expires_at, id) = self.claims_by_expiry.first()?;
+        (*expires_at <= now).then_some(*id)
+    }
+
+    /// Any client of this link that waits or has a claim.
+    pub(super) fn any_of(&self, link: ClientId) -> Option<WaiterId> {
+        let lowest = WaiterId { link, ticket: Ticket::default() };
+        let waiting = self.by_id.range(lowest..).next().map(|(id, _)| *id);
+        let claiming = self.claims.range(lowest..).next().map(|(id, _)| *id);
+        [waiting, claiming].into_iter().flatten().find(|id| id.link == link)
+    }
+
+    /// Adds a waiter. Its id must not be in use.
     pub(super) fn add(&mut self, link: ClientId, mut waiter: Waiter) {
         waiter.keys.sort_unstable();
         waiter.keys.dedup();
         for key in &waiter.keys {
-            self.counts.change(key, 0, pops(waiter.awaited).into());
-            self.queues.entry(key.clone()).or_default().places.insert(place(link, &waiter));
-            self.touch(key);
+            self.counts.change(key, 0, u32::from(pops(waiter.awaited)));
+            let queue = self.queues.entry(key.clone()).or_default();
+            queue.places.insert(Place::of(link, &waiter));
+            // The key may have got an element since the client's attempt.
+            self.mark_changed(key);
         }
-        self.groups += usize::from(waiter.awaited == Awaited::Group);
+        self.group_readers += usize::from(waiter.awaited == Awaited::Group);
         self.weight += waiter.weight();
-        self.all.insert((link, waiter.ticket), waiter);
+        self.by_id.insert(WaiterId { link, ticket: waiter.ticket }, waiter);
     }
 
-    /// Removes a waiter, or ends its claim. Returns how many keys that concerned.
-    pub(super) fn forget(&mut self, id: WaiterId) -> usize {
-        if let Some((key, end)) = self.claims.remove(&id) {
-            self.claim_ends.remove(&(end, id));
-            self.counts.change(&key, 1, 0);
-            self.edit(&key, |queue| queue.claims -= 1);
-            self.touch(&key);
-        }
-        let Some(waiter) = self.all.remove(&id) else { return 1 };
+    /// Removes a waiter, or ends its claim. Returns the steps that this took.
+    pub(super) fn remove(&mut self, id: WaiterId) -> usize {
+        self.end_claim(id);
+        let Some(waiter) = self.by_id.remove(&id) else { return 1 };
+        let place = Place::of(id.link, &waiter);
         for key in &waiter.keys {
-            self.counts.change(key, pops(waiter.awaited).into(), 0);
-            self.edit(key, |queue| _ = queue.places.remove(&place(id.0, &waiter)));
+            self.counts.change(key, u32::from(pops(waiter.awaited)), 0);
+            self.edit_queue(key, |queue| {
+                queue.places.remove(&place);
+            });
         }
-        self.groups -= usize::from(waiter.awaited == Awaited::Group);
+        self.group_readers -= usize::from(waiter.awaited == Awaited::Group);
         self.weight -= waiter.weight();
         1 + waiter.keys.len()
     }
 
-    /// Any waiter or claim of this link.
-    pub(super) fn any_of(&self, link: ClientId) -> Option<WaiterId> {
-        let from = (link, Ticket::default())..;
-        let firsts = [
-            self.all.range(from.clone()).next().map(|it| *it.0),
-            self.claims.range(from).next().map(|it| *it.0),
-        ];
-        firsts.into_iter().flatten().find(|id| id.0 == link)
+    fn end_claim(&mut self, id: WaiterId) {
+        let Some(Claim { key, expires_at }) = self.claims.remove(&id) else { return };
+        self.claims_by_expiry.remove(&(expires_at, id));
+        self.counts.change(&key, 1, 0);
+        self.edit_queue(&key, |queue| queue.claims -= 1);
+        // If the client hasn't taken its element, the next one gets it.
+        self.mark_changed(&key);
     }
 
-    /// A claim whose time is over.
-    pub(super) fn overdue(&self, now: Time) -> Option<WaiterId> {
-        self.claim_ends.first().filter(|(end, _)| *end <= now).map(|(_, id)| *id)
-    }
-
-    /// The key may have changed.
-    pub(super) fn touch(&mut self, key: &[u8]) {
+    /// Notes that a key may have changed, so that [`Waiters::wake_next`] looks at it.
+    pub(super) fn mark_changed(&mut self, key: &[u8]) {
         if let Some(queue) = self.queues.get_mut(key)
-            && !std::mem::replace(&mut queue.is_changed, true)
+            && !queue.is_changed
         {
-            self.changed.push_back(Bytes::copy_from_slice(key));
+            queue.is_changed = true;
+            self.changed_keys.push_back(Bytes::copy_from_slice(key));
         }
     }
 
-    /// Looks at the next key that has changed. Returns a waiter to wake, if it has one, and the work done.
+    /// Looks at the next key that has changed. Returns a waiter to wake, if there is one, and the
+    /// steps that this took.
     pub(super) fn wake_next(&mut self, state: &State, now: Time) -> (Option<WaiterId>, usize) {
-        let Some(key) = self.changed.pop_front() else { return (None, 1) };
-        let living = state.living();
-        let value = || living.store.typed(&key).filter(|_| !living.hides(&key));
-        let found = self.queues.get(&key).and_then(|queue| queue.next(value()));
-        let Some((awaited, _, ticket, link)) = found else {
-            self.edit(&key, |queue| queue.is_changed = false);
+        let Some(key) = self.changed_keys.pop_front() else { return (None, 1) };
+        let ready =
+            self.queues.get(&key).and_then(|queue| queue.first_ready(living_value(state, &key)));
+        let Some(Place { awaited, ticket, link, .. }) = ready else {
+            self.edit_queue(&key, |queue| queue.is_changed = false);
             return (None, 1);
         };
-        let (id, end) = ((link, ticket), now + CLAIM_TIME);
-        // First, so that the queue stays.
-        self.edit(&key, |queue| queue.claims += usize::from(pops(awaited)));
-        let steps = self.forget(id);
+        let id = WaiterId { link, ticket };
         if pops(awaited) {
-            self.counts.change(&key, 0, 1);
-            self.claims.insert(id, (key.clone(), end));
-            self.claim_ends.insert((end, id));
+            // The claim is counted first. Otherwise the queue would be dropped with its last waiter.
+            self.edit_queue(&key, |queue| queue.claims += 1);
         }
-        self.changed.push_front(key);
+        let steps = self.remove(id);
+        if pops(awaited) {
+            let expires_at = now + CLAIM_TIME;
+            self.counts.change(&key, 0, 1);
+            self.claims.insert(id, Claim { key: key.clone(), expires_at });
+            self.claims_by_expiry.insert((expires_at, id));
+        }
+        // The key may be ready for further waiters.
+        self.changed_keys.push_front(key);
         (Some(id), steps)
     }
 
-    /// Changes the queue of a key, and drops it if nothing is left of it.
-    fn edit(&mut self, key: &[u8], change: impl FnOnce(&mut Queue)) {
+    /// Changes the queue of a key, and drops it if it has become empty.
+    fn edit_queue(&mut self, key: &[u8], change: impl FnOnce(&mut Queue)) {
         let Some(queue) = self.queues.get_mut(key) else { return };
         change(queue);
         if queue.places.is_empty() && queue.claims == 0 {
@@ -164,23 +212,34 @@ impl Waiters {
     }
 }
 
+/// The value of a key that hasn't expired, and the entry that wrote it last.
+fn living_value<'a>(state: &'a State, key: &[u8]) -> Option<(Typed<'a>, Index)> {
+    let living = state.living();
+    living.store.typed(key).filter(|_| !living.hides(key))
+}
+
 impl Queue {
     /// The first waiter for which the key is ready, given its value and the entry that wrote it last.
-    fn next(&self, value: Option<(Typed<'_>, Index)>) -> Option<Place> {
-        let first = |awaited| {
-            let mut places =
-                self.places.range((awaited, Index::ZERO, Ticket::default(), ClientId(0))..);
-            places.next().copied().filter(|place| place.0 == awaited)
-        };
-        let Some((Typed::Map(map), written)) = value else { return first(Awaited::Group) };
-        let unclaimed = |awaited| first(awaited).filter(|_| map.elements() > self.claims);
-        // The entry of an attempt may also have a later call that wrote the key.
-        let outdated = |awaited| first(awaited).filter(|(_, attempt, ..)| *attempt <= written);
+    fn first_ready(&self, value: Option<(Typed<'_>, Index)>) -> Option<Place> {
+        // If the key is no stream any more, the readers of its groups must wake up to get their error.
+        let group_reader = || self.first(Awaited::Group);
+        let Some((Typed::Map(map), written_at)) = value else { return group_reader() };
+
+        let if_unclaimed = |awaited| self.first(awaited).filter(|_| map.elements() > self.claims);
+        // With equal indexes, a later call in the attempt's own entry may have written the key.
+        let if_outdated = |awaited| self.first(awaited).filter(|place| place.attempt <= written_at);
         match map.kind() {
-            MapKind::Stream => outdated(Awaited::Group).or_else(|| outdated(Awaited::Stream)),
-            MapKind::List => unclaimed(Awaited::List).or_else(|| first(Awaited::Group)),
-            MapKind::SortedSet => unclaimed(Awaited::SortedSet).or_else(|| first(Awaited::Group)),
-            MapKind::Hash | MapKind::Set => first(Awaited::Group),
+            MapKind::Stream => if_outdated(Awaited::Group).or_else(|| if_outdated(Awaited::Stream)),
+            MapKind::List => if_unclaimed(Awaited::List).or_else(group_reader),
+            MapKind::SortedSet => if_unclaimed(Awaited::SortedSet).or_else(group_reader),
+            MapKind::Hash | MapKind::Set => group_reader(),
         }
+    }
+
+    /// The first waiter of this kind.
+    fn first(&self, awaited: Awaited) -> Option<Place> {
+        let lowest =
+            Place { awaited, attempt: Index::ZERO, ticket: Ticket::default(), link: ClientId(0) };
+        self.places.range(lowest..).next().copied().filter(|place| place.awaited == awaited)
     }
 }
