@@ -70,7 +70,8 @@ impl Certificate {
     /// The nodes and users of this cluster, or of any, for which it is. Usually one. `cluster` is written
     /// as by [`cluster_label`](super::cluster_label).
     pub fn holders<'a>(&'a self, cluster: Option<&'a str>) -> impl Iterator<Item = &'a Holder> {
-        let is_ours = move |name: &&CertificateName| cluster.is_none_or(|it| name.cluster() == it);
+        let is_ours =
+            move |name: &&CertificateName| cluster.is_none_or(|cluster| name.cluster() == cluster);
         let named = self.names.iter().filter(is_ours).map(CertificateName::holder);
         named.chain(self.listed.iter().map(|(holder, _)| holder))
     }
@@ -113,10 +114,10 @@ impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let listed = self.listed.iter().map(|(holder, name)| format!("{holder} ({name})"));
         let names: Vec<String> = self.names.iter().map(ToString::to_string).chain(listed).collect();
-        match names.is_empty() {
-            true => write!(f, "neither a node nor a user (it has {})", self.unknown),
-            false => f.write_str(&names.join(", ")),
+        if names.is_empty() {
+            return write!(f, "neither a node nor a user (it has {})", self.unknown);
         }
+        f.write_str(&names.join(", "))
     }
 }
 

@@ -79,8 +79,8 @@ impl Credentials {
             .allow_unauthenticated()
             .build()
             .map_err(|error| files.unverifying(&error))?;
-        let (algorithms, names) =
-            (provider.signature_verification_algorithms, Arc::new(names.clone()));
+        let algorithms = provider.signature_verification_algorithms;
+        let names = Arc::new(names.clone());
         let verifier =
             NodeVerifier { roots, algorithms, callers: callers.clone(), names: names.clone() };
         let own = Own::load(files, &cas, &verifier)?;
@@ -107,9 +107,12 @@ impl Credentials {
         name: &CertificateName,
     ) -> Result<Credentials, LoadError> {
         let credentials = Credentials::load_with(files, names)?;
-        let (holder, cluster) = (name.holder(), name.cluster());
+        let holder = name.holder();
+        let cluster = name.cluster();
         match (&files.own, &credentials.certificate) {
-            (Some((path, _)), Some(own)) if !own.holders(Some(cluster)).any(|it| it == holder) => {
+            (Some((path, _)), Some(own))
+                if !own.holders(Some(cluster)).any(|named| named == holder) =>
+            {
                 let wanted = match holder {
                     _ if !names.are_given() => format!("the subject alternative name DNS:{name}"),
                     Holder::Node(id) => names.of_node(*id).join(" or "),
@@ -147,9 +150,12 @@ impl Credentials {
     pub fn verify_again(&self, session: &Session) -> Result<(), Failure> {
         let Some(certificates) = session.certificates() else { return Ok(()) };
         self.verify(certificates)?;
-        let now = Certificate::read(certificates, &[], &self.names).ok();
-        let is_kept = |holder| now.iter().flat_map(|it| it.holders(None)).any(|it| it == holder);
-        match session.peer().and_then(|peer| peer.holders(None).find(|it| !is_kept(*it))) {
+        // The rules for names may have changed since the handshake. The certificate must still be
+        // for the same holders.
+        let by_new_rules = Certificate::read(certificates, &[], &self.names).ok();
+        let new_holders = || by_new_rules.iter().flat_map(|certificate| certificate.holders(None));
+        let is_lost = |holder: &&Holder| !new_holders().any(|kept| kept == *holder);
+        match session.peer().and_then(|peer| peer.holders(None).find(is_lost)) {
             Some(holder) => Err(Failure::Refused(format!(
                 "the other side's certificate is no longer one of {holder}: NodeNames or UserNames \
                  in [Tls] has changed"
@@ -212,12 +218,16 @@ impl Own<'_> {
     ) -> Result<Option<Own<'a>>, LoadError> {
         let Some((path, key_path)) = &files.own else { return Ok(None) };
         let own = Own::read(path, key_path, cas, &verifier.names)?;
-        let (certificate, chain) = (&own.certificate, &own.chain);
-        // At a time when it is valid, so that its end hides nothing else.
-        let (first, rest, then) = (&chain[0], &chain[1..], certificate.validity().last_accepted());
-        let result = match certificate.holders(None).any(|it| matches!(it, Holder::Node(_))) {
-            true => verifier.verify_chain(first, rest, then),
-            false => verifier.callers.verify_client_cert(first, rest, then).map(drop),
+        let first = &own.chain[0];
+        let rest = &own.chain[1..];
+        // It is verified at a time when it is valid, so that its expiry hides no other problem.
+        let valid_at = own.certificate.validity().last_accepted();
+        let is_of_node =
+            own.certificate.holders(None).any(|holder| matches!(holder, Holder::Node(_)));
+        let result = if is_of_node {
+            verifier.verify_chain(first, rest, valid_at)
+        } else {
+            verifier.callers.verify_client_cert(first, rest, valid_at).map(drop)
         };
         match result {
             Err(error) if !is_about_time(&error) => {

@@ -32,15 +32,17 @@ struct State<T> {
 struct Source<T> {
     paths: Vec<PathBuf>,
     load: Load<T>,
-    /// The stamp of the files when they were last read.
+    /// What the files' metadata were when they were last read. Another stamp means that they have
+    /// changed.
     stamp: Stamp,
-    checked: Instant,
+    checked_at: Instant,
+    /// Set if the last attempt to load them has failed.
     failed: Option<Failed>,
 }
 
 struct Failed {
     error: LoadError,
-    at: Instant,
+    failed_at: Instant,
     is_logged: bool,
 }
 
@@ -60,10 +62,12 @@ impl<T> Followed<T> {
         if paths.iter().any(is_pipe) {
             return load().map(Followed::fixed);
         }
+        // The stamp is taken first, so that a change during the load is noticed later.
         let stamp = Stamp::of(&paths);
         let value = load()?;
-        let (load, checked) = (Box::new(load), Instant::now());
-        Ok(Followed::of(value, Some(Source { paths, load, stamp, checked, failed: None })))
+        let source =
+            Source { paths, load: Box::new(load), stamp, checked_at: Instant::now(), failed: None };
+        Ok(Followed::of(value, Some(source)))
     }
 
     fn of(value: T, source: Option<Source<T>>) -> Followed<T> {
@@ -77,10 +81,16 @@ impl<T> Followed<T> {
         read(&state.value)
     }
 
+    /// Loads the files if they have changed.
+    pub(crate) fn refresh(&self) {
+        self.lock().check();
+    }
+
     /// A number that rises when the value is replaced. It is cheap enough for each request.
     pub(crate) fn revision(&self) -> u64 {
         let mut state = self.lock();
-        if state.source.as_ref().is_some_and(|source| source.checked.elapsed() >= CHECK_INTERVAL) {
+        if state.source.as_ref().is_some_and(|source| source.checked_at.elapsed() >= CHECK_INTERVAL)
+        {
             state.check();
         }
         state.revision
@@ -112,10 +122,13 @@ impl<T> State<T> {
     /// Loads the files if they have changed.
     fn check(&mut self) {
         let Some(source) = &mut self.source else { return };
-        source.checked = Instant::now();
-        let is_due = |failed: &Failed| failed.at.elapsed() >= RETRY_INTERVAL;
-        if source.failed.as_ref().is_some_and(is_due) || Stamp::of(&source.paths) != source.stamp {
-            // A failure that lasts is logged.
+        source.checked_at = Instant::now();
+        let is_retry_due = source
+            .failed
+            .as_ref()
+            .is_some_and(|failed| failed.failed_at.elapsed() >= RETRY_INTERVAL);
+        if is_retry_due || Stamp::of(&source.paths) != source.stamp {
+            // The earlier value stays, and `load` logs a failure that lasts.
             let _ = self.load();
         }
     }
@@ -123,23 +136,44 @@ impl<T> State<T> {
     fn load(&mut self) -> Result<(), LoadError> {
         let Some(source) = &mut self.source else { return Ok(()) };
         let stamp = Stamp::of(&source.paths);
-        let is_unchanged = std::mem::replace(&mut source.stamp, stamp) == source.stamp;
-        let earlier = source.failed.take().filter(|_| is_unchanged);
+        if stamp != source.stamp {
+            // An earlier failure was about other contents.
+            source.failed = None;
+            source.stamp = stamp;
+        }
         match (source.load)() {
             Ok(value) => {
+                source.failed = None;
                 self.value = value;
                 self.revision += 1;
                 Ok(())
             }
             Err(error) => {
-                // A file that is being written, or a certificate whose key follows, fails only once.
-                let earlier = earlier.filter(|earlier| earlier.error == error);
-                if earlier.as_ref().is_some_and(|earlier| !earlier.is_logged) {
+                source.note_failure(&error);
+                Err(error)
+            }
+        }
+    }
+}
+
+impl<T> Source<T> {
+    /// Logs a failure when it happens for the second time. A file that is being written, or a
+    /// certificate whose key follows, fails only once.
+    fn note_failure(&mut self, error: &LoadError) {
+        match &mut self.failed {
+            Some(earlier) if earlier.error == *error => {
+                if !earlier.is_logged {
                     log::warn!("{error}; what was loaded earlier stays in use");
                 }
-                let (at, is_logged) = (Instant::now(), earlier.is_some());
-                source.failed = Some(Failed { error: error.clone(), at, is_logged });
-                Err(error)
+                earlier.is_logged = true;
+                earlier.failed_at = Instant::now();
+            }
+            _ => {
+                self.failed = Some(Failed {
+                    error: error.clone(),
+                    failed_at: Instant::now(),
+                    is_logged: false,
+                })
             }
         }
     }

@@ -49,7 +49,7 @@ pub(super) fn of_certificate(reason: &CertificateError) -> &'static str {
     }
 }
 
-/// The same for the errors that come from webpki as they are.
+/// Like [`of_certificate`], for an error of webpki that rustls passes on without a variant of its own.
 pub(super) fn of_chain(reason: &webpki::Error) -> &'static str {
     use webpki::Error as Reason;
     match reason {
@@ -126,7 +126,7 @@ pub(super) fn of_list(reason: &CertRevocationListError) -> &'static str {
     }
 }
 
-/// The same for the errors that come from webpki as they are.
+/// Like [`of_list`], for an error of webpki that rustls passes on without a variant of its own.
 pub(super) const fn of_unread_list(reason: &webpki::Error) -> &'static str {
     use webpki::Error as Reason;
     match reason {

@@ -1,19 +1,56 @@
-//! The names of a certificate's subject. webpki tells neither the Common Name nor all kinds of subject
-//! alternative names.
+//! Reads the names of a certificate's subject. webpki tells neither the Common Name nor all kinds
+//! of subject alternative names.
+//!
+//! A certificate is DER: nested *elements*, each a tag, a length and a value. These are the parts
+//! of RFC 5280 that matter here:
+//!
+//! ```text
+//! Certificate       = SEQUENCE { signed part, algorithm, signature }
+//! signed part       = SEQUENCE { …, subject, …, [3] SEQUENCE OF Extension }
+//! subject           = SEQUENCE OF SET OF SEQUENCE { object identifier, text }
+//! Extension         = SEQUENCE { object identifier, critical (optional), OCTET STRING }
+//! alternative names = SEQUENCE OF names, in the OCTET STRING of their extension
+//! ```
 
 use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-/// The tag and the value of the attribute's identifier, 2.5.4.3.
-const COMMON_NAME: (u8, &[u8]) = (0x06, &[0x55, 0x04, 0x03]);
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Element<'a> {
+    tag: u8,
+    value: &'a [u8],
+}
 
-/// The same for the extension with the subject alternative names, 2.5.29.17.
-const ALTERNATIVE_NAMES: (u8, &[u8]) = (0x06, &[0x55, 0x1d, 0x11]);
+const OBJECT_IDENTIFIER_TAG: u8 = 0x06;
+const UTF8_STRING_TAG: u8 = 0x0c;
 
-/// The tag of a certificate's extensions.
-const EXTENSIONS: u8 = 0xa3;
+/// The tags of `UTF8String`, `PrintableString`, `TeletexString` and `IA5String`.
+const TEXT_TAGS: [u8; 4] = [UTF8_STRING_TAG, 0x13, 0x14, 0x16];
+
+/// The tag `[3]`, of a certificate's extensions.
+const EXTENSIONS_TAG: u8 = 0xa3;
+
+/// The tags of the kinds of alternative names.
+const EMAIL_TAG: u8 = 0x81;
+const DNS_TAG: u8 = 0x82;
+const URI_TAG: u8 = 0x86;
+const IP_ADDRESS_TAG: u8 = 0x87;
+
+/// A length up to this is one byte.
+const MAX_SHORT_LENGTH: u8 = 0x7f;
+
+/// A longer one begins with one of these, which says how many bytes of it follow.
+const ONE_LENGTH_BYTE: u8 = 0x81;
+const TWO_LENGTH_BYTES: u8 = 0x82;
+
+/// The object identifier 2.5.4.3.
+const COMMON_NAME: Element<'_> = Element { tag: OBJECT_IDENTIFIER_TAG, value: &[0x55, 0x04, 0x03] };
+
+/// The object identifier 2.5.29.17.
+const ALTERNATIVE_NAMES: Element<'_> =
+    Element { tag: OBJECT_IDENTIFIER_TAG, value: &[0x55, 0x1d, 0x11] };
 
 /// The most subject alternative names that are read from one certificate.
 const MAX_NAMES: usize = 256;
@@ -22,14 +59,15 @@ const MAX_NAMES: usize = 256;
 const SHOWN_NAMES: usize = 4;
 const SHOWN_CHARACTERS: usize = 128;
 
-/// The tags of `UTF8String`, `PrintableString`, `TeletexString` and `IA5String`.
-const TEXT_TAGS: [u8; 4] = [0x0c, 0x13, 0x14, 0x16];
-
 /// All names, each with its kind, as `DNS:db.example.com` or `CN:Ann`.
 pub(super) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let alternative = alternative_names(certificate).unwrap_or_default();
-    let alternative = alternative.into_iter().take(MAX_NAMES).filter_map(written);
-    alternative.chain(common_name(certificate).map(|name| format!("CN:{name}"))).collect()
+    let mut names: Vec<String> =
+        alternative.into_iter().take(MAX_NAMES).filter_map(name_as_text).collect();
+    if let Some(name) = common_name(certificate) {
+        names.push(format!("CN:{name}"));
+    }
+    names
 }
 
 /// Writes names for a message.
@@ -43,67 +81,78 @@ pub(super) fn shown(names: &[String]) -> String {
     }
 }
 
-/// A certificate begins with its signed part, which ends with the extensions. The value of an extension
-/// is its last element.
-fn alternative_names(certificate: &[u8]) -> Option<Vec<(u8, &[u8])>> {
-    let signed = elements(inside(certificate)?.first()?.1)?;
-    let (_, extensions) = signed.into_iter().find(|(tag, _)| *tag == EXTENSIONS)?;
-    inside(extensions)?.into_iter().find_map(|(_, extension)| match elements(extension)?[..] {
-        [ALTERNATIVE_NAMES, .., (_, value)] => inside(value),
-        _ => None,
+fn alternative_names(certificate: &[u8]) -> Option<Vec<Element<'_>>> {
+    let signed_part = *sequence_items(certificate)?.first()?;
+    let fields = elements(signed_part.value)?;
+    let extensions = fields.into_iter().find(|field| field.tag == EXTENSIONS_TAG)?;
+    sequence_items(extensions.value)?.into_iter().find_map(|extension| {
+        match elements(extension.value)?[..] {
+            [ALTERNATIVE_NAMES, .., octet_string] => sequence_items(octet_string.value),
+            _ => None,
+        }
     })
 }
 
-fn written((tag, value): (u8, &[u8])) -> Option<String> {
-    let kind = match tag {
-        0x81 => "email",
-        0x82 => "DNS",
-        0x86 => "URI",
-        0x87 => {
-            let short = <[u8; 4]>::try_from(value).map(IpAddr::from);
-            let address = short.or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from));
-            return Some(format!("IP:{}", address.ok()?));
-        }
+/// An alternative name with its kind; `None` for a kind that isn't supported.
+fn name_as_text(name: Element<'_>) -> Option<String> {
+    let kind = match name.tag {
+        EMAIL_TAG => "email",
+        DNS_TAG => "DNS",
+        URI_TAG => "URI",
+        IP_ADDRESS_TAG => return Some(format!("IP:{}", ip_address(name.value)?)),
         _ => return None,
     };
-    Some(format!("{kind}:{}", str::from_utf8(value).ok()?))
+    let text = str::from_utf8(name.value).ok()?;
+    Some(format!("{kind}:{text}"))
+}
+
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    if let Ok(version_4) = <[u8; 4]>::try_from(bytes) {
+        return Some(version_4.into());
+    }
+    let version_6 = <[u8; 16]>::try_from(bytes).ok()?;
+    Some(version_6.into())
 }
 
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    in_subject(EndEntityCert::try_from(certificate).ok()?.subject()).map(str::to_owned)
+    let certificate = EndEntityCert::try_from(certificate).ok()?;
+    common_name_in(certificate.subject()).map(str::to_owned)
 }
 
-/// A subject is a list of sets of pairs. Of several Common Names the last one counts, as in etcd.
-fn in_subject(subject: &[u8]) -> Option<&str> {
-    let mut found = None;
-    for (_, set) in elements(subject)? {
-        for (_, pair) in elements(set)? {
-            if let [COMMON_NAME, value] = elements(pair)?[..] {
-                found = Some(value);
+/// Of several Common Names in a subject the last one counts, as in etcd.
+fn common_name_in(subject: &[u8]) -> Option<&str> {
+    let mut last = None;
+    for set in elements(subject)? {
+        for attribute in elements(set.value)? {
+            if let [COMMON_NAME, text] = elements(attribute.value)?[..] {
+                last = Some(text);
             }
         }
     }
-    str::from_utf8(found.filter(|(tag, _)| TEXT_TAGS.contains(tag))?.1).ok()
+    let text = last.filter(|text| TEXT_TAGS.contains(&text.tag))?;
+    str::from_utf8(text.value).ok()
 }
 
-/// The elements within the first one.
-fn inside(der: &[u8]) -> Option<Vec<(u8, &[u8])>> {
-    elements(elements(der)?.first()?.1)
+/// The elements within the sequence with which these bytes begin.
+fn sequence_items(der: &[u8]) -> Option<Vec<Element<'_>>> {
+    let sequence = *elements(der)?.first()?;
+    elements(sequence.value)
 }
 
-/// The tags and values of DER elements that follow each other.
-fn elements(mut der: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+/// Splits bytes into the elements that follow each other in them; `None` if they are malformed.
+fn elements(mut der: &[u8]) -> Option<Vec<Element<'_>>> {
     let mut elements = Vec::new();
-    while let Some((tag, rest)) = der.split_first() {
-        let (length, rest) = match rest {
-            [length, rest @ ..] if *length < 0x80 => (u16::from(*length), rest),
-            [0x81, length, rest @ ..] => (u16::from(*length), rest),
-            [0x82, high, low, rest @ ..] => (u16::from_be_bytes([*high, *low]), rest),
+    while let Some((&tag, after_tag)) = der.split_first() {
+        let (length, after_length) = match after_tag {
+            [length @ ..=MAX_SHORT_LENGTH, rest @ ..] | [ONE_LENGTH_BYTE, length, rest @ ..] => {
+                (u16::from(*length), rest)
+            }
+            [TWO_LENGTH_BYTES, high, low, rest @ ..] => (u16::from_be_bytes([*high, *low]), rest),
             _ => return None,
         };
-        let (value, rest) = rest.split_at_checked(length.into())?;
-        elements.push((*tag, value));
-        der = rest;
+        let (value, after_value) = after_length.split_at_checked(length.into())?;
+        elements.push(Element { tag, value });
+        der = after_value;
     }
     Some(elements)
 }
@@ -112,34 +161,44 @@ fn elements(mut der: &[u8]) -> Option<Vec<(u8, &[u8])>> {
 mod tests {
     use super::*;
 
+    /// The last numbers of the object identifiers 2.5.4.3 and 2.5.4.10.
+    const CN: u8 = 3;
     const ORGANIZATION: u8 = 10;
+
+    const UTF16_STRING_TAG: u8 = 0x1e;
+    const SEQUENCE_TAG: u8 = 0x30;
+    const SET_TAG: u8 = 0x31;
 
     fn element(tag: u8, value: &[u8]) -> Vec<u8> {
         let length = match (value.len() as u16).to_be_bytes() {
-            [0, short @ ..0x80] => vec![short],
-            [0, low] => vec![0x81, low],
-            [high, low] => vec![0x82, high, low],
+            [0, short @ ..=MAX_SHORT_LENGTH] => vec![short],
+            [0, low] => vec![ONE_LENGTH_BYTE, low],
+            [high, low] => vec![TWO_LENGTH_BYTES, high, low],
         };
         [&[tag], &length[..], value].concat()
     }
 
-    fn attribute(kind: u8, tag: u8, text: &[u8]) -> Vec<u8> {
-        let pair = [element(0x06, &[0x55, 0x04, kind]), element(tag, text)].concat();
-        element(0x31, &element(0x30, &pair))
+    fn attribute(kind: u8, text_tag: u8, text: &[u8]) -> Vec<u8> {
+        let identifier = element(OBJECT_IDENTIFIER_TAG, &[0x55, 0x04, kind]);
+        let pair = [identifier, element(text_tag, text)].concat();
+        element(SET_TAG, &element(SEQUENCE_TAG, &pair))
     }
 
     #[test]
     fn the_last_common_name_counts_and_no_text_within_another_attribute() {
-        let [ann, root] = [&b"ann"[..], b"root"].map(|name| attribute(3, 0x0c, name));
-        for length in [0, 150, 300] {
-            let other = attribute(ORGANIZATION, 0x0c, &[&root[..], &vec![b'x'; length]].concat());
-            assert_eq!(in_subject(&other), None);
-            assert_eq!(in_subject(&[&root[..], &other, &ann, &other].concat()), Some("ann"));
+        let ann = attribute(CN, UTF8_STRING_TAG, b"ann");
+        let root = attribute(CN, UTF8_STRING_TAG, b"root");
+        // The padding gives each form of a length.
+        for padding in [0, 150, 300] {
+            let looks_like_root = [&root[..], &vec![b'x'; padding]].concat();
+            let other = attribute(ORGANIZATION, UTF8_STRING_TAG, &looks_like_root);
+            assert_eq!(common_name_in(&other), None);
+            assert_eq!(common_name_in(&[&root[..], &other, &ann, &other].concat()), Some("ann"));
         }
-        let in_utf16 = attribute(3, 0x1e, b"root");
-        assert_eq!(in_subject(&[&ann[..], &in_utf16].concat()), None);
+        let in_utf16 = attribute(CN, UTF16_STRING_TAG, b"root");
+        assert_eq!(common_name_in(&[&ann[..], &in_utf16].concat()), None);
         for end in 1..ann.len() {
-            assert_eq!(in_subject(&[&root[..], &ann[..end]].concat()), None);
+            assert_eq!(common_name_in(&[&root[..], &ann[..end]].concat()), None);
         }
     }
 }

@@ -6,12 +6,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
-/// The warning begins when one of so many parts of a certificate's lifetime is left. Programs that renew
-/// short-lived certificates do so earlier, so these cause no warning.
-const WARNING_PARTS: u64 = 10;
+const SECONDS_PER_HOUR: u64 = 3600;
 
-/// The longest time of a warning, in seconds.
-const MAX_WARNING_SECONDS: u64 = 30 * 24 * 3600;
+/// The warning begins when a certificate's lifetime divided by this is left. Programs that renew
+/// short-lived certificates do so earlier, so these cause no warning.
+const WARNING_DIVISOR: u64 = 10;
+
+/// But it begins at most 30 days before the end.
+const MAX_WARNING_SECONDS: u64 = 30 * 24 * SECONDS_PER_HOUR;
 
 /// The most certificates of a chain that are read.
 const MAX_CHAIN: usize = 16;
@@ -19,21 +21,24 @@ const MAX_CHAIN: usize = 16;
 /// When a certificate and the CAs that it depends on are valid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Validity {
-    /// At least one. Each is followed by that of its issuer.
+    /// The period of the certificate, followed by those of its issuers up to the CA. There is at
+    /// least one.
     periods: Vec<Period>,
+    /// The file that warnings name.
     file: Option<PathBuf>,
 }
 
-/// The first and the last second in which one certificate is valid.
+/// The first and the last second in which one certificate is valid, counted from 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Period {
-    of: Part,
+    role: ChainRole,
     begin: u64,
     end: u64,
 }
 
+/// The place of a certificate in its chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Part {
+enum ChainRole {
     Certificate,
     Intermediate,
     /// Nodes and their clients trust it even after its end. But it can't issue certificates any more,
@@ -42,7 +47,7 @@ enum Part {
 }
 
 impl Validity {
-    /// That of the first certificate of `chain`, and of its issuers there and in `cas`. Other
+    /// The validity of the first certificate of `chain`, and of its issuers there and in `cas`. Other
     /// certificates don't count.
     pub(super) fn of_chain(
         chain: &[CertificateDer<'_>],
@@ -50,30 +55,37 @@ impl Validity {
     ) -> Result<Validity, webpki::Error> {
         let (first, rest) = chain.split_first().ok_or(webpki::Error::BadDer)?;
         let first = EndEntityCert::try_from(first)?;
-        let mut periods = vec![Period::read(&first, Part::Certificate)?];
-        let mut intermediates = read_all(&rest[..rest.len().min(MAX_CHAIN)], Part::Intermediate);
-        let mut cas = read_all(cas, Part::Ca);
-        let mut issuer = first.issuer().to_vec();
-        while let Some((certificate, period)) =
-            take_named(&mut cas, &issuer).or_else(|| take_named(&mut intermediates, &issuer))
-        {
-            if period.of == Part::Ca || certificate.issuer() == certificate.subject() {
-                periods.push(Period { of: Part::Ca, ..period });
+        let mut periods = vec![Period::read(&first, ChainRole::Certificate)?];
+        let mut intermediates =
+            read_issuers(&rest[..rest.len().min(MAX_CHAIN)], ChainRole::Intermediate);
+        let mut cas = read_issuers(cas, ChainRole::Ca);
+
+        // Follow the names of the issuers upwards. Each issuer is taken from its list, so even a
+        // cycle ends.
+        let mut name = first.issuer().to_vec();
+        loop {
+            let issuer =
+                take_issuer(&mut cas, &name).or_else(|| take_issuer(&mut intermediates, &name));
+            let Some(Issuer { certificate, period }) = issuer else { break };
+            let is_self_signed = certificate.issuer() == certificate.subject();
+            if period.role == ChainRole::Ca || is_self_signed {
+                periods.push(Period { role: ChainRole::Ca, ..period });
                 break;
             }
             periods.push(period);
-            issuer = certificate.issuer().to_vec();
+            name = certificate.issuer().to_vec();
         }
         Ok(Validity { periods, file: None })
     }
 
-    /// That of the CA that lasts longest. The others may be on their way out.
+    /// The validity of the CA that lasts longest. The others may be on their way out.
     pub(super) fn of_cas(cas: &[CertificateDer<'_>]) -> Option<Validity> {
-        let periods = read_all(cas, Part::Ca).into_iter().map(|(_, period)| period);
-        Some(Validity { periods: vec![periods.max_by_key(|period| period.end)?], file: None })
+        let periods = read_issuers(cas, ChainRole::Ca).into_iter().map(|issuer| issuer.period);
+        let longest_lasting = periods.max_by_key(|period| period.end)?;
+        Some(Validity { periods: vec![longest_lasting], file: None })
     }
 
-    /// The same, for warnings that name this file.
+    /// Lets its warnings name this file.
     pub(super) fn in_file(self, file: &Path) -> Validity {
         Validity { file: Some(file.to_owned()), ..self }
     }
@@ -102,8 +114,9 @@ impl Validity {
         self.verified().all(|period| (period.begin..=period.end).contains(&seconds(now)))
     }
 
+    /// The periods that a handshake checks.
     fn verified(&self) -> impl Iterator<Item = &Period> {
-        self.periods.iter().filter(|period| period.of != Part::Ca)
+        self.periods.iter().filter(|period| period.role != ChainRole::Ca)
     }
 
     /// Says which certificate isn't valid or ends soon, if one does. Soon is within a tenth of its
@@ -111,25 +124,33 @@ impl Validity {
     #[must_use]
     pub fn problem(&self, now: SystemTime) -> Option<String> {
         let now = seconds(now);
-        // Whoever renews the certificate goes by its lifetime, even if a CA has a shorter one.
-        let warning = |period: &Period| {
-            let lifetime = period.lifetime().max(self.periods[0].lifetime());
-            (lifetime / WARNING_PARTS).min(MAX_WARNING_SECONDS)
+        // Of those that end together, report the issuer: a certificate can't be renewed before its CA.
+        let issuers_first = self.periods.iter().rev();
+        let troubled = issuers_first
+            .filter(|period| now < period.begin || now + self.warning_time(period) > period.end);
+        // One that isn't valid yet is the most urgent, then the one that ends first.
+        let period =
+            troubled.min_by_key(|period| if now < period.begin { 0 } else { period.end })?;
+        let what = match period.role {
+            ChainRole::Certificate => "its certificate",
+            ChainRole::Intermediate => "its intermediate CA",
+            ChainRole::Ca => "its CA",
         };
-        let is_due = |period: &&Period| now < period.begin || now + warning(period) > period.end;
-        // A certificate that ends with its CA can't be renewed before that one.
-        let due = self.periods.iter().rev().filter(is_due);
-        let period = due.min_by_key(|period| if now < period.begin { 0 } else { period.end })?;
-        let what = match period.of {
-            Part::Certificate => "its certificate",
-            Part::Intermediate => "its intermediate CA",
-            Part::Ca => "its CA",
-        };
-        Some(match period.end.checked_sub(now) {
-            _ if now < period.begin => format!("{what} isn't valid yet: check this host's clock"),
-            Some(left) => format!("{what} expires in {}: renew it", time_left(left)),
-            None => format!("{what} has expired: renew it"),
+        Some(if now < period.begin {
+            format!("{what} isn't valid yet: check this host's clock")
+        } else if now <= period.end {
+            format!("{what} expires in {}: renew it", time_left(period.end - now))
+        } else {
+            format!("{what} has expired: renew it")
         })
+    }
+
+    /// How many seconds before the end of a period its warning begins.
+    fn warning_time(&self, period: &Period) -> u64 {
+        // The operator renews by the lifetime of the certificate itself, even if a CA has a shorter
+        // one.
+        let lifetime = period.lifetime().max(self.periods[0].lifetime());
+        (lifetime / WARNING_DIVISOR).min(MAX_WARNING_SECONDS)
     }
 
     /// The [problem](Validity::problem), after the name of the certificate's file if it has one.
@@ -144,21 +165,22 @@ impl Validity {
 }
 
 impl Period {
-    /// The library tells the times only as the reasons why a certificate isn't valid earlier and later. It
-    /// checks that before anything else, so this costs no signature.
-    fn read(certificate: &EndEntityCert<'_>, of: Part) -> Result<Period, webpki::Error> {
-        let refusal = |seconds| {
-            let at = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+    /// webpki has no accessor for these times, but its errors name them. So this verifies the
+    /// certificate at the earliest and at the latest possible time. webpki checks the time before
+    /// anything else, so that costs no signature.
+    fn read(certificate: &EndEntityCert<'_>, role: ChainRole) -> Result<Period, webpki::Error> {
+        let error_at = |seconds| {
+            let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             let usage = KeyUsage::client_auth();
-            certificate.verify_for_usage(&[], &[], &[], at, usage, None, None).err()
+            certificate.verify_for_usage(&[], &[], &[], time, usage, None, None).err()
         };
-        let begin = match refusal(0) {
+        let begin = match error_at(0) {
             Some(webpki::Error::CertNotValidYet { not_before, .. }) => not_before.as_secs(),
             _ => 0,
         };
-        match refusal(u64::MAX) {
+        match error_at(u64::MAX) {
             Some(webpki::Error::CertExpired { not_after, .. }) => {
-                Ok(Period { of, begin, end: not_after.as_secs() })
+                Ok(Period { role, begin, end: not_after.as_secs() })
             }
             other => Err(other.unwrap_or(webpki::Error::BadDerTime)),
         }
@@ -169,30 +191,37 @@ impl Period {
     }
 }
 
-type Issuer<'a> = (EndEntityCert<'a>, Period);
+/// The certificate of a CA or an intermediate CA.
+struct Issuer<'a> {
+    certificate: EndEntityCert<'a>,
+    period: Period,
+}
 
-/// Those of the certificates that can be read.
-fn read_all<'a>(certificates: &'a [CertificateDer<'a>], of: Part) -> Vec<Issuer<'a>> {
+/// Parses certificates, and skips those that can't be read.
+fn read_issuers<'a>(certificates: &'a [CertificateDer<'a>], role: ChainRole) -> Vec<Issuer<'a>> {
     let read = |der| {
         let certificate = EndEntityCert::try_from(der).ok()?;
-        let period = Period::read(&certificate, of).ok()?;
-        Some((certificate, period))
+        let period = Period::read(&certificate, role).ok()?;
+        Some(Issuer { certificate, period })
     };
     certificates.iter().filter_map(read).collect()
 }
 
-/// Takes the issuer with this name. If it was renewed, the first begin and the last end count.
-fn take_named<'a>(issuers: &mut Vec<Issuer<'a>>, name: &[u8]) -> Option<Issuer<'a>> {
-    let named = issuers.iter().enumerate().filter(|(_, (issuer, _))| issuer.subject() == name);
-    let begin = named.clone().map(|(_, (_, period))| period.begin).min()?;
-    let (place, _) = named.max_by_key(|(_, (_, period))| period.end)?;
-    let (issuer, period) = issuers.swap_remove(place);
-    Some((issuer, Period { begin, ..period }))
+/// Takes the issuer with this name from the list. If it was renewed, there are several: then the
+/// first begin and the last end count.
+fn take_issuer<'a>(issuers: &mut Vec<Issuer<'a>>, name: &[u8]) -> Option<Issuer<'a>> {
+    let named =
+        issuers.iter().enumerate().filter(|(_, issuer)| issuer.certificate.subject() == name);
+    let first_begin = named.clone().map(|(_, issuer)| issuer.period.begin).min()?;
+    let (position, _) = named.max_by_key(|(_, issuer)| issuer.period.end)?;
+    let mut longest_lasting = issuers.swap_remove(position);
+    longest_lasting.period.begin = first_begin;
+    Some(longest_lasting)
 }
 
 /// The text changes at most once an hour, since each new one is logged.
 fn time_left(seconds: u64) -> String {
-    match seconds / 3600 {
+    match seconds / SECONDS_PER_HOUR {
         0 => "less than an hour".to_owned(),
         1 => "one hour".to_owned(),
         hours @ 2..48 => format!("{hours} hours"),

@@ -119,7 +119,8 @@ impl NodeVerifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         self.callers.verify_client_cert(first, rest, now)?;
-        let (first, algorithms) = (ParsedCertificate::try_from(first)?, self.algorithms.all);
+        let first = ParsedCertificate::try_from(first)?;
+        let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&first, &self.roots, rest, now, algorithms)
     }
 }

@@ -9,13 +9,15 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 #[test]
 fn the_warning_begins_with_the_last_tenth_of_the_lifetime_and_30_days_before_the_end_at_most() {
-    let (authority, now) = (Authority::new("CA"), SystemTime::now());
+    let authority = Authority::new("CA");
+    let now = SystemTime::now();
     for (lifetime, warning, left) in [
         (365 * DAY, 30 * DAY, "29 days"),
         (20 * DAY, 2 * DAY, "47 hours"),
         (HOUR, HOUR / 10, "less than an hour"),
     ] {
-        let (end, minute) = (now + lifetime, HOUR / 60);
+        let end = now + lifetime;
+        let minute = HOUR / 60;
         let credentials = credentials(&authority, Some(&authority.issue_between(ONE, 1, now, end)));
         let problem = |at| credentials.validity().problem(at);
         assert_eq!([problem(now), problem(end - warning - minute)], [None, None]);
@@ -31,7 +33,8 @@ fn the_warning_begins_with_the_last_tenth_of_the_lifetime_and_30_days_before_the
 
 #[test]
 fn an_intermediate_ca_counts_if_the_certificate_depends_on_it() {
-    let (root, now) = (Authority::new("root"), SystemTime::now());
+    let root = Authority::new("root");
+    let now = SystemTime::now();
     let intermediate = Authority::until("intermediate", now + 10 * DAY + HOUR, Some(&root));
     let unused = Authority::until("unused", now - DAY, Some(&root));
     let mut issued = intermediate.issue(ONE, 1);
@@ -45,7 +48,8 @@ fn an_intermediate_ca_counts_if_the_certificate_depends_on_it() {
 
 #[test]
 fn the_renewal_of_an_intermediate_ca_may_be_in_the_file_before_it_begins() {
-    let (root, now) = (Authority::new("root"), SystemTime::now());
+    let root = Authority::new("root");
+    let now = SystemTime::now();
     let intermediate = Authority::until("intermediate", now + 3000 * DAY, Some(&root));
     let renewal = Authority::between("intermediate", now + DAY, now + 3300 * DAY, Some(&root));
     let mut issued = intermediate.issue(ONE, 1);
@@ -57,8 +61,10 @@ fn the_renewal_of_an_intermediate_ca_may_be_in_the_file_before_it_begins() {
 
 #[test]
 fn the_ca_counts_but_not_one_that_was_replaced() {
-    let (directory, now) = (TempDir::new().unwrap(), SystemTime::now());
-    let (old, new) = (Authority::until("old", now + 3 * DAY + HOUR, None), Authority::new("new"));
+    let directory = TempDir::new().unwrap();
+    let now = SystemTime::now();
+    let old = Authority::until("old", now + 3 * DAY + HOUR, None);
+    let new = Authority::new("new");
     let validity = |issued: Option<Issued>, cas: String| {
         let files = files(directory.path(), &old, issued.as_ref());
         write(&files.ca, &cas);
