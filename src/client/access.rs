@@ -128,7 +128,9 @@ impl Access {
     /// As for [`Access::tls_files`].
     #[cfg(feature = "tls")]
     pub fn tls_files_with(self, files: Files, names: Names) -> Result<Access, AccessError> {
-        let (paths, names) = (files.paths().cloned().collect(), Arc::new(Mutex::new(names)));
+        let paths = files.paths().cloned().collect();
+        // The loader shares the names, so that each reload uses the latest ones.
+        let names = Arc::new(Mutex::new(names));
         let shared = Arc::clone(&names);
         let load = move || {
             Credentials::load_with(&files, &shared.lock().unwrap_or_else(PoisonError::into_inner))
@@ -172,7 +174,8 @@ impl Access {
 
     /// The same TLS credentials, without a claim to be another user than they name.
     pub(super) fn without_claim(mut self) -> Access {
-        (self.token, self.on_behalf_of) = (None, None);
+        self.token = None;
+        self.on_behalf_of = None;
         self
     }
 
@@ -214,8 +217,12 @@ impl Access {
     pub(super) fn refresh(&self) {
         #[cfg(feature = "tls")]
         {
-            self.credentials.iter().for_each(|it| it.with(|_| ()));
-            self.token_file().iter().for_each(|it| it.with(|_| ()));
+            if let Some(credentials) = &self.credentials {
+                credentials.refresh();
+            }
+            if let Some(token) = self.token_file() {
+                token.refresh();
+            }
         }
     }
 

@@ -36,7 +36,8 @@ impl AccessFiles {
     ///
     /// If a file can't be read or used. The error names the file and says what to do.
     pub fn load(&self, settings: Option<&Tls>) -> Result<Access, AccessError> {
-        self.load_with(settings, settings.map(|it| it.names.clone()).unwrap_or_default())
+        let names = settings.map(|tls| tls.names.clone()).unwrap_or_default();
+        self.load_with(settings, names)
     }
 
     /// Like [`AccessFiles::load`], with these names in the place of those in `settings`.

@@ -320,11 +320,15 @@ impl Client {
 
     /// Opens a socket. A thread does that, so that a silent host doesn't keep the client from a new leader.
     fn dial(&mut self, address: Address, deadline: Instant) {
-        let ((sender, dialed), to) = (mpsc::channel(), address.clone());
-        let dial = move || drop(sender.send(Paced::dial(&to, deadline)));
-        if !self.dispatcher.may_look()
-            || thread::Builder::new().name("connect".to_owned()).spawn(dial).is_err()
-        {
+        let (sender, dialed) = mpsc::channel();
+        let thread_address = address.clone();
+        let dial = move || {
+            // This fails if the client has turned to another node meanwhile.
+            let _ = sender.send(Paced::dial(&thread_address, deadline));
+        };
+        let is_on_thread = self.dispatcher.may_look()
+            && thread::Builder::new().name("connect".to_owned()).spawn(dial).is_ok();
+        if !is_on_thread {
             return self.dispatcher.dialed(Paced::dial(&address, deadline));
         }
         while self.dispatcher.is_connecting() {
@@ -338,7 +342,9 @@ impl Client {
 
     pub(super) fn flush(&mut self, latest: Time) {
         let deadline = self.clock.instant(latest);
-        if let Some(Err(error)) = self.dispatcher.connection.as_mut().map(|it| it.flush(deadline)) {
+        if let Some(connection) = &mut self.dispatcher.connection
+            && let Err(error) = connection.flush(deadline)
+        {
             self.dispatcher.close(error.into());
         }
     }
@@ -362,10 +368,12 @@ impl Client {
 
     /// Processes what arrives within this time, or else all that has already arrived.
     fn receive(&mut self, time: Duration) {
-        match self.dispatcher.connection.as_ref().map(|it| it.socket().allow_read(time)) {
-            Some(Err(error)) => self.dispatcher.close(error.into()),
-            _ => self.dispatcher.read(),
+        if let Some(connection) = &self.dispatcher.connection
+            && let Err(error) = connection.socket().allow_read(time)
+        {
+            return self.dispatcher.close(error.into());
         }
+        self.dispatcher.read();
     }
 
     /// Waits for the next reply to the last request, which has several.

@@ -1,7 +1,7 @@
 //! The earlier values of a key, from the changes that the leader still knows.
 
 use std::collections::VecDeque;
-use std::mem::{replace, take};
+use std::mem;
 
 use bytes::Bytes;
 use prost::Message;
@@ -69,7 +69,7 @@ impl Client {
     /// client.delete(b"user:1")?;
     /// assert_eq!(client.history(b"user:1")?.answer.changes.len(), 2);
     /// let then = client.get_at(b"user:1", written)?.answer;
-    /// assert!(matches!(then, ValueAt::Known(Some(it)) if it.value == b"ann"));
+    /// assert!(matches!(then, ValueAt::Known(Some(found)) if found.value == b"ann"));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn history(&mut self, key: &[u8]) -> Result<Seen<History>, Failure> {
@@ -79,7 +79,8 @@ impl Client {
     /// Reads a key as it was after the entry `index`. This reaches as far back as
     /// [`Client::history`], however many changes have followed.
     pub fn get_at(&mut self, key: &[u8], index: Index) -> Result<Seen<ValueAt>, Failure> {
-        Ok(value_at(self.collect(Collector::new(key, Some(index)))?, index))
+        let history = self.collect(Collector::new(key, Some(index)))?;
+        Ok(value_at(history, index))
     }
 
     fn collect(&mut self, mut collector: Collector<'_>) -> Result<Seen<History>, Failure> {
@@ -102,81 +103,112 @@ pub(super) fn value_at(seen: Seen<History>, index: Index) -> Seen<ValueAt> {
     } else if index < known_since {
         ValueAt::KnownSince(known_since)
     } else {
-        ValueAt::Known(changes.into_iter().rfind(|it| it.index <= index).and_then(|it| it.value))
+        let last_change = changes.into_iter().rfind(|change| change.index <= index);
+        ValueAt::Known(last_change.and_then(|change| change.value))
     };
     Seen { read_index, log_time, heard_ago, answer }
 }
 
-/// Collects a history, without socket or clock: it polls for the earliest changes, reads the key, and
-/// polls on up to the index of that read.
+/// Collects the history of a key, without a socket or a clock. It makes these requests:
+///
+/// 1. One *poll* for the earliest changes that the leader knows. A poll is what serves etcd's watches.
+/// 2. A read of the key's present value.
+/// 3. Further polls, until they have reached the index of that read.
 ///
 /// A poll silently leaves out a key that the user may not read, while the read is refused. In this
-/// order, a poll also shows whether rights have changed between the two.
+/// order, a poll also shows whether the rights have changed between the two.
 #[derive(Debug, Default)]
 pub(super) struct Collector<'a> {
     key: &'a [u8],
-    /// The only entry that matters, if there is one. Then only the last change up to it is kept.
-    focus: Option<Index>,
-    /// The `through` and `rights` of the last poll.
-    polled: Option<(u64, u64)>,
+    /// Set if the caller only wants the value after this entry. Then only the last change up to it
+    /// is kept.
+    only_at: Option<Index>,
+    last_poll: Option<PollPosition>,
+    /// The result of the read.
     present: Option<Seen<Option<Value>>>,
     known_since: Index,
-    /// Whether a poll has told a change.
+    /// Whether a poll has reported a change.
     has_changed: bool,
     changes: VecDeque<KeyChange>,
+    /// The memory that `changes` take.
     bytes: usize,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct PollPosition {
+    /// The last entry that the poll has covered.
+    through: u64,
+    /// A number that changes when the rights of any user do.
+    rights: u64,
+}
+
 impl<'a> Collector<'a> {
-    pub(super) fn new(key: &'a [u8], focus: Option<Index>) -> Collector<'a> {
-        Collector { key, focus, ..Collector::default() }
+    pub(super) fn new(key: &'a [u8], only_at: Option<Index>) -> Collector<'a> {
+        Collector { key, only_at, ..Collector::default() }
     }
 
-    const fn reads_next(&self) -> bool {
-        self.polled.is_some() && self.present.is_none()
+    /// Whether the read comes next, and not a poll.
+    const fn is_read_next(&self) -> bool {
+        self.last_poll.is_some() && self.present.is_none()
     }
 
     /// The next request.
     pub(super) fn ask(&self) -> Result<Ask, Failure> {
-        if self.reads_next() {
+        if self.is_read_next() {
             return Ask::query(&Query::Get { keys: vec![self.key] }, Consistency::Linearizable);
         }
-        let from = self.polled.map_or(0, |(through, _)| through.saturating_add(1));
-        let span = Span { key: Bytes::copy_from_slice(self.key), ..Span::default() };
-        // With `is_in_step`, a compaction by a client of etcd hides nothing that the node still has.
-        let (spans, prev_kv) = (vec![span], !self.has_changed);
-        Ok(Ask::poll(&Poll { from, spans, prev_kv, is_in_step: true }))
+        Ok(Ask::poll(&Poll {
+            // 0 asks for the earliest changes.
+            from: self.last_poll.map_or(0, |poll| poll.through.saturating_add(1)),
+            spans: vec![Span { key: Bytes::copy_from_slice(self.key), ..Span::default() }],
+            // Only the value before the first change is of interest.
+            prev_kv: !self.has_changed,
+            // With this, a compaction by a client of etcd hides nothing that the node still has.
+            is_in_step: true,
+        }))
     }
 
     /// Takes the reply to that request. Returns the history once it is complete.
     pub(super) fn take(&mut self, reply: ReplyBody) -> Result<Option<Seen<History>>, Failure> {
-        if self.reads_next() {
-            self.present = Some(Seen::decode(reply, answer(|it| values(it, 1)?.pop()))?);
+        if self.is_read_next() {
+            self.present = Some(Seen::decode(reply, answer(|found| values(found, 1)?.pop()))?);
         } else {
-            let polled = Seen::decode(reply, |it| Changes::decode(it).map_err(|_| UNEXPECTED))?;
-            self.take_changes(polled.answer);
+            let polled =
+                Seen::decode(reply, |bytes| Changes::decode(bytes).map_err(|_| UNEXPECTED))?;
+            self.take_poll(polled.answer);
         }
-        let through = self.polled.map(|(through, _)| through);
-        let present = self.present.take_if(|it| Some(it.read_index.0) <= through);
-        Ok(present.map(|Seen { read_index, log_time, heard_ago, answer }| {
-            if let Some(value) = answer.filter(|_| !self.has_changed) {
-                self.begin_with(value);
-            }
-            let changes = take(&mut self.changes).into();
-            let answer = History { known_since: self.known_since, changes };
-            Seen { read_index, log_time, heard_ago, answer }
-        }))
+        Ok(self.finish())
     }
 
-    fn take_changes(&mut self, changes: Changes) {
-        let Changes { events, from, through, compact_revision, rights, .. } = changes;
-        if compact_revision != 0 || self.polled.is_some_and(|(_, earlier)| earlier != rights) {
-            // Changes may be missing between the two polls.
-            return *self = Collector::new(self.key, self.focus);
+    /// The history, if the polls have reached the read.
+    fn finish(&mut self) -> Option<Seen<History>> {
+        let polled_through = self.last_poll?.through;
+        let present = self.present.take_if(|present| present.read_index.0 <= polled_through)?;
+        let Seen { read_index, log_time, heard_ago, answer: present_value } = present;
+        // Without any change, the present value is the whole history.
+        if !self.has_changed
+            && let Some(value) = present_value
+        {
+            self.begin_with(value);
         }
-        if self.polled.replace((through, rights)).is_none() {
+        let changes = mem::take(&mut self.changes).into();
+        let history = History { known_since: self.known_since, changes };
+        Some(Seen { read_index, log_time, heard_ago, answer: history })
+    }
+
+    fn take_poll(&mut self, polled: Changes) {
+        let Changes { events, from, through, compact_revision, rights, .. } = polled;
+        let is_compacted = compact_revision != 0;
+        let have_rights_changed = self.last_poll.is_some_and(|last| last.rights != rights);
+        if is_compacted || have_rights_changed {
+            // Changes may be missing between the two polls, so begin again.
+            *self = Collector::new(self.key, self.only_at);
+            return;
+        }
+        if self.last_poll.is_none() {
             self.known_since = Index(from.saturating_sub(1));
         }
+        self.last_poll = Some(PollPosition { through, rights });
         for event in events {
             self.take_event(event);
         }
@@ -186,14 +218,17 @@ impl<'a> Collector<'a> {
         let is_put = event.r#type() == EventType::Put;
         let written = value_of(event.kv.unwrap_or_default());
         let change = KeyChange { index: written.mod_index, value: is_put.then_some(written) };
+        // The history ends at the read.
         if self.present.as_ref().is_some_and(|present| change.index > present.read_index) {
             return;
         }
-        if !replace(&mut self.has_changed, true) {
-            let creates = change.value.as_ref().is_some_and(|value| value.version == 1);
+        if !self.has_changed {
+            self.has_changed = true;
+            let creates_key = change.value.as_ref().is_some_and(|value| value.version == 1);
             match event.prev_kv {
                 Some(previous) => self.begin_with(value_of(previous)),
-                None if creates => {}
+                None if creates_key => {}
+                // The key had a value before, but the leader no longer knows it.
                 None => self.known_since = change.index,
             }
         }
@@ -206,17 +241,16 @@ impl<'a> Collector<'a> {
         self.push(KeyChange { index: value.mod_index, value: Some(value) });
     }
 
+    /// Adds a change, and drops the oldest ones that aren't needed or don't fit.
     fn push(&mut self, change: KeyChange) {
-        if self.focus.is_some_and(|focus| change.index > focus) {
+        if self.only_at.is_some_and(|index| change.index > index) {
             return;
         }
         self.bytes += bytes_of(&change);
         self.changes.push_back(change);
-        while self.changes.len() > 1
-            && (self.focus.is_some() || self.bytes > MAX_HISTORY_BYTES)
-            && let Some(oldest) = self.changes.pop_front()
-        {
-            self.bytes -= bytes_of(&oldest);
+        while self.changes.len() > 1 && (self.only_at.is_some() || self.bytes > MAX_HISTORY_BYTES) {
+            self.bytes -= bytes_of(&self.changes[0]);
+            self.changes.pop_front();
             self.known_since = self.changes[0].index;
         }
     }
@@ -228,5 +262,5 @@ fn value_of(KeyValue { value, version, mod_revision, .. }: KeyValue) -> Value {
 }
 
 fn bytes_of(change: &KeyChange) -> usize {
-    size_of::<KeyChange>() + change.value.as_ref().map_or(0, |it| it.value.len())
+    size_of::<KeyChange>() + change.value.as_ref().map_or(0, |found| found.value.len())
 }

@@ -20,7 +20,8 @@ impl Home {
         self.0.get().copied()
     }
 
-    /// Takes a reply from a node of this cluster.
+    /// Makes this cluster the client's own, if it has none yet and the reply shows that the cluster
+    /// will last.
     pub(super) fn learn(&self, cluster: ClusterId, reply: &ReplyBody) {
         // Until a cluster has committed something, its nodes may give it up for a competing one.
         let has_committed = match reply {

@@ -186,11 +186,15 @@ impl Pipeline {
         if let Some(received) = self.received_with(decode) {
             return Ok(Some(received));
         }
-        let (clock, timeout) = (self.client.clock, self.client.options().timeout);
-        let (deadline, mut late) = (clock.now() + timeout, Some(clock.now() + LATE));
+        let clock = self.client.clock;
+        let timeout = self.client.options().timeout;
+        let deadline = clock.now() + timeout;
+        // When to log, once, that the search for a node takes long.
+        let mut late = Some(clock.now() + LATE);
         while self.under_way() > 0 && clock.now() < deadline {
             let is_searching = self.client.dispatcher.connection.is_none();
-            if is_searching && late.take_if(|late| clock.now() >= *late).is_some() {
+            if is_searching && late.is_some_and(|late| clock.now() >= late) {
+                late = None;
                 self.client.options().log_search();
             }
             let left = deadline.since(clock.now());
@@ -228,8 +232,14 @@ impl Pipeline {
     /// is returned at once, and the session stays open until it expires.
     pub fn close(mut self) -> Result<(), Failure> {
         let mut all_done = Ok(());
-        let any: Decoder<()> = |it| reply_bytes(it).map(drop).or_else(|_| changed(it).map(drop));
-        while let Some((_, result)) = self.receive_with(any)? {
+        // The answer may be that of a program's own machine, or that of the store.
+        let check_answer: Decoder<()> = |answer| {
+            if reply_bytes(answer).is_err() {
+                changed(answer)?;
+            }
+            Ok(())
+        };
+        while let Some((_, result)) = self.receive_with(check_answer)? {
             all_done = all_done.and(result.map(|_| ()));
         }
         self.client.numbering.begin(self.session);

@@ -31,10 +31,8 @@ impl Client {
     /// Asks the cluster's state machine `M`, with the consistency of the options.
     #[cfg(feature = "serde")]
     pub fn query<M: SerdeMachine>(&mut self, query: &M::Query) -> Result<Seen<M::Answer>, Failure> {
-        self.read(
-            Ask::query_bytes(M::NAME, &to_cbor(query)?, self.options().consistency)?,
-            from_cbor,
-        )
+        let ask = Ask::query_bytes(M::NAME, &to_cbor(query)?, self.options().consistency)?;
+        self.read(ask, from_cbor)
     }
 
     /// Like `propose`, for the [`StateMachine`](crate::machine::StateMachine) of this name, which has
@@ -50,7 +48,8 @@ impl Client {
 
     /// Like `query`, for a machine with encodings of its own.
     pub fn query_bytes(&mut self, machine: &str, query: &[u8]) -> Result<Seen<Vec<u8>>, Failure> {
-        self.read(Ask::query_bytes(machine, query, self.options().consistency)?, reply_bytes)
+        let ask = Ask::query_bytes(machine, query, self.options().consistency)?;
+        self.read(ask, reply_bytes)
     }
 
     /// Like [`Client::outcome`], for a command of the state machine `M`. A reply that was too long to be
@@ -79,20 +78,25 @@ impl Client {
         number: u64,
         decode: Decoder<T>,
     ) -> Result<Seen<Remembered<T>>, Failure> {
-        self.query_store(&Query::Outcome { name, number }, |answer| match *answer {
-            Answer::Outcome(kv::NumberOutcome::Done { id, answer })
-                if own::decode_reply(answer).is_some() =>
+        // The closure returns `None` for an answer that can't be understood.
+        self.query_store(&Query::Outcome { name, number }, |answer| {
+            let Answer::Outcome(outcome) = *answer else { return None };
+            if let kv::NumberOutcome::Done { id, answer } = outcome
+                && own::decode_reply(answer).is_some()
             {
-                Some(Ok(Done { id, answer: decode(answer).ok()? }))
+                let answer = decode(answer).ok()?;
+                return Some(Ok(Done { id, answer }));
             }
-            Answer::Outcome(other) => NumberOutcome::from_answer(&other).map(Err),
-            _ => None,
+            // The session has no reply of the machine for this number.
+            NumberOutcome::from_answer(&outcome).map(Err)
         })
     }
 }
 
+/// The machine's own bytes within an answer.
 pub(super) fn reply_bytes(answer: &[u8]) -> Result<Vec<u8>, Malformed> {
-    own::decode_reply(answer).map(<[u8]>::to_vec).ok_or(UNEXPECTED)
+    let reply = own::decode_reply(answer).ok_or(UNEXPECTED)?;
+    Ok(reply.to_vec())
 }
 
 #[cfg(feature = "serde")]
@@ -103,8 +107,9 @@ pub(super) fn to_cbor(request: &impl serde::Serialize) -> Result<Vec<u8>, Failur
 
 #[cfg(feature = "serde")]
 pub(super) fn from_cbor<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result<T, Malformed> {
-    own::from_cbor(own::decode_reply(answer).ok_or(UNEXPECTED)?).map_err(|error| {
-        // A failure has no room for the text.
+    let reply = own::decode_reply(answer).ok_or(UNEXPECTED)?;
+    own::from_cbor(reply).map_err(|error| {
+        // `Malformed` can't carry this text, so it is logged.
         log::warn!("the reply of the state machine can't be decoded: {:?}", error.to_string());
         UNEXPECTED
     })

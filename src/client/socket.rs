@@ -1,4 +1,8 @@
 //! A connection over a blocking socket, where every wait has a deadline.
+//!
+//! A socket's timeout applies to each system call, but a deadline applies to all of them together.
+//! So [`Paced`] allows one call at a time, and the loops here set the time that is left before
+//! each.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{IpAddr, TcpStream};
@@ -15,8 +19,14 @@ impl Connection<Paced> {
     /// the output.
     pub(super) fn flush(&mut self, deadline: Instant) -> io::Result<()> {
         let mut is_sent = !self.channel.has_output();
-        while !is_sent && let Ok(left) = left(deadline) {
-            self.socket().allow_write(left, self.is_handshaking())?;
+        while !is_sent {
+            let Ok(time_left) = left(deadline) else { break };
+            if self.is_handshaking() {
+                // The TLS handshake must read before it can write more.
+                self.socket().allow_write_and_read(time_left)?;
+            } else {
+                self.socket().allow_write(time_left)?;
+            }
             is_sent = self.write()?;
         }
         Ok(())
@@ -30,32 +40,40 @@ impl Connection<Paced> {
         deadline: Instant,
         take: impl Fn(&mut Self) -> Result<Option<T>, Broken>,
     ) -> Result<Option<T>, Broken> {
-        let mut is_over = false;
+        let mut has_timed_out = false;
         loop {
             let found = take(self)?;
-            if found.is_some() || is_over {
+            if found.is_some() || has_timed_out {
                 return Ok(found);
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            self.socket().allow_read(left)?;
-            match self.read(READ_BYTES)? {
-                FillEnd::Closed => return Err(Broken::Lost(Lost::Cut)),
-                end => is_over = end == FillEnd::Blocked && left.is_zero(),
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            self.socket().allow_read(time_left)?;
+            let end = self.read(READ_BYTES)?;
+            if end == FillEnd::Closed {
+                return Err(Broken::Lost(Lost::Cut));
             }
+            has_timed_out = end == FillEnd::Blocked && time_left.is_zero();
         }
     }
 }
 
-/// A blocking socket that can be read and written once before its caller looks at the clock again.
-/// The caller does the rest with the time that is then left: an interrupted or partial call doesn't
-/// get the whole time again.
+/// A blocking socket that makes only the system calls that its owner has allowed. Any further one
+/// fails with `WouldBlock`, so that the owner looks at the clock again: an interrupted or partial
+/// call doesn't get the whole time once more.
+///
+/// The fields are atomic only because the connection lends its socket as `&self`.
 #[derive(Debug)]
 pub(super) struct Paced {
     stream: TcpStream,
     is_nonblocking: AtomicBool,
-    /// How many calls are still allowed.
-    reads: AtomicUsize,
-    writes: AtomicUsize,
+    allowed_reads: AtomicUsize,
+    allowed_writes: AtomicUsize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Blocking,
+    Nonblocking,
 }
 
 impl Paced {
@@ -63,33 +81,45 @@ impl Paced {
     pub(super) fn dial(address: &Address, deadline: Instant) -> io::Result<(Paced, IpAddr)> {
         let stream = dial(address, deadline)?;
         let address = stream.peer_addr()?.ip();
-        let (is_nonblocking, reads, writes) = Default::default();
-        Ok((Paced { stream, is_nonblocking, reads, writes }, address))
+        let socket = Paced {
+            stream,
+            is_nonblocking: AtomicBool::new(false),
+            allowed_reads: AtomicUsize::new(0),
+            allowed_writes: AtomicUsize::new(0),
+        };
+        Ok((socket, address))
     }
 
-    /// Allows one write that may take this time, and one read if it `may_read`.
-    fn allow_write(&self, left: Duration, may_read: bool) -> io::Result<()> {
-        self.stream.set_write_timeout(Some(left))?;
-        if may_read {
-            self.stream.set_read_timeout(Some(left))?;
+    /// Allows one write that may take this time.
+    fn allow_write(&self, time_left: Duration) -> io::Result<()> {
+        self.stream.set_write_timeout(Some(time_left))?;
+        self.allow(0, Mode::Blocking)
+    }
+
+    /// Allows one write and one read, each of which may take this time.
+    fn allow_write_and_read(&self, time_left: Duration) -> io::Result<()> {
+        self.stream.set_write_timeout(Some(time_left))?;
+        self.stream.set_read_timeout(Some(time_left))?;
+        self.allow(1, Mode::Blocking)
+    }
+
+    /// Allows one read that may take this time. If no time is left, the socket stops blocking, and
+    /// may be read as often as necessary.
+    pub(super) fn allow_read(&self, time_left: Duration) -> io::Result<()> {
+        if time_left.is_zero() {
+            return self.allow(usize::MAX, Mode::Nonblocking);
         }
-        self.allow(usize::from(may_read), false)
+        self.stream.set_read_timeout(Some(time_left))?;
+        self.allow(1, Mode::Blocking)
     }
 
-    /// Allows one read that may take this time. If there is none, the socket doesn't block any
-    /// more, and may be read as often as necessary.
-    pub(super) fn allow_read(&self, left: Duration) -> io::Result<()> {
-        if left.is_zero() {
-            return self.allow(usize::MAX, true);
-        }
-        self.stream.set_read_timeout(Some(left))?;
-        self.allow(1, false)
-    }
-
-    fn allow(&self, reads: usize, is_nonblocking: bool) -> io::Result<()> {
-        self.reads.store(reads, Ordering::Relaxed);
-        self.writes.store(1, Ordering::Relaxed);
-        if self.is_nonblocking.swap(is_nonblocking, Ordering::Relaxed) != is_nonblocking {
+    /// Allows so many reads, and always one write: even a read may have to answer the TLS handshake.
+    fn allow(&self, reads: usize, mode: Mode) -> io::Result<()> {
+        self.allowed_reads.store(reads, Ordering::Relaxed);
+        self.allowed_writes.store(1, Ordering::Relaxed);
+        let is_nonblocking = mode == Mode::Nonblocking;
+        let was_nonblocking = self.is_nonblocking.swap(is_nonblocking, Ordering::Relaxed);
+        if is_nonblocking != was_nonblocking {
             self.stream.set_nonblocking(is_nonblocking)?;
         }
         Ok(())
@@ -104,20 +134,20 @@ fn use_one(calls: &mut AtomicUsize) -> io::Result<()> {
 }
 
 impl Read for Paced {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        use_one(&mut self.reads)?;
-        self.stream.read(room)
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        use_one(&mut self.allowed_reads)?;
+        self.stream.read(buffer)
     }
 }
 
 impl Write for Paced {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        use_one(&mut self.writes)?;
+        use_one(&mut self.allowed_writes)?;
         self.stream.write(bytes)
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        use_one(&mut self.writes)?;
+        use_one(&mut self.allowed_writes)?;
         self.stream.write_vectored(slices)
     }
 

@@ -116,7 +116,8 @@ impl Watch {
     }
 
     fn open_as(setup: Setup, query: WatchQuery, from: Option<Index>) -> Result<Watch, WatchEnd> {
-        let (greeting, options) = (setup.greeting(), setup.options);
+        let greeting = setup.greeting();
+        let options = setup.options;
         let finder = Finder::new(options.endpoints.clone(), options.fixed, rand::random());
         let clock = Clock::start();
         let mut watch = Watch {
@@ -137,8 +138,8 @@ impl Watch {
             // The search for a node has a deadline of its own.
             watch.step(Time::from_nanos(u64::MAX))?;
         }
-        let last =
-            watch.connection.as_ref().and_then(|it| it.node.as_ref()).map(|node| node.last.index);
+        let node = watch.connection.as_ref().and_then(|connection| connection.node.as_ref());
+        let last = node.map(|node| node.last.index);
         watch.ahead_of = last.filter(|last| from.is_some_and(|from| from > last.next()));
         Ok(watch)
     }
@@ -268,7 +269,10 @@ impl Watch {
             connection.next_reply()?;
             Ok(connection.is_accepted().then_some(()))
         })?;
-        accepted.map(|()| connection).ok_or_else(Unopened::timed_out)
+        if accepted.is_none() {
+            return Err(Unopened::timed_out());
+        }
+        Ok(connection)
     }
 
     /// If the connection doesn't take the request, the next wait for a reply finds that it is lost.

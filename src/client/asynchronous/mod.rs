@@ -1,4 +1,5 @@
-//! The client for tokio.
+//! The client for tokio. Its methods turn calls into requests, and hand them to one [task] that
+//! owns the connection.
 
 mod task;
 mod window;
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use tokio::sync::{RwLock, mpsc, oneshot};
 
-use self::task::{Job, MAX_REQUESTS, Waiter};
+use self::task::{Caller, Job, MAX_REQUESTS};
 pub use self::window::Number;
 use self::window::Window;
 use super::clock::Clock;
@@ -74,8 +75,11 @@ struct Shared {
     options: Options,
     clock: Clock,
     jobs: mpsc::Sender<Job>,
+    /// The open session, if there is one.
+    ///
     /// It stays locked while a session is opened. Two tasks could otherwise open the same session,
-    /// and both would use its numbers from 1 on. With a mutex, writes of several threads would queue here.
+    /// and both would use its numbers from 1 on. It is no mutex, because the writes of several
+    /// threads would then queue here.
     session: RwLock<Option<Arc<Window>>>,
 }
 
@@ -96,7 +100,8 @@ impl AsyncClient {
     #[must_use]
     pub fn with(setup: Setup) -> AsyncClient {
         let dispatcher = Dispatcher::new(setup.options.clone(), setup.greeting(), rand::random());
-        let ((jobs, queue), clock) = (mpsc::channel(MAX_REQUESTS), Clock::start());
+        let (jobs, queue) = mpsc::channel(MAX_REQUESTS);
+        let clock = Clock::start();
         tokio::spawn(task::serve(dispatcher, queue, clock));
         let session = RwLock::new(None);
         AsyncClient(Arc::new(Shared { options: setup.options, clock, jobs, session }))
@@ -116,10 +121,8 @@ impl AsyncClient {
         command: &M::Command,
     ) -> Result<Done<M::Reply>, Failure> {
         let command = to_cbor(command)?;
-        Done::decode(
-            self.write(|session| Ask::propose(session, M::NAME, &command)).await?,
-            from_cbor,
-        )
+        let reply = self.write(|session| Ask::propose(session, M::NAME, &command)).await?;
+        Done::decode(reply, from_cbor)
     }
 
     /// Asks the cluster's state machine `M`, with the consistency of the options.
@@ -129,7 +132,7 @@ impl AsyncClient {
         query: &M::Query,
     ) -> Result<Seen<M::Answer>, Failure> {
         let ask = Ask::query_bytes(M::NAME, &to_cbor(query)?, self.options().consistency)?;
-        Seen::decode(self.run(ask, self.deadline()).await?, from_cbor)
+        Seen::decode(self.ask(ask).await?, from_cbor)
     }
 
     /// Like `propose`, for the machine of this name, which has encodings of its own.
@@ -138,16 +141,14 @@ impl AsyncClient {
         machine: &str,
         command: &[u8],
     ) -> Result<Done<Vec<u8>>, Failure> {
-        Done::decode(
-            self.write(|session| Ask::propose(session, machine, command)).await?,
-            reply_bytes,
-        )
+        let reply = self.write(|session| Ask::propose(session, machine, command)).await?;
+        Done::decode(reply, reply_bytes)
     }
 
     /// Like `query`, for a machine with encodings of its own.
     pub async fn query_bytes(&self, machine: &str, query: &[u8]) -> Result<Seen<Vec<u8>>, Failure> {
         let ask = Ask::query_bytes(machine, query, self.options().consistency)?;
-        Seen::decode(self.run(ask, self.deadline()).await?, reply_bytes)
+        Seen::decode(self.ask(ask).await?, reply_bytes)
     }
 
     /// Reads one key. The answer is `None` if the key doesn't exist.
@@ -175,14 +176,16 @@ impl AsyncClient {
     /// Reads a key as it was after an entry, as [`Client::get_at`](super::Client::get_at) does.
     #[cfg(feature = "history")]
     pub async fn get_at(&self, key: &[u8], index: Index) -> Result<Seen<ValueAt>, Failure> {
-        Ok(value_at(self.collect(Collector::new(key, Some(index))).await?, index))
+        let history = self.collect(Collector::new(key, Some(index))).await?;
+        Ok(value_at(history, index))
     }
 
     #[cfg(feature = "history")]
     async fn collect(&self, mut collector: Collector<'_>) -> Result<Seen<History>, Failure> {
         let deadline = self.deadline();
         loop {
-            if let Some(history) = collector.take(self.run(collector.ask()?, deadline).await?)? {
+            let reply = self.run(collector.ask()?, deadline).await?;
+            if let Some(history) = collector.take(reply)? {
                 return Ok(history);
             }
         }
@@ -229,8 +232,9 @@ impl AsyncClient {
         transaction: &Transaction<'_>,
     ) -> Result<Done<Transacted>, Failure> {
         let transaction = *transaction;
-        let reply = self.write(|session| Ask::command(&Command::Transact { session, transaction }));
-        Done::decode(reply.await?, answer(Transacted::from_answer))
+        let reply =
+            self.write(|session| Ask::command(&Command::Transact { session, transaction })).await?;
+        Done::decode(reply, answer(Transacted::from_answer))
     }
 
     /// Opens a session for this client and its clones, as
@@ -248,12 +252,14 @@ impl AsyncClient {
         timeout: Option<Duration>,
     ) -> Result<(), Failure> {
         let deadline = self.deadline();
-        let mut open = self.before(deadline, self.0.session.write()).await?;
+        let mut open_session = self.wait_until(deadline, self.0.session.write()).await?;
+        // A session is identified by its name and the log time of its opening, so read that time first.
         let state = self.run(Session::ask(name)?, deadline).await?;
         let opened_at = Seen::decode(state, answer(session_state))?.log_time;
         let session = Session::new(name, opened_at).with_timeout(timeout);
-        Done::decode(self.run(session.open()?, deadline).await?, answer(opened))?;
-        *open = Some(Arc::new(Window::new(session)));
+        let reply = self.run(session.open()?, deadline).await?;
+        Done::decode(reply, answer(opened))?;
+        *open_session = Some(Arc::new(Window::new(session)));
         Ok(())
     }
 
@@ -265,9 +271,12 @@ impl AsyncClient {
     /// are gone. After any other failure you can call this again.
     pub async fn keep_session(&self) -> Result<(), Failure> {
         let deadline = self.deadline();
-        let open = self.before(deadline, self.0.session.read()).await?.clone();
-        let Some(window) = open else { return Ok(()) };
-        Done::decode(self.run(window.session.open()?, deadline).await?, answer(opened)).map(drop)
+        let open_session = self.wait_until(deadline, self.0.session.read()).await?.clone();
+        let Some(window) = open_session else { return Ok(()) };
+        // Opening a session again renews it.
+        let reply = self.run(window.session.open()?, deadline).await?;
+        Done::decode(reply, answer(opened))?;
+        Ok(())
     }
 
     /// Closes the open session, if there is one, and removes the keys that live with it. Changes that
@@ -278,10 +287,11 @@ impl AsyncClient {
     /// If this fails, the session may still be open, and you can call this again.
     pub async fn close_session(&self) -> Result<(), Failure> {
         let deadline = self.deadline();
-        let mut open = self.before(deadline, self.0.session.write()).await?;
-        let Some(window) = &*open else { return Ok(()) };
-        Done::decode(self.run(window.session.close()?, deadline).await?, answer(closed))?;
-        *open = None;
+        let mut open_session = self.wait_until(deadline, self.0.session.write()).await?;
+        let Some(window) = &*open_session else { return Ok(()) };
+        let reply = self.run(window.session.close()?, deadline).await?;
+        Done::decode(reply, answer(closed))?;
+        *open_session = None;
         Ok(())
     }
 
@@ -291,7 +301,7 @@ impl AsyncClient {
         read: impl FnOnce(&Answer<'_>) -> Option<T>,
     ) -> Result<Seen<T>, Failure> {
         let ask = Ask::query(query, self.options().consistency)?;
-        Seen::decode(self.run(ask, self.deadline()).await?, answer(read))
+        Seen::decode(self.ask(ask).await?, answer(read))
     }
 
     async fn change<T>(
@@ -299,38 +309,42 @@ impl AsyncClient {
         operation: Operation<'_>,
         read: fn(&Answer<'_>) -> Option<T>,
     ) -> Result<Done<T>, Failure> {
-        let reply = self.write(|session| Ask::command(&Command::Change { session, operation }));
-        Done::decode(reply.await?, answer(read))
+        let reply =
+            self.write(|session| Ask::command(&Command::Change { session, operation })).await?;
+        Done::decode(reply, answer(read))
     }
 
-    /// Carries out a change, with the next number if a session is open.
+    /// Carries out the change that `make_ask` builds. If a session is open, the change gets its
+    /// next number.
     #[doc(hidden)]
     pub async fn write(
         &self,
-        ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+        make_ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
     ) -> Result<ReplyBody, Failure> {
         let deadline = self.deadline();
-        let number = self.before(deadline, self.next_number()).await?;
-        let ask = ask(number.as_ref().map(Number::part))?;
+        let number = self.wait_until(deadline, self.next_number()).await?;
+        let ask = make_ask(number.as_ref().map(Number::part))?;
         self.submit(ask, number, deadline).await
     }
 
-    /// The same, but the caller keeps the number. Until it drops that, another change with this number
-    /// gets the answer of this one, or else makes sure that this one never takes effect.
+    /// Like `write`, but the caller keeps the number. Until it drops that, another change with this
+    /// number gets the answer of this one, or else makes sure that this one never takes effect.
     #[doc(hidden)]
     pub async fn write_keeping(
         &self,
-        ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+        make_ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
         number: &mut Option<Number>,
     ) -> Result<ReplyBody, Failure> {
         let deadline = self.deadline();
-        *number = self.before(deadline, self.next_number()).await?;
-        self.submit(ask(number.as_ref().map(Number::part))?, None, deadline).await
+        *number = self.wait_until(deadline, self.next_number()).await?;
+        let ask = make_ask(number.as_ref().map(Number::part))?;
+        self.run(ask, deadline).await
     }
 
+    /// The next number of the open session; `None` if there is no session.
     async fn next_number(&self) -> Option<Number> {
         let window = self.0.session.read().await.clone()?;
-        Some(window.take().await)
+        Some(window.take_number().await)
     }
 
     /// Carries out any request that has no number.
@@ -343,7 +357,8 @@ impl AsyncClient {
         self.submit(ask, None, deadline).await
     }
 
-    /// Hands a request to the task, which doesn't send it, or send it again, once this future is dropped.
+    /// Hands a request to the task, and waits for its outcome. Once this future is dropped, the
+    /// task no longer sends or retries the request.
     async fn submit(
         &self,
         ask: Ask,
@@ -352,35 +367,40 @@ impl AsyncClient {
     ) -> Result<ReplyBody, Failure> {
         let has_effect = ask.has_effect();
         let (outcome, receiver) = oneshot::channel();
-        let job = self.0.jobs.send((ask, deadline, Waiter { outcome, _number: number }));
-        let is_queued = self.before(deadline, job).await?.is_ok();
-        receiver.await.unwrap_or_else(|_| {
-            let text = "the client's runtime has shut down; the change may have taken effect";
-            Err(match is_queued && has_effect {
-                true => Failure::unknown(Doubt::Node(text.to_owned()), Vec::new()),
-                false => Failure::refused(Reason::CannotConnect, Vec::new()),
-            })
-        })
+        let job = Job { ask, deadline, caller: Caller { outcome, _number: number } };
+        let is_queued = self.wait_until(deadline, self.0.jobs.send(job)).await?.is_ok();
+        match receiver.await {
+            Ok(outcome) => outcome,
+            // The task has dropped the job, which happens only when its runtime shuts down.
+            Err(_) if is_queued && has_effect => {
+                let text = "the client's runtime has shut down; the change may have taken effect";
+                Err(Failure::unknown(Doubt::Node(text.to_owned()), Vec::new()))
+            }
+            Err(_) => Err(Failure::refused(Reason::CannotConnect, Vec::new())),
+        }
     }
 
+    /// The deadline of a call that begins now.
     fn deadline(&self) -> Time {
         self.0.clock.now() + self.options().timeout
     }
 
-    /// Waits for something that a request needs before it can be sent.
-    async fn before<T>(
+    /// Waits for something that a request needs before it can be sent. At the deadline, the request
+    /// is refused.
+    async fn wait_until<T>(
         &self,
         deadline: Time,
         future: impl Future<Output = T>,
     ) -> Result<T, Failure> {
-        // Nearly always it is there. A timer would take longer, and make every call's future larger.
+        // Nearly always the future is ready at once. So poll it once before paying for a timer.
         let mut future = pin!(future);
-        if let Poll::Ready(it) = poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await
-        {
-            return Ok(it);
+        let first_poll = poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await;
+        if let Poll::Ready(output) = first_poll {
+            return Ok(output);
         }
-        let left = deadline.since(self.0.clock.now());
-        let result = Box::pin(tokio::time::timeout(left, future)).await;
+        let time_left = deadline.since(self.0.clock.now());
+        // The box keeps the timer from making every call's future larger.
+        let result = Box::pin(tokio::time::timeout(time_left, future)).await;
         result.map_err(|_| Failure::refused(Reason::TimedOut(self.options().timeout), Vec::new()))
     }
 }

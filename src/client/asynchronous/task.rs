@@ -1,4 +1,7 @@
-//! The task that owns the connection: tokio's loop around the dispatcher.
+//! The task that owns the connection of an asynchronous client.
+//!
+//! The [`Dispatcher`] decides what to send, and when to retry or reconnect, but does no waiting.
+//! This loop waits for it: for new jobs, for the socket, and for its timer.
 
 use std::future::pending;
 use std::io::{self, Read, Write};
@@ -20,12 +23,17 @@ use crate::wire::ReplyBody;
 /// The most requests in the dispatcher. As many can wait in the queue, and further callers wait for that.
 pub(super) const MAX_REQUESTS: usize = 1024;
 
-/// A request with its deadline.
-pub(super) type Job = (Ask, Time, Waiter);
+/// A request that a client hands to the task.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) ask: Ask,
+    pub(super) deadline: Time,
+    pub(super) caller: Caller,
+}
 
 /// The caller's side of a request.
 #[derive(Debug)]
-pub(super) struct Waiter {
+pub(super) struct Caller {
     pub(super) outcome: oneshot::Sender<Result<ReplyBody, Failure>>,
     /// The number stays in use until the request has ended, even if its future is dropped.
     pub(super) _number: Option<Number>,
@@ -33,39 +41,49 @@ pub(super) struct Waiter {
 
 /// Carries out the jobs until all clients are dropped and no request is left.
 pub(super) async fn serve(
-    mut dispatcher: Dispatcher<Socket, Waiter>,
+    mut dispatcher: Dispatcher<Socket, Caller>,
     mut queue: mpsc::Receiver<Job>,
     clock: Clock,
 ) {
-    let (mut jobs, mut dialing, mut has_clients) = (Vec::new(), None, true);
+    let mut new_jobs = Vec::new();
+    let mut dialing = None;
+    let mut has_clients = true;
     loop {
-        dispatcher.abandon(|waiter| waiter.outcome.is_closed());
-        if let Some(to) = dispatcher.send(clock.now()) {
-            // Looking up a name blocks.
-            dialing = Some(spawn_blocking(move || dial(&to.address, clock.instant(to.until))));
+        dispatcher.abandon(|caller| caller.outcome.is_closed());
+        // If the dispatcher has no connection to send on, it asks for one.
+        if let Some(target) = dispatcher.send(clock.now()) {
+            // Resolving a host name blocks.
+            dialing =
+                Some(spawn_blocking(move || dial(&target.address, clock.instant(target.until))));
         }
-        while let Some((waiter, result)) = dispatcher.take_ended() {
-            let _ = waiter.outcome.send(result);
+        while let Some((caller, result)) = dispatcher.take_ended() {
+            // This fails only if the caller has dropped its future.
+            let _ = caller.outcome.send(result);
         }
-        let room = MAX_REQUESTS - dispatcher.pending().len();
-        if !has_clients && room == MAX_REQUESTS {
+        let in_flight = dispatcher.pending().len();
+        if !has_clients && in_flight == 0 {
             return;
         }
+
+        let room = MAX_REQUESTS - in_flight;
         let socket = dispatcher.connection.as_ref().map(Connection::socket);
-        let timer = dispatcher.timer().map(|timer| sleep(timer.since(clock.now())));
+        let timer = dispatcher.timer().map(|due| sleep(due.since(clock.now())));
         tokio::select! {
-            count = queue.recv_many(&mut jobs, room), if has_clients && room > 0 => {
-                has_clients = count > 0;
-                for (ask, deadline, waiter) in jobs.drain(..) {
+            received = queue.recv_many(&mut new_jobs, room), if has_clients && room > 0 => {
+                // The queue delivers nothing only after its last sender was dropped.
+                has_clients = received > 0;
+                for Job { ask, deadline, caller } in new_jobs.drain(..) {
                     let options = &dispatcher.options;
-                    dispatcher.start(Run::begin(ask, options, deadline, options.timeout), waiter);
+                    dispatcher.start(Run::begin(ask, options, deadline, options.timeout), caller);
                 }
             }
-            dialed = or_never(dialing.as_mut()) => {
+            joined = or_never(dialing.as_mut()) => {
                 dialing = None;
-                dispatcher.dialed(dialed.map_err(io::Error::other).flatten().and_then(Socket::new));
+                let stream = joined.map_err(io::Error::other).flatten();
+                dispatcher.dialed(stream.and_then(Socket::new));
             }
             ready = or_never(socket.map(Socket::ready)) => match ready {
+                // If the socket has become writable, the next round sends.
                 Ok(()) => dispatcher.read(),
                 Err(error) => dispatcher.close(error.into()),
             },
@@ -78,6 +96,7 @@ pub(super) async fn serve(
     }
 }
 
+/// Waits for a future, or for ever if there is none.
 async fn or_never<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,
@@ -85,16 +104,18 @@ async fn or_never<F: Future>(future: Option<F>) -> F::Output {
     }
 }
 
-/// A socket of tokio as a non-blocking one of the standard library.
+/// Gives a socket of tokio the non-blocking `Read` and `Write` that the dispatcher uses.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: TcpStream,
-    /// Whether the last write would have blocked. Output alone doesn't tell: during the TLS handshake it
-    /// waits for a read, while the socket is writable all the time.
+    /// Whether the last write would have blocked. Only then does the task wait until the socket is
+    /// writable. Waiting whenever there is output would spin: during the TLS handshake, output
+    /// waits for a read.
     is_full: bool,
 }
 
 impl Socket {
+    /// Also returns the address of the node.
     fn new(stream: std::net::TcpStream) -> io::Result<(Socket, IpAddr)> {
         stream.set_nonblocking(true)?;
         let address = stream.peer_addr()?.ip();
@@ -102,14 +123,18 @@ impl Socket {
     }
 
     async fn ready(&self) -> io::Result<()> {
-        let both = Interest::READABLE | Interest::WRITABLE;
-        self.stream.ready(if self.is_full { both } else { Interest::READABLE }).await.map(drop)
+        let mut interest = Interest::READABLE;
+        if self.is_full {
+            interest |= Interest::WRITABLE;
+        }
+        self.stream.ready(interest).await?;
+        Ok(())
     }
 }
 
 impl Read for Socket {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        self.stream.try_read(room)
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stream.try_read(buffer)
     }
 }
 

@@ -1,4 +1,8 @@
-//! The numbers of a session that many tasks share.
+//! Hands out the sequence numbers of a session that many tasks share.
+//!
+//! Each change of a session has a number, by which the cluster recognises a retry. The cluster
+//! remembers the answers of [`SESSION_WINDOW`] numbers, from the lowest one that is still in use. A
+//! higher number must wait.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -8,12 +12,10 @@ use tokio::sync::Semaphore;
 use crate::client::Session;
 use crate::kv::{SESSION_WINDOW, SessionPart};
 
-/// Hands out the numbers of a session. The cluster remembers [`SESSION_WINDOW`] answers from the lowest
-/// number in use on, so a higher number must wait.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) session: Session,
-    /// One permit for each further number that fits.
+    /// One permit for each further number that fits into the window.
     room: Semaphore,
     numbers: Mutex<Numbers>,
 }
@@ -25,6 +27,7 @@ struct Numbers {
 }
 
 impl Numbers {
+    /// Where the window begins.
     fn lowest(&self) -> u64 {
         self.in_use.first().copied().unwrap_or(self.next)
     }
@@ -35,6 +38,7 @@ impl Numbers {
 pub struct Number {
     window: Arc<Window>,
     number: u64,
+    /// Where the window began when this number was taken. The cluster may drop the answers below that.
     lowest: u64,
 }
 
@@ -44,10 +48,14 @@ impl Window {
         Window { session, room: Semaphore::new(SESSION_WINDOW as usize), numbers }
     }
 
-    pub(super) async fn take(self: Arc<Window>) -> Number {
-        self.room.acquire().await.expect("it is never closed").forget();
+    /// Takes the next number, as soon as it fits into the window.
+    pub(super) async fn take_number(self: Arc<Window>) -> Number {
+        let permit = self.room.acquire().await.expect("the semaphore is never closed");
+        // The permit doesn't return with this number, but when the window moves on.
+        permit.forget();
         let mut numbers = self.numbers();
-        let (number, lowest) = (numbers.next, numbers.lowest());
+        let number = numbers.next;
+        let lowest = numbers.lowest();
         numbers.next += 1;
         numbers.in_use.insert(number);
         drop(numbers);
@@ -70,10 +78,12 @@ impl Number {
 impl Drop for Number {
     fn drop(&mut self) {
         let mut numbers = self.window.numbers();
-        let before = numbers.lowest();
+        let old_lowest = numbers.lowest();
         numbers.in_use.remove(&self.number);
-        let freed = numbers.lowest() - before;
+        // The window moves only if this was the lowest number. It then passes all that were dropped
+        // before.
+        let distance = numbers.lowest() - old_lowest;
         drop(numbers);
-        self.window.room.add_permits(freed as usize);
+        self.window.room.add_permits(distance as usize);
     }
 }

@@ -21,12 +21,12 @@ async fn put_many(client: &AsyncClient, count: u64) -> Vec<Result<(), Failure>> 
 
 #[tokio::test]
 async fn without_a_session_a_lost_write_is_unknown_and_a_lost_read_is_repeated() {
+    // The node cuts the connection at each write, and at the first read.
     let mut reads = 0;
-    let node = FakeNode::start(move |request| match request.body {
-        RequestBody::Read { .. } if std::mem::replace(&mut reads, 1) == 1 => {
-            seen(1, &Answer::Values(vec![None]))
-        }
-        _ => Reaction::Cut,
+    let node = FakeNode::start(move |request| {
+        let RequestBody::Read { .. } = request.body else { return Reaction::Cut };
+        reads += 1;
+        if reads == 1 { Reaction::Cut } else { seen(1, &Answer::Values(vec![None])) }
     });
     let client = AsyncClient::new(node.options(LONG));
     assert!(matches!(client.put(b"k", b"v").await, Err(Failure::Unknown(_))));
@@ -60,21 +60,32 @@ async fn a_silent_node_leaves_each_write_unknown_at_its_deadline() {
         _ => Reaction::Silence,
     });
     let client = AsyncClient::new(node.options(Duration::from_secs(2)));
+    // Connect first. A write that was never sent would be refused, not unknown.
     while client.get_one(b"k").await.is_err() {}
     let results = put_many(&client, 20).await;
-    assert!(results.iter().all(|it| matches!(it, Err(Failure::Unknown(_)))), "{results:?}");
+    assert!(results.iter().all(|result| matches!(result, Err(Failure::Unknown(_)))), "{results:?}");
 }
 
 /// The first write is dropped, and stays unanswered until the window is full.
 #[tokio::test]
 async fn a_dropped_write_keeps_its_number_and_holds_the_window_while_in_flight_and_is_not_sent_again()
  {
-    let (arrived, arrival) = tokio::sync::oneshot::channel();
-    let (mut arrived, mut is_cut) = (Some(arrived), false);
-    let node = by_number(move |number| match number {
-        1 if arrived.take().is_some_and(|it| it.send(()).is_ok()) => Reaction::Silence,
-        SESSION_WINDOW if !std::mem::replace(&mut is_cut, true) => Reaction::Cut,
-        _ => done(number, &PUT),
+    let (report_arrival, arrival) = tokio::sync::oneshot::channel();
+    let mut report_arrival = Some(report_arrival);
+    let mut has_cut = false;
+    let node = by_number(move |number| {
+        if number == 1
+            && let Some(report) = report_arrival.take()
+        {
+            report.send(()).unwrap();
+            return Reaction::Silence;
+        }
+        // The lost connection ends the first write, and so lets the window move on.
+        if number == SESSION_WINDOW && !has_cut {
+            has_cut = true;
+            return Reaction::Cut;
+        }
+        done(number, &PUT)
     });
     let client = AsyncClient::new(node.options(LONG));
     client.open_session(b"s").await.unwrap();
@@ -83,7 +94,8 @@ async fn a_dropped_write_keeps_its_number_and_holds_the_window_while_in_flight_a
         _ = arrival => {}
     }
     assert!(put_many(&client, 2 * SESSION_WINDOW).await.iter().all(Result::is_ok));
-    let (mut used, mut attempts_of_first) = (BTreeSet::new(), 0);
+    let mut used = BTreeSet::new();
+    let mut attempts_of_first = 0;
     for (number, lowest, _) in node.requests().iter().filter_map(numbers) {
         attempts_of_first += u32::from(number == 1);
         assert!(lowest == 1 || used.contains(&SESSION_WINDOW), "{number} with {lowest}");
@@ -107,7 +119,9 @@ async fn a_write_that_is_dropped_while_it_is_queued_is_never_sent() {
 #[test]
 fn a_write_in_flight_is_unknown_when_the_runtime_shuts_down() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (first, second) = (runtime(), runtime());
+    // The client's task runs on the first runtime, and its caller on the second.
+    let first = runtime();
+    let second = runtime();
     let node = FakeNode::start(|_| Reaction::Silence);
     let client = first.block_on(async { AsyncClient::new(node.options(LONG)) });
     second.block_on(async {
@@ -132,7 +146,8 @@ async fn tls_and_a_token_work_as_in_the_blocking_client() {
     let put = |client: AsyncClient| async move { client.put(b"k", &vec![7; 900_000]).await };
     let puts: JoinSet<_> = (0..12).map(|_| put(client.clone())).collect();
     assert!(puts.join_all().await.iter().all(Result::is_ok));
-    let proofs: Vec<_> = node.hellos().into_iter().map(|it| it.authentication.proof).collect();
+    let proofs: Vec<_> =
+        node.hellos().into_iter().map(|hello| hello.authentication.proof).collect();
     assert_eq!(proofs, [b"secret"]);
 }
 

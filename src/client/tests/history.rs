@@ -12,18 +12,23 @@ use crate::model::{Index, LogTime};
 use crate::wire::ReplyBody;
 
 fn reply(read_index: u64, answer: Vec<u8>) -> ReplyBody {
-    let (read_index, answer) = (Index(read_index), answer.into());
-    ReplyBody::Answer { read_index, log_time: LogTime(0), heard_ago: None, answer }
+    ReplyBody::Answer {
+        read_index: Index(read_index),
+        log_time: LogTime(0),
+        heard_ago: None,
+        answer: answer.into(),
+    }
 }
 
 /// A read at `read_index` that finds version 2 of the key, from the entry `written`, or no key.
 fn read(read_index: u64, written: Option<u64>) -> ReplyBody {
-    let item = written.map(|it| Item { value: b"v", version: 2, mod_index: Index(it) });
+    let item = written.map(|index| Item { value: b"v", version: 2, mod_index: Index(index) });
     let mut answer = BytesMut::new();
     Answer::Values(vec![item]).encode(&mut answer);
     reply(read_index, answer.into())
 }
 
+/// A poll that has covered the entries `from..=through`.
 fn polled(from: u64, through: u64, events: Vec<Event>) -> ReplyBody {
     reply(through, Changes { from, through, events, ..Changes::default() }.encode_to_vec())
 }
@@ -38,12 +43,13 @@ fn delete(index: i64) -> Event {
 }
 
 /// The history that the last of these replies, and no earlier one, completes.
-fn collect(focus: Option<u64>, replies: &[ReplyBody]) -> Seen<History> {
-    let mut collector = Collector::new(b"k", focus.map(Index));
-    let mut results = replies.iter().map(|it| collector.take(it.clone()).expect("it is an answer"));
-    let history = results.find_map(|it| it).expect("the history is complete");
-    assert_eq!(results.count(), 0, "it is complete too early");
-    history
+fn collect(only_at: Option<u64>, replies: &[ReplyBody]) -> Seen<History> {
+    let mut collector = Collector::new(b"k", only_at.map(Index));
+    let (last, earlier) = replies.split_last().unwrap();
+    for reply in earlier {
+        assert!(collector.take(reply.clone()).unwrap().is_none(), "it is complete too early");
+    }
+    collector.take(last.clone()).unwrap().expect("the history is complete")
 }
 
 /// From which entry on the key is known, and the entries of its changes.
@@ -87,6 +93,7 @@ fn a_history_begins_again_after_a_gap_or_a_change_of_rights() {
 
 #[test]
 fn of_a_hot_key_a_history_keeps_the_latest_changes_and_a_read_at_an_index_only_one() {
+    // 15 of these values fit into a history.
     let large = KeyValue { value: vec![0; 1 << 20].into(), ..KeyValue::default() };
     let kv = |index| KeyValue { mod_revision: index, version: index - 10, ..large.clone() };
     let events = (11..=40).map(|index| Event { kv: Some(kv(index)), ..Event::default() });

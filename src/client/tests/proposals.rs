@@ -32,33 +32,36 @@ impl SerdeMachine for Echo {
 /// A node that replies with the bytes of each command and query. It loses the first reply to number 1,
 /// and refuses the command `end` as if the session had ended.
 pub(super) fn echo() -> FakeNode {
-    let mut is_cut = false;
+    let mut has_cut = false;
     FakeNode::start(move |request| {
         let (RequestBody::Write(bytes) | RequestBody::Read { query: bytes, .. }) = &request.body
         else {
             return Reaction::Silence;
         };
-        let (Some("echo"), mut bytes) = own::split_name(bytes).unwrap() else {
+        let (Some("echo"), after_name) = own::split_name(bytes).unwrap() else {
             return session_reaction(request);
         };
-        let mut reaction = done(5, &Answer::Refused(Refusal::SessionForgotten));
-        if let RequestBody::Write(_) = request.body {
-            let session;
-            (session, bytes) = own::split_command(bytes).unwrap();
-            if session.is_some_and(|it| it.number == 1) && !std::mem::replace(&mut is_cut, true) {
-                return Reaction::Cut;
-            }
-        } else {
-            reaction = session_reaction(request);
+        if let RequestBody::Read { .. } = request.body {
+            return with_reply(session_reaction(request), after_name);
         }
-        if let Reaction::Reply(ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }) =
-            &mut reaction
-            && bytes != b"end"
-        {
-            *answer = [&[own::OWN], bytes].concat().into();
+        let (session, command) = own::split_command(after_name).unwrap();
+        if session.is_some_and(|part| part.number == 1) && !has_cut {
+            has_cut = true;
+            return Reaction::Cut;
         }
-        reaction
+        let refusal = done(5, &Answer::Refused(Refusal::SessionForgotten));
+        if command == b"end" { refusal } else { with_reply(refusal, command) }
     })
+}
+
+/// Replaces the answer in a reaction with this reply of the machine.
+fn with_reply(mut reaction: Reaction, reply: &[u8]) -> Reaction {
+    if let Reaction::Reply(ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }) =
+        &mut reaction
+    {
+        *answer = [&[own::OWN], reply].concat().into();
+    }
+    reaction
 }
 
 #[test]
@@ -68,7 +71,9 @@ fn a_command_in_a_session_is_sent_again_unchanged_and_its_reply_decoded() {
     client.open_session(b"s").unwrap();
     assert_eq!(client.propose::<Echo>(&Some(7)).unwrap().answer, 7);
     let requests = node.requests();
-    assert_eq!((requests.len(), &requests[2].body), (4, &requests[3].body));
+    // Two requests open the session, and the command is sent twice.
+    assert_eq!(requests.len(), 4);
+    assert_eq!(requests[2].body, requests[3].body);
     assert_eq!(client.query::<Echo>(&"hello".to_owned()).unwrap().answer, "hello");
     assert_eq!(client.propose_bytes("echo", b"\x01").unwrap().answer, b"\x01");
     assert_eq!(client.query_bytes("echo", b"").unwrap().answer, b"");
@@ -117,7 +122,7 @@ fn a_session_tells_the_reply_that_it_remembers() {
     });
     let mut client = node.client(LONG);
     let reply =
-        |number| client.remembered::<Echo>(b"s", number).unwrap().answer.map(|it| it.answer);
+        |number| client.remembered::<Echo>(b"s", number).unwrap().answer.map(|done| done.answer);
     let expected = [Ok(7), Err(NumberOutcome::Forgotten), Err(NumberOutcome::NotDone)];
     assert_eq!([1, 2, 3].map(reply), expected);
     assert_eq!(client.remembered_bytes(b"s", 1).unwrap().answer.unwrap().answer, [7]);
