@@ -16,26 +16,31 @@ use arrayvec::ArrayVec;
 use triomphe::Arc;
 
 pub(crate) use self::floor::PREFETCHED;
-use self::ranks::{items_below, weight_of};
+use self::ranks::{weight_of_children, weight_of_items};
 
 /// The most items of a leaf, and children of a branch. With the store's items of 40 bytes, a node just fits
 /// into the 640 bytes that the allocator has for it.
 const WIDTH: usize = 15;
 
 /// A node with fewer items is merged with its neighbour, or filled up from it.
-const LEAST: usize = WIDTH / 3;
+const MIN_LEN: usize = WIDTH / 3;
 
 /// A full node is split where the new item goes, but within these bounds. So keys that are inserted
 /// in order at many places at once fill their leaves more than half, and random keys fill them
 /// nearly as well as if nodes were split in the middle.
-const SPLIT: (usize, usize) = (5, 10);
+const MIN_SPLIT_INDEX: usize = 5;
+const MAX_SPLIT_INDEX: usize = 10;
+
+/// A search in a node first compares with the last item of each group of this many.
+const SEARCH_GROUP: usize = 4;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Tree<K, V> {
     root: Option<Node<K, V>>,
 }
 
-/// With the [weight](Value::weight) of the items below it. That fits beside the variant's tag.
+/// The `u32` is the total [weight](Value::weight) of the items below the node. It fits beside the
+/// variant's tag, so it takes no memory.
 #[derive(Debug)]
 enum Node<K, V> {
     Leaf(u32, Arc<Leaf<K, V>>),
@@ -46,6 +51,19 @@ type Leaf<K, V> = ArrayVec<(K, V), WIDTH>;
 
 /// Children, each with the least key below it. The first child's key has no meaning and is never read.
 type Branch<K, V> = ArrayVec<Child<K, V>, WIDTH>;
+
+/// An item that is to be inserted into a leaf.
+struct Insertion<K, V> {
+    index: usize,
+    item: (K, V),
+}
+
+/// Whether a node is the rightmost one of its level.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edge {
+    Rightmost,
+    Inner,
+}
 
 /// What a node contains beside the keys: values or children.
 pub(crate) trait Value: Clone {
@@ -110,71 +128,79 @@ impl<K, V> Default for Tree<K, V> {
 impl<K, V> Clone for Node<K, V> {
     fn clone(&self) -> Node<K, V> {
         match self {
-            Node::Leaf(items, leaf) => Node::Leaf(*items, Arc::clone(leaf)),
-            Node::Branch(items, branch) => Node::Branch(*items, Arc::clone(branch)),
+            Node::Leaf(weight, leaf) => Node::Leaf(*weight, Arc::clone(leaf)),
+            Node::Branch(weight, branch) => Node::Branch(*weight, Arc::clone(branch)),
         }
     }
 }
 
 impl<K: Ord + Clone, V: Value> Tree<K, V> {
+    /// The total weight of its items.
     pub(crate) const fn len(&self) -> usize {
-        if let Some(root) = &self.root { root.items() as usize } else { 0 }
+        if let Some(root) = &self.root { root.total_weight() as usize } else { 0 }
     }
 
     pub(crate) fn get<Q: Seek<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
         let mut node = self.root.as_ref()?;
         loop {
             match node {
-                Node::Leaf(_, leaf) => return Some(&leaf[find(leaf, key).ok()?].1),
-                Node::Branch(_, branch) => node = &branch[child(branch, key)].1,
+                Node::Leaf(_, leaf) => {
+                    let (_, value) = &leaf[find(leaf, key).ok()?];
+                    return Some(value);
+                }
+                Node::Branch(_, branch) => node = child_for(branch, key),
             }
         }
     }
 
-    /// The value must keep its weight.
+    /// The caller must not change the value's weight.
     pub(crate) fn get_mut<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
         let mut node = self.root.as_mut()?;
         loop {
             match node {
                 Node::Leaf(_, leaf) => {
                     let leaf = make_mut(leaf);
-                    let at = find(leaf, key).ok()?;
-                    return Some(&mut leaf[at].1);
+                    let index = find(leaf, key).ok()?;
+                    return Some(&mut leaf[index].1);
                 }
                 Node::Branch(_, branch) => {
                     let branch = make_mut(branch);
-                    let at = child(branch, key);
-                    node = &mut branch[at].1;
+                    let index = child_index(branch, key);
+                    node = &mut branch[index].1;
                 }
             }
         }
     }
 
+    /// Inserts an item, or replaces the value of its key.
     pub(crate) fn insert(&mut self, key: K, value: V) {
-        self.alter_leaf(&key.clone(), |items, leaf| {
-            *items += value.weight();
+        self.alter_leaf(&key.clone(), |leaf_weight, leaf| {
+            *leaf_weight += value.weight();
             match find(leaf, &key) {
-                Err(at) => Some((at, (key, value))),
-                Ok(at) => {
-                    *items -= std::mem::replace(&mut leaf[at].1, value).weight();
+                Err(index) => Some(Insertion { index, item: (key, value) }),
+                Ok(index) => {
+                    let old_value = std::mem::replace(&mut leaf[index].1, value);
+                    *leaf_weight -= old_value.weight();
                     None
                 }
             }
         });
     }
 
-    /// Has `alter` change the leaf that `key` belongs to, and its weight. An item that it returns is inserted at
-    /// the position that comes with it.
+    /// Lets `alter` change the leaf that `key` belongs to. It may return an item to insert, for
+    /// which the leaf is split if it is full. It must update the leaf's weight, also for that item.
     fn alter_leaf<Q: Seek<K> + ?Sized>(
         &mut self,
         key: &Q,
-        alter: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<(usize, (K, V))>,
+        alter: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<Insertion<K, V>>,
     ) {
         let root = self.root.get_or_insert_with(|| Node::leaf(Leaf::new()));
-        if let Some(neighbour) = root.alter_leaf(key, true, alter) {
-            let first = (neighbour.0.clone(), self.root.take().expect("it was just split"));
-            self.root = Some(Node::branch(Branch::from_iter([first, neighbour])));
-        }
+        let Some((right_key, right)) = root.alter_leaf(key, Edge::Rightmost, alter) else { return };
+        // The root has split, so the tree grows by a level. The first child's key is never read, so
+        // any will do.
+        let left = self.root.take().expect("it was just split");
+        let children = [(right_key.clone(), left), (right_key, right)];
+        self.root = Some(Node::branch(Branch::from_iter(children)));
     }
 
     pub(crate) fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
@@ -183,15 +209,16 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         self.remove_present(key)
     }
 
-    /// The same in half the time, for a key that is known to exist.
+    /// Like [`Tree::remove`] in half the time, for a key that is known to exist.
     pub(crate) fn remove_present<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         let root = self.root.as_mut()?;
         let removed = root.remove(key)?;
+        // A root with a single child gives way to it, and an empty tree has no root.
         while let Some(Node::Branch(_, branch)) = &self.root
             && branch.len() <= 1
         {
-            let only = branch.first().map(|(_, child)| child.clone());
-            self.root = only;
+            let only_child = branch.first().map(|(_, child)| child.clone());
+            self.root = only_child;
         }
         self.root.take_if(|root| root.len() == 0);
         Some(removed)
@@ -219,39 +246,40 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
             next = match node {
                 Node::Leaf(_, leaf) => {
                     let start = match (find(leaf, key), bound) {
-                        (Ok(at), Bound::Excluded(_)) => at + 1,
-                        (Ok(at) | Err(at), _) => at,
+                        (Ok(index), Bound::Excluded(_)) => index + 1,
+                        (Ok(index) | Err(index), _) => index,
                     };
                     iter.items = leaf[start..].iter();
                     None
                 }
                 Node::Branch(_, branch) => {
-                    let at = child(branch, key);
-                    iter.branches.push(branch[at + 1..].iter());
-                    Some(&branch[at].1)
+                    let index = child_index(branch, key);
+                    iter.branches.push(branch[index + 1..].iter());
+                    Some(&branch[index].1)
                 }
             };
         }
         iter
     }
 
-    /// The items before this key, the last one first; all items if it is `None`.
-    pub(crate) fn before<Q: Seek<K> + ?Sized>(&self, key: Option<&Q>) -> Iter<'_, K, V, true> {
+    /// The items before this key, in descending order; all items if it is `None`.
+    pub(crate) fn before<Q: Seek<K> + ?Sized>(&self, key: Option<&Q>) -> ReverseIter<'_, K, V> {
         let mut iter = Iter { branches: Vec::new(), items: [].iter() };
         let mut next = self.root.as_ref();
         while let Some(node) = next {
             next = match node {
                 Node::Leaf(_, leaf) => {
-                    let end = key.map_or(leaf.len(), |key| {
-                        find(leaf, key).unwrap_or_else(|would_be| would_be)
-                    });
+                    let end = match key.map(|key| find(leaf, key)) {
+                        Some(Ok(index) | Err(index)) => index,
+                        None => leaf.len(),
+                    };
                     iter.items = leaf[..end].iter();
                     None
                 }
                 Node::Branch(_, branch) => {
-                    let at = key.map_or(branch.len() - 1, |key| child(branch, key));
-                    iter.branches.push(branch[..at].iter());
-                    Some(&branch[at].1)
+                    let index = key.map_or(branch.len() - 1, |key| child_index(branch, key));
+                    iter.branches.push(branch[..index].iter());
+                    Some(&branch[index].1)
                 }
             };
         }
@@ -260,6 +288,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
 }
 
 impl<K: Ord + Clone, V: Value> Node<K, V> {
+    /// The number of its own items or children.
     fn len(&self) -> usize {
         match self {
             Node::Leaf(_, leaf) => leaf.len(),
@@ -274,104 +303,131 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
         }
     }
 
-    /// See [`Tree::alter_leaf`]. `is_last` means that no item of the tree comes after this node. If the node
-    /// is split, returns its new right neighbour.
+    /// See [`Tree::alter_leaf`]. If the node is split, returns its new right neighbour.
     fn alter_leaf<Q: Seek<K> + ?Sized>(
         &mut self,
         key: &Q,
-        is_last: bool,
-        alter: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<(usize, (K, V))>,
+        edge: Edge,
+        alter: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<Insertion<K, V>>,
     ) -> Option<Child<K, V>> {
         match self {
-            Node::Leaf(items, leaf) => {
+            Node::Leaf(weight, leaf) => {
                 let leaf = make_mut(leaf);
-                let (at, item) = alter(items, leaf)?;
-                let right = insert(leaf, at, item, is_last)?;
-                *items = weight_of(leaf);
-                Some((right[0].0.clone(), Node::leaf(right)))
+                let Insertion { index, item } = alter(weight, leaf)?;
+                let split_off = insert(leaf, index, item, edge)?;
+                *weight = weight_of_items(leaf);
+                Some(leaf_as_child(split_off))
             }
-            Node::Branch(items, branch) => {
+            Node::Branch(weight, branch) => {
                 let branch = make_mut(branch);
-                let at = child(branch, key);
-                let is_last = is_last && at + 1 == branch.len();
-                *items -= branch[at].1.items();
-                let neighbour = branch[at].1.alter_leaf(key, is_last, alter);
-                *items += branch[at].1.items();
-                let right = insert(branch, at + 1, neighbour?, is_last);
-                *items = items_below(branch);
-                right.map(|right| (right[0].0.clone(), Node::branch(right)))
+                let index = child_index(branch, key);
+                // The child is rightmost if it is the last one of a rightmost branch.
+                let edge = if index + 1 == branch.len() { edge } else { Edge::Inner };
+                let (_, child) = &mut branch[index];
+                *weight -= child.total_weight();
+                let new_child = child.alter_leaf(key, edge, alter);
+                *weight += child.total_weight();
+
+                let new_child = new_child?;
+                let split_off = insert(branch, index + 1, new_child, edge);
+                *weight = weight_of_children(branch);
+                split_off.map(branch_as_child)
             }
         }
     }
 
     fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
-        let (items, removed) = match self {
-            Node::Leaf(items, leaf) => {
+        match self {
+            Node::Leaf(weight, leaf) => {
                 let leaf = make_mut(leaf);
-                (items, leaf.remove(find(leaf, key).ok()?).1)
+                let index = find(leaf, key).ok()?;
+                let (_, removed) = leaf.remove(index);
+                *weight -= removed.weight();
+                Some(removed)
             }
-            Node::Branch(items, branch) => {
+            Node::Branch(weight, branch) => {
                 let branch = make_mut(branch);
-                let at = child(branch, key);
-                let (low, node) = &mut branch[at];
-                let (removed, length) = (node.remove(key)?, node.len());
-                if length > 0 && key.order(low).is_eq() {
-                    *low = node.first().0.clone();
+                let index = child_index(branch, key);
+                let (least_key, child) = &mut branch[index];
+                let removed = child.remove(key)?;
+                let child_len = child.len();
+                // The search for a floor relies on each child's key being exactly its least one.
+                if child_len > 0 && key.order(least_key).is_eq() {
+                    *least_key = child.first().0.clone();
                 }
-                match length {
-                    0 => drop(branch.remove(at)),
-                    _ if length < LEAST && branch.len() > 1 => refill(branch, at.max(1)),
-                    _ => {}
+                if child_len == 0 {
+                    branch.remove(index);
+                } else if child_len < MIN_LEN && branch.len() > 1 {
+                    // The first child has no left neighbour, so it is paired with the second.
+                    refill(branch, index.max(1));
                 }
-                (items, removed)
+                *weight -= removed.weight();
+                Some(removed)
             }
-        };
-        *items -= removed.weight();
-        Some(removed)
+        }
     }
 
-    /// Merges the right neighbour into this node. If not everything fits, returns what is left of
-    /// the neighbour.
-    fn join(&mut self, low: K, right: Node<K, V>) -> Option<Child<K, V>> {
+    /// Merges the right neighbour, whose least key is `right_key`, into this node. If not
+    /// everything fits, returns what is left of the neighbour.
+    fn join(&mut self, right_key: K, right: Node<K, V>) -> Option<Child<K, V>> {
         match (self, right) {
-            (Node::Leaf(items, left), Node::Leaf(_, right)) => {
-                let right = balance(make_mut(left), Arc::unwrap_or_clone(right));
-                *items = weight_of(left);
-                right.map(|right| (right[0].0.clone(), Node::leaf(right)))
+            (Node::Leaf(weight, left), Node::Leaf(_, right)) => {
+                let rest = balance(make_mut(left), Arc::unwrap_or_clone(right));
+                *weight = weight_of_items(left);
+                rest.map(leaf_as_child)
             }
-            (Node::Branch(items, left), Node::Branch(_, right)) => {
+            (Node::Branch(weight, left), Node::Branch(_, right)) => {
                 let mut right = Arc::unwrap_or_clone(right);
-                right[0].0 = low;
-                let right = balance(make_mut(left), right);
-                *items = items_below(left);
-                right.map(|right| (right[0].0.clone(), Node::branch(right)))
+                // Its first child may not stay the first, and then needs a real key.
+                right[0].0 = right_key;
+                let rest = balance(make_mut(left), right);
+                *weight = weight_of_children(left);
+                rest.map(branch_as_child)
             }
             _ => unreachable!("all leaves are equally deep"),
         }
     }
 }
 
+fn leaf_as_child<K: Clone, V: Value>(items: Leaf<K, V>) -> Child<K, V> {
+    let (least_key, _) = &items[0];
+    (least_key.clone(), Node::leaf(items))
+}
+
+fn branch_as_child<K: Clone, V: Value>(children: Branch<K, V>) -> Child<K, V> {
+    let (least_key, _) = &children[0];
+    (least_key.clone(), Node::branch(children))
+}
+
 /// The position of `key` in a leaf, or the one where it would be inserted.
 fn find<K, V, Q: Seek<K> + ?Sized>(leaf: &Leaf<K, V>, key: &Q) -> Result<usize, usize> {
-    let at = partition_point(leaf, |(other, _)| key.order(other).is_lt());
-    match leaf.get(at) {
-        Some((other, _)) if key.order(other).is_eq() => Ok(at),
-        _ => Err(at),
+    let index = partition_point(leaf, |(other, _)| key.order(other).is_lt());
+    match leaf.get(index) {
+        Some((other, _)) if key.order(other).is_eq() => Ok(index),
+        _ => Err(index),
     }
 }
 
-/// The child that `key` belongs to.
-fn child<K, V, Q: Seek<K> + ?Sized>(branch: &Branch<K, V>, key: &Q) -> usize {
-    partition_point(&branch[1..], |(low, _)| key.order(low).is_le())
+/// The index of the child that `key` belongs to.
+fn child_index<K, V, Q: Seek<K> + ?Sized>(branch: &Branch<K, V>, key: &Q) -> usize {
+    partition_point(&branch[1..], |(least_key, _)| key.order(least_key).is_le())
+}
+
+fn child_for<'a, K, V, Q: Seek<K> + ?Sized>(branch: &'a Branch<K, V>, key: &Q) -> &'a Node<K, V> {
+    let (_, child) = &branch[child_index(branch, key)];
+    child
 }
 
 /// How many items are on the left side: those for which `is_left` is true, which come first.
 ///
-/// Nodes are seldom in the processor's cache. A binary search would wait for memory up to four times, each
-/// time for one item. This one waits twice: for every fourth item, and for the three before one of them.
+/// Nodes are seldom in the processor's cache. A binary search would wait for memory up to four
+/// times, each time for one item. This one waits twice: for the last item of each group, and for
+/// the other items of one group.
 fn partition_point<T>(items: &[T], is_left: impl Fn(&T) -> bool) -> usize {
-    let start = 4 * items.chunks_exact(4).filter(|four| is_left(&four[3])).count();
-    let end = items.len().min(start + 3);
+    let groups = items.chunks_exact(SEARCH_GROUP);
+    let left_groups = groups.filter(|group| is_left(&group[SEARCH_GROUP - 1])).count();
+    let start = left_groups * SEARCH_GROUP;
+    let end = items.len().min(start + SEARCH_GROUP - 1);
     start + items[start..end].iter().filter(|item| is_left(item)).count()
 }
 
@@ -379,24 +435,24 @@ fn partition_point<T>(items: &[T], is_left: impl Fn(&T) -> bool) -> usize {
 /// neighbour.
 fn insert<T>(
     node: &mut ArrayVec<T, WIDTH>,
-    at: usize,
+    index: usize,
     item: T,
-    is_last: bool,
+    edge: Edge,
 ) -> Option<ArrayVec<T, WIDTH>> {
     if !node.is_full() {
-        node.insert(at, item);
+        node.insert(index, item);
         return None;
     }
-    if is_last && at == WIDTH {
+    if edge == Edge::Rightmost && index == WIDTH {
         // The keys seem to be inserted in order, so this node stays full.
         return Some(ArrayVec::from_iter([item]));
     }
-    let cut = at.clamp(SPLIT.0, SPLIT.1);
+    let cut = index.clamp(MIN_SPLIT_INDEX, MAX_SPLIT_INDEX);
     let mut right = ArrayVec::from_iter(node.drain(cut..));
-    if at <= cut {
-        node.insert(at, item);
+    if index <= cut {
+        node.insert(index, item);
     } else {
-        right.insert(at - cut, item);
+        right.insert(index - cut, item);
     }
     Some(right)
 }
@@ -404,8 +460,9 @@ fn insert<T>(
 /// Merges the child at `right`, which isn't the first, with the one before it. If they don't fit
 /// into one node, both get the same number of items.
 fn refill<K: Ord + Clone, V: Value>(branch: &mut Branch<K, V>, right: usize) {
-    let (low, node) = branch.remove(right);
-    if let Some(rest) = branch[right - 1].1.join(low, node) {
+    let (right_key, right_node) = branch.remove(right);
+    let (_, left_node) = &mut branch[right - 1];
+    if let Some(rest) = left_node.join(right_key, right_node) {
         branch.insert(right, rest);
     }
 }
@@ -429,6 +486,8 @@ fn balance<T>(
     moved.extend(right);
     Some(moved)
 }
+
+pub(crate) type ReverseIter<'a, K, V> = Iter<'a, K, V, true>;
 
 /// Items in order, or in reverse order.
 pub(crate) struct Iter<'a, K, V, const BACKWARD: bool = false> {
@@ -461,7 +520,9 @@ impl<'a, K, V, const BACKWARD: bool> Iterator for Iter<'a, K, V, BACKWARD> {
             }
             match Self::step(self.branches.last_mut()?) {
                 Some((_, node)) => self.enter(node),
-                None => drop(self.branches.pop()),
+                None => {
+                    self.branches.pop();
+                }
             }
         }
     }

@@ -1,4 +1,8 @@
-//! The sessions in the order of their last activity.
+//! The sessions in the order of their last activity. That order says which one expires or is
+//! evicted next.
+//!
+//! Each entry of the log belongs to at most one session, so a session is found by the index of its
+//! last entry.
 
 use super::lease::is_lease;
 use crate::machine::key::Key;
@@ -6,84 +10,121 @@ use crate::machine::snapshot::SessionRecord;
 use crate::machine::tree::{Tree, Value};
 use crate::model::{Index, LogTime};
 
-/// The sessions by the entry of their last activity, the longest inactive first, with the time of
-/// that entry. Sessions with keys are kept apart, because they are evicted last, and so are leases.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Activity {
-    without_keys: Parts,
-    with_keys: Parts,
+    /// Sessions that own keys are kept apart, because they are evicted last.
+    without_keys: Queues,
+    with_keys: Queues,
 }
 
-type Parts = [Part; 3];
-type Part = Tree<Index, (LogTime, Key)>;
+/// A queue for each [`Class`].
+type Queues = [Queue; Class::ALL.len()];
 
-/// The parts: sessions that are no leases, and leases without and with a timeout of their own.
-const OTHERS: usize = 0;
-const LEASES: usize = 1;
-const TIMED_LEASES: usize = 2;
+/// Sessions by the index of their last activity, so the longest inactive one is first.
+type Queue = Tree<Index, LastActive>;
 
-impl Value for (LogTime, Key) {}
+#[derive(Clone, Debug)]
+struct LastActive {
+    time: LogTime,
+    name: Key,
+}
+
+impl Value for LastActive {}
+
+/// Different rules of expiry and eviction apply to these.
+#[derive(Clone, Copy)]
+enum Class {
+    /// A session that is no [lease](super::lease).
+    Ordinary,
+    LeaseWithoutTimeout,
+    LeaseWithTimeout,
+}
+
+impl Class {
+    const ALL: [Class; 3] = [Class::Ordinary, Class::LeaseWithoutTimeout, Class::LeaseWithTimeout];
+
+    fn of(session: &SessionRecord<'_>) -> Class {
+        if !is_lease(session.name, session.lowest) {
+            Class::Ordinary
+        } else if session.timeout.is_none() {
+            Class::LeaseWithoutTimeout
+        } else {
+            Class::LeaseWithTimeout
+        }
+    }
+}
 
 impl Activity {
     /// Adds a session.
     pub(crate) fn insert(&mut self, has_keys: bool, session: &SessionRecord<'_>, name: Key) {
-        let part = match (is_lease(session.name, session.lowest), session.timeout) {
-            (false, _) => OTHERS,
-            (true, None) => LEASES,
-            (true, Some(_)) => TIMED_LEASES,
-        };
-        self.parts(has_keys)[part].insert(session.active_index, (session.active_at, name));
+        let queue = &mut self.queues_mut(has_keys)[Class::of(session) as usize];
+        queue.insert(session.active_index, LastActive { time: session.active_at, name });
     }
 
     /// Removes the session that was last active at this entry, and returns its name.
     pub(crate) fn remove(&mut self, has_keys: bool, index: Index) -> Option<Key> {
-        self.parts(has_keys).iter_mut().find_map(|part| part.remove(&index)).map(|(_, name)| name)
+        for queue in self.queues_mut(has_keys) {
+            if let Some(session) = queue.remove(&index) {
+                return Some(session.name);
+            }
+        }
+        None
     }
 
     /// Whether a session was last active at this entry.
     pub(crate) fn has(&self, index: Index) -> bool {
-        self.all().any(|part| part.get(&index).is_some())
+        self.queues(&Class::ALL).any(|queue| queue.get(&index).is_some())
     }
 
     /// How many of the sessions are leases.
     pub(crate) fn leases(&self) -> u64 {
-        let parts = self.without_keys[LEASES..].iter().chain(&self.with_keys[LEASES..]);
-        parts.map(|part| part.len() as u64).sum()
+        let queues = self.queues(&[Class::LeaseWithoutTimeout, Class::LeaseWithTimeout]);
+        queues.map(|queue| queue.len() as u64).sum()
     }
 
-    /// The longest inactive session for which the timeout of the settings counts, with the time of its
-    /// last activity.
+    /// The longest inactive session to which the timeout of the settings applies: the time of its
+    /// last activity, and its name. Once leases have limits of their own, that timeout no longer
+    /// applies to a lease that has its own.
     pub(crate) fn first(&self, has_lease_limits: bool) -> Option<(LogTime, &Key)> {
-        let last = if has_lease_limits { LEASES } else { TIMED_LEASES };
-        let parts = self.without_keys[..=last].iter().chain(&self.with_keys[..=last]);
-        let first = parts.filter_map(Tree::first).min_by_key(|(index, _)| **index);
-        first.map(|(_, (time, name))| (*time, name))
+        let classes: &[Class] = if has_lease_limits {
+            &[Class::Ordinary, Class::LeaseWithoutTimeout]
+        } else {
+            &Class::ALL
+        };
+        let heads = self.queues(classes).filter_map(Tree::first);
+        let (_, session) = heads.min_by_key(|(index, _)| **index)?;
+        Some((session.time, &session.name))
     }
 
     /// The session to evict next when there are too many. It is never the one that the entry `now`
     /// belongs to.
     pub(crate) fn next_to_evict(&self, now: Index, keeps_leases: bool) -> Option<&Key> {
-        let last = if keeps_leases { OTHERS } else { TIMED_LEASES };
-        let first = [&self.without_keys, &self.with_keys].into_iter().find_map(|parts| {
-            let firsts = parts[..=last].iter().filter_map(Tree::first);
-            firsts.filter(|(index, _)| **index != now).min_by_key(|(index, _)| **index)
-        });
-        first.map(|(_, (_, name))| name)
+        let classes: &[Class] = if keeps_leases { &[Class::Ordinary] } else { &Class::ALL };
+        [&self.without_keys, &self.with_keys].into_iter().find_map(|queues| {
+            let heads = classes.iter().filter_map(|class| queues[*class as usize].first());
+            let candidates = heads.filter(|(index, _)| **index != now);
+            let (_, session) = candidates.min_by_key(|(index, _)| **index)?;
+            Some(&session.name)
+        })
     }
 
-    /// Whether the times are in the order of their entries.
+    /// Whether the times rise with their entries, as they must in a valid snapshot.
     pub(crate) fn is_in_order(&self) -> bool {
+        let sessions = self.queues(&Class::ALL).flat_map(Tree::iter);
         let mut times: Vec<(Index, LogTime)> =
-            self.all().flat_map(Tree::iter).map(|(index, (time, _))| (*index, *time)).collect();
+            sessions.map(|(index, session)| (*index, session.time)).collect();
         times.sort_unstable();
         times.is_sorted_by_key(|(_, time)| *time)
     }
 
-    fn all(&self) -> impl Iterator<Item = &Part> {
-        self.without_keys.iter().chain(&self.with_keys)
+    /// The queues of these classes, with and without keys.
+    fn queues<'a>(&'a self, classes: &'a [Class]) -> impl Iterator<Item = &'a Queue> {
+        classes.iter().flat_map(|class| {
+            [&self.without_keys[*class as usize], &self.with_keys[*class as usize]]
+        })
     }
 
-    fn parts(&mut self, has_keys: bool) -> &mut Parts {
+    fn queues_mut(&mut self, has_keys: bool) -> &mut Queues {
         if has_keys { &mut self.with_keys } else { &mut self.without_keys }
     }
 }

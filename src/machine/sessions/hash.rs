@@ -1,32 +1,40 @@
-//! The elements that sessions have in the state hash.
+//! What sessions contribute to the state hash.
+//!
+//! The state hash is the sum of the hashes of all *elements* of the state, so a change updates it
+//! in constant time. Each session is an element, and so is each answer that it remembers. All nodes
+//! must compute the same hashes, so the fields below and their order can never change.
 
 use crate::machine::snapshot::{AnswerRecord, SessionRecord};
 use crate::model::Hash128;
 
-/// The tags in the state hash: of a session, of one with an owner, and of a remembered answer.
-const ELEMENT: u8 = 2;
-const OWNED_ELEMENT: u8 = 11;
-const ANSWER_ELEMENT: u8 = 3;
+/// The tags that tell the kinds of elements apart.
+const SESSION_TAG: u8 = 2;
+const ANSWER_TAG: u8 = 3;
+const OWNED_SESSION_TAG: u8 = 11;
 
+/// The hash of a session, without its answers.
 pub(crate) fn element(session: &SessionRecord<'_>) -> u128 {
-    let head = match session.owner {
-        None => Hash128::element(ELEMENT),
-        Some(it) => Hash128::element(OWNED_ELEMENT).bytes(&[it.len() as u8]).bytes(it.as_bytes()),
+    let hash = match session.owner {
+        None => Hash128::element(SESSION_TAG),
+        Some(owner) => {
+            Hash128::element(OWNED_SESSION_TAG).bytes(&[owner.len() as u8]).bytes(owner.as_bytes())
+        }
     };
-    head.u64(session.opened_at.0)
+    let timeout_nanoseconds = session.timeout.map_or(0, |timeout| timeout.as_nanos() as u64);
+    hash.u64(session.opened_at.0)
         .u64(session.lowest)
         .u64(session.active_index.0)
         .u64(session.active_at.0)
-        .u64(session.timeout.map_or(0, |timeout| timeout.as_nanos() as u64))
+        .u64(timeout_nanoseconds)
         .bytes(session.name)
         .finish()
 }
 
-/// The hash of the element of a remembered answer. `name` is that of its session.
-pub(crate) fn answer_element(name: &[u8], answer: &AnswerRecord<'_>) -> u128 {
-    Hash128::element(ANSWER_ELEMENT)
-        .bytes(&[name.len() as u8])
-        .bytes(name)
+/// The hash of an answer that a session remembers.
+pub(crate) fn answer_element(session_name: &[u8], answer: &AnswerRecord<'_>) -> u128 {
+    Hash128::element(ANSWER_TAG)
+        .bytes(&[session_name.len() as u8])
+        .bytes(session_name)
         .u64(answer.number)
         .u64(answer.id.index.0)
         .u64(answer.id.term.0)

@@ -1,5 +1,8 @@
-//! Leases: the sessions that `raft-gate` opens for clients of etcd, who rely on them for their whole
-//! time. A lease is never evicted to make room, so one that has no room is refused.
+//! Leases: the sessions that `raft-gate` opens for the leases of etcd's clients.
+//!
+//! Those clients rely on a lease for its whole time. So unlike another session, a lease is never
+//! evicted to make room; instead a new one is refused. All nodes must decide alike, so each rule
+//! begins at a feature level.
 
 use std::time::Duration;
 
@@ -35,7 +38,8 @@ const LEASE_BYTES: u64 = 768;
 /// How the names of leases begin.
 pub const LEASE_PREFIX: &[u8] = b"etcd-lease-";
 
-/// Whether the session with this name and lowest number is a lease. A closed one is none.
+/// Whether a session is a lease. `lowest` is the lowest number that it remembers, which marks a
+/// closed session. That is no lease any more.
 pub(crate) fn is_lease(name: &[u8], lowest: u64) -> bool {
     lowest != CLOSED && name.starts_with(LEASE_PREFIX)
 }
@@ -47,7 +51,8 @@ pub(crate) fn max_timeout_of(name: &[u8]) -> Duration {
 
 /// The feature level that a session with this timeout needs.
 pub(crate) fn level_of_timeout(timeout: Option<Duration>) -> u32 {
-    if timeout > Some(MAX_SESSION_TIMEOUT) { LEASE_LIMITS_LEVEL } else { 0 }
+    let is_long = timeout.is_some_and(|timeout| timeout > MAX_SESSION_TIMEOUT);
+    if is_long { LEASE_LIMITS_LEVEL } else { 0 }
 }
 
 impl Common {
@@ -76,15 +81,24 @@ impl Common {
         let general = self.settings.session_timeout;
         match session.timeout {
             Some(own) if self.is_lease_with_limits(name) => own,
-            own => own.map_or(general, |own| own.min(general)),
+            Some(own) => own.min(general),
+            None => general,
         }
     }
 
-    /// The timeout that a session gets if it is opened or renewed with this one. A renewal doesn't
-    /// shorten a lease: earlier gates would cut it to the timeout of the settings.
+    /// The timeout that a session gets if it is opened or renewed with the timeout `asked`.
     pub(crate) fn renewed_timeout(&self, name: &[u8], asked: Option<Duration>) -> Option<Duration> {
-        let is_kept = |it: &SessionState| self.is_lease_with_limits(name) && !it.is_closed();
-        asked.and(asked.max(self.session(name).filter(is_kept).and_then(|it| it.timeout)))
+        let asked = asked?;
+        // A renewal never shortens a lease. Gates of earlier versions would cut it to the timeout
+        // of the settings.
+        if self.is_lease_with_limits(name)
+            && let Some(lease) = self.session(name)
+            && !lease.is_closed()
+            && let Some(present) = lease.timeout
+        {
+            return Some(asked.max(present));
+        }
+        Some(asked)
     }
 
     /// The command that renews the session of this name, if that is a lease.
@@ -108,7 +122,8 @@ impl Common {
 
     /// How many sessions can be evicted to make room.
     pub(crate) fn evictable_sessions(&self) -> u64 {
-        self.sessions.len() - if self.keeps_leases() { self.sessions.activity.leases() } else { 0 }
+        let exempt = if self.keeps_leases() { self.sessions.activity.leases() } else { 0 };
+        self.sessions.len() - exempt
     }
 
     /// Why this command is refused, if it would open a lease in place of another one, or one too many.
@@ -117,14 +132,16 @@ impl Common {
         command: &Envelope<'_>,
         now: Moment,
     ) -> Option<CommandRefusal> {
-        // Clients of earlier versions can't read a new kind of refusal. For a change, "too many keys"
-        // would promise that a repetition gets the same answer.
+        // There is no refusal "too many leases", since clients of earlier versions couldn't read
+        // it. So existing ones stand in for it.
         let (id, no_room) = match command {
             Envelope::Open { id, .. } => (*id, CommandRefusal::TooManyKeys),
-            Envelope::Command(session) => {
-                (session.filter(|part| part.number == 1)?.id, CommandRefusal::SessionForgotten)
+            // The first change of a session opens it, too. Here "too many keys" would promise that
+            // a retry gets the same answer.
+            Envelope::Command(Some(part)) if part.number == 1 => {
+                (part.id, CommandRefusal::SessionForgotten)
             }
-            Envelope::Close(_) => return None,
+            Envelope::Command(_) | Envelope::Close(_) => return None,
         };
         if !self.keeps_leases() || !id.name.starts_with(LEASE_PREFIX) {
             return None;

@@ -1,4 +1,5 @@
-//! The queries about sessions, and their answers.
+//! The queries about sessions, and their answers. Their encodings are part of the protocol: each
+//! begins with a byte for its kind, and docs/state-machine.md describes the rest.
 
 use super::state::{NumberOutcome, SessionState};
 use super::table::Sessions;
@@ -13,14 +14,20 @@ const SESSION_ANSWER: u8 = 34;
 const SESSIONS_ANSWER: u8 = 35;
 const OUTCOME_ANSWER: u8 = 36;
 
-/// A query about sessions. [`Query`](crate::kv::Query) describes each.
+/// A listed session has at least the length of its name and one byte of it.
+const MIN_LISTED_BYTES: usize = 2;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SessionQuery<'a> {
+    /// The state of one session.
     Session { name: &'a [u8] },
+    /// A page of the sessions whose names follow this one.
     Sessions { after: &'a [u8] },
+    /// What has become of a session's command with this number.
     Outcome { name: &'a [u8], number: u64 },
 }
 
+/// The answer to the query of the same name.
 pub(crate) enum SessionAnswer<'a> {
     Session(Option<SessionState>),
     Sessions(Vec<(&'a [u8], SessionState)>),
@@ -30,18 +37,25 @@ pub(crate) enum SessionAnswer<'a> {
 impl<'a> SessionQuery<'a> {
     /// Whether an encoded query is about sessions.
     pub(crate) fn is_kind_of(query: &[u8]) -> bool {
-        matches!(query.first(), Some(SESSION..=OUTCOME))
+        matches!(query.first(), Some(&(SESSION | SESSIONS | OUTCOME)))
     }
 
     pub(crate) fn encode(self, out: &mut impl PutBytes) {
-        let (kind, name, number) = match self {
-            SessionQuery::Session { name } => (SESSION, name, None),
-            SessionQuery::Sessions { after } => (SESSIONS, after, None),
-            SessionQuery::Outcome { name, number } => (OUTCOME, name, Some(number)),
-        };
-        out.put_u8(kind);
-        out.put_short_bytes(name);
-        number.into_iter().for_each(|number| out.put_u64_le(number));
+        match self {
+            SessionQuery::Session { name } => {
+                out.put_u8(SESSION);
+                out.put_short_bytes(name);
+            }
+            SessionQuery::Sessions { after } => {
+                out.put_u8(SESSIONS);
+                out.put_short_bytes(after);
+            }
+            SessionQuery::Outcome { name, number } => {
+                out.put_u8(OUTCOME);
+                out.put_short_bytes(name);
+                out.put_u64_le(number);
+            }
+        }
     }
 
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<SessionQuery<'a>, Malformed> {
@@ -64,9 +78,10 @@ impl<'a> SessionQuery<'a> {
     pub(crate) fn answer(self, sessions: &Sessions) -> SessionAnswer<'_> {
         match self {
             SessionQuery::Session { name } => SessionAnswer::Session(sessions.state(name)),
-            SessionQuery::Sessions { after } => SessionAnswer::Sessions(
-                sessions.states_after(after).take(MAX_KEYS as usize).collect(),
-            ),
+            SessionQuery::Sessions { after } => {
+                let page = sessions.states_after(after).take(MAX_KEYS as usize);
+                SessionAnswer::Sessions(page.collect())
+            }
             SessionQuery::Outcome { name, number } => {
                 SessionAnswer::Outcome(sessions.outcome(name, number))
             }
@@ -80,7 +95,9 @@ impl<'a> SessionAnswer<'a> {
             SessionAnswer::Session(state) => {
                 out.put_u8(SESSION_ANSWER);
                 out.put_bool(state.is_some());
-                state.iter().for_each(|state| state.encode(out));
+                if let Some(state) = state {
+                    state.encode(out);
+                }
             }
             SessionAnswer::Sessions(sessions) => {
                 out.put_u8(SESSIONS_ANSWER);
@@ -102,14 +119,18 @@ impl<'a> SessionAnswer<'a> {
         Ok(match kind {
             SESSION_ANSWER => {
                 let is_present = reader.bool("present")?;
-                SessionAnswer::Session(
-                    is_present.then(|| SessionState::decode(reader)).transpose()?,
-                )
+                let state = if is_present { Some(SessionState::decode(reader)?) } else { None };
+                SessionAnswer::Session(state)
             }
             SESSIONS_ANSWER => {
-                let count = reader.count("sessions", MAX_KEYS, 2)?;
-                let read = |_| Ok((read_session_name(reader)?, SessionState::decode(reader)?));
-                SessionAnswer::Sessions((0..count).map(read).collect::<Result<_, Malformed>>()?)
+                let count = reader.count("sessions", MAX_KEYS, MIN_LISTED_BYTES)?;
+                let mut sessions = Vec::new();
+                for _ in 0..count {
+                    let name = read_session_name(reader)?;
+                    let state = SessionState::decode(reader)?;
+                    sessions.push((name, state));
+                }
+                SessionAnswer::Sessions(sessions)
             }
             OUTCOME_ANSWER => SessionAnswer::Outcome(NumberOutcome::decode(reader)?),
             other => return Err(reader.invalid("answer", 1, u64::from(other))),

@@ -389,7 +389,7 @@ impl Sessions {
         if let Some(due) = session.due() {
             self.by_due.insert(due, name.clone());
         }
-        self.activity.insert(false, record, name.clone());
+        self.activity.insert(session.has_keys, record, name.clone());
         self.table.insert(name, session);
     }
 
@@ -444,12 +444,12 @@ impl Sessions {
         now: Moment,
     ) {
         self.remove(id.name);
-        let (SessionId { name, opened_at }, active_index, active_at) = (id, now.id.index, now.time);
+        let SessionId { name, opened_at } = id;
         self.add(&SessionRecord {
             opened_at,
             lowest,
-            active_index,
-            active_at,
+            active_index: now.id.index,
+            active_at: now.time,
             timeout,
             name,
             owner,

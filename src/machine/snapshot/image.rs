@@ -1,4 +1,4 @@
-//! Writing the content of a snapshot.
+//! Writes the content of a snapshot, in chunks of any size. [`Part`] describes the content.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -25,19 +25,20 @@ use crate::machine::{Chunks, Native, users};
 /// let mut image = Machine::new().image();
 /// let mut loader = Loader::new();
 /// let mut chunk = BytesMut::new();
-/// while {
+/// let mut has_more = true;
+/// while has_more {
 ///     chunk.clear();
-///     let more = image.next(&mut chunk, 61_440);
+///     has_more = image.next(&mut chunk, 61_440);
 ///     loader.take(&chunk)?;
-///     more
-/// } {}
+/// }
 /// assert_eq!(loader.finish()?.state_hash(), Machine::new().state_hash());
 /// # Ok::<(), raft_node::kv::LoadError>(())
 /// ```
 pub struct Image {
     common: Common,
+    /// The name of the state machine; `None` for the key-value store.
     name: Option<&'static str>,
-    /// Never locked: it only makes an image `Sync`.
+    /// The machine's own parts. The mutex is never locked: it only makes an image `Sync`.
     chunks: Mutex<Chunks>,
     state_bytes: u64,
     position: Position,
@@ -58,7 +59,7 @@ enum Position {
     /// The sessions after this name.
     Sessions(Vec<u8>),
     Machine,
-    Nothing,
+    Finished,
 }
 
 impl<M: Native> Replicated<M> {
@@ -68,15 +69,15 @@ impl<M: Native> Replicated<M> {
         self.image_of(self.state_hash())
     }
 
-    /// The same, for a caller that knows the state hash.
+    /// Like [`Replicated::image`], for a caller that knows the state hash.
     pub(crate) fn image_of(&self, hash: u128) -> Image {
         let keys = self.machine.keys();
         Image {
             common: self.common.clone(),
             name: M::OWN_NAME,
             chunks: Mutex::new(self.machine.snapshot()),
-            // An own machine tells its memory, which may be more than its snapshot.
-            state_bytes: M::OWN_NAME.map_or_else(|| self.machine.bytes(), |_| 0),
+            // A program's own machine reports its memory, which may be more than its snapshot has.
+            state_bytes: if M::OWN_NAME.is_none() { self.machine.bytes() } else { 0 },
             position: Position::Head,
             rest: Bytes::new(),
             end: End { sessions: self.sessions(), answers: 0, keys, hash },
@@ -93,13 +94,16 @@ impl Image {
     /// This takes as long as copying these bytes and finding one key in the state. If a value, or a
     /// session with its answers, is longer than the chunk, it is copied whole: 8 MiB at most.
     pub fn next(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool {
-        let end = out.len() + max_bytes;
+        let chunk_end = out.len() + max_bytes;
         loop {
-            let moved = self.rest.len().min(end - out.len());
+            let moved = self.rest.len().min(chunk_end - out.len());
             out.extend_from_slice(&self.rest[..moved]);
             self.rest.advance(moved);
-            if out.len() == end || self.position == Position::Nothing {
-                return self.position != Position::Nothing || !self.rest.is_empty();
+            if self.position == Position::Finished {
+                return !self.rest.is_empty();
+            }
+            if out.len() == chunk_end {
+                return true;
             }
             self.rest = self.next_parts().into();
         }
@@ -119,40 +123,45 @@ impl Image {
         !self.is_damaged && self.sum == self.common.sum()
     }
 
+    /// Encodes what comes next, and moves the position on.
     fn next_parts(&mut self) -> Vec<u8> {
         let mut parts = Vec::new();
-        self.position = match std::mem::replace(&mut self.position, Position::Nothing) {
+        self.position = match std::mem::replace(&mut self.position, Position::Finished) {
             Position::Head => {
                 self.put_head(&mut parts);
                 Position::Sessions(Vec::new())
             }
-            Position::Sessions(after) => {
-                self.put_session(&after, &mut parts).map_or(Position::Machine, Position::Sessions)
-            }
-            Position::Machine | Position::Nothing => {
-                match self.chunks.get_mut().expect("never locked").next() {
-                    Some(chunk) => {
-                        self.is_damaged |= chunk.is_err();
-                        parts = chunk.unwrap_or_default();
-                        Position::Machine
-                    }
-                    None => {
-                        Part::End(self.end).encode(&mut parts);
-                        Position::Nothing
-                    }
+            Position::Sessions(after) => match self.put_session(&after, &mut parts) {
+                Some(name) => Position::Sessions(name),
+                None => Position::Machine,
+            },
+            Position::Machine => match self.chunks.get_mut().expect("never locked").next() {
+                Some(Ok(chunk)) => {
+                    parts = chunk;
+                    Position::Machine
                 }
-            }
+                Some(Err(_)) => {
+                    self.is_damaged = true;
+                    Position::Machine
+                }
+                None => {
+                    Part::End(self.end).encode(&mut parts);
+                    Position::Finished
+                }
+            },
+            Position::Finished => Position::Finished,
         };
         parts
     }
 
+    /// Appends everything that comes before the sessions.
     fn put_head(&mut self, out: &mut Vec<u8>) {
-        let Common { feature_level, applied, log_time, .. } = self.common;
-        let (forgotten, settings) =
-            (self.common.sessions.forgotten(), self.common.settings.encode());
         put_name(self.name, out);
-        Part::Head(Head { feature_level, applied, log_time, forgotten, settings: &settings })
-            .encode(out);
+        let Common { feature_level, applied, log_time, .. } = self.common;
+        let forgotten = self.common.sessions.forgotten();
+        let settings = self.common.settings.encode();
+        let head = Head { feature_level, applied, log_time, forgotten, settings: &settings };
+        Part::Head(head).encode(out);
         self.sum = self.common.head_sum();
         if !self.common.permissions.is_empty() {
             let mut encoded = Vec::new();

@@ -1,11 +1,13 @@
 //! The content of a snapshot: the parts that every machine has, around those of the machine itself.
 
+mod error;
 mod image;
 mod loader;
 mod part;
 
+pub use error::LoadError;
+pub(crate) use error::{BadPart, require};
 pub use image::Image;
-pub use loader::LoadError;
-pub(crate) use loader::{BadPart, Loader, require};
+pub(crate) use loader::Loader;
 pub use part::LAYOUT;
 pub(super) use part::{AnswerRecord, SessionRecord};

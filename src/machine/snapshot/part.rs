@@ -1,4 +1,9 @@
-//! The parts of a snapshot's content, and their encoding.
+//! The parts of a snapshot's content, and their encoding. This is a stored format. The parts come
+//! in this order:
+//!
+//! ```text
+//! [name of the machine]  head  [permissions]  { session { answer } }  { part of the machine }  end
+//! ```
 
 use std::time::Duration;
 
@@ -39,7 +44,9 @@ pub(crate) struct Head<'a> {
     pub(crate) feature_level: u32,
     pub(crate) applied: LogId,
     pub(crate) log_time: LogTime,
+    /// Sessions that were opened up to this time may have been evicted.
     pub(crate) forgotten: LogTime,
+    /// The encoded settings.
     pub(crate) settings: &'a [u8],
 }
 
@@ -47,12 +54,15 @@ pub(crate) struct Head<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SessionRecord<'a> {
     pub(crate) opened_at: LogTime,
+    /// The lowest number whose answer the client may still ask for; `CLOSED` if the session is closed.
     pub(crate) lowest: u64,
+    /// The last entry that belonged to the session, and its time.
     pub(crate) active_index: Index,
     pub(crate) active_at: LogTime,
     /// The session's own timeout, if it has one.
     pub(crate) timeout: Option<Duration>,
     pub(crate) name: &'a [u8],
+    /// The only user who may use the session, if there is one.
     pub(crate) owner: Option<&'a str>,
 }
 
@@ -134,7 +144,7 @@ impl<'a> Part<'a> {
                 active_at: LogTime(reader.u64("time of the last activity")?),
                 timeout: read_timeout_up_to(MAX_LEASE_TIMEOUT, &mut reader)?,
                 name: read_session_name(&mut reader)?,
-                owner: (kind == OWNED_SESSION).then(|| read_name(&mut reader)).transpose()?,
+                owner: if kind == OWNED_SESSION { Some(read_name(&mut reader)?) } else { None },
             }),
             ANSWER => Part::Answer(AnswerRecord {
                 number: reader.u64("number")?,

@@ -18,7 +18,8 @@ impl<V: Value> Tree<u32, V> {
         }
         assert_eq!(self.iter().count(), self.len());
         for (rank, (key, _)) in self.iter().enumerate() {
-            assert_eq!((self.rank(key), self.nth(rank).map(|it| it.0.0)), (rank, Some(*key)));
+            assert_eq!(self.rank(key), rank);
+            assert_eq!(self.nth(rank).map(|((found, _), _)| found), Some(key));
         }
         assert!(self.nth(self.len()).is_none());
         self.len() as f64 / (leaves * WIDTH).max(1) as f64

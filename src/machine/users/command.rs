@@ -54,7 +54,7 @@ impl<'a> UserCommand<'a> {
 pub(crate) fn command_of(entry: EntryRef<'_>) -> Option<&[u8]> {
     match entry.kind() {
         EntryKind::COMMAND => Some(entry.payload()),
-        EntryKind::USER_COMMAND => UserCommand::decode(entry.payload()).ok().map(|it| it.command),
+        EntryKind::USER_COMMAND => Some(UserCommand::decode(entry.payload()).ok()?.command),
         _ => None,
     }
 }

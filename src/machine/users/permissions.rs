@@ -100,11 +100,13 @@ impl Permissions {
         Ok(changed)
     }
 
-    /// The same without privileges, which clients before version 0.8 can't read.
+    /// A copy without privileges, which clients before version 0.8 can't read.
     #[cfg(feature = "server")]
     pub(crate) fn unprivileged(&self) -> Permissions {
         let mut plain = self.clone();
-        plain.roles.values_mut().for_each(|role| *role = Arc::new(role.unprivileged()));
+        for role in plain.roles.values_mut() {
+            *role = Arc::new(role.unprivileged());
+        }
         plain
     }
 

@@ -105,9 +105,13 @@ impl Role {
     #[doc(hidden)]
     #[must_use]
     pub fn summary(&self) -> String {
-        let granted = Privilege::ALL.iter().filter(|it| self.has(**it)).map(|it| it.name());
-        let named = self.is_admin.then_some("admin").into_iter().chain(granted);
-        let mut parts: Vec<String> = named.map(str::to_owned).collect();
+        let mut parts = Vec::new();
+        if self.is_admin {
+            parts.push("admin".to_owned());
+        }
+        for privilege in Privilege::ALL.iter().filter(|privilege| self.has(**privilege)) {
+            parts.push(privilege.name().to_owned());
+        }
         for (verb, right) in [("read", Right::Read), ("write", Right::Write)] {
             parts.push(match self.prefixes(right).count() {
                 0 => continue,
@@ -168,7 +172,9 @@ impl Role {
 
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Role, Malformed> {
         let flags = reader.u8("admin")?;
-        let (is_admin, privileges) = (flags & ADMIN != 0, flags & !ADMIN);
+        // The privileges are further bits of the byte that once was only a boolean.
+        let is_admin = flags & ADMIN != 0;
+        let privileges = flags & !ADMIN;
         if privileges & !(Privilege::Monitor as u8 | Privilege::Backup as u8) != 0 {
             return Err(reader.invalid("admin", 1, u64::from(flags)));
         }
@@ -211,11 +217,13 @@ mod tests {
 
     #[test]
     fn privileges_share_the_byte_of_admin() {
-        let (monitor, backup) = (Privilege::Monitor, Privilege::Backup);
         let granted = |privilege| Role::default().grant(privilege).clone();
-        for (role, flags) in
-            [(Role::default(), 0), (Role::admin(), 1), (granted(monitor), 2), (granted(backup), 4)]
-        {
+        for (role, flags) in [
+            (Role::default(), 0),
+            (Role::admin(), 1),
+            (granted(Privilege::Monitor), 2),
+            (granted(Privilege::Backup), 4),
+        ] {
             let mut bytes = Vec::new();
             role.encode(&mut bytes);
             assert_eq!(bytes, [flags, 0]);
