@@ -236,7 +236,7 @@ impl Loader<'_> {
         unknown::sections(self.document, &labels, &mut self.report);
         unknown::flags(&self.flags, &labels, &mut self.report);
         unknown::variables(&self.environment, &labels, &mut self.report);
-        tls.names.hosts = config.nodes.iter().map(|it| (it.id, it.host.clone())).collect();
+        tls.names.hosts = config.nodes.iter().map(|node| (node.id, node.host.clone())).collect();
         check::check(&config, &tls.names, self.named, &self.origins, &mut self.report);
         let file = self.report.file().to_owned();
         let warnings = self.report.finish()?;

@@ -1,4 +1,8 @@
-//! `NodeNames`, `UserNames` and `ClientNames`: which name in a certificate is which node or user.
+//! `NodeNames`, `UserNames` and `ClientNames`: the rules that say which name in a certificate is
+//! which node or user.
+//!
+//! A rule is either a pattern, such as `DNS:db{node}.example.com`, or a whole name with its
+//! *holder*, such as `3=DNS:backup.example.com` or `alice=CN:Alice Lee`.
 
 use std::net::IpAddr;
 
@@ -30,6 +34,7 @@ pub struct Names {
 /// A name with its holder, or a name with a placeholder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Rule<T> {
+    /// The node or user; `None` for a pattern.
     holder: Option<T>,
     name: String,
 }
@@ -43,10 +48,10 @@ impl Names {
     /// Says what is allowed.
     pub fn with_nodes(mut self, text: &str) -> Result<Names, String> {
         self.set_nodes(text)?;
-        match self.hosts.is_empty() && text.contains(HOST) {
-            true => Err(format!("{HOST} needs the nodes of a raft.ini: write 1=DNS:HOST,2=...")),
-            false => Ok(self),
+        if self.hosts.is_empty() && text.contains(HOST) {
+            return Err(format!("{HOST} needs the nodes of a raft.ini: write 1=DNS:HOST,2=..."));
         }
+        Ok(self)
     }
 
     /// The names of a program's raft.ini, if it has one, and of its option `--node-names`.
@@ -56,20 +61,28 @@ impl Names {
     /// Says what is wrong with the option.
     #[doc(hidden)]
     pub fn of_program(settings: Option<&Tls>, option: Option<&str>) -> Result<Names, String> {
-        let names = settings.map(|it| it.names.clone()).unwrap_or_default();
+        let names = settings.map(|tls| tls.names.clone()).unwrap_or_default();
         let Some(text) = option else { return Ok(names) };
         names.with_nodes(text).map_err(|why| format!("--node-names: {why}"))
     }
 
     pub(super) fn set_nodes(&mut self, text: &str) -> Result<(), String> {
-        let holder = |text: &str| parse_node_id(text).ok();
-        self.nodes = parse_rules(text, &[NODE, HOST], holder, "1")?;
+        let syntax = RuleSyntax {
+            placeholders: &[NODE, HOST],
+            parse_holder: |text| parse_node_id(text).ok(),
+            example_holder: "1",
+        };
+        self.nodes = syntax.parse_rules(text)?;
         Ok(())
     }
 
     pub(super) fn set_users(&mut self, text: &str) -> Result<(), String> {
-        let holder = |text: &str| is_name(text).then(|| text.to_owned());
-        self.users = parse_rules(text, &[USER], holder, "alice")?;
+        let syntax = RuleSyntax {
+            placeholders: &[USER],
+            parse_holder: |text| is_name(text).then(|| text.to_owned()),
+            example_holder: "alice",
+        };
+        self.users = syntax.parse_rules(text)?;
         Ok(())
     }
 
@@ -96,29 +109,50 @@ impl Names {
     #[doc(hidden)]
     #[must_use]
     pub fn of_node(&self, id: NodeId) -> Vec<String> {
-        let host = self.hosts.iter().find(|(listed, _)| *listed == id).map(|(_, host)| &host[..]);
-        let host = host.or(self.hosts.is_empty().then_some(""));
-        let name = |rule: &Rule<NodeId>| match rule.holder {
+        let name_by_rule = |rule: &Rule<NodeId>| match rule.holder {
             Some(holder) => (holder == id).then(|| rule.name.clone()),
-            None => Some(normal(&rule.name.replace(NODE, &id.to_string()).replace(HOST, host?))),
+            None => {
+                let host = self.host_for_patterns(id)?;
+                Some(normalize(&rule.name.replace(NODE, &id.to_string()).replace(HOST, host)))
+            }
         };
-        self.nodes.iter().filter_map(name).collect()
+        self.nodes.iter().filter_map(name_by_rule).collect()
+    }
+
+    /// What `{host}` stands for; `None` if patterns don't apply to this node, since raft.ini
+    /// doesn't list it.
+    fn host_for_patterns(&self, id: NodeId) -> Option<&str> {
+        if self.hosts.is_empty() {
+            // Without a list, patterns apply to any node, and none has `{host}`.
+            return Some("");
+        }
+        let (_, host) = self.hosts.iter().find(|(listed, _)| *listed == id)?;
+        Some(host)
     }
 
     /// The nodes of a certificate with these names, each with the name that says so.
     #[doc(hidden)]
     #[must_use]
     pub fn nodes(&self, names: &[String]) -> Vec<(NodeId, String)> {
-        let names: Vec<String> = names.iter().map(|name| normal(name)).collect();
-        let mut ids: Vec<NodeId> = self.hosts.iter().map(|(id, _)| *id).collect();
+        let names: Vec<String> = names.iter().map(|name| normalize(name)).collect();
+        // First collect every node that might be meant. Then keep those for which a rule gives
+        // exactly such a name.
+        let mut candidates: Vec<NodeId> = self.hosts.iter().map(|(id, _)| *id).collect();
         for rule in &self.nodes {
-            let numbers = names.iter().filter_map(|name| rule.fill(NODE, name)?.parse().ok());
-            ids.extend(numbers.filter_map(NodeId::new).chain(rule.holder));
+            candidates.extend(rule.holder);
+            let numbers = names.iter().filter_map(|name| rule.capture(NODE, name)?.parse().ok());
+            candidates.extend(numbers.filter_map(NodeId::new));
         }
-        ids.sort_unstable();
-        ids.dedup();
-        let named = |id| Some((id, self.of_node(id).into_iter().find(|it| names.contains(it))?));
-        ids.into_iter().filter_map(named).collect()
+        candidates.sort_unstable();
+        candidates.dedup();
+
+        let mut found = Vec::new();
+        for id in candidates {
+            if let Some(name) = self.of_node(id).into_iter().find(|name| names.contains(name)) {
+                found.push((id, name));
+            }
+        }
+        found
     }
 
     /// The user of a certificate with these names, and the name that says so. The first rule that fits
@@ -126,80 +160,120 @@ impl Names {
     #[doc(hidden)]
     #[must_use]
     pub fn user(&self, names: &[String]) -> Option<(String, String)> {
-        let names: Vec<String> = names.iter().map(|name| normal(name)).collect();
-        let user = |rule: &Rule<String>, name: &String| match &rule.holder {
-            Some(user) => (rule.name == *name).then(|| user.clone()),
-            None => rule.fill(USER, name).filter(|user| is_name(user)).map(str::to_owned),
-        };
-        let fits = |rule| names.iter().find_map(|name| Some((user(rule, name)?, name.clone())));
-        self.users.iter().find_map(fits)
+        let names: Vec<String> = names.iter().map(|name| normalize(name)).collect();
+        for rule in &self.users {
+            for name in &names {
+                if let Some(user) = rule.user_named_by(name) {
+                    return Some((user.to_owned(), name.clone()));
+                }
+            }
+        }
+        None
     }
 }
 
 impl<T> Rule<T> {
-    /// The text that `name` has in the place of `placeholder`.
-    fn fill<'a>(&self, placeholder: &str, name: &'a str) -> Option<&'a str> {
+    /// The text that `name` has in the place of `placeholder`, if the rest of it fits the pattern.
+    fn capture<'a>(&self, placeholder: &str, name: &'a str) -> Option<&'a str> {
         let (before, after) = self.name.split_once(placeholder)?;
         name.strip_prefix(before)?.strip_suffix(after)
     }
 }
 
-/// Writes a name so that equal ones have the same text. Case doesn't matter in a domain.
-fn normal(name: &str) -> String {
-    let normal = match name.split_once(':') {
+impl Rule<String> {
+    fn user_named_by<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        match &self.holder {
+            Some(user) => (self.name == name).then_some(user.as_str()),
+            None => self.capture(USER, name).filter(|user| is_name(user)),
+        }
+    }
+}
+
+/// Writes a name so that equal ones have the same text: a domain in lower case, and an address in
+/// its usual form.
+fn normalize(name: &str) -> String {
+    let normalized = match name.split_once(':') {
         Some(("DNS", host)) => Some(format!("DNS:{}", host.to_ascii_lowercase())),
-        Some(("IP", address)) => address.parse::<IpAddr>().ok().map(|it| format!("IP:{it}")),
+        Some(("IP", text)) => text.parse::<IpAddr>().ok().map(|address| format!("IP:{address}")),
         Some(("email", _)) => {
             let parts = name.rsplit_once('@');
             parts.map(|(local, domain)| format!("{local}@{}", domain.to_ascii_lowercase()))
         }
         _ => None,
     };
-    normal.unwrap_or_else(|| name.to_owned())
+    normalized.unwrap_or_else(|| name.to_owned())
 }
 
-/// Parses rules with commas between them. `example` is a holder for messages.
-fn parse_rules<T>(
-    text: &str,
-    placeholders: &[&str],
-    holder: impl Fn(&str) -> Option<T>,
-    example: &str,
-) -> Result<Vec<Rule<T>>, String> {
-    let form = || {
-        let (kinds, placeholders) = (KINDS.join(":, "), placeholders.join(" or "));
-        format!(
-            "must be a name with one {placeholders} in it, or a whole name after `{example}=`; a name \
-             begins with one of {kinds}:"
-        )
-    };
-    let rule = |text: &str| {
-        let (head, value) = text.split_once(':').ok_or_else(form)?;
+/// How the rules for nodes and those for users differ.
+struct RuleSyntax<T> {
+    placeholders: &'static [&'static str],
+    parse_holder: fn(&str) -> Option<T>,
+    /// For error messages.
+    example_holder: &'static str,
+}
+
+impl<T> RuleSyntax<T> {
+    /// Parses rules with commas between them.
+    fn parse_rules(&self, text: &str) -> Result<Vec<Rule<T>>, String> {
+        let mut rules = Vec::new();
+        for text in text.split(',').map(str::trim) {
+            let rule =
+                self.parse_rule(text).map_err(|why| format!("\"{}\" {why}", printable(text)))?;
+            rules.push(rule);
+        }
+        Ok(rules)
+    }
+
+    /// Parses `[holder=]kind:value`.
+    fn parse_rule(&self, text: &str) -> Result<Rule<T>, String> {
+        let (head, value) = text.split_once(':').ok_or_else(|| self.usage())?;
         let (holder, kind) = match head.split_once('=') {
-            Some((given, kind)) => (Some(holder(given.trim()).ok_or_else(form)?), kind),
+            Some((holder, kind)) => {
+                let holder = (self.parse_holder)(holder.trim()).ok_or_else(|| self.usage())?;
+                (Some(holder), kind)
+            }
             None => (None, head),
         };
-        let kind = KINDS.iter().find(|it| it.eq_ignore_ascii_case(kind.trim())).ok_or_else(form)?;
+        let kind = KINDS.iter().find(|known| known.eq_ignore_ascii_case(kind.trim()));
+        let kind = kind.ok_or_else(|| self.usage())?;
         let value = value.trim();
-        let found: usize = placeholders.iter().map(|it| value.matches(it).count()).sum();
-        let braces = value.matches(['{', '}']).count();
-        if value.is_empty() || found != usize::from(holder.is_none()) || braces != 2 * found {
-            return Err(form());
+
+        // A pattern has exactly one placeholder, and a whole name has none.
+        let expected_placeholders = if holder.is_some() { 0 } else { 1 };
+        let placeholders: usize =
+            self.placeholders.iter().map(|known| value.matches(known).count()).sum();
+        let has_other_braces = value.matches(['{', '}']).count() != 2 * placeholders;
+        if value.is_empty() || placeholders != expected_placeholders || has_other_braces {
+            return Err(self.usage());
         }
         if value.contains('*') {
             return Err("has a wildcard, which doesn't say whose certificate it is".to_owned());
         }
-        Ok(Rule { holder, name: normal(&format!("{kind}:{value}")) })
-    };
-    let told = |text: &str| rule(text).map_err(|why| format!("\"{}\" {why}", printable(text)));
-    text.split(',').map(str::trim).map(told).collect()
+        Ok(Rule { holder, name: normalize(&format!("{kind}:{value}")) })
+    }
+
+    /// What a rule must look like.
+    fn usage(&self) -> String {
+        let placeholders = self.placeholders.join(" or ");
+        let example = self.example_holder;
+        let kinds = KINDS.join(":, ");
+        format!(
+            "must be a name with one {placeholders} in it, or a whole name after `{example}=`; a name \
+             begins with one of {kinds}:"
+        )
+    }
 }
 
+/// The rules as raft.ini has them; `None` if there are none.
 fn show_rules<T: ToString>(rules: &[Rule<T>]) -> Option<String> {
+    if rules.is_empty() {
+        return None;
+    }
     let show = |Rule { holder, name }: &Rule<T>| match holder {
         Some(holder) => format!("{}={name}", holder.to_string()),
         None => name.clone(),
     };
-    (!rules.is_empty()).then(|| rules.iter().map(show).collect::<Vec<_>>().join(", "))
+    Some(rules.iter().map(show).collect::<Vec<_>>().join(", "))
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! The events that say who has done what, and the limit of the rate of those about refusals.
+//! Writes the events of the audit trail, and limits the rate of those about refusals.
+//!
+//! Any client can cause refusals, so a flood of them must neither fill the log nor hide those of
+//! other clients. A *reporter* is a gate that tells a node what it has refused its own clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +19,7 @@ const MAX_OF_HOST: usize = 8;
 const MAX_OF_REPORTER: usize = 16;
 const MAX_IN_ALL: usize = 64;
 
-/// The reason of the others.
+/// Beyond these limits, this takes the place of the reason.
 const FURTHER: &str = "further refusals, too many to list";
 
 /// The names of the events about refusals, by [`IncidentKind`].
@@ -25,6 +28,7 @@ pub(super) const REFUSAL_EVENTS: [&str; 2] = ["request_denied", "login_failed"];
 /// What similar refusals have in common.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Key {
+    /// The reporter, without its port. Empty for the node's own refusals.
     via: String,
     host: String,
     kind: IncidentKind,
@@ -45,22 +49,26 @@ impl Throttle {
     /// Returns the incident if it is to be logged now. Otherwise [`Throttle::take_sums`] counts it.
     pub fn admit(&mut self, now: Time, mut incident: Incident) -> Option<Incident> {
         self.end.get_or_insert(now + PERIOD);
+        // Each limit that is reached drops some details, so that the incident is counted with others.
         let mut key = key_of(&incident);
-        if self.is_full(&key, MAX_OF_HOST, |it| (&it.via, &it.host) == (&key.via, &key.host)) {
-            (incident.actor.user, incident.reason) = (String::new(), FURTHER.to_owned());
+        let is_of_same_host = |other: &Key| other.via == key.via && other.host == key.host;
+        if self.has_no_room(&key, MAX_OF_HOST, is_of_same_host) {
+            incident.actor.user = String::new();
+            incident.reason = FURTHER.to_owned();
             key = key_of(&incident);
         }
-        // A reporter can claim any host.
-        if !key.via.is_empty() && self.is_full(&key, MAX_OF_REPORTER, |it| it.via == key.via)
-            || self.is_full(&key, MAX_IN_ALL, |_| true)
-        {
+        // A reporter can claim any host, so it has a limit of its own.
+        let is_reporter_full = !key.via.is_empty()
+            && self.has_no_room(&key, MAX_OF_REPORTER, |other| other.via == key.via);
+        if is_reporter_full || self.has_no_room(&key, MAX_IN_ALL, |_| true) {
             incident.actor = Actor { via: incident.actor.via, ..Actor::default() };
             incident.reason = FURTHER.to_owned();
             key = key_of(&incident);
         }
-        if self.is_full(&key, MAX_IN_ALL, |_| true) {
+        if self.has_no_room(&key, MAX_IN_ALL, |_| true) {
             key.via.clear();
         }
+
         if let Some(held) = self.held.get_mut(&key) {
             held.count = held.count.saturating_add(incident.count);
             return None;
@@ -69,10 +77,10 @@ impl Throttle {
         Some(incident)
     }
 
-    /// Whether `key` is new, and its group has no room for it.
-    fn is_full(&self, key: &Key, most: usize, is_of_group: impl Fn(&Key) -> bool) -> bool {
+    /// Whether `key` is new, and its group has `limit` keys already.
+    fn has_no_room(&self, key: &Key, limit: usize, is_of_group: impl Fn(&Key) -> bool) -> bool {
         !self.held.contains_key(key)
-            && self.held.keys().filter(|it| is_of_group(it)).count() >= most
+            && self.held.keys().filter(|other| is_of_group(other)).count() >= limit
     }
 
     /// When [`Throttle::take_sums`] is due.
@@ -83,28 +91,39 @@ impl Throttle {
 
     /// Ends the period, and returns what was held back.
     pub fn take_sums(&mut self) -> Vec<Incident> {
-        std::mem::take(self).held.into_values().filter(|held| held.count > 0).collect()
+        self.end = None;
+        let held = std::mem::take(&mut self.held);
+        held.into_values().filter(|incident| incident.count > 0).collect()
     }
 }
 
 fn key_of(Incident { kind, actor, reason, .. }: &Incident) -> Key {
-    // The port differs with each connection.
-    let host =
-        |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
-    let (user, reason) = (actor.user.clone(), reason.clone());
-    Key { via: host(&actor.via), host: host(&actor.address), kind: *kind, user, reason }
+    Key {
+        via: without_port(&actor.via).to_owned(),
+        host: without_port(&actor.address).to_owned(),
+        kind: *kind,
+        user: actor.user.clone(),
+        reason: reason.clone(),
+    }
+}
+
+/// The port differs with each connection.
+fn without_port(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 /// Logs refusals, with the details of `context` first.
 pub fn log_incident(target: &str, context: &[(&str, Value<'_>)], incident: &Incident) {
     let event = REFUSAL_EVENTS[incident.kind as usize];
     let details = [("reason", incident.reason.as_str().into()), ("count", incident.count.into())];
-    log_action((target, Level::Warn, event), &incident.actor, &[context, &details].concat());
+    log_action(target, Level::Warn, event, &incident.actor, &[context, &details].concat());
 }
 
 /// Logs an event that a client has caused.
 pub(crate) fn log_action(
-    (target, level, event): (&str, Level, &str),
+    target: &str,
+    level: Level,
+    event: &str,
     Actor { user, address, via }: &Actor,
     details: &[(&str, Value<'_>)],
 ) {
@@ -112,15 +131,18 @@ pub(crate) fn log_action(
         return;
     }
     let mut pairs = vec![("user", or_unknown(user)), ("address", or_unknown(address))];
-    pairs.extend((!via.is_empty()).then(|| ("via", via.as_str().into())));
+    if !via.is_empty() {
+        pairs.push(("via", via.as_str().into()));
+    }
     pairs.extend_from_slice(details);
+    // The macros of `log` take only a fixed list of details.
     let mut record = Record::builder();
     record.target(target).level(level).key_values(&pairs);
     log::logger().log(&record.args(format_args!("{event}")).build());
 }
 
 fn or_unknown(text: &str) -> Value<'_> {
-    if text.is_empty() { "-" } else { text }.into()
+    Value::from(if text.is_empty() { "-" } else { text })
 }
 
 #[cfg(test)]
@@ -128,7 +150,8 @@ mod tests {
     use super::*;
 
     fn login(user: usize, host: usize, port: usize) -> Incident {
-        let (user, address) = (format!("user-{user}"), format!("10.0.0.{host}:{port}"));
+        let user = format!("user-{user}");
+        let address = format!("10.0.0.{host}:{port}");
         let actor = Actor { user, address, via: String::new() };
         Incident { kind: IncidentKind::Login, actor, reason: "wrong".to_owned(), count: 1 }
     }
@@ -137,7 +160,7 @@ mod tests {
     fn events(incidents: impl Iterator<Item = Incident>) -> Vec<Incident> {
         let mut throttle = Throttle::default();
         let mut events: Vec<_> =
-            incidents.filter_map(|it| throttle.admit(Time::ZERO, it)).collect();
+            incidents.filter_map(|incident| throttle.admit(Time::ZERO, incident)).collect();
         assert_eq!(throttle.deadline(), Some(Time::ZERO + PERIOD));
         events.extend(throttle.take_sums());
         assert_eq!(throttle.deadline(), None);
@@ -156,7 +179,7 @@ mod tests {
         let events = events((0..1000).map(|user| login(user, 1, 0)).chain([login(7, 2, 0)]));
         assert_eq!(events.len(), MAX_OF_HOST + 3);
         assert!(events.contains(&login(7, 2, 0)));
-        assert_eq!(events.iter().map(|it| it.count).sum::<u32>(), 1001);
+        assert_eq!(events.iter().map(|event| event.count).sum::<u32>(), 1001);
     }
 
     #[test]
@@ -169,13 +192,13 @@ mod tests {
         let real = reported("gate@10.1.0.2:1".to_owned(), login(7, 0, 0));
         let events = events(flood.chain([real.clone()]));
         assert!(events.contains(&real) && events.len() <= 2 * (MAX_OF_REPORTER + 1) + 1);
-        assert_eq!(events.iter().map(|it| it.count).sum::<u32>(), 1001);
+        assert_eq!(events.iter().map(|event| event.count).sum::<u32>(), 1001);
     }
 
     #[test]
     fn any_flood_has_few_events_that_count_all_of_it() {
         let events = events((0..10_000).map(|number| login(number % 11, number % 250, 0)));
         assert!(events.len() <= 2 * (MAX_IN_ALL + 1), "{}", events.len());
-        assert_eq!(events.iter().map(|it| it.count).sum::<u32>(), 10_000);
+        assert_eq!(events.iter().map(|event| event.count).sum::<u32>(), 10_000);
     }
 }

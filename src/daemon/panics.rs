@@ -8,7 +8,8 @@ thread_local! {
     static APPLYING: Cell<Option<LogId>> = const { Cell::new(None) };
 }
 
-/// Runs `apply`, which doesn't unwind. The report of a panic in it names the entry.
+/// Runs `apply`. If it panics, the panic hook names this entry. `apply` must catch the panic
+/// itself, or the entry would stay set.
 pub(crate) fn applying<T>(entry: LogId, apply: impl FnOnce() -> T) -> T {
     APPLYING.set(Some(entry));
     let result = apply();

@@ -32,16 +32,22 @@ pub struct Options {
     pub join: bool,
     /// Who the node's [clients](Node::client) are. By default, what `[Tls]` in the file says.
     pub access: Option<Access>,
-    /// Hears whether this node leads, and the term, whenever its role or term changes. It runs on the
+    /// Is told whether this node leads, and the term, whenever its role or term changes. It runs on the
     /// event loop, so it must not block. A leader may have been deposed without knowing yet.
     pub on_leadership: Box<dyn FnMut(bool, Term) + Send>,
 }
 
 impl Options {
-    /// This node of this raft.ini.
+    /// The default options for the node with this number or label in this raft.ini.
     pub fn new(config: impl Into<PathBuf>, node: impl Into<String>) -> Options {
-        let (config, node, on_leadership) = (config.into(), node.into(), Box::new(|_, _| ()));
-        Options { config, node, set: Vec::new(), join: false, access: None, on_leadership }
+        Options {
+            config: config.into(),
+            node: node.into(),
+            set: Vec::new(),
+            join: false,
+            access: None,
+            on_leadership: Box::new(|_, _| ()),
+        }
     }
 }
 
@@ -67,6 +73,7 @@ pub struct Node<M> {
     /// The node shuts down when this closes.
     stop: UnixStream,
     thread: JoinHandle<Exit>,
+    /// How its clients reach the cluster.
     setup: client::Setup,
     machine: PhantomData<fn() -> M>,
 }
@@ -76,49 +83,51 @@ impl<M: StateMachine> Node<M> {
     /// cluster may have no leader yet.
     pub fn start(options: Options) -> Result<Node<M>, Stopped> {
         let Options { config: config_path, node, set, join, access, on_leadership } = options;
-        let wrong = |text: String| Stopped::from(Exit::Configuration(text));
+        let misconfigured = |text: String| Stopped::from(Exit::Configuration(text));
         let overrides = Overrides { set, node: Some(node.clone()), ..Overrides::default() };
         let loaded = config::load(&config_path, &overrides, env::vars_os())
             .and_then(|loaded| loaded.check_start(Some(&node), join, node::holds_data))
-            .map_err(|mistakes| wrong(mistakes.to_string()))?;
-        loaded.warnings.iter().for_each(|warning| log::warn!("{warning}"));
-        let me = node::find_node(&loaded.config, &node).map_err(wrong)?.clone();
-        let access = access.map_or_else(|| AccessFiles::default().load(Some(loaded.tls())), Ok);
-        let access = access.map_err(|error| wrong(error.to_string()))?;
+            .map_err(|mistakes| misconfigured(mistakes.to_string()))?;
+        for warning in &loaded.warnings {
+            log::warn!("{warning}");
+        }
+        let me = node::find_node(&loaded.config, &node).map_err(misconfigured)?.clone();
+
+        let access = match access {
+            Some(access) => access,
+            None => AccessFiles::default()
+                .load(Some(loaded.tls()))
+                .map_err(|error| misconfigured(error.to_string()))?,
+        };
         let access = access.cluster_id(loaded.config.cluster.cluster_id);
         let setup = client::Options::from_config(&loaded.config).with(&access);
 
-        let refused = |error| Exit::System { what: "to start a node", error };
-        let (stop, stopped) = UnixStream::pair().map_err(refused)?;
-        let (machine, (listens, listening)) = (MachineType::of::<M>(), channel());
+        let system_error = |error| Exit::System { what: "to start a node", error };
+        let (stop, stop_receiver) = UnixStream::pair().map_err(system_error)?;
+        let (report_listening, listening) = channel();
+        let machine = MachineType::of::<M>();
         let run = move || {
             let start = Start {
                 begin: if join { Begin::Join(None) } else { Begin::Together },
+                // The node shows its banner as soon as it listens.
                 banner: Box::new(move |banner| {
                     banner.log(module_path!());
-                    listens.send(()).unwrap_or(());
+                    let _ = report_listening.send(());
                 }),
                 ..Start::new(machine, loaded, me.id, config_path, overrides)
             };
-            let recorder = start.recorder.clone();
             let speaker = Speaker::Node { id: me.id, label: me.label };
-            RECORDER.with(|own| _ = own.set(recorder.logger(speaker)));
-            let exit = node::run_with(start, Signals::embedded(stopped, on_leadership));
-            let level = if matches!(exit, Exit::Clean) { Level::Info } else { Level::Error };
-            log::log!(level, code = exit.code(), reason:% = exit; "stopped");
-            recorder.finish();
-            // The process may start the node again. A stuck disk would never let go.
-            if !matches!(exit, Exit::DiskStill(_)) {
-                recorder.join();
-            }
-            exit
+            run_event_loop(start, speaker, Signals::embedded(stop_receiver, on_leadership))
         };
-        let thread = thread::Builder::new().name("raft".to_owned()).spawn(run).map_err(refused)?;
+        let thread =
+            thread::Builder::new().name("raft".to_owned()).spawn(run).map_err(system_error)?;
         let node = Node { stop, thread, setup, machine: PhantomData };
-        match listening.recv() {
-            Ok(()) => Ok(node),
-            Err(_) => Err(node.shut_down().err().unwrap_or_else(|| Exit::Clean.into())),
+        if listening.recv().is_ok() {
+            return Ok(node);
         }
+        // The thread has ended before the node listened, and its result says why.
+        node.shut_down()?;
+        Err(Exit::Clean.into())
     }
 
     /// A new client of the cluster, to [propose](Client::propose_bytes) and to query. It finds the
@@ -146,6 +155,24 @@ impl<M: StateMachine> Node<M> {
     }
 }
 
+/// Runs a node on this thread until it stops, and records its events.
+fn run_event_loop(start: Start, speaker: Speaker, signals: Signals) -> Exit {
+    let recorder = start.recorder.clone();
+    RECORDER.with(|slot| {
+        slot.get_or_init(|| recorder.logger(speaker));
+    });
+    let exit = node::run_with(start, signals);
+    let level = if matches!(exit, Exit::Clean) { Level::Info } else { Level::Error };
+    log::log!(level, code = exit.code(), reason:% = exit; "stopped");
+    recorder.finish();
+    // The process may start the node again, so wait until the event files are closed. On a stuck
+    // disk they never are.
+    if !matches!(exit, Exit::DiskStill(_)) {
+        recorder.join();
+    }
+    exit
+}
+
 thread_local! {
     /// Keeps the events of the node whose event loop runs on this thread.
     static RECORDER: OnceCell<Logger> = const { OnceCell::new() };
@@ -169,7 +196,11 @@ impl<L: Log> Log for Recording<L> {
         // The program's machine runs on the same thread, and may log, too.
         if record.target().starts_with("raft_node::") {
             // A thread that is ending has nothing more to record.
-            let _ = RECORDER.try_with(|own| own.get().map(|recorder| recorder.log(record)));
+            let _ = RECORDER.try_with(|slot| {
+                if let Some(recorder) = slot.get() {
+                    recorder.log(record);
+                }
+            });
         }
         if self.enabled(record.metadata()) {
             self.0.log(record);

@@ -8,7 +8,7 @@ use crate::wire::{PeerReport, StatusReply, StatusRole};
 /// A voter that the leader hasn't heard for this long counts as failed, although it is still connected.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// So does one that has stored this many entries too few. Heavy load alone causes less.
+/// So does one that lags by more than this many entries. Heavy load alone causes less.
 const MAX_LAG_ENTRIES: u64 = 100_000;
 
 /// After this time without a new entry, every voter must have stored all.
@@ -23,32 +23,39 @@ pub(super) fn tolerated_failures(status: &StatusReply) -> Option<u64> {
     if status.role != StatusRole::Leader {
         return None;
     }
-    let surplus = |is_in_set: fn(MemberRole) -> bool| {
-        let set = status.configuration.members().iter().filter(|member| is_in_set(member.standing));
-        let majority = set.clone().count() / 2 + 1;
-        let working = set.filter(|member| works(member, status)).count();
-        working.saturating_sub(majority) as u64
-    };
-    // While the voters change, both sets need a majority.
-    Some(surplus(MemberRole::votes_in_outgoing).min(surplus(MemberRole::votes_in_incoming)))
+    // During a change of members there are two sets of voters, and both need a majority.
+    let outgoing = spare_voters(status, MemberRole::votes_in_outgoing);
+    let incoming = spare_voters(status, MemberRole::votes_in_incoming);
+    Some(outgoing.min(incoming))
 }
 
-fn works(member: &MemberInfo, leader: &StatusReply) -> bool {
+/// How many more working voters one set has than its majority needs.
+fn spare_voters(leader: &StatusReply, is_in_set: fn(MemberRole) -> bool) -> u64 {
+    let voters = leader.configuration.members().iter().filter(|member| is_in_set(member.standing));
+    let majority = voters.clone().count() / 2 + 1;
+    let working = voters.filter(|member| is_working(member, leader)).count();
+    working.saturating_sub(majority) as u64
+}
+
+fn is_working(member: &MemberInfo, leader: &StatusReply) -> bool {
+    // A vacant place has no identity.
     let Some(identity) = member.identity() else { return false };
-    let quiet = Duration::from_nanos(leader.log_time.0.saturating_sub(leader.applied_time.0));
-    let answers = |peer: &PeerReport| {
+    if identity == leader.node {
+        return true;
+    }
+    let since_last_entry =
+        Duration::from_nanos(leader.log_time.0.saturating_sub(leader.applied_time.0));
+    let is_healthy = |peer: &PeerReport| {
         let is_heard = peer.heard_ago.is_some_and(|silence| silence < SILENCE);
-        peer.connected && is_heard && keeps_up(peer.matched, leader.commit, quiet)
+        peer.connected && is_heard && keeps_up(peer.matched, leader.commit, since_last_entry)
     };
-    identity == leader.node
-        || leader.peers.iter().any(|peer| peer.member == identity && answers(peer))
+    leader.peers.iter().any(|peer| peer.member == identity && is_healthy(peer))
 }
 
 /// Whether a voter stores what is committed. One with a full or stuck disk still answers heartbeats.
-/// `quiet` is the time since the last entry.
-fn keeps_up(matched: Index, commit: Index, quiet: Duration) -> bool {
-    let tolerated = if quiet < CATCH_UP_TIME { MAX_LAG_ENTRIES } else { 0 };
-    matched + tolerated >= commit
+fn keeps_up(matched: Index, commit: Index, since_last_entry: Duration) -> bool {
+    let tolerated_lag = if since_last_entry < CATCH_UP_TIME { MAX_LAG_ENTRIES } else { 0 };
+    matched + tolerated_lag >= commit
 }
 
 #[cfg(test)]

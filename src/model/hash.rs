@@ -63,10 +63,13 @@ impl Hash128 {
     #[inline]
     pub fn bytes(mut self, mut bytes: &[u8]) -> Hash128 {
         if bytes.len() >= 16 {
+            // First complete the block that has begun. Whole blocks then need no buffer.
             let (head, tail) = bytes.split_at((16 - self.length % 16) as usize % 16);
             self = self.feed(number(head), head.len());
             let (blocks, rest) = tail.as_chunks::<16>();
-            blocks.iter().for_each(|block| self.mix(u128::from_le_bytes(*block)));
+            for block in blocks {
+                self.mix(u128::from_le_bytes(*block));
+            }
             self.length += 16 * blocks.len() as u64;
             bytes = rest;
         }

@@ -44,19 +44,26 @@ impl Incident {
         out.put_u8(self.kind as u8);
         out.put_u32_le(self.count);
         for text in [&self.actor.user, &self.actor.address, &self.reason] {
-            let text = text.replace(char::is_control, "?");
-            let longest = text.len().min(MAX_TEXT_BYTES.into());
-            let end = (0..=longest).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
-            out.put_short_bytes(&text.as_bytes()[..end]);
+            let printable = text.replace(char::is_control, "?");
+            out.put_short_bytes(truncated(&printable).as_bytes());
         }
     }
 
     /// Reads what [`Incident::encode`] wrote.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Incident, Malformed> {
-        let kind = if reader.bool("kind")? { IncidentKind::Login } else { IncidentKind::Request };
+        let is_login = reader.bool("kind")?;
+        let kind = if is_login { IncidentKind::Login } else { IncidentKind::Request };
         let count = reader.u32("count")?;
-        let mut text = |field| reader.short_text(field, MAX_TEXT_BYTES).map(str::to_owned);
-        let actor = Actor { user: text("user")?, address: text("address")?, via: String::new() };
-        Ok(Incident { kind, actor, reason: text("reason")?, count })
+        let user = reader.short_text("user", MAX_TEXT_BYTES)?.to_owned();
+        let address = reader.short_text("address", MAX_TEXT_BYTES)?.to_owned();
+        let reason = reader.short_text("reason", MAX_TEXT_BYTES)?.to_owned();
+        Ok(Incident { kind, actor: Actor { user, address, via: String::new() }, reason, count })
     }
+}
+
+/// Cuts a text to [`MAX_TEXT_BYTES`], between two characters.
+fn truncated(text: &str) -> &str {
+    let max_end = text.len().min(MAX_TEXT_BYTES.into());
+    let end = (0..=max_end).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    &text[..end]
 }

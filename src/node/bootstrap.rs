@@ -234,10 +234,10 @@ impl Forming {
         // A node that is added later gets the state from the leader.
         let must_have =
             bootstrap.configuration.has_place_for(self.me) || self.plan.restores.is_some();
-        match must_have && bootstrap.restored != self.plan.restores {
-            true => Err(restored_differs(bootstrap.restored, self.plan.restores)),
-            false => Ok(()),
+        if must_have && bootstrap.restored != self.plan.restores {
+            return Err(restored_differs(bootstrap.restored, self.plan.restores));
         }
+        Ok(())
     }
 
     /// Whether the node waits until a cluster adds it, and never bootstraps one.

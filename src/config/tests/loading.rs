@@ -187,7 +187,7 @@ fn every_key_reaches_its_field() {
     assert_eq!(tls.revoked_file(), Path::new("/etc/ssl/our.crl"));
     assert_eq!(tls.names.of_node(NodeId::new(10).unwrap()), ["DNS:ten.example.org"]);
     let names = ["email:bob@example.org", "CN:Ann"].map(str::to_owned);
-    let users = [&tls.names, &gate.client_names].map(|it| it.user(&names).unwrap().0);
+    let users = [&tls.names, &gate.client_names].map(|rules| rules.user(&names).unwrap().0);
     assert_eq!(users, ["bob", "ann"]);
     assert_eq!(loaded.http(two), Some(&"[::]:8111".parse().unwrap()));
     assert_eq!(loaded.http(NodeId::new(10).unwrap()), None, "off unless it is given");

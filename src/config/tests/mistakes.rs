@@ -489,5 +489,8 @@ fn names_in_certificates_must_cover_all_nodes() {
     one("[Tls]\nUserNames = ann=CN:a", 13, message);
     let loaded = load(&three_nodes("[Tls]\nNodeNames = DNS:{host}\nUserNames = CN:{user}"));
     let warnings = loaded.unwrap().warnings;
-    assert!(warnings.iter().any(|it| it.to_string().contains("CN=admin")), "{warnings:?}");
+    assert!(
+        warnings.iter().any(|warning| warning.to_string().contains("CN=admin")),
+        "{warnings:?}"
+    );
 }

@@ -72,7 +72,9 @@ impl EventFiles {
         file.write_all(lines)?;
         file.sync_data()?;
         fs::rename(&temporary, &self.newer)?;
-        (self.file, self.length, self.is_renamed) = (file, lines.len() as u64, true);
+        self.file = file;
+        self.length = lines.len() as u64;
+        self.is_renamed = true;
         Ok(())
     }
 

@@ -173,7 +173,10 @@ impl Recorder {
     /// another recorder may open them.
     pub(crate) fn join(&self) {
         let thread = self.0.lock().thread.take();
-        drop(thread.map(JoinHandle::join));
+        if let Some(thread) = thread {
+            // If it has panicked, the panic hook has reported that.
+            let _ = thread.join();
+        }
     }
 }
 
@@ -207,7 +210,8 @@ impl Shared {
                 if lines.is_empty() {
                     if self.lock().has_ended() {
                         // Nobody is left to hear of an error.
-                        return drop(files.sync());
+                        let _ = files.sync();
+                        return;
                     }
                     continue;
                 }
@@ -256,8 +260,9 @@ impl State {
         if line.is_empty() || line.len() > PAGE_BYTES {
             return;
         }
-        let line = self.count(self.next(), line);
+        let line = self.new_line(self.next(), line);
         self.lines.push_back(line);
+        // A share that is too large loses its own oldest lines, before any other line has to go.
         for share in Share::ALL {
             while self.share_bytes[share as usize] > SHARE_BYTES {
                 let oldest = self.lines.iter().position(|line| line.share == Some(share));
@@ -265,12 +270,13 @@ impl State {
             }
         }
         while self.bytes > KEPT_BYTES {
-            self.first = self.evict(0) + 1;
+            let evicted_number = self.evict(0);
+            self.first = evicted_number + 1;
         }
     }
 
-    /// Counts the bytes of a line that is to be kept.
-    fn count(&mut self, number: u64, text: &[u8]) -> Line {
+    /// Makes a line that is to be kept, and counts its bytes.
+    fn new_line(&mut self, number: u64, text: &[u8]) -> Line {
         let share = Share::of(text);
         self.bytes += text.len();
         if let Some(share) = share {
@@ -280,8 +286,8 @@ impl State {
     }
 
     /// Removes the line at this position, and returns its number.
-    fn evict(&mut self, at: usize) -> u64 {
-        let line = self.lines.remove(at).expect("there are bytes, so there is a line");
+    fn evict(&mut self, position: usize) -> u64 {
+        let line = self.lines.remove(position).expect("there are bytes, so there is a line");
         self.bytes -= line.text.len();
         if let Some(share) = line.share {
             self.share_bytes[share as usize] -= line.text.len();
@@ -299,7 +305,7 @@ impl State {
                 return;
             }
             self.first -= 1;
-            let line = self.count(self.first, line);
+            let line = self.new_line(self.first, line);
             self.lines.push_front(line);
         }
     }
@@ -321,7 +327,8 @@ impl State {
     fn page(&self, from: u64) -> (Range<u64>, Vec<u8>) {
         let first = if (self.first..=self.next()).contains(&from) { from } else { self.first };
         let skipped = self.lines.partition_point(|line| line.number < first);
-        let (mut next, mut lines) = (first, Vec::new());
+        let mut lines = Vec::new();
+        let mut next = first;
         for line in self.lines.range(skipped..) {
             if lines.len() + line.text.len() > PAGE_BYTES {
                 break;

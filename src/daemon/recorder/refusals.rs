@@ -1,18 +1,19 @@
-//! The events about refusals, which anybody can cause, and about reads of all data. They get shares of the
-//! record, so that no flood pushes out other events.
+//! Events that clients can cause at will: refusals, and reads of all data.
+//!
+//! Each kind may take only its *share* of the recorded events, so that a flood pushes out only
+//! events of its own kind.
 
 use crate::daemon::audit::REFUSAL_EVENTS;
 
-/// The shares, of which none pushes out another.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Share {
-    /// What the node has refused a client.
+    /// The node's own refusals of clients.
     Own,
-    /// What has a `via`. Any client can report that.
+    /// Refusals that a gate has reported. Any client can claim to be one.
     Reported,
-    /// Who has read or watched all keys.
+    /// Reads and watches of all keys.
     KeyReads,
-    /// Who has fetched a snapshot or the log.
+    /// Downloads of a snapshot or of the log.
     Downloads,
 }
 
@@ -20,11 +21,14 @@ impl Share {
     pub(super) const ALL: [Share; 4] =
         [Share::Own, Share::Reported, Share::KeyReads, Share::Downloads];
 
-    /// The share of a line, if it is such an event. No text of a client can look like one, since JSON
+    /// The share of a line of JSON, if it has such an event.
+    ///
+    /// The line is searched, not parsed. No text of a client can look like a key, since JSON
     /// escapes its quotes.
     pub(super) fn of(line: &[u8]) -> Option<Share> {
         let line = String::from_utf8_lossy(line);
-        let (event, details) = line.split_once(r#","event":""#)?.1.split_once('"')?;
+        let (_, from_event) = line.split_once(r#","event":""#)?;
+        let (event, details) = from_event.split_once('"')?;
         if event.starts_with("all_keys_") {
             return Some(Share::KeyReads);
         }
@@ -32,22 +36,28 @@ impl Share {
             return Some(Share::Downloads);
         }
         // Of refused connections, only a hello that names a node is recorded, and no failure of TLS.
-        let is_refusal = REFUSAL_EVENTS.contains(&event)
-            || event == "connection_dropped" && details.contains(r#","reason":"refused, "#);
-        is_refusal
-            .then(|| if details.contains(r#","via":""#) { Share::Reported } else { Share::Own })
+        let is_refused_connection =
+            event == "connection_dropped" && details.contains(r#","reason":"refused, "#);
+        if !is_refused_connection && !REFUSAL_EVENTS.contains(&event) {
+            return None;
+        }
+        let is_reported = details.contains(r#","via":""#);
+        Some(if is_reported { Share::Reported } else { Share::Own })
     }
 }
 
-/// These lines with only the latest refusals, at most `kept_bytes` of each share.
+/// These lines, with only the latest `kept_bytes` of each share. Lines without a share all stay.
 pub(super) fn thin(lines: &[u8], kept_bytes: usize) -> Vec<u8> {
     let mut share_bytes = [0; Share::ALL.len()];
-    let is_kept = |line: &&[u8]| {
-        Share::of(line).is_none_or(|share| {
+    let mut kept_newest_first = Vec::new();
+    for line in lines.split_inclusive(|byte| *byte == b'\n').rev() {
+        if let Some(share) = Share::of(line) {
             share_bytes[share as usize] += line.len();
-            share_bytes[share as usize] <= kept_bytes
-        })
-    };
-    let kept: Vec<_> = lines.split_inclusive(|byte| *byte == b'\n').rev().filter(is_kept).collect();
-    kept.into_iter().rev().flatten().copied().collect()
+            if share_bytes[share as usize] > kept_bytes {
+                continue;
+            }
+        }
+        kept_newest_first.push(line);
+    }
+    kept_newest_first.into_iter().rev().flatten().copied().collect()
 }

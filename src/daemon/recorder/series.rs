@@ -26,7 +26,8 @@ impl Ongoing {
     /// Whether this event only continues a series.
     pub(super) fn continues(&self, now: Instant, record: &Record<'_>) -> bool {
         let name = record.args().to_string();
-        let (is_connected, has_leader) = (name == "connected", name == "leader");
+        let is_connected = name == "connected";
+        let has_leader = name == "leader";
         if !is_connected && !has_leader && !NAMES.contains(&name.as_str()) {
             return false;
         }
@@ -39,9 +40,11 @@ impl Ongoing {
             series.retain(|(other, _), _| *other != peer);
             return false;
         }
+        // A new leader ends the series of the election.
         if has_leader {
-            series
-                .retain(|(_, it), _| !it.starts_with("role ") && !it.starts_with("vote_refused "));
+            series.retain(|(_, event), _| {
+                !event.starts_with("role ") && !event.starts_with("vote_refused ")
+            });
             return false;
         }
         let told = ["reason", "term", "role"]

@@ -171,8 +171,11 @@ impl Calls {
             && let (State::Due(_), Some(address)) = (call.state, call.reached_at)
             && now >= call.urgent_from
         {
-            (call.state, call.pause) = (State::Due(now), URGENT_PAUSE);
-            (call.found, call.urgent_from) = (vec![address], now + URGENT_INTERVAL);
+            call.state = State::Due(now);
+            call.pause = URGENT_PAUSE;
+            // This skips the look-up of the host name.
+            call.found = vec![address];
+            call.urgent_from = now + URGENT_INTERVAL;
         }
     }
 
@@ -195,7 +198,8 @@ impl Calls {
     /// The other node has accepted the connection, so the next pause is a short one.
     pub(crate) fn accepted(&mut self, callee: Callee, address: SocketAddr) {
         if let Some(call) = self.calls.get_mut(&callee) {
-            (call.pause, call.reached_at) = (SHORTEST_PAUSE, Some(address));
+            call.pause = SHORTEST_PAUSE;
+            call.reached_at = Some(address);
         }
     }
 

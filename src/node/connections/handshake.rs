@@ -119,8 +119,14 @@ pub(crate) struct Handshake {
 
 impl Handshake {
     pub(crate) fn new(me: LocalNode) -> Handshake {
-        let (starts, matches, outdated) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Handshake { me, starts, matches, outdated, now: Time::ZERO, hellos: 0 }
+        Handshake {
+            me,
+            starts: BTreeMap::new(),
+            matches: BTreeMap::new(),
+            outdated: BTreeMap::new(),
+            now: Time::ZERO,
+            hellos: 0,
+        }
     }
 
     pub(crate) const fn set_time(&mut self, now: Time) {
@@ -226,10 +232,8 @@ impl Handshake {
     /// Whether `party` is a member that this node knows and already in a later epoch of the same
     /// cluster. Then that epoch was begun without this node.
     pub(crate) fn is_superseded_by(&self, party: &Party, local: &LocalState<'_>) -> bool {
-        let (Some((cluster, epoch)), Some((_, configuration))) = (local.cluster, local.members)
-        else {
-            return false;
-        };
+        let Some((cluster, epoch)) = local.cluster else { return false };
+        let Some((_, configuration)) = local.members else { return false };
         party.cluster == Some(cluster)
             && party.epoch > epoch
             && party.cluster_name == self.me.cluster_name
@@ -435,9 +439,8 @@ impl Handshake {
         }
         let is_listed = configuration.members().iter().any(|info| info.id == member.id);
         // An uncommitted configuration may be replaced. Until then a leaving node is a member.
-        let is_settled = local.settled.is_some_and(|(_, settled)| match is_listed {
-            true => settled.member(member).is_some(),
-            false => settled.has_place_for(member),
+        let is_settled = local.settled.is_some_and(|(_, settled)| {
+            if is_listed { settled.member(member).is_some() } else { settled.has_place_for(member) }
         });
         // A node with more of the log than this one may be a member by a later configuration.
         let is_ahead = party.cluster.is_some() && party.last > local.last;

@@ -1,9 +1,11 @@
-//! Where the log continues after a part of it may have been lost.
+//! The index at which the log continues after a restore or a recovery, when its end may have been lost.
 //!
-//! Indexes are revisions and fencing tokens, so none may be used twice. Nobody knows how far the lost
-//! cluster has got. But it has begun at index 1, or at an earlier wall time by this same rule, and
-//! has made less than a million entries a second on average. So the log continues at the wall time in
-//! microseconds. That stays exact in a double, as in JSON and Lua, until the year 2255.
+//! Indexes are revisions and fencing tokens, so none may be used twice, and nobody knows how far
+//! the lost cluster had got. So the log continues at the wall time in microseconds. The lost
+//! cluster can't have reached that: it began at index 1, or at an earlier wall time by this same
+//! rule, and made less than a million entries a second on average.
+//!
+//! Such an index stays exact in a double, as in JSON and Lua, until the year 2255.
 
 use crate::model::{Index, LogTime};
 

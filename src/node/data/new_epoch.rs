@@ -19,11 +19,15 @@ const STEP_BYTES: u64 = 4 << 20;
 /// Whether the log ends with the first entry of an epoch, and no election has followed. No other node
 /// can then have that entry, nor be elected without it. So the whole log counts as committed.
 pub(crate) fn has_just_begun(restored: &Restored) -> bool {
-    let Some(run) = restored.runs.last() else { return false };
-    let begins_term = run.first == restored.last && run.term > restored.base.term;
+    // A run is the entries of one term.
+    let Some(last_run) = restored.runs.last() else { return false };
+    let last_entry_begins_term =
+        last_run.first == restored.last && last_run.term > restored.base.term;
     // A leader begins its term with a no-op. Only `recover` begins one with a configuration.
-    let is_configuration = restored.configurations.last().is_some_and(|(at, _)| *at == run.first);
-    begins_term && is_configuration && restored.hard_state.term == run.term
+    let is_configuration =
+        restored.configurations.last().is_some_and(|(index, _)| *index == last_run.first);
+    let has_seen_no_election = restored.hard_state.term == last_run.term;
+    last_entry_begins_term && is_configuration && has_seen_no_election
 }
 
 /// Writes the snapshot, and closes the directory. Returns a line for the operator.
@@ -63,6 +67,7 @@ fn replay(Machine(state): &mut Machine, last: Index, workers: &mut Workers) -> R
     Ok(())
 }
 
+/// Drives the file worker until the snapshot is durable. No thread runs yet, so this calls it directly.
 fn write_snapshot(
     head: SnapshotHead,
     source: Box<dyn SnapshotSource>,

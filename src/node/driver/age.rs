@@ -1,4 +1,5 @@
-//! How old the state of this node may be, which it tells with each answer.
+//! How old this node's state may be: the time since it last heard a leader. The node tells that
+//! with each answer, so that a client can judge a stale read.
 
 use std::time::Duration;
 
@@ -9,19 +10,20 @@ use crate::model::Time;
 /// in its sockets, and may be as old as the pause is long.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pause {
-    /// When a leader was last heard before it.
-    heard: Option<Time>,
-    /// By this time the node has read all that has waited.
-    caught_up: Time,
+    /// When a leader was last heard before the pause.
+    last_heard: Option<Time>,
+    /// By this time the node has read all messages that have waited.
+    caught_up_at: Time,
 }
 
 impl Driver {
     /// Sets the time, and notes a pause if the driver is called much too late.
     pub(super) fn advance_to(&mut self, now: Time) {
         let timeout = self.about.election_timeout;
-        let is_late = |due: Time| now.since(due) > timeout / 2;
-        if is_late(self.now) && self.raft.deadline().is_some_and(is_late) {
-            self.pause = Some(Pause { heard: self.heard_at(), caught_up: now + timeout });
+        let is_long_past = |time: Time| now.since(time) > timeout / 2;
+        // A long time since the last turn is no pause by itself: there may have been nothing to do.
+        if is_long_past(self.now) && self.raft.deadline().is_some_and(is_long_past) {
+            self.pause = Some(Pause { last_heard: self.heard_at(), caught_up_at: now + timeout });
         }
         self.now = self.now.max(now);
     }
@@ -38,13 +40,15 @@ impl Driver {
     }
 
     fn heard_at(&self) -> Option<Time> {
-        let heard = match self.raft.leads() {
-            Some(_) if self.raft.configuration().1.members().len() == 1 => return Some(self.now),
-            Some(_) => self.now,
-            None => self.raft.leader_heard_at()?,
-        };
+        let leads = self.raft.leads().is_some();
+        let (_, configuration) = self.raft.configuration();
+        // Nobody can have replaced the only member, however long it has paused.
+        if leads && configuration.members().len() == 1 {
+            return Some(self.now);
+        }
+        let heard = if leads { self.now } else { self.raft.leader_heard_at()? };
         match self.pause {
-            Some(pause) if heard <= pause.caught_up => pause.heard,
+            Some(pause) if heard <= pause.caught_up_at => pause.last_heard,
             _ => Some(heard),
         }
     }

@@ -1,7 +1,9 @@
-//! Who has done what: refused requests, failed logins, changes of users, roles and members, and reads of
-//! all data.
+//! The audit trail: refused requests, failed logins, changes of users, roles and members, and reads
+//! of all data.
 //!
-//! Users with `monitor` read these events, so none of them has a key.
+//! This module finds out which client has done what, and turns it into a [`Notice`] for the log.
+//! Any user with the privilege `monitor` can read those events, so none of them names a key of the
+//! store.
 
 use std::time::Duration;
 
@@ -16,11 +18,18 @@ use crate::wire::PERMISSION_DENIED;
 
 /// A change of users, roles or members that a client has asked for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Change {
-    pub is_of_members: bool,
+pub struct AuditedChange {
+    pub subject: ChangeSubject,
     pub actor: Actor,
     /// What changes, in words.
     pub text: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChangeSubject {
+    Members,
+    /// Users, roles or tokens.
+    Permissions,
 }
 
 /// What a client fetches, if that may reveal all data.
@@ -59,11 +68,12 @@ impl RefusalCounts {
 
 #[derive(Debug, Default)]
 pub(super) struct Audit {
+    /// Limits the rate of events about this node's own refusals.
     own: Throttle,
-    /// Reported refusals must not hide the node's own.
+    /// Does the same for those that gates report, so that they can't hide the node's own.
     reported: Throttle,
     /// The changes that the core was asked for, until it makes them entries or refuses them.
-    asked: Vec<(Token, Change)>,
+    requested: Vec<(Token, AuditedChange)>,
 }
 
 impl Audit {
@@ -72,6 +82,15 @@ impl Audit {
     }
 }
 
+/// The user that a client's token or certificate names.
+struct NamedUser {
+    /// Empty if it names none.
+    name: String,
+    /// Whether the cluster has that user.
+    exists: bool,
+}
+
+/// Refusals.
 impl Driver {
     /// Counts and logs a refusal of this node.
     pub(super) fn note_incident(&mut self, incident: Incident) {
@@ -85,10 +104,11 @@ impl Driver {
     pub(super) fn note_denials(&mut self) -> bool {
         let denials = std::mem::take(&mut self.clients.denials);
         for (origin, text) in &denials {
-            let is_user = self.user_named_by(origin.identity.proved()).1;
-            let has_failed =
-                !is_user && !matches!(origin.identity, Identity::Unknown | Identity::Node);
-            let kind = if has_failed { IncidentKind::Login } else { IncidentKind::Request };
+            // Credentials that belong to no user are a failed login.
+            let has_credentials = !matches!(origin.identity, Identity::Unknown | Identity::Node);
+            let is_failed_login = has_credentials && !self.named_user(&origin.identity).exists;
+            let kind = if is_failed_login { IncidentKind::Login } else { IncidentKind::Request };
+            // The text was written for the client. The operator gets only the reason.
             let reason = without_keys(text.strip_prefix(PERMISSION_DENIED).unwrap_or(text));
             let reason = reason.replace("; nothing was done", "");
             self.note_incident(Incident { kind, actor: self.actor(origin), reason, count: 1 });
@@ -99,7 +119,7 @@ impl Driver {
     /// Notes what a gate says that it has refused its clients.
     pub(super) fn note_report(&mut self, gate: ClientId, incidents: Vec<Incident>) {
         let Origin { identity, address } = self.clients.origin(gate);
-        let via = via(&self.user_named_by(identity.proved()).0, &address);
+        let via = user_at_address(&self.named_user(&identity).name, &address);
         for mut incident in incidents {
             incident.actor.via.clone_from(&via);
             self.figures.reported_refusals.add(&incident);
@@ -109,60 +129,101 @@ impl Driver {
         }
     }
 
-    /// Logs the refusals that were held back, if that is due.
-    pub(super) fn sum_up_incidents(&mut self) {
-        let is_due = |at| at <= self.now || self.stopping.is_stopping();
-        let throttles = [&mut self.audit.own, &mut self.audit.reported];
-        let due = throttles.into_iter().filter(|it| it.deadline().is_some_and(is_due));
-        for incident in due.flat_map(Throttle::take_sums).collect::<Vec<_>>() {
+    /// Logs the sums of the refusals that were held back, if their period has ended or the node is
+    /// shutting down.
+    pub(super) fn log_throttled_refusals(&mut self) {
+        let mut sums = Vec::new();
+        for throttle in [&mut self.audit.own, &mut self.audit.reported] {
+            let Some(period_end) = throttle.deadline() else { continue };
+            if period_end <= self.now || self.stopping.is_stopping() {
+                sums.extend(throttle.take_sums());
+            }
+        }
+        for incident in sums {
             self.notice(Notice::Refused(incident));
         }
     }
+}
 
-    /// A client's change of users and roles goes to the core with this token.
-    pub(super) fn expect_permissions(&mut self, token: Token, client: ClientId, command: &[u8]) {
+/// Changes of users, roles and members.
+impl Driver {
+    /// Remembers a client's change of users or roles, which goes to the core with this token.
+    pub(super) fn note_permission_request(
+        &mut self,
+        token: Token,
+        client: ClientId,
+        command: &[u8],
+    ) {
         let Ok(change) = PermissionChange::decode(command) else { return };
-        // The leader has applied all earlier changes, unless it ignores permissions.
-        if self.access.is_ignored || self.state().permissions().changed(&change).is_ok() {
-            let actor = self.actor(&self.clients.origin(client));
-            let change = Change { is_of_members: false, actor, text: describe(&change) };
-            self.audit.asked.push((token, change));
+        // A change that the state machine will refuse isn't logged. The leader can tell that,
+        // because it has applied all earlier changes, unless it ignores permissions.
+        let may_take_effect =
+            self.access.is_ignored || self.state().permissions().changed(&change).is_ok();
+        if may_take_effect {
+            self.remember_request(
+                token,
+                client,
+                ChangeSubject::Permissions,
+                describe_permissions(&change),
+            );
         }
     }
 
-    /// A client's wish for these members goes to the core with this token.
-    pub(super) fn expect_members(&mut self, token: Token, client: ClientId, wanted: &[MemberInfo]) {
-        let text = difference(&self.raft.configuration().1.goal(), wanted);
-        let actor = self.actor(&self.clients.origin(client));
-        self.audit.asked.push((token, Change { is_of_members: true, actor, text }));
+    /// Remembers a client's request for these members, which goes to the core with this token.
+    pub(super) fn note_membership_request(
+        &mut self,
+        token: Token,
+        client: ClientId,
+        wanted: &[MemberInfo],
+    ) {
+        let (_, configuration) = self.raft.configuration();
+        let text = describe_membership(&configuration.goal(), wanted);
+        self.remember_request(token, client, ChangeSubject::Members, text);
     }
 
-    /// Logs a change as soon as it is an entry. At its commit, this node may be gone, and no other one
-    /// knows the client.
+    fn remember_request(
+        &mut self,
+        token: Token,
+        client: ClientId,
+        subject: ChangeSubject,
+        text: String,
+    ) {
+        let actor = self.actor(&self.clients.origin(client));
+        self.audit.requested.push((token, AuditedChange { subject, actor, text }));
+    }
+
+    /// Logs a requested change as soon as the core has made it an entry. At its commit, this node
+    /// may be gone, and no other one knows the client.
     pub(super) fn note_change(&mut self, output: &Output) {
-        let (token, index): (_, Option<Index>) = match output {
+        let (token, entry_index) = match output {
             Output::Proposed { token: Some(token), header, .. } => (token, Some(header.id.index)),
             Output::Refused { token, .. } | Output::Unchanged { token, .. } => (token, None),
             _ => return,
         };
-        let Some(at) = self.audit.asked.iter().position(|(asked, _)| asked == token) else {
+        let Some(position) =
+            self.audit.requested.iter().position(|(requested, _)| requested == token)
+        else {
             return;
         };
-        if let ((_, change), Some(index)) = (self.audit.asked.remove(at), index) {
-            match change.is_of_members {
-                true => self.figures.member_changes += 1,
-                false => self.figures.permission_changes += 1,
-            }
-            self.notice(Notice::Changed(index, change));
+        let (_, change) = self.audit.requested.remove(position);
+        let Some(index) = entry_index else { return };
+        match change.subject {
+            ChangeSubject::Members => self.figures.member_changes += 1,
+            ChangeSubject::Permissions => self.figures.permission_changes += 1,
         }
+        self.notice(Notice::Changed(index, change));
     }
+}
 
+/// Reads of all data.
+impl Driver {
     /// Notes that a client is sent a part of a snapshot or of the log.
-    pub(super) fn note_part(&mut self, client: ClientId, download: Download) {
-        let Some(last) = self.clients.last_download(client) else { return };
-        let continues = |(what, since)| what == download && self.now < since + DOWNLOAD_PERIOD;
-        if !last.is_some_and(continues) {
-            *last = Some((download, self.now));
+    pub(super) fn note_download_part(&mut self, client: ClientId, download: Download) {
+        let Some(last_download) = self.clients.last_download(client) else { return };
+        let is_continued = last_download
+            .is_some_and(|(what, began)| what == download && self.now < began + DOWNLOAD_PERIOD);
+        if !is_continued {
+            *last_download = Some((download, self.now));
             self.note_download(client, download);
         }
     }
@@ -178,56 +239,69 @@ impl Driver {
         let actor = self.actor(&self.clients.origin(client));
         self.notice(Notice::Downloaded(actor, download));
     }
+}
 
-    fn actor(&self, Origin { identity, address }: &Origin) -> Actor {
-        let (own, address) = (self.user_named_by(identity.proved()).0, address.clone());
-        match identity {
+/// Who a client is.
+impl Driver {
+    fn actor(&self, origin: &Origin) -> Actor {
+        let own_name = self.named_user(&origin.identity).name;
+        let address = origin.address.clone();
+        match &origin.identity {
+            // A gate or an admin acts for another user.
             Identity::OnBehalf { user, .. } => {
-                Actor { user: user.clone(), via: via(&own, &address), address }
+                Actor { user: user.clone(), via: user_at_address(&own_name, &address), address }
             }
-            _ => Actor { user: own, address, via: String::new() },
+            _ => Actor { user: own_name, address, via: String::new() },
         }
     }
 
-    /// The name that a token or certificate stands for, and whether the cluster has that user.
-    fn user_named_by(&self, identity: &Identity) -> (String, bool) {
-        match (Requester::new(identity, self.state().permissions()).user(), identity) {
-            (Some(user), _) => (user.to_owned(), true),
-            (None, Identity::User(name)) => (name.clone(), false),
-            (None, _) => (String::new(), false),
+    /// The user of the connection itself, even if it acts for another.
+    fn named_user(&self, identity: &Identity) -> NamedUser {
+        let proved = identity.proved();
+        match (Requester::new(proved, self.state().permissions()).user(), proved) {
+            (Some(user), _) => NamedUser { name: user.to_owned(), exists: true },
+            (None, Identity::User(name)) => NamedUser { name: name.clone(), exists: false },
+            (None, _) => NamedUser { name: String::new(), exists: false },
         }
     }
 }
 
-fn via(user: &str, address: &str) -> String {
-    format!("{}@{address}", if user.is_empty() { "-" } else { user })
+fn user_at_address(user: &str, address: &str) -> String {
+    let user = if user.is_empty() { "-" } else { user };
+    format!("{user}@{address}")
 }
 
-/// `user_add ann: root, billing`.
-fn describe(change: &PermissionChange<'_>) -> String {
+/// For example `user_add ann: root, billing`.
+fn describe_permissions(change: &PermissionChange<'_>) -> String {
+    let mut text = change.name().to_owned();
+    if let Some(subject) = change.subject() {
+        text += &format!(" {subject}");
+    }
     let detail = match change {
-        PermissionChange::SetRole { role, .. } => Some(role.summary()),
-        PermissionChange::SetUser { roles, .. } if roles.is_empty() => Some("no roles".to_owned()),
-        PermissionChange::SetUser { roles, .. } => {
-            Some(Vec::from_iter(roles.iter().copied()).join(", "))
-        }
+        PermissionChange::SetRole { role, .. } => role.summary(),
+        PermissionChange::SetUser { roles, .. } if roles.is_empty() => "no roles".to_owned(),
+        PermissionChange::SetUser { roles, .. } => Vec::from_iter(roles.iter().copied()).join(", "),
         PermissionChange::AddToken { token, .. } | PermissionChange::RemoveToken { token, .. } => {
-            Some(format!("id {}", token.id()))
+            format!("id {}", token.id())
         }
-        _ => None,
+        _ => return text,
     };
-    let subject = change.subject().map(|name| format!(" {name}")).unwrap_or_default();
-    format!("{}{subject}{}", change.name(), detail.map(|it| format!(": {it}")).unwrap_or_default())
+    format!("{text}: {detail}")
 }
 
-/// `remove 2; add 4 voter host:port`.
-fn difference(before: &[MemberInfo], after: &[MemberInfo]) -> String {
-    let is_same = |a: &MemberInfo, b: &MemberInfo| (a.id, a.incarnation) == (b.id, b.incarnation);
-    let removed = before.iter().filter(|old| !after.iter().any(|new| is_same(old, new)));
-    let changed = after.iter().filter(|new| !before.contains(new)).map(|new| {
-        let verb = if before.iter().any(|old| is_same(old, new)) { "set" } else { "add" };
+/// For example `remove 2; add 4 voter host:port`.
+fn describe_membership(before: &[MemberInfo], after: &[MemberInfo]) -> String {
+    let is_among = |member: &MemberInfo, members: &[MemberInfo]| {
+        members.iter().any(|other| other.id == member.id && other.incarnation == member.incarnation)
+    };
+    let mut steps = Vec::new();
+    for old in before.iter().filter(|old| !is_among(old, after)) {
+        steps.push(format!("remove {}", old.id));
+    }
+    for new in after.iter().filter(|new| !before.contains(new)) {
+        let verb = if is_among(new, before) { "set" } else { "add" };
         let role = format!("{:?}", new.standing).to_lowercase();
-        format!("{verb} {} {role} {}", new.id, new.address)
-    });
-    removed.map(|old| format!("remove {}", old.id)).chain(changed).collect::<Vec<_>>().join("; ")
+        steps.push(format!("{verb} {} {role} {}", new.id, new.address));
+    }
+    steps.join("; ")
 }

@@ -128,7 +128,8 @@ impl Requester {
     /// The command with this user's name, by which the state machine keeps users out of each other's
     /// sessions. `None` for an admin's closing of a session, which may be anybody's.
     pub(crate) fn sign<'a>(&'a self, command: &'a [u8]) -> Option<UserCommand<'a>> {
-        let (user, decoded) = (self.user()?, Envelope::of(command).ok()?);
+        let user = self.user()?;
+        let decoded = Envelope::of(command).ok()?;
         let opens_shared = decoded.session_name().is_some_and(is_of_gate);
         let is_exempt = self.is_admin() && matches!(decoded, Envelope::Close(_));
         (!is_exempt).then_some(UserCommand { opens_shared, user, command })
@@ -150,10 +151,10 @@ impl Requester {
     }
 
     fn privileged(&self, privilege: Privilege, what: &str) -> Result<(), Denial> {
-        match self.has(privilege) {
-            true => Ok(()),
-            false => Err(self.denied(format_args!("{what}, which needs `{}`", privilege.name()))),
+        if self.has(privilege) {
+            return Ok(());
         }
+        Err(self.denied(format_args!("{what}, which needs `{}`", privilege.name())))
     }
 
     pub(crate) fn any_user(&self, what: &str) -> Result<(), Denial> {
@@ -202,14 +203,15 @@ impl Requester {
             return Ok(());
         }
         let is_unowned = |name: &[u8]| {
-            is_of_gate(name) || state.session(name).is_some() && state.session_owner(name).is_none()
+            is_of_gate(name)
+                || (state.session(name).is_some() && state.session_owner(name).is_none())
         };
-        match Envelope::of(command)?.session_name().is_some_and(is_unowned) {
-            true => Err(self.denied(format_args!(
+        if Envelope::of(command)?.session_name().is_some_and(is_unowned) {
+            return Err(self.denied(format_args!(
                 "use a session without an owner, having `backup` and no right to write"
-            ))),
-            false => Ok(()),
+            )));
         }
+        Ok(())
     }
 
     /// Decides about a key of a session. Returns a range around it that is permitted, too.
@@ -334,10 +336,13 @@ fn authorize_query(
 /// after another in it, so it can't have an owner. Its name has 64 random bits that only admins and
 /// the readers of snapshots learn.
 fn is_of_gate(name: &[u8]) -> bool {
+    const RANDOM_HEX_DIGITS: usize = 16;
     let rest =
         name.strip_prefix(GATE_SESSION_PREFIX.as_bytes()).or_else(|| name.strip_prefix(b"gate-"));
     let random = rest.and_then(|rest| rest.split(|byte| *byte == b'-').next());
-    random.is_some_and(|it| it.len() == 16 && it.iter().all(u8::is_ascii_hexdigit))
+    random.is_some_and(|digits| {
+        digits.len() == RANDOM_HEX_DIGITS && digits.iter().all(u8::is_ascii_hexdigit)
+    })
 }
 
 impl From<Malformed> for Denial {

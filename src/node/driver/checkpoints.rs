@@ -1,4 +1,9 @@
-//! Checkpoints: entries at which all members compare their states.
+//! Checkpoints: entries at which all members compare their state hashes, and may take a snapshot.
+//!
+//! Like any entry, a checkpoint also moves log time on. So the leader proposes one when a key or
+//! session has expired.
+//!
+//! If the members report different hashes and none has a majority, that is a *dispute*.
 
 use std::time::Duration;
 
@@ -10,10 +15,10 @@ use crate::model::{Configuration, EntryKind, Index, Member, Time};
 use crate::wire::encode_checkpoint_report;
 
 /// A checkpoint is proposed after this many changes.
-const CHANGES: u64 = 1024;
+const MAX_CHANGES: u64 = 1024;
 
 /// A checkpoint is proposed when nothing has changed for this long.
-const QUIET: Duration = Duration::from_secs(1);
+const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// When to propose the next checkpoint, and what the members have reported at the latest ones.
 #[derive(Debug, Default)]
@@ -26,7 +31,7 @@ pub(crate) struct Checkpoints {
     /// Whether a checkpoint was proposed and isn't applied yet.
     is_proposed: bool,
     /// When to check next whether something has expired by log time.
-    check_due_at: Option<Time>,
+    next_expiry_check: Option<Time>,
     /// When a read last arrived, from a client or from a follower.
     read_at: Option<Time>,
     /// This node's latest report.
@@ -53,7 +58,7 @@ impl Checkpoints {
             self.changed_at = None;
             self.is_proposed = false;
             // One entry removes a limited number of expired keys and sessions; there may be more.
-            self.check_due_at = Some(now);
+            self.next_expiry_check = Some(now);
         } else if is_change(kind) {
             self.changes += 1;
             self.changed_at = Some(now);
@@ -68,52 +73,62 @@ impl Checkpoints {
 
     /// Until when expired keys are deleted at once, because of a read.
     fn urgent_until(&self) -> Option<Time> {
-        self.read_at.map(|at| at + QUIET)
+        self.read_at.map(|read_at| read_at + QUIET_TIME)
     }
 
-    /// Returns the point to propose now, if one is due. `snapshot`: a snapshot is due, so the
-    /// checkpoint must not wait. `due_at` returns when the next key or session expires. It is
-    /// called after each checkpoint and once a second, and for a second after a read each time.
+    /// A snapshot is due. Returns the checkpoint to propose for it, unless another one is on its way.
+    pub(crate) fn propose_for_snapshot(&mut self) -> Option<Checkpoint> {
+        if self.is_proposed {
+            return None;
+        }
+        self.is_proposed = true;
+        Some(Checkpoint { snapshot: true })
+    }
+
+    /// Returns the checkpoint to propose now, if one is due.
+    ///
+    /// `next_expiry` returns when the next key or session expires. It is called after each
+    /// checkpoint and once a second, but every time within a second after a read.
     pub(crate) fn propose(
         &mut self,
         now: Time,
-        snapshot: bool,
-        due_at: impl FnOnce() -> Option<Time>,
+        next_expiry: impl FnOnce() -> Option<Time>,
     ) -> Option<Checkpoint> {
         if self.is_proposed {
             return None;
         }
-        if snapshot {
-            self.is_proposed = true;
-            return Some(Checkpoint { snapshot: true });
-        }
-        let is_quiet = self.changed_at.is_some_and(|at| at + QUIET <= now);
-        let mut wanted = self.changes >= CHANGES || is_quiet;
+        let is_quiet = self.changed_at.is_some_and(|changed_at| changed_at + QUIET_TIME <= now);
+        let mut is_due = self.changes >= MAX_CHANGES || is_quiet;
         let is_urgent = self.urgent_until().is_some_and(|until| now < until);
-        if !wanted && (is_urgent || self.check_due_at.is_none_or(|at| at <= now)) {
-            self.check_due_at = Some(now + QUIET);
-            wanted = due_at().is_some_and(|at| at <= now);
+        let checks_expiry = is_urgent || self.next_expiry_check.is_none_or(|check| check <= now);
+        if !is_due && checks_expiry {
+            self.next_expiry_check = Some(now + QUIET_TIME);
+            is_due = next_expiry().is_some_and(|expiry| expiry <= now);
         }
-        self.is_proposed = wanted;
-        wanted.then_some(Checkpoint { snapshot: false })
+        self.is_proposed = is_due;
+        is_due.then_some(Checkpoint { snapshot: false })
     }
 
     /// The proposed checkpoint was refused, or its outcome is unknown. Another one is proposed
     /// later.
     pub(crate) fn give_up(&mut self, now: Time) {
         self.is_proposed = false;
-        self.changed_at = self.changed_at.map(|_| now);
+        // The quiet time begins again, so that the next attempt doesn't follow at once.
+        if self.changed_at.is_some() {
+            self.changed_at = Some(now);
+        }
         self.read_at = None;
     }
 
     /// When [`Checkpoints::propose`] may return a checkpoint without further input.
-    pub(crate) fn deadline(&self, due_at: impl FnOnce() -> Option<Time>) -> Option<Time> {
+    pub(crate) fn deadline(&self, next_expiry: impl FnOnce() -> Option<Time>) -> Option<Time> {
         if self.is_proposed {
             return None;
         }
-        let quiet = self.changed_at.map(|at| at + QUIET);
-        let urgent = self.urgent_until().and_then(|until| due_at().filter(|at| *at < until));
-        [quiet, self.check_due_at, urgent].into_iter().flatten().min()
+        let quiet = self.changed_at.map(|changed_at| changed_at + QUIET_TIME);
+        let urgent =
+            self.urgent_until().and_then(|until| next_expiry().filter(|expiry| *expiry < until));
+        [quiet, self.next_expiry_check, urgent].into_iter().flatten().min()
     }
 
     /// This node has reached a checkpoint.
@@ -134,17 +149,21 @@ impl Checkpoints {
     /// agrees at its last checkpoint or a later one.
     pub(crate) fn judge(&mut self, me: Member, index: Index, members: &Configuration) -> Verdict {
         let verdict = self.keeper.verdict(me, index, members);
-        let since = self.keeper.held();
-        self.keeper.hold(match verdict {
+        let dispute_start = self.disputed();
+        let dispute_start = match verdict {
             Verdict::Disputed => {
                 self.last_disputed = self.last_disputed.max(index);
-                Some(since.map_or(index, |since| since.min(index)))
+                Some(dispute_start.map_or(index, |start| start.min(index)))
             }
-            Verdict::Agrees => since.filter(|_| self.last_disputed > index),
-            // The member that reported another state was removed.
-            Verdict::Undecided => since.filter(|since| *since != index),
-            Verdict::Differs { .. } => since,
-        });
+            // An agreement at an earlier checkpoint says nothing about a later dispute.
+            Verdict::Agrees if index < self.last_disputed => dispute_start,
+            Verdict::Agrees => None,
+            // This checkpoint was disputed, so the member that reported another state was removed.
+            Verdict::Undecided if dispute_start == Some(index) => None,
+            Verdict::Undecided | Verdict::Differs { .. } => dispute_start,
+        };
+        // The keeper holds on to the reports of that checkpoint, however old it gets.
+        self.keeper.hold(dispute_start);
         verdict
     }
 
@@ -220,33 +239,33 @@ mod tests {
     #[test]
     fn a_checkpoint_follows_many_changes_or_a_second_of_quiet() {
         let mut checkpoints = Checkpoints::default();
-        assert_eq!(checkpoints.propose(at(0), false, || None), None);
+        assert_eq!(checkpoints.propose(at(0), || None), None);
         checkpoints.applied(EntryKind::COMMAND, at(100));
-        assert_eq!(checkpoints.propose(at(1099), false, || None), None);
-        assert_eq!(checkpoints.propose(at(1100), false, || None), PLAIN);
-        assert_eq!(checkpoints.propose(at(1200), false, || Some(at(0))), None, "one at a time");
+        assert_eq!(checkpoints.propose(at(1099), || None), None);
+        assert_eq!(checkpoints.propose(at(1100), || None), PLAIN);
+        assert_eq!(checkpoints.propose(at(1200), || Some(at(0))), None, "one at a time");
         checkpoints.applied(EntryKind::CHECKPOINT, at(1200));
-        for _ in 0..CHANGES {
-            assert_eq!(checkpoints.propose(at(1300), false, || None), None);
+        for _ in 0..MAX_CHANGES {
+            assert_eq!(checkpoints.propose(at(1300), || None), None);
             checkpoints.applied(EntryKind::COMMAND, at(1300));
         }
-        assert_eq!(checkpoints.propose(at(1300), false, || None), PLAIN);
+        assert_eq!(checkpoints.propose(at(1300), || None), PLAIN);
     }
 
     #[test]
     fn a_quiet_cluster_gets_a_checkpoint_only_when_something_expires() {
         let mut checkpoints = Checkpoints::default();
-        assert_eq!(checkpoints.propose(at(5000), false, || None), None);
+        assert_eq!(checkpoints.propose(at(5000), || None), None);
         assert_eq!(
-            checkpoints.propose(at(5500), false, || Some(at(0))),
+            checkpoints.propose(at(5500), || Some(at(0))),
             None,
             "checked only once a second"
         );
-        assert_eq!(checkpoints.propose(at(6000), false, || Some(at(0))), PLAIN);
+        assert_eq!(checkpoints.propose(at(6000), || Some(at(0))), PLAIN);
         checkpoints.applied(EntryKind::CHECKPOINT, at(6001));
         assert_eq!(checkpoints.deadline(|| None), Some(at(6001)));
         assert_eq!(
-            checkpoints.propose(at(6001), false, || Some(at(0))),
+            checkpoints.propose(at(6001), || Some(at(0))),
             PLAIN,
             "one entry doesn't remove everything that has expired"
         );
@@ -256,27 +275,27 @@ mod tests {
     fn while_there_are_reads_keys_are_deleted_as_soon_as_they_expire() {
         let mut checkpoints = Checkpoints::default();
         let expires = || Some(at(5700));
-        assert_eq!(checkpoints.propose(at(5000), false, expires), None);
+        assert_eq!(checkpoints.propose(at(5000), expires), None);
         assert_eq!(checkpoints.deadline(expires), Some(at(6000)), "nobody reads");
         checkpoints.read(at(5500));
         assert_eq!(checkpoints.deadline(expires), Some(at(5700)));
-        assert_eq!(checkpoints.propose(at(5699), false, expires), None);
-        assert_eq!(checkpoints.propose(at(5700), false, expires), PLAIN);
+        assert_eq!(checkpoints.propose(at(5699), expires), None);
+        assert_eq!(checkpoints.propose(at(5700), expires), PLAIN);
         checkpoints.applied(EntryKind::CHECKPOINT, at(5701));
         let expires = || Some(at(6500));
-        assert_eq!(checkpoints.propose(at(5701), false, expires), None);
+        assert_eq!(checkpoints.propose(at(5701), expires), None);
         assert_eq!(checkpoints.deadline(expires), Some(at(6701)), "the read was a second before");
-        assert_eq!(checkpoints.propose(at(6500), false, expires), None);
-        assert_eq!(checkpoints.propose(at(6701), false, expires), PLAIN);
+        assert_eq!(checkpoints.propose(at(6500), expires), None);
+        assert_eq!(checkpoints.propose(at(6701), expires), PLAIN);
     }
 
     #[test]
     fn a_refused_checkpoint_is_not_repeated_at_once_for_a_read() {
         let mut checkpoints = Checkpoints::default();
         checkpoints.read(at(5000));
-        assert_eq!(checkpoints.propose(at(5000), false, || Some(at(5000))), PLAIN);
+        assert_eq!(checkpoints.propose(at(5000), || Some(at(5000))), PLAIN);
         checkpoints.give_up(at(5000));
-        assert_eq!(checkpoints.propose(at(5001), false, || Some(at(5000))), None);
+        assert_eq!(checkpoints.propose(at(5001), || Some(at(5000))), None);
         assert_eq!(checkpoints.deadline(|| Some(at(5000))), Some(at(6000)));
     }
 
@@ -284,22 +303,22 @@ mod tests {
     fn a_refused_checkpoint_is_proposed_again_later() {
         let mut checkpoints = Checkpoints::default();
         checkpoints.applied(EntryKind::COMMAND, at(0));
-        assert_eq!(checkpoints.propose(at(1000), false, || None), PLAIN);
+        assert_eq!(checkpoints.propose(at(1000), || None), PLAIN);
         checkpoints.give_up(at(1000));
-        assert_eq!(checkpoints.propose(at(1500), false, || None), None);
-        assert_eq!(checkpoints.propose(at(2000), false, || None), PLAIN);
+        assert_eq!(checkpoints.propose(at(1500), || None), None);
+        assert_eq!(checkpoints.propose(at(2000), || None), PLAIN);
     }
 
     #[test]
     fn a_snapshot_that_is_wanted_brings_a_checkpoint_at_once() {
         let snapshot = Some(Checkpoint { snapshot: true });
         let mut checkpoints = Checkpoints::default();
-        assert_eq!(checkpoints.propose(at(0), true, || None), snapshot);
-        assert_eq!(checkpoints.propose(at(1), true, || None), None, "one at a time");
+        assert_eq!(checkpoints.propose_for_snapshot(), snapshot);
+        assert_eq!(checkpoints.propose_for_snapshot(), None, "one at a time");
         checkpoints.give_up(at(2));
-        assert_eq!(checkpoints.propose(at(2), true, || None), snapshot, "the last one was refused");
+        assert_eq!(checkpoints.propose_for_snapshot(), snapshot, "the last one was refused");
         checkpoints.applied(EntryKind::CHECKPOINT, at(3));
-        assert_eq!(checkpoints.propose(at(3), true, || None), snapshot);
+        assert_eq!(checkpoints.propose_for_snapshot(), snapshot);
     }
 
     fn member(number: u16) -> Member {

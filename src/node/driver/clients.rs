@@ -137,7 +137,9 @@ impl Clients {
 
     /// Notes that a request of this client, or a part of it, was denied.
     pub(super) fn note_denial(&mut self, client: ClientId, text: &str) {
-        self.denials.extend(self.by_id.get(&client).map(|it| (it.origin.clone(), text.to_owned())));
+        if let Some(state) = self.by_id.get(&client) {
+            self.denials.push((state.origin.clone(), text.to_owned()));
+        }
     }
 
     /// The client as a user with roles. `permissions` are the same as in all calls since the last

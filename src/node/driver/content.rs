@@ -57,9 +57,11 @@ impl Loading {
     /// The same, but a thread of its own loads each chunk while the next ones are read and
     /// verified. This is for the start of a node, when nothing else needs the processor.
     pub(crate) fn sink_on_thread(machine: MachineType) -> Box<dyn SnapshotSink> {
-        let thread = LoadingThread::start(machine);
-        // If the system can't create another thread, the calling one loads the snapshot.
-        thread.map_or_else(|_| Loading::sink(machine), |it| Box::new(Loading::OnThread(it)))
+        match LoadingThread::start(machine) {
+            Ok(thread) => Box::new(Loading::OnThread(thread)),
+            // If the system can't create another thread, the calling one loads the snapshot.
+            Err(_) => Loading::sink(machine),
+        }
     }
 
     /// A sink that loads nothing, for a snapshot that the next start loads.
@@ -88,8 +90,10 @@ impl Loading {
 /// Checks that a snapshot that should end with the entry `last` at this log time contains that
 /// state. The node that wrote the snapshot may have been faulty.
 pub(crate) fn check_end(machine: &Machine, last: LogId, time: LogTime) -> Result<(), String> {
-    let (found, found_time) = (machine.0.common().applied(), machine.0.common().log_time());
-    if (found, found_time) == (last, time) {
+    let state = machine.0.common();
+    let found = state.applied();
+    let found_time = state.log_time();
+    if found == last && found_time == time {
         return Ok(());
     }
     Err(format!(

@@ -1,228 +1,159 @@
-//! Requests that the leader executes before they become entries, and reads that are too long for a turn.
+//! Schedules the *jobs* of the executor thread, one at a time: writes that the leader executes
+//! before they become entries, and reads that are too long for a turn of the event loop.
+//! [`executor`](super::executor) has the interface.
 //!
-//! A job runs on the executor thread, on a clone of the applied state with the uncommitted entries on top.
-//! What it has made of that clone counts only once its own entries are committed, whoever leads then.
-//! These entries must directly follow those that the job has seen: other writes wait meanwhile, and if the
-//! log has changed all the same, the requests are executed again.
+//! A job of writes runs on a clone of the applied state with the uncommitted entries on top. Its
+//! results count only once its own entries are committed, whoever leads then. These entries must
+//! directly follow those that the job has seen. So other writes wait meanwhile, and if the log has
+//! changed all the same, the requests are executed again.
 
-use std::any::Any;
 use std::collections::VecDeque;
-use std::fmt;
-use std::mem::take;
+use std::mem;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::access::Denied;
-use super::authorize::Identity;
 use super::clients::ClientRead;
+use super::executor::{Answered, Executed, Executor, JobReport, Read, Submitted, Unread, Writes};
 use super::proposals::{Proposal, Waiter};
 use super::slow_jobs::SlowJobs;
-use super::{Driver, DriverOutput};
-use crate::model::{Batch, EntryKind, Index, LogId, LogTime, Span, Time};
+use super::{ClientId, Driver, DriverOutput};
+use crate::model::{Batch, Index, LogId, LogTime, Span, Time};
 use crate::raft::Refusal;
 use crate::wire::{Consistency, RefusalCode};
 
 /// The most bytes of requests that wait for a job, or for its end. A single request may be longer.
-const WAITING_BYTES: usize = 64 << 20;
+const MAX_WAITING_BYTES: usize = 64 << 20;
 
-/// No job begins while replies of so many bytes wait for their commit.
-const REPLY_BYTES: usize = 16 << 20;
+/// No job of writes begins while replies of this many bytes wait for their commit.
+const MAX_REPLY_BYTES: usize = 16 << 20;
 
 /// What a waiting request takes beside its own bytes.
-const REQUEST_BYTES: usize = 256;
+const REQUEST_OVERHEAD_BYTES: usize = 256;
 
-/// The most requests of one job.
-const JOB_REQUESTS: usize = 64;
+const MAX_JOB_REQUESTS: usize = 64;
 
-/// Each job may have to apply the uncommitted entries again. While the entries of so many jobs are uncommitted, the
-/// next one begins only if that is little work.
-const UNCOMMITTED_JOBS: usize = 2;
-const FEW_BYTES: usize = 16 << 10;
+/// Each job may have to apply the uncommitted entries again. So while the entries of this many jobs
+/// are uncommitted, the next one begins only if they have at most `FEW_UNCOMMITTED_BYTES`.
+const MAX_UNCOMMITTED_JOBS: usize = 2;
+const FEW_UNCOMMITTED_BYTES: usize = 16 << 10;
+
+/// The event loop counts its work on reads in bytes of replies. An attempt that ends without an
+/// answer may have done the most work that is allowed there, which counts as this much. An answered
+/// read counts as a quarter, plus its reply.
+const UNANSWERED_READ_BYTES: usize = 256 << 10;
+const ANSWERED_READ_BYTES: usize = UNANSWERED_READ_BYTES / 4;
 
 /// Why a read that has waited for the executor is refused.
 pub(super) const EXECUTOR_BUSY: &str =
     "timed out behind slow scripts or commands; nothing was done";
 
-/// A machine that executes some requests.
-pub(crate) trait Executor {
-    /// Whether a command or query is of that kind.
-    fn executes(&self, request: &[u8]) -> bool;
-
-    /// Whether a query of another kind is too much work for the event loop at present.
-    fn is_slow(&self, query: &[u8]) -> bool;
-
-    /// Answers a read at once, if that is little work.
-    fn read(&self, read: &Read) -> Result<Answered, Unread>;
-
-    /// The job that answers a long read from the present state, in which no key has expired.
-    fn read_job(&self, read: Read) -> Job;
-
-    fn write_job(&self, writes: Writes) -> Job;
-
-    /// The digest of the script with the longest run since the last call, and the time of that run. No job
-    /// is running.
-    fn take_slowest_script(&self) -> Option<(String, Duration)> {
-        None
-    }
-}
-
-/// A read that may be answered from the present state.
-pub(crate) struct Read {
-    pub(crate) request: Submitted,
-    pub(crate) log_time: LogTime,
-    pub(crate) heard_ago: Option<Duration>,
-    pub(crate) max_script_time: Duration,
-}
-
-/// The reply to a read.
-#[derive(Debug)]
-pub(crate) struct Answered {
-    pub(crate) frames: BytesMut,
-    /// Why the read or a part of it was denied, if it was.
-    pub(crate) denial: Option<String>,
-}
-
-/// Why a read has no answer yet.
-pub(crate) enum Unread {
-    Expired,
-    Slow,
-}
-
-/// A client's request.
-pub(crate) struct Submitted {
-    /// The client's number for it.
-    pub(crate) id: u64,
-    pub(crate) bytes: Bytes,
-    /// `None` if the node ignores permissions.
-    pub(crate) identity: Option<Identity>,
-}
-
-/// Requests that are to become the entries from `first` on.
-pub(crate) struct Writes {
-    /// The entries between the present state and `first`.
-    pub(crate) uncommitted: Vec<Batch>,
-    pub(crate) first: LogId,
-    pub(crate) time: LogTime,
-    pub(crate) requests: Vec<Submitted>,
-    pub(crate) max_value_bytes: u64,
-    pub(crate) max_script_time: Duration,
-    pub(crate) spare_bytes: super::memory::SpareBytes,
-}
-
-/// Work for the executor thread.
-pub struct Job(pub(crate) Box<dyn FnOnce() -> Vec<Executed> + Send>);
-
-/// What a job has made of its first requests. It may leave the others to the next one.
-#[derive(Debug)]
-pub struct JobReport(Vec<Executed>);
-
-#[derive(Debug)]
-pub(crate) enum Executed {
-    /// The next entry. Once it is applied, the client gets `reply`, or else the state machine's answer.
-    Entry {
-        kind: EntryKind,
-        payload: Bytes,
-        reply: Option<BytesMut>,
-        /// Why a part of the request was denied, if one was.
-        denial: Option<String>,
-        /// What spares the machine the work of applying it.
-        prepared: Option<Box<dyn Any + Send>>,
-    },
-    Answered(Answered),
-    Refused(Denied),
-}
-
-impl Job {
-    #[must_use]
-    pub fn run(self) -> JobReport {
-        JobReport(self.0())
-    }
-}
-
-impl fmt::Debug for Job {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Job")
-    }
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Execution {
-    running: Option<Running>,
-    /// Writes and reads that wait for a job.
-    writes: VecDeque<(Waiter, Bytes)>,
+    running: Option<RunningJob>,
+    /// The writes and reads that wait for a job.
+    writes: VecDeque<ClientWrite>,
     reads: VecDeque<ClientRead>,
-    /// Other writes, which wait for the end of the present one.
-    held: VecDeque<(Waiter, Bytes)>,
-    /// What all of these take.
-    bytes: usize,
-    /// No request that waits for a job has an earlier deadline.
-    earliest: Option<Time>,
-    /// Whether the last job was a read. Reads and writes take turns.
-    has_read: bool,
+    /// Writes of any kind that have arrived during a job of writes, and wait for its end.
+    held_writes: VecDeque<ClientWrite>,
+    /// The memory of these three queues.
+    waiting_bytes: usize,
+    /// No waiting request has an earlier deadline.
+    earliest_deadline: Option<Time>,
+    /// Reads and writes take turns.
+    last_job_was_read: bool,
     /// The last entry of each job that isn't applied yet.
-    ends: VecDeque<Index>,
+    uncommitted_job_ends: VecDeque<Index>,
     /// The replies for entries that aren't applied yet.
     replies: VecDeque<(LogId, BytesMut)>,
     slow_jobs: SlowJobs,
 }
 
 #[derive(Debug)]
-enum Running {
+struct ClientWrite {
+    waiter: Waiter,
+    command: Bytes,
+}
+
+#[derive(Debug)]
+enum RunningJob {
     Read(ClientRead),
-    /// `last` is the entry that the job's own must follow.
-    Writes {
-        last: LogId,
-        time: LogTime,
-        since: Time,
-        requests: Vec<(Waiter, Bytes)>,
-    },
+    Writes(WriteJob),
+}
+
+#[derive(Debug)]
+struct WriteJob {
+    /// The last entry that the job has seen. Its own must follow that one.
+    follows: LogId,
+    log_time: LogTime,
+    began: Time,
+    writes: Vec<ClientWrite>,
 }
 
 impl Execution {
-    /// Whether a job relies on the end of the log.
+    /// Whether a job relies on the end of the log, so that no other write may be proposed.
     pub(super) const fn holds_log(&self) -> bool {
-        matches!(self.running, Some(Running::Writes { .. }))
+        matches!(self.running, Some(RunningJob::Writes(_)))
     }
 
     /// For how long the present job has kept all other writes waiting.
     pub(super) const fn holds_log_for(&self, now: Time) -> Duration {
-        match self.running {
-            Some(Running::Writes { since, .. }) => now.since(since),
+        match &self.running {
+            Some(RunningJob::Writes(job)) => now.since(job.began),
             _ => Duration::ZERO,
         }
     }
 
     pub(super) const fn is_idle(&self) -> bool {
-        self.running.is_none() && self.bytes == 0
+        self.running.is_none() && self.waiting_bytes == 0
     }
 
     pub(super) const fn deadline(&self) -> Option<Time> {
-        self.earliest
+        self.earliest_deadline
     }
 
     /// Takes the reply for an entry that was just applied, if a job has made one.
     pub(super) fn take_reply(&mut self, id: LogId) -> Option<BytesMut> {
-        let at = self.replies.iter().position(|(own, _)| *own == id)?;
-        self.replies.remove(at).map(|(_, reply)| reply)
+        let position = self.replies.iter().position(|(entry, _)| *entry == id)?;
+        let (_, reply) = self.replies.remove(position)?;
+        Some(reply)
     }
 
-    /// Counts a request that is to wait, if there is room.
-    fn admit(&mut self, request: &[u8]) -> bool {
-        let has_room = self.bytes == 0 || self.bytes + request.len() <= WAITING_BYTES;
-        self.bytes += if has_room { weight(request) } else { 0 };
-        has_room
+    const fn has_room_for(&self, request: &[u8]) -> bool {
+        self.waiting_bytes == 0 || self.waiting_bytes + request.len() <= MAX_WAITING_BYTES
+    }
+
+    /// Accounts for a request that joins one of the queues.
+    fn count_in(&mut self, request: &[u8], deadline: Time) {
+        self.waiting_bytes += request.len() + REQUEST_OVERHEAD_BYTES;
+        self.note_deadline(deadline);
+    }
+
+    /// Accounts for a request that leaves its queue.
+    const fn count_out(&mut self, request: &[u8]) {
+        self.waiting_bytes -= request.len() + REQUEST_OVERHEAD_BYTES;
     }
 
     fn note_deadline(&mut self, deadline: Time) {
-        self.earliest = Some(self.earliest.map_or(deadline, |at| at.min(deadline)));
+        let earliest = self.earliest_deadline.map_or(deadline, |earliest| earliest.min(deadline));
+        self.earliest_deadline = Some(earliest);
+    }
+
+    fn pop_write(&mut self) -> Option<ClientWrite> {
+        let write = self.writes.pop_front()?;
+        self.count_out(&write.command);
+        if self.writes.is_empty() && self.reads.is_empty() {
+            self.earliest_deadline = None;
+        }
+        Some(write)
+    }
+
+    fn reply_bytes(&self) -> usize {
+        self.replies.iter().map(|(_, reply)| reply.len()).sum()
     }
 }
 
-const fn weight(request: &[u8]) -> usize {
-    request.len() + REQUEST_BYTES
-}
-
+/// Taking requests.
 impl Driver {
     pub(super) fn is_executed(&self, request: &[u8]) -> bool {
         self.replica.machine.executor().is_some_and(|executor| executor.executes(request))
@@ -230,67 +161,73 @@ impl Driver {
 
     /// Whether [`Driver::execute_read`] answers a query.
     pub(super) fn is_executed_read(&self, query: &[u8]) -> bool {
-        self.replica.machine.executor().is_some_and(|it| it.executes(query) || it.is_slow(query))
+        self.replica
+            .machine
+            .executor()
+            .is_some_and(|executor| executor.executes(query) || executor.is_slow(query))
     }
 
     fn executor(&self) -> &dyn Executor {
-        self.replica.machine.executor().expect("it has taken a request")
+        self.replica.machine.executor().expect("only a machine with an executor has such requests")
     }
 
     /// Lets a write wait until the job has ended. It is checked only then, against the log as it is then.
     pub(super) fn hold_write(&mut self, waiter: Waiter, command: Bytes) {
-        if !self.execution.admit(&command) {
+        if !self.execution.has_room_for(&command) {
             return self.refuse(waiter.client, waiter.request, Refusal::Busy);
         }
-        self.execution.note_deadline(waiter.deadline);
-        self.execution.held.push_back((waiter, command));
+        self.execution.count_in(&command, waiter.deadline);
+        self.execution.held_writes.push_back(ClientWrite { waiter, command });
     }
 
+    /// Lets a write wait for a job that executes it.
     pub(super) fn queue_write(&mut self, waiter: Waiter, command: Bytes) {
-        if !self.execution.admit(&command) {
+        if !self.execution.has_room_for(&command) {
             return self.refuse(waiter.client, waiter.request, Refusal::Busy);
         }
-        self.execution.note_deadline(waiter.deadline);
-        self.execution.writes.push_back((waiter, command));
-    }
-
-    fn asked(&self, client: super::ClientId, id: u64, bytes: &Bytes) -> Submitted {
-        let identity = (!self.access.is_ignored).then(|| self.clients.identity(client));
-        Submitted { id, bytes: bytes.clone(), identity }
-    }
-
-    fn read_of(&self, read: &ClientRead) -> Read {
-        let mut log_time = read.log_time.expect("the read is being answered");
-        // A stale read doesn't wait for an entry that ends what has expired.
-        if let (Consistency::Stale, Some(due)) =
-            (read.consistency, self.replica.machine.next_expiry())
-        {
-            log_time = log_time.min(LogTime(due.0.saturating_sub(1)));
-        }
-        let (request, heard_ago) =
-            (self.asked(read.client, read.request, &read.query), self.heard_ago());
-        Read { request, log_time, heard_ago, max_script_time: self.requests.limits.max_script_time }
+        self.execution.count_in(&command, waiter.deadline);
+        self.execution.writes.push_back(ClientWrite { waiter, command });
     }
 
     /// Answers an executed read from the present state, unless it has to wait. Returns how much work that
     /// was, in bytes of a reply.
     pub(super) fn execute_read(&mut self, read: ClientRead) -> usize {
-        /// What the most work counts for that a read may be on the event loop.
-        const QUICK_BYTES: usize = 256 << 10;
-        match self.executor().read(&self.read_of(&read)) {
+        match self.executor().read(&self.read_for_executor(&read)) {
             Ok(answered) => {
-                let bytes = answered.frames.len();
+                let reply_bytes = answered.frames.len();
                 self.answer_read(&read, answered);
-                return bytes + QUICK_BYTES / 4;
+                return ANSWERED_READ_BYTES + reply_bytes;
             }
             Err(Unread::Expired) => self.hold_read(read),
-            Err(Unread::Slow) if self.execution.admit(&read.query) => {
-                self.execution.note_deadline(read.deadline);
+            Err(Unread::Slow) if self.execution.has_room_for(&read.query) => {
+                self.execution.count_in(&read.query, read.deadline);
                 self.execution.reads.push_back(read);
             }
             Err(Unread::Slow) => self.refuse(read.client, read.request, Refusal::Busy),
         }
-        QUICK_BYTES
+        UNANSWERED_READ_BYTES
+    }
+
+    fn submitted(&self, client: ClientId, id: u64, bytes: &Bytes) -> Submitted {
+        let identity = (!self.access.is_ignored).then(|| self.clients.identity(client));
+        Submitted { id, bytes: bytes.clone(), identity }
+    }
+
+    fn read_for_executor(&self, read: &ClientRead) -> Read {
+        let mut log_time = read.log_time.expect("the read is being answered");
+        // A stale read doesn't wait for an entry that deletes expired keys. It reads as of just
+        // before the first expiry.
+        if read.consistency == Consistency::Stale
+            && let Some(expiry) = self.replica.machine.next_expiry()
+        {
+            log_time = log_time.min(LogTime(expiry.0.saturating_sub(1)));
+        }
+        Read {
+            request: self.submitted(read.client, read.request, &read.query),
+            log_time,
+            heard_ago: self.heard_ago(),
+            max_script_time: self.requests.limits.max_script_time,
+        }
     }
 
     fn answer_read(&mut self, read: &ClientRead, Answered { frames, denial }: Answered) {
@@ -301,123 +238,136 @@ impl Driver {
         self.figures.reads.record(self.now.since(read.since));
         self.clients.reply_with(read.client, frames);
     }
+}
 
-    /// Gives the executor thread its next job, if it is idle. Returns whether anything was done.
+/// Beginning a job. These return whether they have made progress, which may also be a refusal.
+impl Driver {
+    /// Gives the executor thread its next job, if it is idle.
     pub(super) fn begin_job(&mut self) -> bool {
-        let execution = &mut self.execution;
-        if execution.running.is_some() || execution.bytes == 0 {
+        if self.execution.running.is_some() || self.execution.waiting_bytes == 0 {
             return false;
         }
-        execution.slow_jobs.begin(self.now);
-        match execution.has_read {
-            true => self.begin_writes() || self.begin_read(),
-            false => self.begin_read() || self.begin_writes(),
+        self.execution.slow_jobs.begin(self.now);
+        if self.execution.last_job_was_read {
+            self.begin_writes() || self.begin_read()
+        } else {
+            self.begin_read() || self.begin_writes()
         }
     }
 
     fn begin_read(&mut self) -> bool {
         let Some(read) = self.execution.reads.pop_front() else { return false };
-        self.execution.bytes -= weight(&read.query);
-        // The state has gone on, and the client may have unread replies by now.
+        self.execution.count_out(&read.query);
+        // The read has waited. Meanwhile its client may have fallen behind with its replies, and
+        // keys may have expired.
         let Some(read) = self.clients.admit(read) else { return true };
-        let asked = self.read_of(&read);
-        if self.replica.machine.next_expiry().is_some_and(|at| at <= asked.log_time) {
+        let request = self.read_for_executor(&read);
+        if self.replica.machine.next_expiry().is_some_and(|expiry| expiry <= request.log_time) {
             self.hold_read(read);
-        } else {
-            self.outputs.push_back(DriverOutput::Execute(self.executor().read_job(asked)));
-            (self.execution.running, self.execution.has_read) = (Some(Running::Read(read)), true);
+            return true;
         }
+        let job = self.executor().read_job(request);
+        self.outputs.push_back(DriverOutput::Execute(job));
+        self.execution.running = Some(RunningJob::Read(read));
+        self.execution.last_job_was_read = true;
         true
     }
 
     fn begin_writes(&mut self) -> bool {
-        let Some(&(Waiter { client, request, .. }, _)) = self.execution.writes.front() else {
-            return false;
-        };
+        let Some(first) = self.execution.writes.front() else { return false };
+        let Waiter { client, request, .. } = first.waiter;
         let Some(term) = self.raft.leads() else {
-            return self.refuse_next(Refusal::NotLeader(None));
+            self.execution.pop_write();
+            self.refuse(client, request, Refusal::NotLeader(None));
+            return true;
         };
         if self.stopping.is_stopping() {
-            self.next_write();
+            self.execution.pop_write();
             self.refuse_stopping(client, request);
             return true;
         }
-        // Replies can be far longer than their requests.
+        // Replies can be far longer than their requests, so a client that doesn't read them gets no
+        // more.
         if self.clients.has_unread(client) {
-            return self.refuse_next(Refusal::Busy);
+            self.execution.pop_write();
+            self.refuse(client, request, Refusal::Busy);
+            return true;
         }
-        if self.execution.replies.iter().map(|(_, it)| it.len()).sum::<usize>() >= REPLY_BYTES {
+        if self.execution.reply_bytes() >= MAX_REPLY_BYTES {
             return false;
         }
-        let Some(uncommitted) = self.uncommitted().filter(|_| self.state().applied().term == term)
-        else {
+        let Some(uncommitted) = self.uncommitted_entries() else { return false };
+        // A new leader first applies an entry of its own term, and with it all earlier ones.
+        if self.state().applied().term != term {
             return false;
+        }
+
+        let writes = self.take_writes_for_job();
+        let follows = self.raft.last();
+        let log_time = self.raft.log_time();
+        let submitted = |write: &ClientWrite| {
+            self.submitted(write.waiter.client, write.waiter.request, &write.command)
         };
-        let mut requests = Vec::new();
-        while requests.len() < JOB_REQUESTS
-            && self
-                .execution
-                .writes
-                .front()
-                .is_some_and(|(it, _)| !self.clients.has_unread(it.client))
-        {
-            requests.extend(self.next_write());
-        }
-        let (last, time) = (self.raft.last(), self.raft.log_time());
-        let asked =
-            |(waiter, bytes): &(Waiter, Bytes)| self.asked(waiter.client, waiter.request, bytes);
         let job = self.executor().write_job(Writes {
             uncommitted,
-            first: LogId::new(term, last.index.next()),
-            time,
-            requests: requests.iter().map(asked).collect(),
+            first: LogId::new(term, follows.index.next()),
+            time: log_time,
+            requests: writes.iter().map(submitted).collect(),
             max_value_bytes: self.requests.limits.max_value_bytes,
             max_script_time: self.requests.limits.max_script_time,
             spare_bytes: self.spare_memory(),
         });
         self.outputs.push_back(DriverOutput::Execute(job));
-        self.execution.running = Some(Running::Writes { last, time, since: self.now, requests });
-        self.execution.has_read = false;
+        self.execution.running =
+            Some(RunningJob::Writes(WriteJob { follows, log_time, began: self.now, writes }));
+        self.execution.last_job_was_read = false;
         true
     }
 
+    /// The next writes, up to the first whose client has unread replies.
+    fn take_writes_for_job(&mut self) -> Vec<ClientWrite> {
+        let mut writes = Vec::new();
+        while writes.len() < MAX_JOB_REQUESTS
+            && let Some(next) = self.execution.writes.front()
+            && !self.clients.has_unread(next.waiter.client)
+        {
+            writes.extend(self.execution.pop_write());
+        }
+        writes
+    }
+
     /// The entries that aren't applied yet. `None` if a job should wait until they are fewer.
-    fn uncommitted(&mut self) -> Option<Vec<Batch>> {
+    fn uncommitted_entries(&mut self) -> Option<Vec<Batch>> {
         let span =
             Span { first: self.state().applied().index.next(), last: self.raft.last().index };
-        self.execution.ends.retain(|end| *end >= span.first);
+        self.execution.uncommitted_job_ends.retain(|end| *end >= span.first);
         if span.first > span.last {
             return Some(Vec::new());
         }
-        let batches: Vec<Batch> =
-            self.recent.holds(span.first).then(|| self.recent.slices(span))?.collect();
-        let is_few = batches.iter().map(Batch::bytes_len).sum::<usize>() <= FEW_BYTES;
-        (is_few || self.execution.ends.len() < UNCOMMITTED_JOBS).then_some(batches)
+        // They must all be in memory.
+        if !self.recent.holds(span.first) {
+            return None;
+        }
+        let batches: Vec<Batch> = self.recent.slices(span).collect();
+        let are_few = batches.iter().map(Batch::bytes_len).sum::<usize>() <= FEW_UNCOMMITTED_BYTES;
+        let has_few_jobs = self.execution.uncommitted_job_ends.len() < MAX_UNCOMMITTED_JOBS;
+        (are_few || has_few_jobs).then_some(batches)
     }
+}
 
-    fn next_write(&mut self) -> Option<(Waiter, Bytes)> {
-        let execution = &mut self.execution;
-        let (waiter, command) = execution.writes.pop_front()?;
-        execution.bytes -= weight(&command);
-        execution.earliest.take_if(|_| execution.writes.is_empty() && execution.reads.is_empty());
-        Some((waiter, command))
-    }
-
-    fn refuse_next(&mut self, reason: Refusal) -> bool {
-        self.next_write().map(|(it, _)| self.refuse(it.client, it.request, reason)).is_some()
-    }
-
+/// Ending a job.
+impl Driver {
     pub(super) fn job_done(&mut self, JobReport(results): JobReport) {
         self.report_slow_job();
         match self.execution.running.take().expect("a job was given") {
-            Running::Writes { last, time, requests, .. } => {
-                self.propose_executed(last, time, requests, results);
-                for (waiter, command) in take(&mut self.execution.held) {
-                    self.execution.bytes -= weight(&command);
+            RunningJob::Writes(job) => {
+                self.propose_executed(job, results);
+                for ClientWrite { waiter, command } in mem::take(&mut self.execution.held_writes) {
+                    self.execution.count_out(&command);
                     self.write(waiter, command);
                 }
             }
-            Running::Read(read) => match results.into_iter().next() {
+            RunningJob::Read(read) => match results.into_iter().next() {
                 Some(Executed::Answered(answered)) => self.answer_read(&read, answered),
                 other => unreachable!("{other:?} doesn't answer a read"),
             },
@@ -427,46 +377,53 @@ impl Driver {
     /// Tells the operator if the job that has just ended has kept writes waiting.
     fn report_slow_job(&mut self) {
         let script = self.executor().take_slowest_script();
-        let Execution { running, writes, held, slow_jobs, .. } = &mut self.execution;
-        let own = match running {
-            Some(Running::Writes { requests, .. }) => requests.first(),
+        let Execution { running, writes, held_writes, slow_jobs, .. } = &mut self.execution;
+        let first_of_job = match running {
+            Some(RunningJob::Writes(job)) => job.writes.first(),
             _ => None,
         };
-        let oldest = [own, writes.front(), held.front()].into_iter().flatten();
-        let oldest_write = oldest.map(|(waiter, _)| waiter.since).min();
+        let first_writes =
+            [first_of_job, writes.front(), held_writes.front()].into_iter().flatten();
+        let oldest_write = first_writes.map(|write| write.waiter.since).min();
         if let Some(report) = slow_jobs.end(self.now, script, oldest_write) {
             self.notice(report);
         }
     }
 
-    /// Proposes the entries of a job, as far as each follows the one that the job has seen before it.
-    fn propose_executed(
-        &mut self,
-        mut last: LogId,
-        time: LogTime,
-        requests: Vec<(Waiter, Bytes)>,
-        results: Vec<Executed>,
-    ) {
-        let (mut requests, mut results) = (VecDeque::from(requests), results.into_iter());
+    /// Proposes the entries of a job, as long as each directly follows the one that the job has
+    /// seen before it. The writes that are left go back to the front of the queue.
+    fn propose_executed(&mut self, job: WriteJob, results: Vec<Executed>) {
+        let mut last = job.follows;
+        let mut writes = VecDeque::from(job.writes);
+        let mut results = results.into_iter();
         while let Some(result) = results.next() {
             let is_next = self.raft.last() == last && self.raft.leads() == Some(last.term);
             if !is_next || self.stopping.is_stopping() {
-                // They may be all that is left of an earlier state.
+                // The results may hold the last references to a large state, so another thread
+                // drops them.
                 self.files.free(Box::new((result, results)));
                 break;
             }
-            let (waiter, _) = requests.pop_front().expect("each result has its request");
+            let waiter = writes.pop_front().expect("each result has its write").waiter;
             match result {
                 Executed::Entry { kind, payload, reply, denial, prepared } => {
-                    denial.inspect(|text| self.clients.note_denial(waiter.client, text));
+                    if let Some(text) = denial {
+                        self.clients.note_denial(waiter.client, &text);
+                    }
                     last.index = last.index.next();
                     self.propose(
                         kind,
-                        Proposal { waiter: Some(waiter), payload, time: Some(time) },
+                        Proposal { waiter: Some(waiter), payload, time: Some(job.log_time) },
                     );
-                    if self.raft.last() == last {
-                        self.execution.replies.extend(reply.map(|it| (last, it)));
-                        prepared.into_iter().for_each(|it| self.replica.machine.prepare(last, it));
+                    // If the core has refused the entry, the next round ends the loop.
+                    if self.raft.last() != last {
+                        continue;
+                    }
+                    if let Some(reply) = reply {
+                        self.execution.replies.push_back((last, reply));
+                    }
+                    if let Some(prepared) = prepared {
+                        self.replica.machine.prepare(last, prepared);
                     }
                 }
                 Executed::Refused((code, text)) => {
@@ -475,28 +432,40 @@ impl Driver {
                 Executed::Answered(_) => unreachable!("a write isn't answered before its commit"),
             }
         }
-        let execution = &mut self.execution;
-        execution.ends.push_back(self.raft.last().index);
-        for (waiter, command) in requests.into_iter().rev() {
-            execution.bytes += weight(&command);
-            execution.note_deadline(waiter.deadline);
-            execution.writes.push_front((waiter, command));
+        self.execution.uncommitted_job_ends.push_back(self.raft.last().index);
+        for write in writes.into_iter().rev() {
+            self.execution.count_in(&write.command, write.waiter.deadline);
+            self.execution.writes.push_front(write);
         }
     }
+}
 
-    /// Refuses the requests whose deadline has passed before their job, and drops replies that nobody took.
+/// Timeouts.
+impl Driver {
+    /// Refuses the requests whose deadline has passed before their job, and drops the replies that
+    /// nobody has taken.
     pub(super) fn expire_executions(&mut self) {
-        let (applied, now) = (self.replica.applying.applied(), self.now);
-        self.execution.replies.retain(|(id, _)| id.index > applied);
-        if self.execution.earliest.take_if(|at| *at <= now).is_none() {
+        let applied = self.replica.applying.applied();
+        self.execution.replies.retain(|(entry, _)| entry.index > applied);
+        if self.execution.earliest_deadline.is_none_or(|deadline| self.now < deadline) {
             return;
         }
-        for read in take(&mut self.execution.reads) {
-            if read.deadline > now {
+        // The requests that stay set it again.
+        self.execution.earliest_deadline = None;
+        self.expire_reads();
+        let writes = mem::take(&mut self.execution.writes);
+        self.execution.writes = self.expire_writes(writes);
+        let held_writes = mem::take(&mut self.execution.held_writes);
+        self.execution.held_writes = self.expire_writes(held_writes);
+    }
+
+    fn expire_reads(&mut self) {
+        for read in mem::take(&mut self.execution.reads) {
+            if self.now < read.deadline {
                 self.execution.note_deadline(read.deadline);
                 self.execution.reads.push_back(read);
             } else {
-                self.execution.bytes -= weight(&read.query);
+                self.execution.count_out(&read.query);
                 self.clients.refuse(
                     read.client,
                     read.request,
@@ -505,23 +474,16 @@ impl Driver {
                 );
             }
         }
-        let queued = take(&mut self.execution.writes);
-        self.execution.writes = self.expire_writes(queued);
-        let held = take(&mut self.execution.held);
-        self.execution.held = self.expire_writes(held);
     }
 
     /// Refuses the writes whose deadline has passed, and returns the others.
-    fn expire_writes(
-        &mut self,
-        mut writes: VecDeque<(Waiter, Bytes)>,
-    ) -> VecDeque<(Waiter, Bytes)> {
-        writes.retain(|(waiter, command)| {
-            let has_time = waiter.deadline > self.now;
+    fn expire_writes(&mut self, mut writes: VecDeque<ClientWrite>) -> VecDeque<ClientWrite> {
+        writes.retain(|ClientWrite { waiter, command }| {
+            let has_time = self.now < waiter.deadline;
             if has_time {
                 self.execution.note_deadline(waiter.deadline);
             } else {
-                self.execution.bytes -= weight(command);
+                self.execution.count_out(command);
                 let text = "timed out before the leader executed it; nothing was done";
                 self.clients.refuse(waiter.client, waiter.request, RefusalCode::TimedOut, text);
             }

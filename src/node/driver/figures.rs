@@ -80,13 +80,14 @@ impl Driver {
     /// the last one that it has. No time if that isn't known.
     #[must_use]
     pub fn behind(&self) -> (u64, Duration) {
-        let (applied, commit) = (self.state().applied().index, self.raft.commit());
-        let entries = commit.max(self.figures.announced).0.saturating_sub(applied.0);
-        let time = match (entries, self.state().log_time().0) {
-            (0, _) | (_, 0) => 0,
-            (_, applied) => self.raft.log_time().0.saturating_sub(applied),
-        };
-        (entries, Duration::from_nanos(time))
+        let commit = self.raft.commit().max(self.figures.announced);
+        let entries = commit.0.saturating_sub(self.state().applied().index.0);
+        // This is 0 until the first entry is applied.
+        let applied_time = self.state().log_time().0;
+        if entries == 0 || applied_time == 0 {
+            return (entries, Duration::ZERO);
+        }
+        (entries, Duration::from_nanos(self.raft.log_time().0.saturating_sub(applied_time)))
     }
 
     /// Why new clients should use another node for now, if there is a reason.

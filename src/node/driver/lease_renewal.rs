@@ -15,13 +15,14 @@ const RENEWAL_TIMEOUTS: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum LeaseRenewal {
-    /// This node has known no working leader since its start.
+    /// This node has known no working leader since its start. If it becomes leader, it renews the
+    /// leases.
     #[default]
     Wanted,
-    /// Another leader may be renewing the leases until then. If it fails earlier, its successor must.
-    Watching {
-        until: Time,
-    },
+    /// Another leader may be renewing the leases until then. If it fails earlier, its successor
+    /// must do so.
+    Watching { until: Time },
+    /// This node renews them, in rounds.
     Running(Progress),
     /// The leases are renewed, or the cluster has run without this node.
     Done,
@@ -31,26 +32,29 @@ pub(super) enum LeaseRenewal {
 pub(super) struct Progress {
     /// A lease that was active after this entry needs no renewal.
     began_after: Index,
-    /// The last session that was looked at. Those that expire first come first.
+    /// The last session that was looked at. Sessions are visited in the order in which they expire.
     last_seen: Due,
-    /// The last entry of the previous round.
+    /// The last renewal of the previous round. The next round begins when it is applied.
     awaited: Index,
 }
 
 impl Driver {
     /// Proposes the next renewals, if any are due. Returns whether it has made progress.
     pub(super) fn renew_leases(&mut self) -> bool {
+        if matches!(self.lease_renewal, LeaseRenewal::Done) {
+            return false;
+        }
+        if self.leadership.follows.is_some() {
+            self.leave_renewal_to_leader();
+            return false;
+        }
         let applied = self.state().applied();
+        // Only an applied entry of its own term shows a leader that it knows all leases.
+        if self.leadership.leads != Some(applied.term) || !self.may_propose() {
+            return false;
+        }
         let progress = match self.lease_renewal {
             LeaseRenewal::Done => return false,
-            _ if self.leadership.follows.is_some() => {
-                self.leave_renewal_to_leader();
-                return false;
-            }
-            // Only the leader's own entry shows that it has applied all leases.
-            _ if self.leadership.leads != Some(applied.term) || !self.may_propose() => {
-                return false;
-            }
             LeaseRenewal::Running(progress) if applied.index < progress.awaited => return false,
             LeaseRenewal::Running(progress) => progress,
             LeaseRenewal::Wanted | LeaseRenewal::Watching { .. } => Progress {
@@ -62,7 +66,9 @@ impl Driver {
         self.renew_next_leases(progress)
     }
 
+    /// On a follower: gives the leader some time for the renewals, and then takes them as done.
     fn leave_renewal_to_leader(&mut self) {
+        // The leader can't begin before an entry of its term is committed.
         let (term, _) = self.raft.term_and_leader();
         if self.state().applied().term != term {
             return;
@@ -77,7 +83,9 @@ impl Driver {
         };
     }
 
+    /// Runs one round, and returns whether it has made progress.
     fn renew_next_leases(&mut self, mut progress: Progress) -> bool {
+        // The clone costs nothing, and can be read while `self` proposes.
         let state = self.state().clone();
         let mut sessions = state.sessions.due_after(progress.last_seen).peekable();
         if sessions.peek().is_none() {
@@ -86,8 +94,10 @@ impl Driver {
         }
         let mut has_progressed = false;
         for (due, name) in sessions.take(SESSIONS_PER_ROUND) {
-            let renewal = state.lease_renewal(name).filter(|_| due.1 <= progress.began_after);
-            if let Some(command) = renewal {
+            let (_, last_active) = due;
+            if last_active <= progress.began_after
+                && let Some(command) = state.lease_renewal(name)
+            {
                 let Some(index) = self.propose_renewal(command) else { break };
                 progress.awaited = index;
             }
@@ -98,7 +108,7 @@ impl Driver {
         has_progressed
     }
 
-    /// Returns the entry, or `None` if the core takes none at the moment.
+    /// Returns the index of the new entry, or `None` if the core takes none at the moment.
     fn propose_renewal(&mut self, command: BytesMut) -> Option<Index> {
         if self.raft.proposal_refusal(BatchBuilder::entry_bytes(&command) as u64).is_some() {
             return None;

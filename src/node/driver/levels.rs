@@ -1,4 +1,8 @@
-//! The feature level: which one the members support, and when a leader raises it.
+//! Raises the cluster's *feature level*, which says what kinds of entries its log may have.
+//!
+//! Each version of the program supports the levels up to some number. The leader raises the
+//! cluster's level, with an entry, once all members support the new one. So a cluster can be
+//! upgraded node by node.
 
 use bytes::BytesMut;
 
@@ -7,8 +11,8 @@ use crate::machine::checkpoint::{FeatureLevel, version_of_level};
 use crate::model::{EntryKind, MemberInfo};
 
 impl Driver {
-    /// This node has met all initial members, and they support this level. If some are of a version
-    /// before 0.5, the bootstrap entry doesn't record that.
+    /// Records that all initial members support this level, as this node has seen in their
+    /// handshakes. If some are of a version before 0.5, the bootstrap entry doesn't say so.
     pub(crate) fn initial_members_support(&mut self, level: u32) {
         self.initial_level = self.initial_level.max(level);
     }
@@ -21,7 +25,8 @@ impl Driver {
 
     /// Raises the feature level to the highest that all members support.
     pub(super) fn raise_level(&mut self) {
-        let (present, level) = (self.state().feature_level(), self.common_level());
+        let present = self.state().feature_level();
+        let level = self.common_level();
         if level > present {
             let mut payload = BytesMut::new();
             FeatureLevel { level, version: version_of_level(level) }.encode(&mut payload);
@@ -46,15 +51,20 @@ impl Driver {
         levels.min().unwrap_or(0).min(self.about.feature_level)
     }
 
-    fn level_of(&self, info: &MemberInfo) -> u32 {
-        if info.identity() == Some(self.about.me) {
+    /// The level that a member is known to support; 0 if nothing is known.
+    fn level_of(&self, member: &MemberInfo) -> u32 {
+        if member.identity() == Some(self.about.me) {
             return self.about.feature_level;
         }
-        let connected = info.identity().and_then(|member| self.peers.supports(member));
-        // That includes the members that were absent at the bootstrap: the handshake lets no node
-        // fill a vacancy if it doesn't support the level of the initial members.
-        let mut first = self.bootstrap.bootstrap().configuration.members().iter();
-        let is_initial = first.any(|it| (it.id, it.incarnation) == (info.id, info.incarnation));
-        connected.unwrap_or(if is_initial { self.initial_level } else { 0 })
+        if let Some(level) = member.identity().and_then(|identity| self.peers.supports(identity)) {
+            return level;
+        }
+        // It isn't connected. But an initial member supports the initial level, even one that was
+        // absent at the bootstrap: the handshake lets no node fill a vacancy that doesn't.
+        let initial_members = self.bootstrap.bootstrap().configuration.members();
+        let is_initial = initial_members
+            .iter()
+            .any(|initial| initial.id == member.id && initial.incarnation == member.incarnation);
+        if is_initial { self.initial_level } else { 0 }
     }
 }

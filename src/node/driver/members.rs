@@ -22,7 +22,7 @@ impl Driver {
             return self.refuse_stopping(waiter.client, waiter.request);
         }
         let token = Asked::Change(self.requests.member_changes.ask(waiter)).token();
-        self.expect_members(token, waiter.client, &members);
+        self.note_membership_request(token, waiter.client, &members);
         self.core(Input::ChangeMembers { token, expected, members });
     }
 
@@ -65,8 +65,8 @@ impl Driver {
             members.any(|info| info.incarnation.is_none())
         };
         let (member, address) = self.peers.connected().find(|(member, _)| vacant(*member))?;
-        let (token, address) = (Asked::Change(OWN).token(), address.to_owned());
-        Some(Input::FillVacancy { token, member, address })
+        let token = Asked::Change(OWN).token();
+        Some(Input::FillVacancy { token, member, address: address.to_owned() })
     }
 
     fn change_for_arrivals(&self) -> Option<Input> {
@@ -90,12 +90,13 @@ impl Driver {
     /// incarnation are lost for good, so the new one replaces it.
     fn replace_incarnation(&self, members: &mut [MemberInfo], member: Member, address: &str) {
         let is_gone = |info: &MemberInfo| {
-            info.identity().is_some_and(|it| it != self.about.me && !self.peers.is_connected(it))
+            info.identity().is_some_and(|old| old != self.about.me && !self.peers.is_connected(old))
         };
-        let mut old = members.iter_mut().filter(|info| info.id == member.id);
-        if let (Some(info), None) = (old.next(), old.next())
-            && is_gone(info)
-        {
+        // Two incarnations with this number mean that a replacement is under way already.
+        let mut with_same_id = members.iter_mut().filter(|info| info.id == member.id);
+        let Some(info) = with_same_id.next() else { return };
+        let is_only_one = with_same_id.next().is_none();
+        if is_only_one && is_gone(info) {
             info.incarnation = Some(member.incarnation);
             address.clone_into(&mut info.address);
         }

@@ -255,9 +255,10 @@ impl Driver {
         // term has applied all before it.
         let applied = self.state().applied().term;
         let is_behind = self.leadership.leads.is_some_and(|term| applied < term);
-        match is_behind && self.replica.applying.is_catching_up() {
-            true => copied + self.facts.log_bytes,
-            false => copied,
+        if is_behind && self.replica.applying.is_catching_up() {
+            copied + self.facts.log_bytes
+        } else {
+            copied
         }
     }
 

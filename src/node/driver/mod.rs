@@ -21,6 +21,7 @@ pub(crate) mod content;
 mod disk;
 mod disk_reads;
 mod execution;
+mod executor;
 mod expired_keys;
 mod figures;
 mod files;
@@ -92,15 +93,15 @@ use crate::storage::{FileReport, FileWork, LogReport, LogWork};
 use crate::wire::{KeptSnapshot, NodeQuestion, Request};
 
 pub(crate) use self::access::Denied;
-pub use self::audit::{Change, Download};
+pub use self::audit::{AuditedChange, ChangeSubject, Download};
 pub use self::authorize::Identity;
 #[cfg(test)]
 pub(crate) use self::authorize::authorize;
 pub(crate) use self::authorize::{Denial, Requester};
 pub use self::clients::ClientId;
 pub(crate) use self::clients::{ClientRead, Clients};
-pub(crate) use self::execution::{Answered, Executed, Executor, Read, Submitted, Unread, Writes};
-pub use self::execution::{Job, JobReport};
+pub(crate) use self::executor::{Answered, Executed, Executor, Read, Submitted, Unread, Writes};
+pub use self::executor::{Job, JobReport};
 pub use self::figures::{Figures, PeerFigures};
 pub use self::notice::Notice;
 pub use self::requests::Limits;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Change, Download};
+use super::{AuditedChange, Download};
 use crate::machine::checkpoint::CheckpointReport;
 use crate::model::{Actor, Incident, Index, LogId, SnapshotId};
 use crate::raft::Event;
@@ -37,7 +37,7 @@ pub enum Notice {
     /// A client was refused, by this node or by a gate.
     Refused(Incident),
     /// The leader has written a client's change of users, roles or members as this entry.
-    Changed(Index, Change),
+    Changed(Index, AuditedChange),
     /// A client fetches something that may reveal all data.
     Downloaded(Actor, Download),
     /// The replicated settings have changed.

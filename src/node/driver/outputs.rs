@@ -84,8 +84,11 @@ impl Driver {
         {
             // All members get the same match indexes in a round, so the caller gets them once.
             self.leadership.matches_of = Some((message.term, *round));
-            let (term, commit, matches) = (message.term, *commit, matches.clone());
-            self.outputs.push_back(DriverOutput::Matches { term, commit, matches });
+            self.outputs.push_back(DriverOutput::Matches {
+                term: message.term,
+                commit: *commit,
+                matches: matches.clone(),
+            });
         }
         if !self.peers.send(message) {
             self.figures.peers.entry(message.to.id).or_default().unsent += 1;

@@ -1,4 +1,4 @@
-//! Serves a program's own state machine.
+//! Adapts a program's own [`StateMachine`] to the [`Service`] that the driver runs.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -40,7 +40,16 @@ impl MachineType {
 
 struct OwnService<M> {
     state: Replicated<Own<M>>,
+    /// The answer to the last entry.
     answer: BytesMut,
+}
+
+/// `panic!` gives a `String` or a `&str`.
+fn panic_message(payload: &(dyn Any + Send)) -> &str {
+    if let Some(message) = payload.downcast_ref::<String>() {
+        return message;
+    }
+    payload.downcast_ref::<&str>().copied().unwrap_or("no message")
 }
 
 impl<M: StateMachine> Served for Own<M> {
@@ -49,6 +58,7 @@ impl<M: StateMachine> Served for Own<M> {
     }
 }
 
+/// Such a machine has neither scans nor watches.
 impl<M> Streams for OwnService<M> {}
 
 impl<M: StateMachine> Service for OwnService<M> {
@@ -57,7 +67,8 @@ impl<M: StateMachine> Service for OwnService<M> {
     }
 
     fn as_any(&self) -> &dyn Any {
-        &self.state.machine.machine
+        let own: &Own<M> = &self.state.machine;
+        &own.machine
     }
 
     fn common(&self) -> &Common {
@@ -82,39 +93,45 @@ impl<M: StateMachine> Service for OwnService<M> {
 
     fn check(&self, command: &[u8], _: &Limits) -> Result<u32, Denied> {
         bounded("the command", command.len(), MAX_COMMAND_BYTES as u64).map_err(refusal_of)?;
-        Replicated::<Own<M>>::decode(command).map(|(it, _)| it.feature_level()).map_err(|error| {
-            let text =
-                format!("the state machine refuses the command: {error}; nothing was changed");
-            (RefusalCode::BadRequest, text)
-        })
+        match Replicated::<Own<M>>::decode(command) {
+            Ok((envelope, _)) => Ok(envelope.feature_level()),
+            Err(error) => {
+                let text =
+                    format!("the state machine refuses the command: {error}; nothing was changed");
+                Err((RefusalCode::BadRequest, text))
+            }
+        }
     }
 
     fn growth(&self, command: &[u8]) -> Option<Growth> {
         Own::<M>::may_grow(command).then(Growth::default)
     }
 
-    /// To a role, the machine is one key with its name.
+    /// For permissions, the whole machine counts as one key, which is its name.
     fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial> {
         let RequestBody::Write(command) = request else {
             return requester.key(Right::Read, M::NAME.as_bytes());
         };
-        // The end of a session can change the machine, too.
+        // Even a command that only closes a session needs this right, since that can change the
+        // machine.
         requester.key(Right::Write, M::NAME.as_bytes())?;
-        let name = Envelope::of(command)?.session_name();
-        name.map_or(Ok(()), |name| requester.session_name(name, &self.state))
+        match Envelope::of(command)?.session_name() {
+            Some(name) => requester.session_name(name, &self.state),
+            None => Ok(()),
+        }
     }
 
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt> {
         self.answer.clear();
         let apply = AssertUnwindSafe(|| self.state.apply(entry, &mut self.answer));
-        // Where a panic doesn't unwind, only the program's hook can name the entry.
+        // If panics abort, nothing is caught here. `applying` then lets the panic hook name the entry.
         match daemon::applying(entry.id(), || catch_unwind(apply)) {
             Ok(Ok(applied)) => Ok((applied, self.state.steps)),
+            // The entry needs a newer version of the program.
             Ok(Err(error)) => Err(Halt::Newer(error.to_string())),
-            Err(panic) => {
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                let text = text.or(panic.downcast_ref().copied()).unwrap_or("no message");
-                Err(Halt::Panic(format!("{text}; {}", daemon::panicked_at(entry.id()))))
+            Err(payload) => {
+                let message = panic_message(&*payload);
+                Err(Halt::Panic(format!("{message}; {}", daemon::panicked_at(entry.id()))))
             }
         }
     }

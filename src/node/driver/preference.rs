@@ -3,6 +3,10 @@
 //!
 //! Each node takes only its own priority from raft.ini, and tells it to the others. So all compare the same
 //! numbers whatever their files say, and these transfers only ever lead upwards.
+//!
+//! A *setback* is that a node loses leadership or fails to take it. Each makes the leader wait
+//! longer before it trusts that node again, so that a flapping node doesn't keep the cluster in
+//! elections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,26 +14,27 @@ use std::time::Duration;
 use super::asked::PREFERRED;
 use super::{Asked, Driver};
 use crate::model::{Member, NodeId, Time};
-use crate::raft::Input;
+use crate::raft::{Input, Status};
 
 /// For how many election timeouts a node must have kept up.
-const STEADY: u32 = 10;
+const STEADY_TIMEOUTS: u32 = 10;
 
-/// Each setback after the first doubles that time, up to so often.
+/// Each setback after the first doubles that time, at most this many times.
 const MAX_DOUBLINGS: u32 = 6;
 
 /// After so many election timeouts without a setback, the earlier ones no longer count.
-const FORGIVEN: u32 = 2400;
+const FORGIVING_TIMEOUTS: u32 = 2400;
 
 /// How often a leader checks in each election timeout.
-const CHECKS: u32 = 4;
+const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// With more committed entries to apply, a new leader would keep its clients waiting. An election
 /// allows twice as many, so a node that is ready here still takes over a moment later.
-const READY_UNAPPLIED: u64 = 50_000;
+const MAX_UNAPPLIED_ENTRIES: u64 = 50_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Preference {
+    /// The priority of this node.
     own: u16,
     /// The other nodes that have, or had, a priority.
     others: BTreeMap<NodeId, Successor>,
@@ -37,7 +42,7 @@ pub(super) struct Preference {
     leader: Option<NodeId>,
     /// The target of the last transfer.
     chosen: Option<NodeId>,
-    check_at: Time,
+    next_check: Time,
 }
 
 #[derive(Debug, Default)]
@@ -45,20 +50,23 @@ struct Successor {
     priority: u16,
     /// Since when it has kept up with this leader.
     steady_since: Option<Time>,
-    /// How often it has lost leadership or failed to take it, and when last.
+    /// The number of its setbacks, and the time of the last one.
     setbacks: u32,
     setback_at: Time,
 }
 
 impl Successor {
     /// The setbacks that aren't forgiven.
-    fn setbacks(&self, now: Time, election_timeout: Duration) -> u32 {
-        if now.since(self.setback_at) < election_timeout * FORGIVEN { self.setbacks } else { 0 }
+    fn recent_setbacks(&self, now: Time, election_timeout: Duration) -> u32 {
+        let is_forgiven = now.since(self.setback_at) >= election_timeout * FORGIVING_TIMEOUTS;
+        if is_forgiven { 0 } else { self.setbacks }
     }
 
+    /// Whether it has kept up for long enough to get leadership.
     fn is_steady(&self, now: Time, election_timeout: Duration) -> bool {
-        let doublings = self.setbacks(now, election_timeout).saturating_sub(1).min(MAX_DOUBLINGS);
-        let needed = election_timeout * (STEADY << doublings);
+        let setbacks = self.recent_setbacks(now, election_timeout);
+        let doublings = setbacks.saturating_sub(1).min(MAX_DOUBLINGS);
+        let needed = election_timeout * (STEADY_TIMEOUTS << doublings);
         self.steady_since.is_some_and(|since| now.since(since) >= needed)
     }
 }
@@ -72,7 +80,7 @@ impl Driver {
             && !self.disk.has_damage
             && !self.memory.reported_full
             && !self.clients.is_full
-            && self.raft.commit() <= self.state().applied().index + READY_UNAPPLIED
+            && self.raft.commit() <= self.state().applied().index + MAX_UNAPPLIED_ENTRIES
     }
 
     pub(super) fn note_priority(&mut self, node: NodeId, priority: u16) {
@@ -81,7 +89,8 @@ impl Driver {
             preference.own = priority;
         } else if priority > 0 || preference.others.contains_key(&node) {
             let other = preference.others.entry(node).or_default();
-            if std::mem::replace(&mut other.priority, priority) != priority {
+            if other.priority != priority {
+                other.priority = priority;
                 other.steady_since = None;
             }
         }
@@ -96,56 +105,80 @@ impl Driver {
 
     /// The preferred node hasn't taken over.
     pub(super) fn preferred_transfer_failed(&mut self) {
-        self.note_setback(self.preference.chosen);
+        if let Some(chosen) = self.preference.chosen {
+            self.note_setback(chosen);
+        }
     }
 
-    fn note_setback(&mut self, node: Option<NodeId>) {
-        let Some(other) = node.and_then(|node| self.preference.others.get_mut(&node)) else {
-            return;
-        };
-        other.setbacks = other.setbacks(self.now, self.about.election_timeout).saturating_add(1);
-        (other.setback_at, other.steady_since) = (self.now, None);
+    fn note_setback(&mut self, node: NodeId) {
+        let Some(other) = self.preference.others.get_mut(&node) else { return };
+        let earlier_setbacks = other.recent_setbacks(self.now, self.about.election_timeout);
+        other.setbacks = earlier_setbacks.saturating_add(1);
+        other.setback_at = self.now;
+        other.steady_since = None;
     }
 
-    /// Transfers leadership to the preferred node, if that is due. Followers count setbacks too, so that
-    /// every later leader is slow to trust a node that keeps failing.
+    /// Counts a setback for the previous leader, if there is a new one. Followers do this too, so
+    /// that every later leader is slow to trust a node that keeps failing.
+    fn note_leader_change(&mut self) {
+        let (_, Some(leader)) = self.raft.term_and_leader() else { return };
+        if let Some(previous) = self.preference.leader
+            && previous != leader.id
+        {
+            self.note_setback(previous);
+        }
+        self.preference.leader = Some(leader.id);
+    }
+
+    /// Transfers leadership to the preferred node, if that is due.
     pub(super) fn check_preference(&mut self) {
-        if let (_, Some(leader)) = self.raft.term_and_leader() {
-            let before = self.preference.leader.replace(leader.id);
-            self.note_setback(before.filter(|before| *before != leader.id));
-        }
-        let Preference { own, others, check_at, .. } = &mut self.preference;
-        if self.raft.leads().is_none() || others.values().all(|other| other.priority <= *own) {
-            return others.values_mut().for_each(|other| other.steady_since = None);
-        }
-        if self.now < *check_at {
+        self.note_leader_change();
+        let Preference { own, others, next_check, .. } = &mut self.preference;
+        let is_outranked = others.values().any(|other| other.priority > *own);
+        if self.raft.leads().is_none() || !is_outranked {
+            // Nobody watches the others now, so their time begins again later.
+            for other in others.values_mut() {
+                other.steady_since = None;
+            }
             return;
         }
-        *check_at = self.now + self.about.election_timeout / CHECKS;
-        if let Some(to) = self.preferred_successor() {
-            self.preference.chosen = Some(to);
+        if self.now < *next_check {
+            return;
+        }
+        *next_check = self.now + self.about.election_timeout / CHECKS_PER_TIMEOUT;
+
+        let status = self.raft.status();
+        self.note_who_keeps_up(&status);
+        let is_busy =
+            status.transferring.is_some() || status.change.is_some() || self.stopping.is_stopping();
+        if !is_busy && let Some(successor) = self.preferred_successor() {
+            self.preference.chosen = Some(successor);
             let token = Asked::Transfer(PREFERRED).token();
             let reason = "the other node has a higher priority";
-            self.core(Input::Transfer { token, to: Some(to), reason });
+            self.core(Input::Transfer { token, to: Some(successor), reason });
         }
     }
 
-    /// Notes which nodes keep up, and returns the steady one with the highest priority above the own.
-    fn preferred_successor(&mut self) -> Option<NodeId> {
-        let (status, now) = (self.raft.status(), self.now);
-        let Preference { own, others, .. } = &mut self.preference;
-        for (id, other) in others.iter_mut() {
+    fn note_who_keeps_up(&mut self, status: &Status) {
+        let (_, configuration) = &status.configuration;
+        for (id, other) in &mut self.preference.others {
             let keeps_up = status.peers.iter().any(|peer| {
-                peer.member.id == *id
-                    && peer.caught_up
-                    && status.configuration.1.is_voter(peer.member)
+                peer.member.id == *id && peer.caught_up && configuration.is_voter(peer.member)
             });
-            other.steady_since = keeps_up.then(|| other.steady_since.unwrap_or(now));
+            if keeps_up {
+                other.steady_since.get_or_insert(self.now);
+            } else {
+                other.steady_since = None;
+            }
         }
-        if status.transferring.is_some() || status.change.is_some() || self.stopping.is_stopping() {
-            return None;
-        }
-        let steady = others.iter().filter(|(_, it)| it.is_steady(now, self.about.election_timeout));
+    }
+
+    /// The steady node with the highest priority, if that is above this node's own.
+    fn preferred_successor(&self) -> Option<NodeId> {
+        let Preference { own, others, .. } = &self.preference;
+        let steady = others
+            .iter()
+            .filter(|(_, other)| other.is_steady(self.now, self.about.election_timeout));
         let (id, best) = steady.max_by_key(|(_, other)| other.priority)?;
         (best.priority > *own).then_some(*id)
     }
@@ -159,10 +192,11 @@ mod tests {
     fn setbacks_are_forgiven_without_a_further_one() {
         let timeout = Duration::from_secs(1);
         let is_steady_at = |timeouts: u32| {
-            let steady_since = Some(Time::ZERO + timeout * (timeouts - STEADY));
+            let steady_since = Some(Time::ZERO + timeout * (timeouts - STEADY_TIMEOUTS));
             let node = Successor { steady_since, setbacks: 5, ..Successor::default() };
             node.is_steady(Time::ZERO + timeout * timeouts, timeout)
         };
-        assert_eq!([2399, 2400].map(is_steady_at), [false, true]);
+        assert!(!is_steady_at(2399));
+        assert!(is_steady_at(2400));
     }
 }

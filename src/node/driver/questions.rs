@@ -71,7 +71,8 @@ impl Driver {
         answer: Result<Vec<u8>, String>,
     ) {
         let applied = self.state().applied().index;
-        let (log_time, heard_ago) = (self.raft.log_time(), self.heard_ago());
+        let log_time = self.raft.log_time();
+        let heard_ago = self.heard_ago();
         self.clients.reply(client, |out| match answer {
             Ok(answer) => {
                 let frame = open_answer(request, applied, log_time, heard_ago, out);

@@ -28,7 +28,7 @@ impl Driver {
         if first > last {
             return self.tell_log_part(client, request, Some(prev), Bytes::new());
         }
-        self.note_part(client, Download::Log);
+        self.note_download_part(client, Download::Log);
         let reader = Reader::Borrower(Borrower { client, request, prev, until });
         let source = Source::Entries { first, last };
         self.files.reads.push(DiskRead { reader, source, max_bytes: PART_BYTES });

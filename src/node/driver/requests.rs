@@ -89,10 +89,12 @@ impl Driver {
             0 => self.requests.limits.request_timeout,
             given => Duration::from_millis(u64::from(given)).min(MAX_TIMEOUT),
         };
-        let (since, deadline) = (self.now, self.now + wait);
+        let since = self.now;
+        let deadline = since + wait;
         let waiter = Waiter { client, request: id, since, deadline };
         if let Some(wanted) = addressee(&body).filter(|wanted| *wanted != self.machine_name) {
-            let (own, wanted) = (describe(self.machine_name), describe(wanted));
+            let own = describe(self.machine_name);
+            let wanted = describe(wanted);
             let text = format!("{OTHER_MACHINE}{own}, not {wanted}; nothing was done");
             return self.clients.refuse(client, id, RefusalCode::Unsupported, &text);
         }
@@ -192,7 +194,7 @@ impl Driver {
             }
             self.access.propose();
             let token = Asked::Proposal(self.requests.proposals.next_number()).token();
-            self.expect_permissions(token, client, &command);
+            self.note_permission_request(token, client, &command);
         }
         let entry = match kind {
             EntryKind::COMMAND => self.entry_for(client, command),
@@ -310,12 +312,13 @@ impl Driver {
         }
         let machine = &self.replica.machine;
         // The state machine may have applied more than the index that the read waited for.
-        let (read_index, permissions) =
-            (machine.common().applied().index, machine.common().permissions());
+        let read_index = machine.common().applied().index;
+        let permissions = machine.common().permissions();
         let asker = (permissions.is_enabled() || UserQuery::is_kind_of(&read.query))
             .then(|| self.clients.requester(read.client, permissions));
         let user = asker.as_ref().and_then(|asker| asker.user());
-        let (mut length, heard_ago) = (0, self.heard_ago());
+        let heard_ago = self.heard_ago();
+        let mut length = 0;
         let (histogram, waited) = (&mut self.figures.reads, self.now.since(read.since));
         self.clients.reply(read.client, |out| {
             let start = out.len();
@@ -330,7 +333,8 @@ impl Driver {
             };
             match answered {
                 Ok(())
-                    if supports.is_some_and(|it| it < machine.level_of_answer(&out[begin..])) =>
+                    if supports
+                        .is_some_and(|level| level < machine.level_of_answer(&out[begin..])) =>
                 {
                     out.truncate(start);
                     let text =

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use super::access::Denied;
 use super::authorize::{Denial, Requester};
 use super::clients::{ClientId, ClientRead, Clients};
-use super::execution::Executor;
+use super::executor::Executor;
 use super::files::Files;
 use super::{Driver, Halt, Limits};
 use crate::machine::apply::Applied;
@@ -23,8 +23,9 @@ use crate::wire::RequestBody;
 /// A state machine with its sessions and users.
 pub(crate) trait Service: Streams + Any + Send {
     fn machine_type(&self) -> MachineType;
-    /// The machine, for those who know its type.
+    /// The machine itself, for a caller that knows its type.
     fn as_any(&self) -> &dyn Any;
+    /// The state that every machine has: sessions, users, settings, and the last applied entry.
     fn common(&self) -> &Common;
     fn state_hash(&self) -> u128;
     /// The content of a snapshot. `hash` is the present state hash, which may be slow to compute.
@@ -37,22 +38,27 @@ pub(crate) trait Service: Streams + Any + Send {
     fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, Denied>;
     /// How a command may make the state larger; `None` if it can't.
     fn growth(&self, command: &[u8]) -> Option<Growth>;
-    /// Decides about a command, or about a query or watch that is for the machine.
+    /// Checks that a user may make a request: a command, a query or a watch.
     fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial>;
 
     /// Applies the next entry. Also returns how many steps that took.
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt>;
     /// The answer to the last entry. Empty if it wasn't a command.
     fn answer(&self) -> &[u8];
+    /// Appends the answer to a query of this user to `out`.
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
-    /// Takes the state of `loaded`, which is of the same type and gets the old one.
+    /// Swaps states with `loaded`, a service of the same type that was loaded from a snapshot.
     fn install(&mut self, loaded: &mut dyn Any);
-    /// The state alone, as [`Served::serve`] takes it, but as of this later index.
+    /// A service with the same state, as if the entries up to this later index had changed nothing.
+    /// It keeps no history.
     fn continue_at(self: Box<Self>, index: Index) -> Box<dyn Service>;
 
     /// Applies entries before the node serves.
     fn replay(&mut self, entries: &Batch) -> Result<(), Halt> {
-        entries.iter().try_for_each(|entry| self.apply(entry).map(drop))
+        for entry in entries.iter() {
+            self.apply(entry)?;
+        }
+        Ok(())
     }
 
     /// What executes requests before they become entries, if the machine has such requests.
@@ -78,8 +84,8 @@ pub(crate) trait Service: Streams + Any + Send {
         0
     }
 
-    /// Prepares to apply some of these entries, at least one. Returns how many it took, or `usize::MAX` if
-    /// none needs that.
+    /// Loads what some of these entries will need into the processor's cache. Returns how many it
+    /// has taken, which is at least one, or `usize::MAX` if none needs that.
     fn prefetch(&self, _entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
         usize::MAX
     }
@@ -90,12 +96,13 @@ pub(crate) trait Service: Streams + Any + Send {
     }
 }
 
-/// Scans and watches, the requests with many replies. A machine that has none gets no such request.
+/// Scans and watches: the requests with many replies. The defaults are for a machine that has none,
+/// and so never gets such a request.
 pub(crate) trait Streams {
     /// Begins a watch. If the node `is_cut_off` from its leader, it may miss changes.
     fn watch(&mut self, _: &mut Host<'_>, _: Watch, _is_cut_off: bool) {}
 
-    /// Says why a query can't be that of a scan.
+    /// Checks the query of a scan. The error is the text for the client.
     fn check_scan(&self, _query: &[u8]) -> Result<(), String> {
         Ok(())
     }
@@ -115,7 +122,7 @@ pub(crate) trait Streams {
         false
     }
 
-    /// These entries were applied.
+    /// Tells the watches about entries that were just applied.
     fn applied(&mut self, _: &mut Host<'_>, _: &Batch) {}
 
     /// Ends the streams that the present users and roles don't permit.
@@ -158,7 +165,8 @@ pub(crate) struct Host<'a> {
     pub(crate) now: Time,
     pub(crate) clients: &'a mut Clients,
     pub(crate) limits: &'a Limits,
-    /// See [`Replica::copied`](super::replica::Replica::copied).
+    /// How much memory changes have copied so far. See
+    /// [`Replica::copied`](super::replica::Replica::copied).
     pub(crate) copied: u64,
     /// Whether this node leads, and isn't shutting down.
     pub(crate) leads: bool,
@@ -176,20 +184,19 @@ impl Host<'_> {
 }
 
 impl Driver {
+    /// Borrows the machine, and at the same time the parts of the driver that its streams need.
     pub(super) fn streams(&mut self) -> (&mut dyn Service, Host<'_>) {
-        let Driver { now, clients, requests, replica, files, .. } = self;
-        let (limits, copied) = (&requests.limits, replica.copied);
         let host = Host {
-            now: *now,
-            clients,
-            limits,
-            copied,
+            now: self.now,
+            clients: &mut self.clients,
+            limits: &self.requests.limits,
+            copied: self.replica.copied,
             leads: self.leadership.leads.is_some() && !self.stopping.is_stopping(),
             ignores_permissions: self.access.is_ignored,
             election_timeout: self.about.election_timeout,
-            files,
+            files: &mut self.files,
         };
-        (&mut *replica.machine, host)
+        (&mut *self.replica.machine, host)
     }
 }
 
@@ -221,7 +228,7 @@ pub(crate) trait Served: Native {
     fn serve(state: Replicated<Self>) -> Box<dyn Service>;
 }
 
-/// Loads a snapshot of any machine.
+/// A [`Loader`] of snapshots without its type parameter.
 pub(crate) trait Load: Send {
     fn take(&mut self, bytes: &[u8]) -> Result<(), Error>;
     fn finish(self: Box<Self>) -> Result<Machine, Error>;
@@ -233,7 +240,8 @@ impl<M: Served> Load for Loader<M> {
     }
 
     fn finish(self: Box<Self>) -> Result<Machine, Error> {
-        Ok(Machine(M::serve(Loader::finish(*self)?)))
+        let state = Loader::finish(*self)?;
+        Ok(Machine(M::serve(state)))
     }
 }
 

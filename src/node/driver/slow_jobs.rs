@@ -9,7 +9,7 @@ use crate::model::Time;
 const LONG_JOB: Duration = Duration::from_millis(20);
 
 /// Long jobs are reported once they add up to this.
-const REPORTED: Duration = Duration::from_millis(250);
+const REPORT_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// Long jobs that have followed each other closely.
 #[derive(Debug, Default)]
@@ -27,8 +27,10 @@ impl SlowJobs {
         self.began = now;
     }
 
-    /// A job has ended, and with it the run of its slowest `script`. `oldest_write` says since when a write
-    /// has waited for it. Returns the report, if one is due.
+    /// Records the end of a job, and returns a report if one is due.
+    ///
+    /// `script` is the digest of the job's slowest script, and how long that ran. `oldest_write` is
+    /// when the longest waiting write arrived.
     pub(super) fn end(
         &mut self,
         now: Time,
@@ -39,19 +41,21 @@ impl SlowJobs {
         if took < LONG_JOB {
             return None;
         }
+        // A pause that is longer than this job ends the series.
         if self.began.since(self.ended) > took {
             self.busy = Duration::ZERO;
         }
         self.busy += took;
         self.ended = now;
-        if self.busy < REPORTED {
+        if self.busy < REPORT_THRESHOLD {
             return None;
         }
         let busy = std::mem::take(&mut self.busy);
         // A script that took only a small part of the job isn't to blame.
         let script = script.filter(|(_, ran)| *ran >= took / 4);
+        let longest_wait = now.since(oldest_write?);
         // Behind a slow script, most writes wait in their gate, where the node doesn't see them.
-        let has_waited = now.since(oldest_write?) >= REPORTED || script.is_some();
+        let has_waited = longest_wait >= REPORT_THRESHOLD || script.is_some();
         has_waited.then_some(Notice::SlowExecution { busy, script })
     }
 }

@@ -93,9 +93,10 @@ impl Driver {
     /// state, it is only verified and kept for the next start, unless a start would lose everything.
     pub(super) fn load_received(&mut self, snapshot: SnapshotId) {
         let keeps_nothing = self.about.storage == StorageKind::Memory;
-        let sink = match keeps_nothing || self.has_memory_to_load(snapshot.bytes) {
-            true => Loading::sink(self.replica.machine.machine_type()),
-            false => Loading::sink_without_memory(),
+        let sink = if keeps_nothing || self.has_memory_to_load(snapshot.bytes) {
+            Loading::sink(self.replica.machine.machine_type())
+        } else {
+            Loading::sink_without_memory()
         };
         self.files.load(snapshot, sink);
     }

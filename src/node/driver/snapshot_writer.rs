@@ -158,7 +158,7 @@ impl Driver {
         if self.files.reads.of_snapshots_for_clients() >= MAX_READS {
             return self.refuse(client, request, Refusal::Busy);
         }
-        self.note_part(client, Download::Snapshot(snapshot.last.index));
+        self.note_download_part(client, Download::Snapshot(snapshot.last.index));
         let (reader, source) =
             (Reader::Client { client, request }, Source::Snapshot { id: snapshot, offset });
         self.files.reads.push(DiskRead { reader, source, max_bytes: MAX_CHUNK_BYTES as u64 });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Driver;
-use crate::model::{Boot, ClusterId, Epoch, Member, Time};
+use crate::model::{Boot, ClusterId, Epoch, Index, Member, Time};
 use crate::node::bootstrap::missing_votes;
 use crate::raft::RoleKind;
 use crate::storage::{LogDone, LogReport, Rotated};
@@ -131,8 +131,8 @@ impl Driver {
         let core = self.raft.status();
         let (snapshot, snapshot_time) = self.newest_snapshot();
         let checkpoint = self.replica.checkpoints.latest;
-        let (state_hash_index, state_hash) =
-            checkpoint.map(|it| (it.index, it.hash)).unwrap_or_default();
+        let state_hash_index = checkpoint.map_or(Index::ZERO, |report| report.index);
+        let state_hash = checkpoint.map_or(0, |report| report.hash);
         let role = match core.role {
             RoleKind::Leader => StatusRole::Leader,
             RoleKind::Candidate => StatusRole::Candidate,

@@ -44,22 +44,25 @@ impl Driver {
         self.core(Input::Tick);
         self.expire_requests();
         self.expire_executions();
-        let (is_cut_off, spare_memory) = (self.is_cut_off(), self.memory_for_scans());
+        let is_cut_off = self.is_cut_off();
+        let spare_memory = self.memory_for_scans();
         let (machine, mut host) = self.streams();
         machine.tick(&mut host, is_cut_off, spare_memory);
         self.check_log_thread();
         self.check_file_thread();
         self.check_memory();
         self.relocate_some();
-        self.sum_up_incidents();
+        self.log_throttled_refusals();
         self.handle_arrivals();
         self.continue_stopping();
         self.check_preference();
         if self.may_propose() {
-            let (machine, raft) = (&*self.replica.machine, &self.raft);
-            let snapshot = self.snapshots.schedule.is_due(raft.log_time());
-            let due_at = || due_at(machine, raft, self.now);
-            let checkpoint = self.replica.checkpoints.propose(self.now, snapshot, due_at);
+            let checkpoint = if self.snapshots.schedule.is_due(self.raft.log_time()) {
+                self.replica.checkpoints.propose_for_snapshot()
+            } else {
+                let next_expiry = || due_at(&*self.replica.machine, &self.raft, self.now);
+                self.replica.checkpoints.propose(self.now, next_expiry)
+            };
             if let Some(checkpoint) = checkpoint {
                 self.propose_checkpoint(checkpoint);
             }

@@ -1,4 +1,7 @@
-//! The node's log events, each with the role and the term. Repeated events are counted.
+//! Writes the node's log events, each with its role and its term. docs/monitoring.md lists them.
+//!
+//! The rate of an event that repeats is [limited](repeats). Its detail `repeated` says how many
+//! were suppressed.
 
 /// Like [`log::log!`], with the journal's term and role as the first details.
 macro_rules! event {
@@ -21,7 +24,7 @@ use std::time::Duration;
 use log::Level::{self, Debug, Error, Info, Warn};
 use log::{info, log};
 
-use self::repeats::{REPEAT, Repeats};
+use self::repeats::{REPEAT_INTERVAL, Repeats};
 use crate::config::Config;
 use crate::daemon::TO_RECORD;
 use crate::model::{Configuration, Member, NodeId, Term, Time};
@@ -32,10 +35,10 @@ use crate::wire::Awaited;
 
 /// How long a node waits before it logs which nodes are missing. Nodes that are started together
 /// find each other in less.
-const SETTLING: Duration = Duration::from_secs(2);
+const SETTLING_TIME: Duration = Duration::from_secs(2);
 
 /// How long an election may lack votes before that is logged. A normal election takes less.
-const ELECTION: Duration = Duration::from_secs(3);
+const USUAL_ELECTION_TIME: Duration = Duration::from_secs(3);
 
 /// The log targets, so that each group of events can have a level of its own.
 const NODE: &str = module_path!();
@@ -51,6 +54,7 @@ pub(crate) struct Journal {
     /// This node's settings. `raft-ctl explain` compares them with those of the others.
     heartbeat_interval: Duration,
     election_timeout: Duration,
+    /// Limits the rate of most events.
     repeats: Repeats,
     /// Counts events that unknown nodes and clients cause. They are counted apart, so that any
     /// number of them can't suppress the node's own.
@@ -61,6 +65,8 @@ pub(crate) struct Journal {
     key_reads: Repeats,
     /// The longest sync since `slow_sync` was last logged.
     slowest_sync: Duration,
+    /// The nodes that this one waits for to form a cluster, since when it has waited, and when that
+    /// was last logged.
     waits: Vec<Awaited>,
     waits_since: Option<Time>,
     waits_told: Option<Time>,
@@ -93,18 +99,18 @@ impl Journal {
     }
 
     pub(crate) fn info(&self, event: &str, detail: &str) {
-        self.tell(NODE, Info, event, detail);
+        self.write(NODE, Info, event, detail);
     }
 
     pub(crate) fn warn(&self, event: &str, detail: &str) {
-        self.tell(NODE, Warn, event, detail);
+        self.write(NODE, Warn, event, detail);
     }
 
     pub(crate) fn error(&self, event: &str, detail: &str) {
-        self.tell(NODE, Error, event, detail);
+        self.write(NODE, Error, event, detail);
     }
 
-    fn tell(&self, target: &str, level: Level, event: &str, detail: &str) {
+    fn write(&self, target: &str, level: Level, event: &str, detail: &str) {
         log!(target: target, level, term = self.term.0, role = self.role, detail; "{event}");
     }
 
@@ -118,32 +124,32 @@ impl Journal {
             Notice::Core(event) => self.core(now, event),
             Notice::SlowSync(took) => self.slow_sync(now, *took),
             Notice::SlowCommit(took) => {
-                let target = self.troubles.target(now, ("slow_commit", &magnitude(*took)), RAFT);
-                let Some((target, more)) = target else { return };
+                let route = self.troubles.route(now, "slow_commit", &magnitude(*took), RAFT);
+                let Some((target, suppressed)) = route else { return };
                 let took = took.as_secs_f64();
-                event!(self, target, Debug, seconds = took, repeated = more; "slow_commit");
+                event!(self, target, Debug, seconds = took, repeated = suppressed; "slow_commit");
             }
             Notice::SlowExecution { busy, script } => {
                 self.slow_execution(now, *busy, script.as_ref())
             }
             Notice::DiskWaits(age) => {
-                let target = self.troubles.target(now, ("disk_waits", self.role), STORAGE);
-                let Some((target, more)) = target else { return };
+                let route = self.troubles.route(now, "disk_waits", self.role, STORAGE);
+                let Some((target, suppressed)) = route else { return };
                 let age = age.as_secs_f64();
-                event!(self, target, Warn, since_seconds = age, repeated = more; "disk_waits");
+                event!(self, target, Warn, since_seconds = age, repeated = suppressed; "disk_waits");
             }
-            Notice::DiskFull(text) => self.tell(STORAGE, Error, "disk_full", text),
+            Notice::DiskFull(text) => self.write(STORAGE, Error, "disk_full", text),
             Notice::BadRead(text) => {
                 if self.repeats.allow(now, "bad_read", text).is_some() {
-                    self.tell(STORAGE, Error, "bad_read", text);
+                    self.write(STORAGE, Error, "bad_read", text);
                 }
             }
-            Notice::DiskHasRoom => self.tell(STORAGE, Info, "disk_has_room", "writes continue"),
+            Notice::DiskHasRoom => self.write(STORAGE, Info, "disk_has_room", "writes continue"),
             Notice::MemoryFull(text) => self.error("memory_full", text),
             Notice::MemoryHasRoom => self.info("memory_has_room", "the node takes more data"),
             Notice::NoSpare(text) => {
-                let Some(more) = self.repeats.allow(now, "no_spare", "") else { return };
-                event!(self, STORAGE, Warn, reason = text, repeated = more; "no_spare");
+                let Some(suppressed) = self.repeats.allow(now, "no_spare", "") else { return };
+                event!(self, STORAGE, Warn, reason = text, repeated = suppressed; "no_spare");
             }
             Notice::Refused(incident) => self.refusal(incident),
             Notice::Changed(index, change) => self.change(*index, change),
@@ -154,9 +160,11 @@ impl Journal {
                 event!(self, NODE, Info, entries = entries; "caught_up")
             }
             Notice::Disputed(report) => {
-                let Some(more) = self.repeats.allow(now, "state_disputed", "") else { return };
-                let (index, hash) = (report.index.0, format!("{:032x}", report.hash));
-                event!(self, NODE, Error, index = index, own_hash = hash, repeated = more;
+                let Some(suppressed) = self.repeats.allow(now, "state_disputed", "") else {
+                    return;
+                };
+                let hash = format!("{:032x}", report.hash);
+                event!(self, NODE, Error, index = report.index.0, own_hash = hash, repeated = suppressed;
                     "state_disputed");
             }
             Notice::SnapshotSaved { .. }
@@ -169,23 +177,24 @@ impl Journal {
 
     fn slow_sync(&mut self, now: Time, took: Duration) {
         self.slowest_sync = self.slowest_sync.max(took);
-        let target = self.troubles.target(now, ("slow_sync", &magnitude(took)), STORAGE);
-        let Some((target, more)) = target else { return };
+        let route = self.troubles.route(now, "slow_sync", &magnitude(took), STORAGE);
+        let Some((target, suppressed)) = route else { return };
+        // A line of the log stands for the suppressed ones, too. The record has each by itself.
         let longest = match target {
             TO_RECORD => took,
             _ => std::mem::take(&mut self.slowest_sync),
         };
         event!(self, target, Warn, took_seconds = longest.as_secs_f64(),
-            last_seconds = took.as_secs_f64(), repeated = more; "slow_sync");
+            last_seconds = took.as_secs_f64(), repeated = suppressed; "slow_sync");
     }
 
     fn slow_execution(&mut self, now: Time, busy: Duration, script: Option<&(String, Duration)>) {
-        let target = self.troubles.target(now, ("slow_execution", &magnitude(busy)), NODE);
-        let Some((target, more)) = target else { return };
+        let route = self.troubles.route(now, "slow_execution", &magnitude(busy), NODE);
+        let Some((target, suppressed)) = route else { return };
         let digest = script.map(|(digest, _)| digest.as_str());
         let took = script.map(|(_, took)| took.as_secs_f64());
         event!(self, target, Warn, seconds = busy.as_secs_f64(), script = digest,
-            script_seconds = took, repeated = more; "slow_execution");
+            script_seconds = took, repeated = suppressed; "slow_execution");
     }
 
     /// Logs that a connection has ended or couldn't be made.
@@ -197,10 +206,15 @@ impl Journal {
         node: Option<NodeId>,
         reason: &str,
     ) {
-        let more = self.repeats.allow(now, "connection_dropped", &drop_key(remote, node, reason));
-        // The node may have been connected meanwhile. If not, the record leaves this out itself.
-        let target = more.map(|more| (WIRE, more)).or(node.map(|_| (TO_RECORD, 0)));
-        self.connection_dropped(target, level, (remote, node), reason);
+        let route =
+            match self.repeats.allow(now, "connection_dropped", &drop_key(remote, node, reason)) {
+                Some(suppressed) => (WIRE, suppressed),
+                // The node may have been connected meanwhile. If not, the record leaves this out
+                // itself.
+                None if node.is_some() => (TO_RECORD, 0),
+                None => return,
+            };
+        self.connection_dropped(route, level, remote, node, reason);
     }
 
     /// Logs that this node has refused an incoming connection.
@@ -212,42 +226,44 @@ impl Journal {
         node: Option<NodeId>,
         reason: &str,
     ) {
-        let more = self.refused.allow(now, "connection_dropped", &drop_key(remote, node, reason));
-        self.connection_dropped(more.map(|more| (WIRE, more)), level, (remote, node), reason);
+        let key = drop_key(remote, node, reason);
+        if let Some(suppressed) = self.refused.allow(now, "connection_dropped", &key) {
+            self.connection_dropped((WIRE, suppressed), level, remote, node, reason);
+        }
     }
 
-    /// `target` is the log target with the number of suppressed lines, or `None` to suppress this one.
     fn connection_dropped(
         &self,
-        target: Option<(&str, u64)>,
+        (target, suppressed): (&str, u64),
         level: Level,
-        (remote, node): (Option<SocketAddr>, Option<NodeId>),
+        remote: Option<SocketAddr>,
+        node: Option<NodeId>,
         reason: &str,
     ) {
-        let Some((target, more)) = target else { return };
         let from = remote.map_or_else(|| sender(None, node), |remote| remote.to_string());
+        // 0 stands for a program that is no node.
         let node = node.map_or(0, NodeId::number);
-        event!(self, target, level, peer = node, address = from, reason = reason, repeated = more;
+        event!(self, target, level, peer = node, address = from, reason = reason, repeated = suppressed;
             "connection_dropped");
     }
 
     /// Logs that the event loop didn't turn for a while, and what its thread did in that time, if
     /// that is known.
     pub(crate) fn was_away(&mut self, now: Time, passed: Duration, spent: Option<ThreadTime>) {
-        let target = self.troubles.target(now, ("was_away", &magnitude(passed)), NODE);
-        let Some((target, more)) = target else { return };
+        let route = self.troubles.route(now, "was_away", &magnitude(passed), NODE);
+        let Some((target, suppressed)) = route else { return };
         let ran = spent.map(|spent| spent.ran.as_secs_f64());
         let waited = spent.map(|spent| spent.waited.as_secs_f64());
         event!(self, target, Warn, seconds = passed.as_secs_f64(), ran_seconds = ran,
-            waited_seconds = waited, repeated = more; "was_away");
+            waited_seconds = waited, repeated = suppressed; "was_away");
     }
 
     /// Logs that the wall clock was set, by this many seconds. `raft-ctl explain` corrects times by
     /// that, so a correction soon after a mistake is logged, too.
     pub(crate) fn clock_set(&mut self, now: Time, by_seconds: f64) {
-        let target = self.repeats.target(now, ("clock_set", &format!("{by_seconds:.0}")), NODE);
-        let Some((target, more)) = target else { return };
-        event!(self, target, Warn, by_seconds = by_seconds, repeated = more; "clock_set");
+        let route = self.repeats.route(now, "clock_set", &format!("{by_seconds:.0}"), NODE);
+        let Some((target, suppressed)) = route else { return };
+        event!(self, target, Warn, by_seconds = by_seconds, repeated = suppressed; "clock_set");
     }
 
     pub(crate) fn client_gone(&self, remote: SocketAddr, reason: &str) {
@@ -264,20 +280,21 @@ impl Journal {
     /// and every ten seconds.
     pub(crate) fn waits(&mut self, now: Time, waits: Vec<Awaited>, joins: bool) {
         let since = *self.waits_since.get_or_insert(now);
-        if since + SETTLING > now {
+        if since + SETTLING_TIME > now {
             return;
         }
-        let is_due = self.waits_told.is_none_or(|told| told + REPEAT <= now);
+        let is_due = self.waits_told.is_none_or(|told| told + REPEAT_INTERVAL <= now);
         if !is_due && self.waits == waits {
             return;
         }
-        let missing =
+        let describe_node =
             |node: &Awaited| format!("node {} at {}: {}", node.id, node.address, node.why);
-        let missing: Vec<String> = waits.iter().map(missing).collect();
-        let missing = match missing.is_empty() {
-            true if joins => "a cluster that adds this node: `raft-ctl members add`".to_owned(),
-            true => "a member of the cluster that sends the bootstrap entry".to_owned(),
-            false => missing.join("; "),
+        let missing = if !waits.is_empty() {
+            waits.iter().map(describe_node).collect::<Vec<_>>().join("; ")
+        } else if joins {
+            "a cluster that adds this node: `raft-ctl members add`".to_owned()
+        } else {
+            "a member of the cluster that sends the bootstrap entry".to_owned()
         };
         self.waits = waits;
         // Two nodes that refuse each other both call, so the reason alternates with each call. It
@@ -295,15 +312,17 @@ impl Journal {
             return;
         };
         let since = *self.votes_missing_since.get_or_insert(now);
-        if since + ELECTION <= now && self.repeats.allow(now, "votes_missing", "").is_some() {
+        if since + USUAL_ELECTION_TIME <= now
+            && self.repeats.allow(now, "votes_missing", "").is_some()
+        {
             self.warn("votes_missing", why);
         }
     }
 
     /// When [`Journal::waits`] has to be called again.
     pub(crate) fn waits_deadline(&self) -> Option<Time> {
-        let first = self.waits_since.map(|since| since + SETTLING);
-        self.waits_told.map(|told| told + REPEAT).or(first)
+        let first = self.waits_since.map(|since| since + SETTLING_TIME);
+        self.waits_told.map(|told| told + REPEAT_INTERVAL).or(first)
     }
 
     fn core(&mut self, now: Time, event: &Event) {
@@ -342,8 +361,10 @@ impl Journal {
             }
             Event::Dropped { from, reason } => {
                 let key = format!("{} {reason}", from.id);
-                let Some(more) = self.repeats.allow(now, "message_dropped", &key) else { return };
-                event!(self, RAFT, Debug, peer = from.id.number(), reason = reason, repeated = more;
+                let Some(suppressed) = self.repeats.allow(now, "message_dropped", &key) else {
+                    return;
+                };
+                event!(self, RAFT, Debug, peer = from.id.number(), reason = reason, repeated = suppressed;
                     "message_dropped");
             }
             Event::Sending { .. }
@@ -425,9 +446,10 @@ mod tests {
         for number in 0..1000 {
             let reason = format!("refused, wrong_name: the cluster is called {number}");
             journal.rejected(Level::Warn, Time::ZERO, None, None, &reason);
-            let (id, address) = (NodeId::new(2).unwrap(), String::new());
+            let awaited =
+                Awaited { id: NodeId::new(2).unwrap(), address: String::new(), why: reason };
             let now = Time::ZERO + Duration::from_millis(5 * number);
-            journal.waits(now, vec![Awaited { id, address, why: reason }], false);
+            journal.waits(now, vec![awaited], false);
         }
         assert_eq!(journal.repeats.allow(Time::ZERO, "no_spare", ""), Some(0));
     }
@@ -437,7 +459,7 @@ mod tests {
         let mut journal = Journal::new();
         journal.clock_set(Time::ZERO, 3600.0);
         journal.clock_set(Time::ZERO, -3600.0);
-        let later = Time::ZERO + REPEAT;
+        let later = Time::ZERO + REPEAT_INTERVAL;
         let left_out = ["3600", "-3600"].map(|by| journal.repeats.allow(later, "clock_set", by));
         assert_eq!(left_out, [Some(0); 2]);
     }

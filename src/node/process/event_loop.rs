@@ -144,7 +144,9 @@ impl EventLoop {
             let turn = catch_unwind(AssertUnwindSafe(|| self.turn(&mut events)));
             result = turn.unwrap_or_else(|_| Err(Exit::Panic(PANICKED.to_owned())));
         };
-        self.parts.signals.tell_role(false, self.server.journal.role_and_term().1);
+        let (_, term) = self.server.journal.role_and_term();
+        let leads = false;
+        self.parts.signals.tell_role(leads, term);
         self.server.say_goodbye(&exit);
         if self.parts.signals.owns_process() {
             self.server.end();
@@ -152,7 +154,11 @@ impl EventLoop {
         }
         // The process goes on, and may open the directory again. A stuck disk would never let go.
         let threads = self.server.outside().threads.take();
-        threads.filter(|_| !matches!(exit, Exit::DiskStill(_))).into_iter().for_each(Threads::join);
+        if let Some(threads) = threads
+            && !matches!(exit, Exit::DiskStill(_))
+        {
+            threads.join();
+        }
         exit
     }
 
@@ -169,7 +175,9 @@ impl EventLoop {
         {
             return Err(Exit::System { what: "to wait for events", error });
         }
-        self.directory.iter().try_for_each(DirectoryWatch::check)?;
+        if let Some(directory) = &self.directory {
+            directory.check()?;
+        }
         self.server.begin_turn(timeout);
         for event in events.iter() {
             match event.token() {

@@ -17,10 +17,19 @@ pub struct Signals {
     seen: Vec<i32>,
 }
 
+/// Is told whether the node leads, and its term.
+type RoleListener = Box<dyn FnMut(bool, Term) + Send>;
+
 enum Source {
+    /// The node has the process to itself.
     Process(signal_hook_mio::v1_0::Signals),
-    /// The process belongs to another program. The end of this stream stands for SIGTERM, once.
-    Embedded(Option<UnixStream>, Box<dyn FnMut(bool, Term) + Send>),
+    /// The process belongs to another program, which keeps its signals.
+    Embedded {
+        /// The program closes the other end to stop the node. That counts as one SIGTERM, and
+        /// leaves `None` here.
+        stop: Option<UnixStream>,
+        on_role: RoleListener,
+    },
 }
 
 impl Signals {
@@ -37,11 +46,8 @@ impl Signals {
     }
 
     /// For a node in another program's process, which stops when the other end of `stop` closes.
-    pub(crate) fn embedded(
-        stop: UnixStream,
-        on_role: Box<dyn FnMut(bool, Term) + Send>,
-    ) -> Signals {
-        Signals { source: Source::Embedded(Some(stop), on_role), seen: Vec::new() }
+    pub(crate) fn embedded(stop: UnixStream, on_role: RoleListener) -> Signals {
+        Signals { source: Source::Embedded { stop: Some(stop), on_role }, seen: Vec::new() }
     }
 
     /// Whether the node may change what the whole process shares.
@@ -51,7 +57,7 @@ impl Signals {
 
     /// Tells the program around an embedded node whether it leads.
     pub(super) fn tell_role(&mut self, leads: bool, term: Term) {
-        if let Source::Embedded(_, on_role) = &mut self.source {
+        if let Source::Embedded { on_role, .. } = &mut self.source {
             on_role(leads, term);
         }
     }
@@ -60,13 +66,15 @@ impl Signals {
     pub(super) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         match &mut self.source {
             Source::Process(kept) => registry.register(kept, token, Interest::READABLE),
-            Source::Embedded(Some(stop), _) => registry.register(stop, token, Interest::READABLE),
-            Source::Embedded(None, _) => Ok(()),
+            Source::Embedded { stop: Some(stop), .. } => {
+                registry.register(stop, token, Interest::READABLE)
+            }
+            Source::Embedded { stop: None, .. } => Ok(()),
         }
     }
 
     /// Whether a signal has told the process to stop. The event loop still gets that signal.
-    pub(super) fn tell_to_stop(&mut self) -> bool {
+    pub(super) fn has_stop_signal(&mut self) -> bool {
         self.read();
         self.seen.iter().any(|signal| matches!(*signal, SIGTERM | SIGINT))
     }
@@ -80,9 +88,14 @@ impl Signals {
     fn read(&mut self) {
         match &mut self.source {
             Source::Process(kept) => self.seen.extend(kept.pending()),
-            Source::Embedded(stop, _) => {
-                let ended = stop.take_if(|stop| stop.read(&mut [0]).is_ok());
-                self.seen.extend(ended.map(|_| SIGTERM));
+            Source::Embedded { stop, .. } => {
+                let Some(stream) = stop else { return };
+                // Nothing is ever written, so the read succeeds only at the end of the stream.
+                let is_closed = stream.read(&mut [0]).is_ok();
+                if is_closed {
+                    *stop = None;
+                    self.seen.push(SIGTERM);
+                }
             }
         }
     }

@@ -272,7 +272,7 @@ fn bind(wanted: &Address, signals: &mut Signals) -> Result<Vec<Socket>, Exit> {
         let seconds = LOOK_UP_FOR.as_secs();
         log::warn!(host, reason:% = error, tries_for_seconds = seconds; "host_not_found");
     };
-    let addresses = sockets::look_up(wanted, || signals.tell_to_stop(), tell)
+    let addresses = sockets::look_up(wanted, || signals.has_stop_signal(), tell)
         .map_err(|error| Exit::Unresolved { host: host.to_owned(), error })?
         .ok_or(Exit::Clean)?;
     let (bound, taken) = sockets::bind(&addresses).map_err(|Unbound { address, error }| {
@@ -358,7 +358,7 @@ fn open_or_repair(
             is_told_to_stop: &mut || {
                 // Sends again what the service manager had no room for.
                 manager.feed();
-                signals.tell_to_stop()
+                signals.has_stop_signal()
             },
         };
         repaired.push(repairing.repair(&refused)?);

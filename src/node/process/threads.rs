@@ -48,7 +48,8 @@ impl Threads {
         let (log, log_works) = channel::<LogWork>();
         let (files, file_works) = channel::<FileWork>();
         let (jobs, next_jobs) = channel::<Job>();
-        let (file_mailbox, job_mailbox) = (mailbox.clone(), mailbox.clone());
+        let file_mailbox = mailbox.clone();
+        let job_mailbox = mailbox.clone();
         let log_thread = start_thread("raft-log", move || {
             for work in log_works {
                 let begun = Instant::now();
@@ -67,15 +68,23 @@ impl Threads {
             }
         })?;
         let executor = start_thread("raft-executor", move || {
-            next_jobs.into_iter().all(|job| job_mailbox.send(Report::Executed(job.run())));
+            for job in next_jobs {
+                if !job_mailbox.send(Report::Executed(job.run())) {
+                    return;
+                }
+            }
         })?;
         Ok(Threads { log, files, jobs, threads: [log_thread, file_thread, executor] })
     }
 
     /// Waits until the threads have finished their work and closed their files.
     pub(crate) fn join(self) {
+        // Each thread exits when its channel is closed.
         drop((self.log, self.files, self.jobs));
-        self.threads.into_iter().for_each(|thread| drop(thread.join()));
+        for thread in self.threads {
+            // A panic on one of them has ended the process, so there is no error to handle.
+            let _ = thread.join();
+        }
     }
 }
 

@@ -213,7 +213,8 @@ impl<O: Outside> Server<O> {
             boot: self.handshake.me().boot,
         };
         self.handshake.forget_matches();
-        let (cluster, epoch) = (offer.bootstrap().cluster, offer.bootstrap().epoch);
+        let cluster = offer.bootstrap().cluster;
+        let epoch = offer.bootstrap().epoch;
         let about = self.about(cluster, epoch, restored.boot, (0, 1));
         self.begin(restored, (self.machine.empty(), Vec::new()), about, offer, false);
         if let Phase::Serving(serving) = &mut self.phase {

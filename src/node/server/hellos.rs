@@ -45,7 +45,7 @@ impl<O: Outside> Server<O> {
         self.encrypt_call(id, to);
         let hello =
             self.handshake.hello(to.node(), &self.phase.local_state(self.state.is_stopping()));
-        let tags = self.tags(true);
+        let tags = self.tags(Purpose::Peer);
         self.send(id, |out| hello.encode_tagged(&tags, out));
     }
 
@@ -75,7 +75,7 @@ impl<O: Outside> Server<O> {
         // Nothing that an unidentified sender says is believed, and it learns nothing.
         let is_unidentified =
             matches!(&checked, Err(refused) if refused.code == HelloRefusal::AUTHENTICATION);
-        let mut tags = self.tags(hello.purpose == Purpose::Peer);
+        let mut tags = self.tags(hello.purpose);
         if is_unidentified {
             (answer.party.cluster, answer.party.member) = (None, None);
             (answer.party.epoch, answer.party.last) = (Epoch::ZERO, LogId::ORIGIN);
@@ -95,7 +95,8 @@ impl<O: Outside> Server<O> {
     }
 
     /// What this node says in a hello or an answer beside its [`Party`].
-    fn tags(&self, is_for_node: bool) -> Tags {
+    fn tags(&self, purpose: Purpose) -> Tags {
+        let is_for_node = purpose == Purpose::Peer;
         let max_memory = self.memory.told().filter(|_| is_for_node);
         let priority = if is_for_node { self.priority.told } else { 0 };
         Tags { max_memory, machine: self.machine.name.map(str::to_owned), priority }
@@ -103,11 +104,13 @@ impl<O: Outside> Server<O> {
 
     /// Refuses a node that runs another state machine.
     fn check_machine(&self, id: ConnectionId) -> Result<(), Rejection> {
-        let theirs = self.state.connections.get(&id).and_then(|it| it.reader.machine());
+        let theirs =
+            self.state.connections.get(&id).and_then(|connection| connection.reader.machine());
         if theirs == self.machine.name {
             return Ok(());
         }
-        let (own, theirs) = (describe(self.machine.name), describe(theirs));
+        let own = describe(self.machine.name);
+        let theirs = describe(theirs);
         let text = format!("node {} runs {own}, and the other one {theirs}", self.me);
         Err(reject(HelloRefusal::WRONG_MACHINE, text))
     }
@@ -145,8 +148,10 @@ impl<O: Outside> Server<O> {
     /// Tells the driver about a client that was admitted.
     pub(super) fn introduce_client(&mut self, id: ConnectionId) {
         let Some(connection) = self.state.connections.get(&id) else { return };
-        let (client, level) = (client_id(id), connection.supports);
-        let (identity, address) = (connection.identity.clone(), connection.remote.to_string());
+        let client = client_id(id);
+        let level = connection.supports;
+        let identity = connection.identity.clone();
+        let address = connection.remote.to_string();
         self.tell_driver(DriverInput::ClientConnected(client));
         self.tell_driver(DriverInput::ClientSupports { client, level });
         self.tell_driver(DriverInput::ClientIs { client, identity, address });
@@ -155,8 +160,9 @@ impl<O: Outside> Server<O> {
     /// Tells the driver that a caller's certificate or token was refused.
     pub(super) fn login_failed(&mut self, remote: SocketAddr, reason: &str) {
         let actor = Actor { address: remote.to_string(), ..Actor::default() };
-        let (kind, reason) = (IncidentKind::Login, reason.to_owned());
-        self.tell_driver(DriverInput::LoginFailed(Incident { kind, actor, reason, count: 1 }));
+        let incident =
+            Incident { kind: IncidentKind::Login, actor, reason: reason.to_owned(), count: 1 };
+        self.tell_driver(DriverInput::LoginFailed(incident));
     }
 
     fn reject_hello(&mut self, id: ConnectionId, hello: &Hello, refused: &Rejection) {
@@ -330,7 +336,8 @@ impl<O: Outside> Server<O> {
         let (epoch, last) = (party.epoch, party.last);
         connection.stage = Stage::Node { member, is_called, relation, epoch, last };
         connection.supports = party.features.highest;
-        let (max_memory, priority) = (connection.reader.max_memory(), connection.reader.priority());
+        let max_memory = connection.reader.max_memory();
+        let priority = connection.reader.priority();
         self.journal.connected(member, connection.remote, is_called);
         self.encrypt_later(id);
         if relation == Relation::Bootstrapping {

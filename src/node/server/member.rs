@@ -38,8 +38,8 @@ const URGENT_BYTES: usize = 1 << 20;
 impl<O: Outside> Server<O> {
     /// Begins to serve with the log and state of the data directory.
     pub(in crate::node) fn serve(&mut self, formed: Formed, is_founder: bool) -> Result<(), Exit> {
-        let (cluster, epoch, bootstrap) = (formed.cluster, formed.epoch, formed.bootstrap.clone());
-        let (log_bytes, segments) = (formed.log_bytes, formed.segments);
+        let Formed { cluster, epoch, log_bytes, segments, .. } = formed;
+        let bootstrap = formed.bootstrap.clone();
         let Formed { restored, workers, machine, snapshots, permissions, .. } = formed;
         self.outside
             .start_disk(workers)

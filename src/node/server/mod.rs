@@ -419,8 +419,10 @@ impl<O: Outside> Server<O> {
 fn plan(config: &Config, begin: &Begin, restores: Option<&Restores>, machine: MachineType) -> Plan {
     let mut settings = Vec::new();
     put_name(machine.name, &mut settings);
-    settings
-        .extend(restores.map_or_else(|| Settings::default().encode(), |it| it.settings.clone()));
+    match restores {
+        Some(backup) => settings.extend(&backup.settings),
+        None => settings.extend(Settings::default().encode()),
+    }
     let initial = |node: &Node| InitialMember {
         id: node.id,
         address: node.address().to_string(),

@@ -14,7 +14,11 @@ impl<O: Outside> Server<O> {
     /// Answers a request while the node is in no cluster. Only `ping`, `status` and `events` succeed,
     /// and `events` not with a token that the node can't check.
     pub(super) fn not_formed_reply(&mut self, id: ConnectionId, request: &Request) -> Reply {
-        let is_verified = self.state.connections.get(&id).is_some_and(|it| !self.is_unverified(it));
+        let is_verified = self
+            .state
+            .connections
+            .get(&id)
+            .is_some_and(|connection| !self.is_unverified(connection));
         let body = match &request.body {
             RequestBody::Ping => Some(ReplyBody::Pong),
             RequestBody::Status => Some(ReplyBody::Status(Box::new(self.not_formed_status()))),

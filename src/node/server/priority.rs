@@ -1,4 +1,4 @@
-//! The priority that this node tells the others in its handshakes.
+//! This node's priority for becoming leader, which it tells the others in its handshakes.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::model::Time;
 use crate::node::driver::{Driver, DriverInput};
 use crate::node::outside::Outside;
 
-/// The least time between two changes, each of which replaces the connections.
+/// The least time between two changes. Each needs new handshakes, and so replaces the connections.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -22,24 +22,29 @@ impl<O: Outside> Server<O> {
     /// Sets the `Priority` of this node's section in raft.ini.
     pub fn set_priority(&mut self, priority: u16) {
         self.priority.configured = priority;
+        // Without connections, there is no handshake to repeat.
         if self.state.connections.is_empty() {
             self.priority.told = priority;
         }
         self.tell_own_priority();
     }
 
+    /// Passes the configured priority on to the driver.
     pub(super) fn tell_own_priority(&mut self) {
-        let (node, priority) = (self.me, self.priority.configured);
-        self.tell_driver(DriverInput::Priority { node, priority });
+        self.tell_driver(DriverInput::Priority {
+            node: self.me,
+            priority: self.priority.configured,
+        });
     }
 
     /// Tells the other nodes if the priority has changed, or whether this node is fit to lead.
     pub(super) fn check_priority(&mut self) {
         let Priority { configured, told, next_change } = self.priority;
         let is_fit = self.driver().is_none_or(Driver::is_fit_to_lead);
-        let due = if is_fit { configured } else { 0 };
-        if due != told && next_change <= self.now {
-            (self.priority.told, self.priority.next_change) = (due, self.now + CHANGE_INTERVAL);
+        let effective = if is_fit { configured } else { 0 };
+        if effective != told && next_change <= self.now {
+            self.priority.told = effective;
+            self.priority.next_change = self.now + CHANGE_INTERVAL;
             self.repeat_hellos("the priority has changed");
         }
     }

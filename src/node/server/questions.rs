@@ -39,7 +39,8 @@ impl<O: Outside> Server<O> {
         let Phase::Serving(serving) = &mut self.phase else { return String::new() };
         let figures = serving.driver.figures();
         let (reads, writes) = (figures.reads.count(), figures.writes.count());
-        let [read, write] = [&figures.reads, &figures.writes].map(|it| it.sum().as_secs_f64());
+        let read = figures.reads.sum().as_secs_f64();
+        let write = figures.writes.sum().as_secs_f64();
         let mut lines =
             format!("reads={reads}\nwrites={writes}\nread_seconds={read}\nwrite_seconds={write}\n");
         for (id, peer) in &figures.peers {

@@ -436,13 +436,11 @@ impl<O: Outside> Server<O> {
     /// A program that uses the library may never look at its certificate, so the node's log says it.
     fn watch_client_certificates(&mut self) {
         let warning = |connection: &Connection<O::Stream>| {
-            let (Stage::Client(_), Transport::Tls(session)) =
-                (connection.stage, &connection.transport)
-            else {
-                return None;
-            };
+            let Stage::Client(_) = connection.stage else { return None };
+            let Transport::Tls(session) = &connection.transport else { return None };
             let certificate = session.peer()?;
-            Some(format!("{certificate}: {}", certificate.validity().problem(self.system_time())?))
+            let problem = certificate.validity().problem(self.system_time())?;
+            Some(format!("{certificate}: {problem}"))
         };
         let all: BTreeSet<String> = self.state.connections.values().filter_map(warning).collect();
         let warnings: BTreeSet<String> = all.into_iter().take(MAX_CLIENT_WARNINGS).collect();
@@ -454,10 +452,12 @@ impl<O: Outside> Server<O> {
 
     /// Why no client can connect, if that is because of the node's certificate.
     pub(super) fn refused_certificate(&self) -> Option<String> {
-        let (tls, now) = (&self.state.tls, self.system_time());
-        let validity = tls.credentials()?.validity();
-        let is_refused = tls.mode == TlsMode::Require && !validity.is_accepted(now);
-        let problem = is_refused.then(|| validity.problem(now))??;
+        let now = self.system_time();
+        let validity = self.state.tls.credentials()?.validity();
+        if self.state.tls.mode != TlsMode::Require || validity.is_accepted(now) {
+            return None;
+        }
+        let problem = validity.problem(now)?;
         Some(format!("no client can connect to the node, because {problem}"))
     }
 

@@ -140,7 +140,8 @@ fn put_figures(page: &mut String, figures: &Figures, node: &Labels) {
     {
         put(page, metric, [metric.sample(node.clone(), Value::Whole(count))]);
     }
-    let (own, reported) = (&figures.own_refusals, &figures.reported_refusals);
+    let own = &figures.own_refusals;
+    let reported = &figures.reported_refusals;
     let changes = [figures.permission_changes, figures.member_changes];
     for (metric, label, values, counts) in [
         (DENIED_REQUESTS, "at", ["node", "gate"], [own.requests, reported.requests]),

@@ -1,4 +1,5 @@
-//! The log events that say who has done what.
+//! The log events of the audit trail: which client was refused, has changed users or members, or
+//! has read all data.
 
 use log::Level::Info;
 use log::kv::Value;
@@ -6,15 +7,18 @@ use log::kv::Value;
 use super::{Journal, NODE};
 use crate::daemon::{log_action, log_incident};
 use crate::model::{Actor, Incident, Index, Time};
-use crate::node::driver::{Change, Download};
+use crate::node::driver::{AuditedChange, ChangeSubject, Download};
 
 impl Journal {
     pub(super) fn refusal(&self, incident: &Incident) {
         log_incident(NODE, &self.context(), incident);
     }
 
-    pub(super) fn change(&self, index: Index, change: &Change) {
-        let event = if change.is_of_members { "members_changed" } else { "permissions_changed" };
+    pub(super) fn change(&self, index: Index, change: &AuditedChange) {
+        let event = match change.subject {
+            ChangeSubject::Members => "members_changed",
+            ChangeSubject::Permissions => "permissions_changed",
+        };
         let details = [("change", change.text.as_str().into()), ("index", index.0.into())];
         self.action(event, &change.actor, &details);
     }
@@ -34,13 +38,14 @@ impl Journal {
     fn key_read(&mut self, now: Time, event: &'static str, actor: &Actor) {
         // The port differs with each connection.
         let host = actor.address.rsplit_once(':').map_or("", |(host, _)| host);
-        if let Some(more) = self.key_reads.allow(now, event, &format!("{} {host}", actor.user)) {
-            self.action(event, actor, &[("repeated", more.into())]);
+        let series = format!("{} {host}", actor.user);
+        if let Some(suppressed) = self.key_reads.allow(now, event, &series) {
+            self.action(event, actor, &[("repeated", suppressed.into())]);
         }
     }
 
     fn action(&self, event: &str, actor: &Actor, details: &[(&str, Value<'_>)]) {
-        log_action((NODE, Info, event), actor, &[&self.context(), details].concat());
+        log_action(NODE, Info, event, actor, &[&self.context(), details].concat());
     }
 
     /// The details that every event has.

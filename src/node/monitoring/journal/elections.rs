@@ -11,16 +11,21 @@ impl Journal {
     /// Logs an event of the core that says why a leader is lost, or who is elected.
     pub(super) fn election_event(&mut self, now: Time, event: &Event) {
         match event {
+            // This event has a term of its own, so it doesn't use `event!`, which writes the last
+            // one that was logged.
             Event::Voted { candidate, term } => {
                 let candidate = candidate.id.number();
                 info!(target: RAFT, term = term.0, role = self.role, candidate; "voted");
             }
             Event::VoteRefused { candidate, term, is_pre_vote, reason } => {
-                let (candidate, asked) = (candidate.id.number(), term.0);
-                let key = format!("{candidate} {asked} {is_pre_vote} {reason}");
-                let Some(more) = self.repeats.allow(now, "vote_refused", &key) else { return };
-                event!(self, RAFT, Info, candidate = candidate, asked_term = asked,
-                    pre_vote = is_pre_vote, reason = reason, repeated = more; "vote_refused");
+                let candidate = candidate.id.number();
+                let asked_term = term.0;
+                let key = format!("{candidate} {asked_term} {is_pre_vote} {reason}");
+                let Some(suppressed) = self.repeats.allow(now, "vote_refused", &key) else {
+                    return;
+                };
+                event!(self, RAFT, Info, candidate = candidate, asked_term = asked_term,
+                    pre_vote = is_pre_vote, reason = reason, repeated = suppressed; "vote_refused");
             }
             Event::LeaderSilent { leader, heard_ago, is_connected, reason } => {
                 event!(self, RAFT, Info, leader = leader.id.number(),
@@ -29,10 +34,10 @@ impl Journal {
             }
             Event::PeerSilent { peer, heard_ago, is_connected } => {
                 let peer = peer.id.number();
-                let target = self.troubles.target(now, ("peer_silent", &peer.to_string()), RAFT);
-                let Some((target, more)) = target else { return };
+                let route = self.troubles.route(now, "peer_silent", &peer.to_string(), RAFT);
+                let Some((target, suppressed)) = route else { return };
                 event!(self, target, Info, peer = peer, seconds = heard_ago.as_secs_f64(),
-                    connected = is_connected, repeated = more; "peer_silent");
+                    connected = is_connected, repeated = suppressed; "peer_silent");
             }
             Event::QuorumLost { heard_ago, silent } => {
                 event!(self, RAFT, Warn, seconds = heard_ago.as_secs_f64(), silent = numbers(silent);

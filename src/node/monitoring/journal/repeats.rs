@@ -1,4 +1,7 @@
-//! Decides which of the events that repeat are logged, and which are at least recorded.
+//! Limits the rate of events that repeat.
+//!
+//! An event has two destinations: the *log*, which people read, and the *record*, from which
+//! `raft-ctl explain` works. A repeat stays out of the log, but may still be recorded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +10,10 @@ use crate::daemon::TO_RECORD;
 use crate::model::Time;
 
 /// An event that repeats is logged at most once in this time.
-pub(super) const REPEAT: Duration = Duration::from_secs(10);
+pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The most different events whose last time is remembered.
-const KEPT: usize = 256;
+const MAX_SERIES: usize = 256;
 
 /// The most events of a series that are recorded although they aren't logged. Without a limit, a
 /// trouble that lasts would push all earlier events out of the record.
@@ -27,57 +30,75 @@ pub(super) struct Repeats {
 struct Series {
     logged_at: Time,
     /// How many weren't logged since then.
-    left_out: u64,
+    suppressed: u64,
     /// How many were only recorded since the series last paused.
     recorded: u32,
+    /// When the last one happened, whether it was logged or not.
     last_at: Time,
 }
 
 impl Repeats {
-    /// Whether an event may be logged now. Returns how many like it were suppressed since the last.
+    /// Decides whether an event may be logged now. If so, returns how many of its series were
+    /// suppressed before it. `key` tells the series of one event apart.
     pub(super) fn allow(&mut self, now: Time, event: &'static str, key: &str) -> Option<u64> {
         let key = (event, key.to_owned());
         if let Some(series) = self.series.get_mut(&key) {
-            if std::mem::replace(&mut series.last_at, now) + REPEAT <= now {
-                series.recorded = 0;
-            }
-            if series.logged_at + REPEAT > now {
-                series.left_out += 1;
-                return None;
-            }
-            series.logged_at = now;
-            return Some(std::mem::take(&mut series.left_out));
+            return series.allow(now);
         }
-        if self.series.len() >= KEPT {
-            self.series.retain(|_, series| series.logged_at + REPEAT > now);
+        if self.series.len() >= MAX_SERIES {
+            self.series.retain(|_, series| series.was_logged_recently(now));
         }
-        if self.series.len() >= KEPT {
+        if self.series.len() >= MAX_SERIES {
             return None;
         }
-        self.series.insert(key, Series { logged_at: now, left_out: 0, recorded: 0, last_at: now });
+        self.series
+            .insert(key, Series { logged_at: now, suppressed: 0, recorded: 0, last_at: now });
         Some(0)
     }
 
-    /// Like [`Repeats::allow`], for an event that tells of a new trouble each time, so that `raft-ctl
-    /// explain` needs the repeats, too. Also returns the event's log target: `logged`, or the one for
-    /// events that are only recorded.
-    pub(super) fn target(
+    /// Like [`Repeats::allow`], for an event whose repeats `raft-ctl explain` needs, too. Also
+    /// returns the target to write it with: `log_target`, or [`TO_RECORD`] if it is only recorded.
+    pub(super) fn route(
         &mut self,
         now: Time,
-        (event, key): (&'static str, &str),
-        logged: &'static str,
+        event: &'static str,
+        key: &str,
+        log_target: &'static str,
     ) -> Option<(&'static str, u64)> {
-        if let Some(more) = self.allow(now, event, key) {
-            return Some((logged, more));
+        if let Some(suppressed) = self.allow(now, event, key) {
+            return Some((log_target, suppressed));
         }
         let series = self.series.get_mut(&(event, key.to_owned()))?;
         series.recorded = series.recorded.saturating_add(1);
         (series.recorded <= MAX_RECORDED).then_some((TO_RECORD, 0))
     }
 
-    /// Records repeats again, however many there were.
+    /// Lets each series record [`MAX_RECORDED`] further repeats.
     pub(super) fn record_again(&mut self) {
-        self.series.values_mut().for_each(|series| series.recorded = 0);
+        for series in self.series.values_mut() {
+            series.recorded = 0;
+        }
+    }
+}
+
+impl Series {
+    fn was_logged_recently(&self, now: Time) -> bool {
+        now < self.logged_at + REPEAT_INTERVAL
+    }
+
+    /// See [`Repeats::allow`].
+    fn allow(&mut self, now: Time) -> Option<u64> {
+        let has_paused = self.last_at + REPEAT_INTERVAL <= now;
+        if has_paused {
+            self.recorded = 0;
+        }
+        self.last_at = now;
+        if self.was_logged_recently(now) {
+            self.suppressed += 1;
+            return None;
+        }
+        self.logged_at = now;
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -103,20 +124,21 @@ mod tests {
     fn events_that_are_all_different_are_bounded_too() {
         let mut repeats = Repeats::default();
         let written = (0..1000).filter(|number| {
-            repeats.target(Time::ZERO, ("clock_set", &number.to_string()), "log").is_some()
+            repeats.route(Time::ZERO, "clock_set", &number.to_string(), "log").is_some()
         });
-        assert_eq!(written.count(), KEPT);
+        assert_eq!(written.count(), MAX_SERIES);
     }
 
     #[test]
     fn the_repeats_of_a_trouble_are_recorded_up_to_a_limit_for_each_series() {
         let mut repeats = Repeats::default();
         let recorded = |repeats: &mut Repeats, seconds: std::ops::Range<u64>| {
-            let targets = seconds.filter_map(|it| repeats.target(at(it), ("was_away", ""), "log"));
+            let targets =
+                seconds.filter_map(|second| repeats.route(at(second), "was_away", "", "log"));
             targets.filter(|(target, _)| *target == TO_RECORD).count()
         };
         assert_eq!(recorded(&mut repeats, 0..1000), MAX_RECORDED as usize);
-        assert_eq!(repeats.target(at(1000), ("was_away", ""), "log"), Some(("log", 9)));
+        assert_eq!(repeats.route(at(1000), "was_away", "", "log"), Some(("log", 9)));
         repeats.record_again();
         assert_eq!(recorded(&mut repeats, 1001..2000), MAX_RECORDED as usize);
         assert_eq!(recorded(&mut repeats, 2010..2013), 2, "a pause has ended the series");

@@ -16,15 +16,17 @@ impl Journal {
                     took_seconds = took.as_secs_f64(); "snapshot");
             }
             Notice::NoRoomForSnapshot { index, text } => {
-                let Some(more) = self.repeats.allow(now, "no_room_for_snapshot", "") else {
+                let Some(suppressed) = self.repeats.allow(now, "no_room_for_snapshot", "") else {
                     return;
                 };
-                event!(self, STORAGE, Warn, index = index.0, reason = text, repeated = more;
+                event!(self, STORAGE, Warn, index = index.0, reason = text, repeated = suppressed;
                     "no_room_for_snapshot");
             }
             Notice::NoRoomForChunk(text) => {
-                let Some(more) = self.repeats.allow(now, "no_room_to_receive", "") else { return };
-                event!(self, STORAGE, Warn, reason = text, repeated = more; "no_room_to_receive");
+                let Some(suppressed) = self.repeats.allow(now, "no_room_to_receive", "") else {
+                    return;
+                };
+                event!(self, STORAGE, Warn, reason = text, repeated = suppressed; "no_room_to_receive");
             }
             Notice::SnapshotBad { id, text } => {
                 event!(self, STORAGE, Error, index = id.last.index.0, reason = text;

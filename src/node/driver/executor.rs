@@ -1,0 +1,127 @@
+//! The interface between the driver and a state machine that *executes* requests on another thread,
+//! such as the commands of Redis. [`execution`](super::execution) says when the driver uses it.
+
+use std::any::Any;
+use std::fmt;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::access::Denied;
+use super::authorize::Identity;
+use super::memory::SpareBytes;
+use crate::model::{Batch, EntryKind, LogId, LogTime};
+
+/// A state machine that executes some requests. The leader runs such a write once, and only its
+/// effects become an entry.
+pub(crate) trait Executor {
+    /// Whether a command or query is one that it executes.
+    fn executes(&self, request: &[u8]) -> bool;
+
+    /// Whether a query of another kind is too much work for the event loop at present.
+    fn is_slow(&self, query: &[u8]) -> bool;
+
+    /// Answers a read on the event loop, if that is little work.
+    fn read(&self, read: &Read) -> Result<Answered, Unread>;
+
+    /// The job that answers a long read from the present state, in which no key has expired.
+    fn read_job(&self, read: Read) -> Job;
+
+    /// The job that executes these writes, on the present state with the uncommitted entries on top.
+    fn write_job(&self, writes: Writes) -> Job;
+
+    /// The digest of the script with the longest run since the last call, and the time of that run.
+    /// It is called only while no job is running.
+    fn take_slowest_script(&self) -> Option<(String, Duration)> {
+        None
+    }
+}
+
+/// A read that may be answered from the present state.
+pub(crate) struct Read {
+    pub(crate) request: Submitted,
+    /// The time by which keys count as expired.
+    pub(crate) log_time: LogTime,
+    /// How long ago this node heard a leader. The reply tells that.
+    pub(crate) heard_ago: Option<Duration>,
+    pub(crate) max_script_time: Duration,
+}
+
+/// The reply to a read.
+#[derive(Debug)]
+pub(crate) struct Answered {
+    pub(crate) frames: BytesMut,
+    /// Why the read or a part of it was denied, if it was.
+    pub(crate) denial: Option<String>,
+}
+
+/// Why a read has no answer yet.
+pub(crate) enum Unread {
+    /// It has met an expired key, and must wait for the entry that deletes it.
+    Expired,
+    /// It is too much work for the event loop, and needs a job.
+    Slow,
+}
+
+/// A client's request.
+pub(crate) struct Submitted {
+    /// The client's number for it.
+    pub(crate) id: u64,
+    pub(crate) bytes: Bytes,
+    /// `None` if the node ignores permissions.
+    pub(crate) identity: Option<Identity>,
+}
+
+/// Requests that are to become the entries from `first` on.
+pub(crate) struct Writes {
+    /// The entries between the present state and `first`.
+    pub(crate) uncommitted: Vec<Batch>,
+    pub(crate) first: LogId,
+    /// The log time that the new entries get.
+    pub(crate) time: LogTime,
+    pub(crate) requests: Vec<Submitted>,
+    pub(crate) max_value_bytes: u64,
+    pub(crate) max_script_time: Duration,
+    /// How much more memory the data may take.
+    pub(crate) spare_bytes: SpareBytes,
+}
+
+/// Work for the executor thread.
+pub struct Job(pub(crate) Box<dyn FnOnce() -> Vec<Executed> + Send>);
+
+/// The results of a job's first requests. It may leave the others to the next job.
+#[derive(Debug)]
+pub struct JobReport(pub(super) Vec<Executed>);
+
+/// The result of one request.
+#[derive(Debug)]
+pub(crate) enum Executed {
+    /// The next entry. Once it is applied, the client gets `reply`, or else the state machine's answer.
+    Entry {
+        kind: EntryKind,
+        payload: Bytes,
+        reply: Option<BytesMut>,
+        /// Why a part of the request was denied, if one was.
+        denial: Option<String>,
+        /// The state after the entry, which spares the leader the work of applying it.
+        prepared: Option<Box<dyn Any + Send>>,
+    },
+    /// The reply to a read.
+    Answered(Answered),
+    /// A write that gets no entry.
+    Refused(Denied),
+}
+
+impl Job {
+    #[must_use]
+    pub fn run(self) -> JobReport {
+        let Job(work) = self;
+        JobReport(work())
+    }
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Job")
+    }
+}
