@@ -283,15 +283,17 @@ impl Client {
     pub(super) fn run(&mut self, ask: Ask) -> Result<ReplyBody, Failure> {
         let options = self.options();
         // A caller that isn't patient retries by itself, and a snapshot may take long.
-        let mut late = (options.patient && !ask.takes_its_time()).then(|| self.clock.now() + LATE);
+        let logs_delay = options.patient && !ask.takes_its_time();
+        let mut log_delay_at = logs_delay.then(|| self.clock.now() + LATE);
         let deadline = self.end_within(options.timeout);
         self.dispatcher.start(Run::begin(ask, options, deadline, options.timeout), 0);
         loop {
-            if late.take_if(|late| self.clock.now() >= *late).is_some() {
+            if log_delay_at.is_some_and(|due| self.clock.now() >= due) {
+                log_delay_at = None;
                 self.options().log_search();
             }
             self.send(deadline);
-            self.wait(late.unwrap_or(deadline));
+            self.wait(log_delay_at.unwrap_or(deadline));
             if let Some((_, result)) = self.dispatcher.take_ended() {
                 return result;
             }

@@ -200,7 +200,8 @@ impl Pipeline {
             let left = deadline.since(clock.now());
             // Shortly before the deadline nothing is sent again: if the refusal came too late, the
             // outcome would be unknown.
-            if left > timeout / 20 {
+            let quiet_time = timeout / 20;
+            if left > quiet_time {
                 self.client.send(deadline);
             } else if !self.client.dispatcher.is_waiting() {
                 thread::sleep(left);
@@ -210,7 +211,10 @@ impl Pipeline {
                 return Ok(Some(received));
             }
         }
-        self.client.dispatcher.report().map_or(Ok(None), Err)
+        match self.client.dispatcher.report() {
+            Some(failure) => Err(failure),
+            None => Ok(None),
+        }
     }
 
     /// Returns an outcome that has already arrived, without waiting.

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! Certificate       = SEQUENCE { signed part, algorithm, signature }
-//! signed part       = SEQUENCE { …, subject, …, [3] SEQUENCE OF Extension }
+//! signed part       = SEQUENCE { ..., subject, ..., [3] SEQUENCE OF Extension }
 //! subject           = SEQUENCE OF SET OF SEQUENCE { object identifier, text }
 //! Extension         = SEQUENCE { object identifier, critical (optional), OCTET STRING }
 //! alternative names = SEQUENCE OF names, in the OCTET STRING of their extension

@@ -1,7 +1,7 @@
 //! A page: some neighbouring keys with their [records](super::record), packed into one allocation.
 //!
 //! ```text
-//! n (1) | 2n ends of cells (2 each) | key 0 | … | key n-1 | record 0 | … | record n-1
+//! n (1) | 2n ends of cells (2 each) | key 0 | ... | key n-1 | record 0 | ... | record n-1
 //! ```
 //!
 //! Each key and each record is a *cell*. The table after `n` says where each cell ends, counted

@@ -92,7 +92,9 @@ impl Driver {
         let since = self.now;
         let deadline = since + wait;
         let waiter = Waiter { client, request: id, since, deadline };
-        if let Some(wanted) = addressee(&body).filter(|wanted| *wanted != self.machine_name) {
+        if let Addressee::Machine(wanted) = addressee(&body)
+            && wanted != self.machine_name
+        {
             let own = describe(self.machine_name);
             let wanted = describe(wanted);
             let text = format!("{OTHER_MACHINE}{own}, not {wanted}; nothing was done");
@@ -440,20 +442,34 @@ pub(crate) fn refusal_of(rejected: Rejected) -> Denied {
     (code, rejected.to_string())
 }
 
-/// The name of the machine that a request is for: `Some(None)` for the key-value store, and `None` if
-/// every node understands it.
-fn addressee(request: &RequestBody) -> Option<Option<&str>> {
+/// The state machine that a request is for.
+enum Addressee<'a> {
+    /// Every node understands the request.
+    AnyMachine,
+    /// The machine of this name. `None` is the key-value store.
+    Machine(Option<&'a str>),
+}
+
+fn addressee(request: &RequestBody) -> Addressee<'_> {
     let named = match request {
-        RequestBody::Write(command) => (!Envelope::is_whole(command)
-            && !PermissionChange::is_kind_of(command))
-        .then_some(command),
-        RequestBody::Read { query, .. } => {
-            (!Common::answers(query) && !NodeQuestion::is_kind_of(query)).then_some(query)
+        RequestBody::Write(command)
+            if !Envelope::is_whole(command) && !PermissionChange::is_kind_of(command) =>
+        {
+            command
         }
-        RequestBody::Scan { .. } | RequestBody::Watch { .. } => return Some(None),
-        _ => None,
+        RequestBody::Read { query, .. }
+            if !Common::answers(query) && !NodeQuestion::is_kind_of(query) =>
+        {
+            query
+        }
+        RequestBody::Scan { .. } | RequestBody::Watch { .. } => return Addressee::Machine(None),
+        _ => return Addressee::AnyMachine,
     };
-    split_name(named?).ok().map(|(name, _)| name)
+    match split_name(named) {
+        Ok((name, _)) => Addressee::Machine(name),
+        // The check of the request's content refuses it.
+        Err(_) => Addressee::AnyMachine,
+    }
 }
 
 fn explain(reason: Refusal, leader: Option<&LeaderHint>) -> (RefusalCode, String) {

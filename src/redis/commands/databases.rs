@@ -15,7 +15,7 @@ use crate::redis::{DATABASES, Database, Mistake, Reply, Words};
 /// The most keys of a page of `SCAN` or `RAFT.FLUSH`.
 const MAX_PAGE_KEYS: usize = 4096;
 
-/// Matching a key compares at most (key length × pattern length) bytes. A page of `SCAN` ends when
+/// Matching a key compares at most (key length * pattern length) bytes. A page of `SCAN` ends when
 /// these products add up to more than this.
 const MAX_PAGE_COMPARISONS: usize = 16 << 20;
 

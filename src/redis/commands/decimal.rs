@@ -59,7 +59,7 @@ fn parse_fixed(text: &str) -> Option<i128> {
     let digits: i128 = [whole, fraction].concat().parse().ok()?;
     let exponent: i16 = exponent.parse().ok()?;
 
-    // The result is digits × 10^shift.
+    // The result is digits * 10^shift.
     let shift = i32::from(exponent) + DECIMAL_PLACES as i32 - fraction.len() as i32;
     let power_of_ten = 10_i128.checked_pow(shift.unsigned_abs());
     if shift >= 0 {

@@ -218,7 +218,7 @@ fn sort_by_weight(
     elements: Vec<Bytes>,
     options: &Options,
 ) -> Result<Vec<Bytes>> {
-    // Sorting takes about n × log2(n) comparisons, and two of them are a step.
+    // Sorting takes about n * log2(n) comparisons, and two of them are a step.
     let comparisons = elements.len() * (elements.len() + 1).ilog2() as usize;
     keyspace.spend(comparisons / 2)?;
 
