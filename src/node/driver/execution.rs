@@ -248,11 +248,11 @@ impl Driver {
             return false;
         }
         self.execution.slow_jobs.begin(self.now);
+        // Reads and writes take turns.
         if self.execution.last_job_was_read {
-            self.begin_writes() || self.begin_read()
-        } else {
-            self.begin_read() || self.begin_writes()
+            return self.begin_writes() || self.begin_read();
         }
+        self.begin_read() || self.begin_writes()
     }
 
     fn begin_read(&mut self) -> bool {
