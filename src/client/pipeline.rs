@@ -186,17 +186,22 @@ impl Pipeline {
         if let Some(received) = self.received_with(decode) {
             return Ok(Some(received));
         }
-        let (clock, timeout) = (self.client.clock, self.client.options().timeout);
-        let (deadline, mut late) = (clock.now() + timeout, Some(clock.now() + LATE));
+        let clock = self.client.clock;
+        let timeout = self.client.options().timeout;
+        let deadline = clock.now() + timeout;
+        // When to log, once, that the search for a node takes long.
+        let mut late = Some(clock.now() + LATE);
         while self.under_way() > 0 && clock.now() < deadline {
             let is_searching = self.client.dispatcher.connection.is_none();
-            if is_searching && late.take_if(|late| clock.now() >= *late).is_some() {
+            if is_searching && late.is_some_and(|late| clock.now() >= late) {
+                late = None;
                 self.client.options().log_search();
             }
             let left = deadline.since(clock.now());
             // Shortly before the deadline nothing is sent again: if the refusal came too late, the
             // outcome would be unknown.
-            if left > timeout / 20 {
+            let quiet_time = timeout / 20;
+            if left > quiet_time {
                 self.client.send(deadline);
             } else if !self.client.dispatcher.is_waiting() {
                 thread::sleep(left);
@@ -206,7 +211,10 @@ impl Pipeline {
                 return Ok(Some(received));
             }
         }
-        self.client.dispatcher.report().map_or(Ok(None), Err)
+        match self.client.dispatcher.report() {
+            Some(failure) => Err(failure),
+            None => Ok(None),
+        }
     }
 
     /// Returns an outcome that has already arrived, without waiting.
@@ -228,8 +236,14 @@ impl Pipeline {
     /// is returned at once, and the session stays open until it expires.
     pub fn close(mut self) -> Result<(), Failure> {
         let mut all_done = Ok(());
-        let any: Decoder<()> = |it| reply_bytes(it).map(drop).or_else(|_| changed(it).map(drop));
-        while let Some((_, result)) = self.receive_with(any)? {
+        // The answer may be that of a program's own machine, or that of the store.
+        let check_answer: Decoder<()> = |answer| {
+            if reply_bytes(answer).is_err() {
+                changed(answer)?;
+            }
+            Ok(())
+        };
+        while let Some((_, result)) = self.receive_with(check_answer)? {
             all_done = all_done.and(result.map(|_| ()));
         }
         self.client.numbering.begin(self.session);

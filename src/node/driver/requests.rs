@@ -89,10 +89,14 @@ impl Driver {
             0 => self.requests.limits.request_timeout,
             given => Duration::from_millis(u64::from(given)).min(MAX_TIMEOUT),
         };
-        let (since, deadline) = (self.now, self.now + wait);
+        let since = self.now;
+        let deadline = since + wait;
         let waiter = Waiter { client, request: id, since, deadline };
-        if let Some(wanted) = addressee(&body).filter(|wanted| *wanted != self.machine_name) {
-            let (own, wanted) = (describe(self.machine_name), describe(wanted));
+        if let Addressee::Machine(wanted) = addressee(&body)
+            && wanted != self.machine_name
+        {
+            let own = describe(self.machine_name);
+            let wanted = describe(wanted);
             let text = format!("{OTHER_MACHINE}{own}, not {wanted}; nothing was done");
             return self.clients.refuse(client, id, RefusalCode::Unsupported, &text);
         }
@@ -192,7 +196,7 @@ impl Driver {
             }
             self.access.propose();
             let token = Asked::Proposal(self.requests.proposals.next_number()).token();
-            self.expect_permissions(token, client, &command);
+            self.note_permission_request(token, client, &command);
         }
         let entry = match kind {
             EntryKind::COMMAND => self.entry_for(client, command),
@@ -310,12 +314,13 @@ impl Driver {
         }
         let machine = &self.replica.machine;
         // The state machine may have applied more than the index that the read waited for.
-        let (read_index, permissions) =
-            (machine.common().applied().index, machine.common().permissions());
+        let read_index = machine.common().applied().index;
+        let permissions = machine.common().permissions();
         let asker = (permissions.is_enabled() || UserQuery::is_kind_of(&read.query))
             .then(|| self.clients.requester(read.client, permissions));
         let user = asker.as_ref().and_then(|asker| asker.user());
-        let (mut length, heard_ago) = (0, self.heard_ago());
+        let heard_ago = self.heard_ago();
+        let mut length = 0;
         let (histogram, waited) = (&mut self.figures.reads, self.now.since(read.since));
         self.clients.reply(read.client, |out| {
             let start = out.len();
@@ -330,7 +335,8 @@ impl Driver {
             };
             match answered {
                 Ok(())
-                    if supports.is_some_and(|it| it < machine.level_of_answer(&out[begin..])) =>
+                    if supports
+                        .is_some_and(|level| level < machine.level_of_answer(&out[begin..])) =>
                 {
                     out.truncate(start);
                     let text =
@@ -436,20 +442,34 @@ pub(crate) fn refusal_of(rejected: Rejected) -> Denied {
     (code, rejected.to_string())
 }
 
-/// The name of the machine that a request is for: `Some(None)` for the key-value store, and `None` if
-/// every node understands it.
-fn addressee(request: &RequestBody) -> Option<Option<&str>> {
+/// The state machine that a request is for.
+enum Addressee<'a> {
+    /// Every node understands the request.
+    AnyMachine,
+    /// The machine of this name. `None` is the key-value store.
+    Machine(Option<&'a str>),
+}
+
+fn addressee(request: &RequestBody) -> Addressee<'_> {
     let named = match request {
-        RequestBody::Write(command) => (!Envelope::is_whole(command)
-            && !PermissionChange::is_kind_of(command))
-        .then_some(command),
-        RequestBody::Read { query, .. } => {
-            (!Common::answers(query) && !NodeQuestion::is_kind_of(query)).then_some(query)
+        RequestBody::Write(command)
+            if !Envelope::is_whole(command) && !PermissionChange::is_kind_of(command) =>
+        {
+            command
         }
-        RequestBody::Scan { .. } | RequestBody::Watch { .. } => return Some(None),
-        _ => None,
+        RequestBody::Read { query, .. }
+            if !Common::answers(query) && !NodeQuestion::is_kind_of(query) =>
+        {
+            query
+        }
+        RequestBody::Scan { .. } | RequestBody::Watch { .. } => return Addressee::Machine(None),
+        _ => return Addressee::AnyMachine,
     };
-    split_name(named?).ok().map(|(name, _)| name)
+    match split_name(named) {
+        Ok((name, _)) => Addressee::Machine(name),
+        // The check of the request's content refuses it.
+        Err(_) => Addressee::AnyMachine,
+    }
 }
 
 fn explain(reason: Refusal, leader: Option<&LeaderHint>) -> (RefusalCode, String) {
