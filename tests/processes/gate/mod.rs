@@ -12,6 +12,7 @@ mod new_leader;
 mod pipelines;
 mod queues;
 mod real_etcd;
+mod resuming;
 mod scans;
 mod users;
 mod waiting;

@@ -25,6 +25,7 @@ from pathlib import Path
 
 from programs import add_binaries
 from scenarios import (
+    caches,
     certificates,
     concurrency,
     coredns,
@@ -51,6 +52,7 @@ SCENARIOS: dict[str, tuple[Scenario, str]] = {
     "coredns": (coredns.run, "coredns"),
     "traefik": (traefik.run, "traefik"),
     "apiserver": (partial(kubernetes.run, has_controllers=False), "kube-apiserver openssl"),
+    "apiserver-caches": (caches.run, "kube-apiserver openssl"),
     "kubernetes": (kubernetes.run, KUBERNETES),
     "kubernetes-uncached": (
         lambda store: kubernetes.run(store, UNCACHED, event_ttl_seconds=30),

@@ -22,6 +22,8 @@ class Store(ABC):
     urls: list[str]
     # The servers that clients connect to.
     gates: list[Program]
+    # The other servers.
+    data_servers: list[Program]
 
     def __init__(self, directory: Path, stack: ExitStack, rounds: int) -> None:
         self.directory, self.stack, self.rounds = directory, stack, rounds
@@ -34,6 +36,10 @@ class Store(ABC):
     @abstractmethod
     def another(self, name: str) -> "Store":
         """Starts a second cluster of this kind in a subdirectory."""
+
+    @abstractmethod
+    def back_up(self) -> None:
+        """Saves a snapshot of the present state."""
 
     @property
     def endpoints(self) -> str:
@@ -102,6 +108,7 @@ class Raft(Store):
     def __init__(self, directory: Path, stack: ExitStack, rounds: int, binaries: Path) -> None:
         super().__init__(directory, stack, rounds)
         self.cluster = Cluster(binaries, directory, stack, SETTINGS)
+        self.data_servers = list(self.cluster.nodes.values())
         self.ports = free_ports(2)
         self.start_gates("http")
 
@@ -124,6 +131,9 @@ class Raft(Store):
         (self.directory / name).mkdir()
         return Raft(self.directory / name, self.stack, 0, self.cluster.binaries)
 
+    def back_up(self) -> None:
+        self.ctl("snapshot save --trigger backup.snap")
+
 
 class Etcd(Store):
     """Three members of etcd. Two of them are killed in place of the gates."""
@@ -134,6 +144,7 @@ class Etcd(Store):
         self.members = {f"http://{address}": server for address, server in servers.items()}
         self.urls = list(self.members)
         self.gates = list(self.members.values())[:2]
+        self.data_servers = list(self.members.values())[2:]
         for member in self.members.values():
             stack.callback(member.kill)  # A leader that is asked to stop waits for a successor.
         self.leader()
@@ -151,6 +162,9 @@ class Etcd(Store):
     def another(self, name: str) -> Store:
         (self.directory / name).mkdir()
         return Etcd(self.directory / name, self.stack, 0)
+
+    def back_up(self) -> None:
+        self.run("etcdctl", "--endpoints", self.urls[0], "snapshot", "save", "backup.db")
 
 
 def output(program: Program) -> list[str]:

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::header::Terms;
 use super::members::{Members, Reached};
-use super::places::Places;
+use super::quota::Quota;
 use super::upstream::Upstreams;
 use super::watch::Watches;
 use crate::cluster::Cluster;
@@ -49,7 +49,7 @@ pub(super) struct Api {
     pub(super) terms: Terms,
     pub(super) members: Members,
     /// The calls that wait for a lock or an election, or still give up their key.
-    pub(super) candidates: Arc<Places>,
+    pub(super) candidates: Arc<Quota>,
     /// Whether only clients are served that have logged in.
     pub(super) requires_login: bool,
     pub(super) txn_limit: TxnLimit,
@@ -82,7 +82,7 @@ impl Api {
             upstreams: Upstreams::new(options, access),
             terms: Terms::default(),
             members: Members::new(own_url, &settings.etcd_urls),
-            candidates: Places::new(usize::MAX),
+            candidates: Quota::unlimited(),
             requires_login: settings.require_login,
             txn_limit: TxnLimit::new(settings.max_txn_ops),
         })

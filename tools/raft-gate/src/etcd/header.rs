@@ -15,6 +15,9 @@ use super::messages::ResponseHeader;
 /// How long the gate asks for the term. That is enough to pass over one silent node.
 const MAX_CONFIRMATION_TIME: Duration = Duration::from_millis(1200);
 
+/// In place of a term: the header leaves it out.
+pub(super) const NO_TERM: u64 = 0;
+
 /// What the gate knows of terms.
 #[derive(Default)]
 pub(super) struct Terms {
@@ -41,12 +44,12 @@ impl Terms {
 }
 
 impl Call {
-    /// The header of an answer as of this revision, which a leader of this term has confirmed. With term 0
-    /// it has none.
+    /// The header of an answer as of this revision, which a leader of this term has confirmed. With
+    /// [`NO_TERM`] it has none.
     #[allow(clippy::unnecessary_wraps, reason = "it is the type of the field")]
     pub(super) fn header(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
         let (api, cluster_id) = (&self.api, self.api.cluster.id());
-        let raft_term = if term == 0 { 0 } else { api.terms.tell(cluster_id, term) };
+        let raft_term = if term == NO_TERM { NO_TERM } else { api.terms.tell(cluster_id, term) };
         let member_id = api.members.own_id(&self.reached);
         Some(ResponseHeader { cluster_id, member_id, revision, raft_term })
     }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::api::Api;
-use super::places::Places;
+use super::quota::Quota;
 use crate::metrics::Metric;
 
 /// What it has done since the start, and what it does now.
 pub(crate) struct Metrics {
-    pub(super) connections: Arc<Places>,
+    pub(super) connections: Arc<Quota>,
     api: Arc<Api>,
     pub(super) accepted: AtomicU64,
     pub(super) refused: AtomicU64,
@@ -19,7 +19,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(super) fn new(connections: Arc<Places>, api: Arc<Api>) -> Metrics {
+    pub(super) fn new(connections: Arc<Quota>, api: Arc<Api>) -> Metrics {
         let count = AtomicU64::default;
         let (accepted, refused, requests, errors) = (count(), count(), count(), count());
         Metrics { connections, api, accepted, refused, requests, errors }

@@ -12,12 +12,12 @@ mod lease;
 mod members;
 mod messages;
 mod metrics;
-mod places;
+mod quota;
 mod retries;
 mod seldom;
 mod server;
 mod upstream;
-mod watch;
+pub mod watch;
 
 pub(crate) use metrics::Metrics;
 pub(crate) use server::{DESCRIPTORS, Etcd};

@@ -30,7 +30,7 @@ use tokio::sync::watch;
 
 use super::api::{Api, Protocol};
 use super::metrics::Metrics;
-use super::places::{Place, Places};
+use super::quota::{Permit, Quota};
 use super::seldom::Seldom;
 use crate::cluster::Cluster;
 use crate::exit::Exit;
@@ -78,11 +78,11 @@ struct Shared {
     metrics: Arc<Metrics>,
     patience: Duration,
     head_time: Duration,
-    refusals: Arc<Places>,
-    call_bytes: Arc<Places>,
-    short_bytes: Arc<Places>,
-    long_bytes: Arc<Places>,
-    read_ahead_bytes: Arc<Places>,
+    refusals: Arc<Quota>,
+    call_bytes: Arc<Quota>,
+    short_bytes: Arc<Quota>,
+    long_bytes: Arc<Quota>,
+    read_ahead_bytes: Arc<Quota>,
     is_stopping: watch::Sender<bool>,
     handshake_failed: Seldom,
     connection_failed: Seldom,
@@ -107,15 +107,15 @@ impl Etcd {
         let connections = MIN_CONNECTIONS.saturating_add(spare_descriptors).min(MAX_CONNECTIONS);
         let shared = Arc::new(Shared {
             certificate,
-            metrics: Arc::new(Metrics::new(Places::new(connections as usize), Arc::clone(&api))),
+            metrics: Arc::new(Metrics::new(Quota::new(connections as usize), Arc::clone(&api))),
             api,
             patience: PATIENCE.min(settings.timeout * 10),
             head_time: HEAD_TIME.min(settings.timeout),
-            refusals: Places::new(MAX_REFUSED),
-            call_bytes: Places::new(MAX_CALL_BYTES),
-            short_bytes: Places::new(MAX_SHORT_BYTES),
-            long_bytes: Places::new(MAX_LONG_BYTES),
-            read_ahead_bytes: Places::new(MAX_READ_AHEAD_BYTES),
+            refusals: Quota::new(MAX_REFUSED),
+            call_bytes: Quota::new(MAX_CALL_BYTES),
+            short_bytes: Quota::new(MAX_SHORT_BYTES),
+            long_bytes: Quota::new(MAX_LONG_BYTES),
+            read_ahead_bytes: Quota::new(MAX_READ_AHEAD_BYTES),
             is_stopping: watch::Sender::new(false),
             handshake_failed: Seldom::new(),
             connection_failed: Seldom::new(),
@@ -216,7 +216,7 @@ impl Shared {
     }
 
     /// Reserves the memory of a message.
-    fn reserve(&self, bytes: usize) -> Option<Place> {
+    fn reserve(&self, bytes: usize) -> Option<Permit> {
         let is_short = bytes <= SHORT_MESSAGE_BYTES;
         if is_short { &self.short_bytes } else { &self.long_bytes }.take_many(bytes)
     }

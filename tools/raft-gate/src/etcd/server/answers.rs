@@ -20,7 +20,7 @@ use crate::etcd::api::{Messages, User};
 use crate::etcd::failure::unreadable;
 use crate::etcd::fields::Json;
 use crate::etcd::messages::{Headed, RangeResponse};
-use crate::etcd::places::Place;
+use crate::etcd::quota::Permit;
 
 /// How a call that waits ends when the gate stops. Clients then try another gate.
 pub(super) const STOPPED: Problem = Problem {
@@ -28,7 +28,7 @@ pub(super) const STOPPED: Problem = Problem {
     text: std::borrow::Cow::Borrowed("etcdserver: server stopped"),
 };
 
-type Deadline = fn(&Peer) -> Option<Place>;
+type Deadline = fn(&Peer) -> Option<Permit>;
 pub(super) type Body = UnsyncBoxBody<Bytes, Infallible>;
 pub(super) type Response = hyper::Response<Body>;
 
@@ -37,14 +37,14 @@ pub(super) struct Answers {
     pub(super) user: User,
     pub(super) protocol: Protocol,
     /// The place of the call, unless there are too many.
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<Permit>,
 }
 
 /// Bytes that hyper drops when it has sent them.
 struct Unsent<B> {
     bytes: B,
-    _memory: Place,
-    _deadline: Option<Place>,
+    _memory: Permit,
+    _deadline: Option<Permit>,
 }
 
 impl<B: AsRef<[u8]>> AsRef<[u8]> for Unsent<B> {
@@ -117,6 +117,11 @@ impl Answers {
         let mut response = response(json::CONTENT_TYPE, body);
         *response.status_mut() = json::status(problem);
         response
+    }
+
+    /// Gives the error for streams when the gate begins to stop.
+    pub(super) fn stop(&self) -> impl Future<Output = Problem> + use<> {
+        self.peer.shared.stopping().map(|()| STOPPED)
     }
 
     /// The messages, until the gate stops.

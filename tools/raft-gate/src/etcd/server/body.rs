@@ -15,7 +15,7 @@ use raft_node::etcd::problem::Problem;
 use tokio::sync::{mpsc, oneshot};
 
 use super::requests::malformed;
-use crate::etcd::places::{Place, Places};
+use crate::etcd::quota::{Permit, Quota};
 
 /// How far a stream is read ahead. That is room for the requests of as many watches as a gate can have.
 const MAX_STREAM_BYTES: usize = 16 << 20;
@@ -41,7 +41,7 @@ pub(super) struct Piece {
 /// What a piece holds until the call takes it.
 enum Room {
     /// Its share of the memory of its stream, and of that of the gate.
-    Reserved { _places: (Place, Place) },
+    Reserved { _places: (Permit, Permit) },
     /// There was none, so nothing more is read until this is dropped.
     Lacking { _taken: oneshot::Sender<()> },
 }
@@ -56,7 +56,7 @@ impl Body {
     }
 
     /// Begins to read ahead, within the memory that all streams of the gate have for that.
-    pub(super) fn read_ahead(self, gate_bytes: &Arc<Places>) -> Body {
+    pub(super) fn read_ahead(self, gate_bytes: &Arc<Quota>) -> Body {
         let Body::Direct(body) = self else { return self };
         let (pieces, receiver) = mpsc::unbounded_channel();
         let gate_bytes = Arc::clone(gate_bytes);
@@ -93,10 +93,10 @@ async fn next_frame(body: &mut impl Frames) -> Result<Option<Bytes>, Problem> {
 /// Sends the body as pieces, until it ends.
 async fn pass_on(
     mut body: impl Frames,
-    gate_bytes: &Arc<Places>,
+    gate_bytes: &Arc<Quota>,
     pieces: &mpsc::UnboundedSender<Result<Piece, Problem>>,
 ) -> Result<(), Problem> {
-    let stream_bytes = Places::new(MAX_STREAM_BYTES);
+    let stream_bytes = Quota::new(MAX_STREAM_BYTES);
     while let Some(first) = next_frame(&mut body).await? {
         let bytes = pack(&first, &mut body)?;
         // A frame keeps the connection's whole buffer.
@@ -142,7 +142,7 @@ mod tests {
         let sent: Vec<u8> = (0..=u8::MAX).cycle().take(10 * PIECE_BYTES).collect();
         let frame = |bytes| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(bytes)));
         let body = StreamBody::new(stream::iter(sent.chunks(8).map(frame)));
-        let room_for_two = Places::new(2 * (PIECE_BYTES + size_of::<Piece>()));
+        let room_for_two = Quota::new(2 * (PIECE_BYTES + size_of::<Piece>()));
         let (pieces, mut receiver) = mpsc::unbounded_channel();
         let mut reader = pin!(pass_on(body, &room_for_two, &pieces));
         let mut received = Vec::new();

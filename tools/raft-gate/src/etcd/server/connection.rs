@@ -25,7 +25,7 @@ use super::socket::{Socket, Unopened};
 use super::{Shared, deadline, routes};
 use crate::audit;
 use crate::etcd::api::User;
-use crate::etcd::places::{Place, Places};
+use crate::etcd::quota::{Permit, Quota};
 
 /// How long a connection may be idle before its first request, and with HTTP/1 between two.
 const IDLE_TIME: Duration = Duration::from_secs(300);
@@ -56,20 +56,20 @@ pub(super) struct Peer {
     pub(super) is_refused: bool,
     /// The messages that the client hasn't fully sent or read: those begun in an even period of patience,
     /// and in an odd one. This saves a timer for each message.
-    unfinished: [Arc<Places>; 2],
+    unfinished: [Arc<Quota>; 2],
     /// The same for the unread messages of gRPC streams, which share the connection with other calls.
-    unread: [Arc<Places>; 2],
+    unread: [Arc<Quota>; 2],
     period: AtomicUsize,
 }
 
 impl Peer {
     /// The connection ends unless the result is dropped by the end of the next period.
-    pub(super) fn deadline(&self) -> Option<Place> {
+    pub(super) fn deadline(&self) -> Option<Permit> {
         self.unfinished[self.period.load(Ordering::Relaxed) % 2].take()
     }
 
     /// The same, but only if the gate is short of memory.
-    pub(super) fn lenient_deadline(&self) -> Option<Place> {
+    pub(super) fn lenient_deadline(&self) -> Option<Permit> {
         self.unread[self.period.load(Ordering::Relaxed) % 2].take()
     }
 
@@ -77,7 +77,7 @@ impl Peer {
     async fn too_slow(&self) {
         for next in 1.. {
             sleep(self.shared.patience).await;
-            let is_late = |messages: &[Arc<Places>; 2]| messages[next % 2].taken() > 0;
+            let is_late = |messages: &[Arc<Quota>; 2]| messages[next % 2].taken() > 0;
             if is_late(&self.unfinished)
                 || is_late(&self.unread) && self.shared.is_short_of_memory()
             {
@@ -113,7 +113,7 @@ pub(super) async fn serve(
         }
         _ => return,
     };
-    let [unfinished, unread] = [(); 2].map(|()| [(); 2].map(|()| Places::new(usize::MAX)));
+    let [unfinished, unread] = [(); 2].map(|()| [(); 2].map(|()| Quota::unlimited()));
     let period = AtomicUsize::new(0);
     let peer = Arc::new(Peer {
         shared,

@@ -14,7 +14,7 @@ use super::connection::Peer;
 use super::{Protocol, grpc, json};
 use crate::etcd::api::Messages;
 use crate::etcd::fields::Json;
-use crate::etcd::places::Place;
+use crate::etcd::quota::Permit;
 
 /// How much of a refused body is read and dropped, so that the client sees the refusal. Most clients of
 /// the JSON API send everything before they read.
@@ -34,7 +34,7 @@ pub(super) struct Requests {
     buffer: BytesMut,
     scanner: json::Scanner,
     /// The memory of the buffer, and then of the message that was read from it.
-    memory: Option<Place>,
+    memory: Option<Permit>,
 }
 
 impl Requests {

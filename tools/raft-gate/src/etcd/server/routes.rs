@@ -299,7 +299,8 @@ async fn keep_alive(Exchange { call, requests, answers }: Exchange) -> Response 
 
 async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
     if answers.protocol == Protocol::Grpc {
-        return answer_all(answers, call.watch(requests.all())).await;
+        let responses = call.serve_watches(Protocol::Grpc, requests.all(), answers.stop());
+        return answers.all(responses);
     }
     let deadline = answers.peer.deadline();
     let first = match requests.next::<WatchRequest>().await {
@@ -315,8 +316,8 @@ async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
     // wait for a leader. Patroni has a revision, and can't abandon a watch without the head.
     let has_revision = first.create_request.as_ref().is_some_and(|it| it.start_revision != 0);
     let needs_head = has_revision && !call.requires_leader;
-    let all = call.json_watch(stream::iter([Ok(first)]).chain(requests.all()).boxed());
-    let mut all = answers.until_stop(all);
+    let requests = stream::iter([Ok(first)]).chain(requests.all()).boxed();
+    let mut all = call.serve_watches(Protocol::Json, requests, answers.stop());
     let created = match needs_head {
         true => timeout(answers.peer.shared.head_time, all.next()).await.unwrap_or_default(),
         false => all.next().await,

@@ -1,6 +1,7 @@
 //! The messages that wait for the client of a stream.
 
 use std::borrow::Cow;
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
@@ -9,7 +10,7 @@ use prost::Message as _;
 use raft_node::etcd::MAX_REQUEST_BYTES;
 use raft_node::etcd::problem::Problem;
 
-use super::index::SharedEvent;
+use super::events::SharedEvent;
 use crate::etcd::messages::{Event, ResponseHeader, WatchResponse};
 
 /// The id in messages that belong to no watch, or to all.
@@ -19,171 +20,236 @@ pub(super) const NO_WATCH: i64 = -1;
 pub(super) const MAX_OUTBOX_BYTES: usize = 2 << 20;
 
 /// The same for all outboxes of a gate together.
-pub(super) const MAX_BACKLOG_BYTES: usize = 512 << 20;
+const MAX_BACKLOG_BYTES: usize = 512 << 20;
 
 /// As in etcd, a fragment is shorter than this, unless it has only one event.
 const MAX_FRAGMENT_BYTES: usize = MAX_REQUEST_BYTES + (512 << 10);
 
-/// The most that the tag and the length of an event add to it.
+/// The most that protobuf's tag and length add to an event.
 const EVENT_PREFIX_BYTES: usize = 6;
 
-pub(super) struct Message {
+/// What a client is told. It shares its events with other messages until the client reads it.
+pub struct Message {
+    /// The id by which the client knows the watch, or [`NO_WATCH`].
     pub(super) id: i64,
+    /// The revision for the header.
     pub(super) revision: u64,
-    pub(super) body: Body,
+    pub(super) content: Content,
 }
 
-pub(super) enum Body {
+pub(super) enum Content {
     Created,
     /// The watch wasn't created, for this reason.
     Refused(Cow<'static, str>),
-    /// Whole revisions.
+    /// All events of some revisions, with the options of their watch.
     Events {
         events: Vec<Arc<SharedEvent>>,
         prev_kv: bool,
         fragment: bool,
     },
+    /// The watch has got all events up to the message's revision. With [`NO_WATCH`], all watches have.
     Progress,
-    Canceled(End),
-    /// It ends the stream.
+    Canceled(Cancellation),
+    /// The error that ends the stream.
     Failed(Problem),
 }
 
-/// Why a watch has ended. The default says that its client has asked for that.
-#[derive(Clone, Default)]
-pub(super) struct End {
-    /// Unless it is 0, the client has to read the keys again.
+/// Why a watch has ended.
+pub(super) struct Cancellation {
+    /// Unless it is 0, the history begins at this revision, and the client has to read the keys again.
     pub(super) compact_revision: u64,
     pub(super) reason: Cow<'static, str>,
 }
 
-/// The bytes of the messages that wait in all outboxes of a gate, or that their readers still hold.
-#[derive(Default)]
-pub(super) struct Backlog(pub(super) AtomicUsize);
+impl Cancellation {
+    /// The client has asked for it.
+    pub(super) const REQUESTED: Cancellation = Cancellation::because(Cow::Borrowed(""));
 
-impl Backlog {
-    pub(super) fn is_full(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= MAX_BACKLOG_BYTES
+    pub(super) const fn because(reason: Cow<'static, str>) -> Cancellation {
+        Cancellation { compact_revision: 0, reason }
+    }
+
+    pub(super) const fn compacted(compact_revision: u64) -> Cancellation {
+        Cancellation { compact_revision, reason: Cow::Borrowed("") }
     }
 }
 
-#[derive(Default)]
+/// Counts the messages that wait in all outboxes of a gate, or that their readers still hold.
+pub struct Backlog {
+    bytes: AtomicUsize,
+    max_bytes: usize,
+    max_outbox_bytes: usize,
+}
+
+impl Default for Backlog {
+    fn default() -> Backlog {
+        Backlog::new(MAX_BACKLOG_BYTES, MAX_OUTBOX_BYTES)
+    }
+}
+
+impl Backlog {
+    /// An empty backlog, with the limits for all outboxes together and for each.
+    pub fn new(max_bytes: usize, max_outbox_bytes: usize) -> Backlog {
+        Backlog { bytes: AtomicUsize::new(0), max_bytes, max_outbox_bytes }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes() >= self.max_bytes
+    }
+
+    fn add(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn subtract(&self, bytes: usize) {
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
 pub(super) struct Outbox {
     messages: Vec<Message>,
     bytes: usize,
-    /// What the reader has taken last. It has passed that on when it comes again.
+    /// The size of the messages that the reader has taken last. It has sent them when it comes again.
     taken_bytes: usize,
     backlog: Arc<Backlog>,
-    /// It waits for a message.
+    /// The reader, while it waits for a message.
     reader: Option<Waker>,
-    /// It waits for room, before it takes further requests.
-    writer: Option<Waker>,
+    /// The request task, while it waits for room.
+    request_task: Option<Waker>,
 }
 
 impl Outbox {
     pub(super) fn new(backlog: Arc<Backlog>) -> Outbox {
-        let (messages, bytes, taken_bytes, reader, writer) = Default::default();
-        Outbox { messages, bytes, taken_bytes, backlog, reader, writer }
-    }
-
-    /// A reader that waits always gets one message, so streams that aren't read can't starve it.
-    pub(super) fn is_full(&self) -> bool {
-        self.bytes >= MAX_OUTBOX_BYTES || self.reader.is_none() && self.backlog.is_full()
-    }
-
-    pub(super) fn push(&mut self, message: Message) {
-        let mut bytes = size_of::<Message>();
-        if let Body::Events { events, .. } = &message.body {
-            bytes += events.iter().map(|event| event.bytes).sum::<usize>();
+        Outbox {
+            messages: Vec::new(),
+            bytes: 0,
+            taken_bytes: 0,
+            backlog,
+            reader: None,
+            request_task: None,
         }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        // A reader that waits always gets one message, so streams that aren't read can't starve it.
+        let is_gate_full = self.backlog.is_full() && self.reader.is_none();
+        is_gate_full || self.bytes >= self.backlog.max_outbox_bytes
+    }
+
+    /// Takes the message even if the outbox is full. Callers with events check that first.
+    pub(super) fn push(&mut self, message: Message) {
+        let bytes = message.bytes();
         self.bytes += bytes;
-        self.backlog.0.fetch_add(bytes, Ordering::Relaxed);
+        self.backlog.add(bytes);
         self.messages.push(message);
-        self.reader.take().into_iter().for_each(Waker::wake);
+        wake(&mut self.reader);
     }
 
     /// Takes all messages. That may make room even if there are none.
     pub(super) fn poll_take(&mut self, waker: &Waker) -> Poll<Vec<Message>> {
-        self.backlog.0.fetch_sub(self.taken_bytes, Ordering::Relaxed);
-        self.taken_bytes = std::mem::take(&mut self.bytes);
-        self.writer.take().into_iter().for_each(Waker::wake);
+        self.backlog.subtract(self.taken_bytes);
+        self.taken_bytes = take(&mut self.bytes);
+        wake(&mut self.request_task);
         if self.messages.is_empty() {
             self.reader = Some(waker.clone());
             return Poll::Pending;
         }
-        Poll::Ready(std::mem::take(&mut self.messages))
+        Poll::Ready(take(&mut self.messages))
     }
 
     pub(super) fn poll_room(&mut self, waker: &Waker) -> Poll<()> {
         if !self.is_full() {
             return Poll::Ready(());
         }
-        self.writer = Some(waker.clone());
+        self.request_task = Some(waker.clone());
         Poll::Pending
     }
 }
 
 impl Drop for Outbox {
     fn drop(&mut self) {
-        self.backlog.0.fetch_sub(self.bytes + self.taken_bytes, Ordering::Relaxed);
+        self.backlog.subtract(self.bytes + self.taken_bytes);
+    }
+}
+
+/// Wakes a task, if it waits.
+pub(super) fn wake(task: &mut Option<Waker>) {
+    if let Some(waker) = task.take() {
+        waker.wake();
     }
 }
 
 impl Message {
+    pub(super) fn is_failure(&self) -> bool {
+        matches!(self.content, Content::Failed(_))
+    }
+
+    /// What it takes in memory, if no other message shares its events.
+    fn bytes(&self) -> usize {
+        let event_bytes: usize = match &self.content {
+            Content::Events { events, .. } => events.iter().map(|event| event.bytes).sum(),
+            _ => 0,
+        };
+        size_of::<Message>() + event_bytes
+    }
+
     /// The message as the client gets it: one response, or its fragments.
-    pub(super) fn responses(
-        self,
-        header: Option<ResponseHeader>,
-    ) -> Vec<Result<WatchResponse, Problem>> {
+    pub fn responses(self, header: Option<ResponseHeader>) -> Vec<Result<WatchResponse, Problem>> {
         let revision = self.revision.cast_signed();
         let header = header.map(|header| ResponseHeader { revision, ..header });
         let mut response = WatchResponse { header, watch_id: self.id, ..WatchResponse::default() };
-        match self.body {
-            Body::Created => response.created = true,
-            Body::Refused(reason) => {
-                (response.created, response.canceled) = (true, true);
+        match self.content {
+            Content::Created => response.created = true,
+            // In etcd, a refused watch is created and canceled in one response.
+            Content::Refused(reason) => {
+                response.created = true;
+                response.canceled = true;
                 response.cancel_reason = reason.into_owned();
             }
-            Body::Events { events, prev_kv, fragment } => {
-                let event = |shared: &Arc<SharedEvent>| Event {
+            Content::Events { events, prev_kv, fragment } => {
+                let events = events.iter().map(|shared| Event {
                     r#type: shared.event.r#type,
                     kv: shared.event.kv.clone(),
-                    prev_kv: shared.event.prev_kv.as_ref().filter(|_| prev_kv).cloned(),
-                };
+                    // Another watch of the same poll may have asked for it.
+                    prev_kv: if prev_kv { shared.event.prev_kv.clone() } else { None },
+                });
                 if fragment {
-                    return fragments(response, events.iter().map(event));
+                    return fragments(response, events).into_iter().map(Ok).collect();
                 }
-                response.events = events.iter().map(event).collect();
+                response.events = events.collect();
             }
-            Body::Progress => {}
-            Body::Canceled(End { compact_revision, reason }) => {
+            Content::Progress => {}
+            Content::Canceled(Cancellation { compact_revision, reason }) => {
                 response.canceled = true;
                 response.compact_revision = compact_revision.cast_signed();
                 response.cancel_reason = reason.into_owned();
             }
-            Body::Failed(problem) => return vec![Err(problem)],
+            Content::Failed(problem) => return vec![Err(problem)],
         }
         vec![Ok(response)]
     }
 }
 
-fn fragments(
-    empty: WatchResponse,
-    events: impl Iterator<Item = Event>,
-) -> Vec<Result<WatchResponse, Problem>> {
-    let mut last = WatchResponse { fragment: true, ..empty };
-    let room = MAX_FRAGMENT_BYTES - last.encoded_len();
-    let (mut all, mut bytes) = (Vec::new(), 0);
+/// Spreads events over copies of an empty response. All but the last are marked as `fragment`.
+fn fragments(empty: WatchResponse, events: impl Iterator<Item = Event>) -> Vec<WatchResponse> {
+    let marked = WatchResponse { fragment: true, ..empty.clone() };
+    let room_bytes = MAX_FRAGMENT_BYTES - marked.encoded_len();
+    let mut responses = Vec::new();
+    let mut gathered = Vec::new();
+    let mut gathered_bytes = 0;
     for event in events {
-        let more = event.encoded_len() + EVENT_PREFIX_BYTES;
-        if bytes > 0 && bytes + more >= room {
-            let events = std::mem::take(&mut last.events);
-            all.push(Ok(WatchResponse { events, ..last.clone() }));
-            bytes = 0;
+        let event_bytes = event.encoded_len() + EVENT_PREFIX_BYTES;
+        if !gathered.is_empty() && gathered_bytes + event_bytes >= room_bytes {
+            responses.push(WatchResponse { events: take(&mut gathered), ..marked.clone() });
+            gathered_bytes = 0;
         }
-        bytes += more;
-        last.events.push(event);
+        gathered.push(event);
+        gathered_bytes += event_bytes;
     }
-    all.push(Ok(WatchResponse { fragment: false, ..last }));
-    all
+    responses.push(WatchResponse { events: gathered, ..empty });
+    responses
 }

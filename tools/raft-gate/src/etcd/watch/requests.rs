@@ -1,19 +1,19 @@
-//! The task that answers the requests of a stream.
+//! The task that answers the requests of a stream: to create a watch, to cancel one, or to tell progress.
 
 use std::borrow::Cow;
 use std::future::poll_fn;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt};
 use raft_node::etcd::Span;
 use raft_node::etcd::problem::{BUSY, Code, FUTURE_REVISION, NO_LEADER, Problem};
 use tokio::time::sleep;
 
-use super::feed::{EMPTY_RANGE, Feed};
-use super::index::{Keys, Serial};
-use super::outbox::{Body, End, NO_WATCH};
-use super::worker::check;
+use super::feed::{EMPTY_RANGE, Feed, Serial};
+use super::keys::Keys;
+use super::outbox::{Cancellation, Content, NO_WATCH};
+use super::worker::check_access;
 use super::{SharedFeed, lock};
 use crate::etcd::api::{Call, Messages, Protocol};
 use crate::etcd::failure::{RETRY_PAUSE, is_transient};
@@ -22,19 +22,33 @@ use crate::etcd::messages::{ResponseHeader, WatchCreateRequest, WatchRequest};
 /// The most requests of a stream for which the cluster is asked at a time.
 const MAX_PIPELINED: usize = 256;
 
-pub(super) struct Requests {
-    pub(super) call: Call,
-    pub(super) protocol: Protocol,
-    pub(super) stream: Serial,
-    pub(super) has_answered: bool,
+pub(super) struct RequestTask {
+    call: Call,
+    protocol: Protocol,
+    stream: Serial,
+    /// Whether it has answered the first request.
+    has_answered: bool,
 }
 
-impl Requests {
-    /// Answers the requests in their order.
-    pub(super) async fn serve(mut self, feed: SharedFeed, requests: Messages<WatchRequest>) {
-        if let Err(problem) = self.answer_all(&feed, requests).await {
-            lock(&feed).tell(self.stream, NO_WATCH, Body::Failed(problem));
-        }
+impl RequestTask {
+    pub(super) fn new(call: Call, protocol: Protocol, stream: Serial) -> RequestTask {
+        RequestTask { call, protocol, stream, has_answered: false }
+    }
+
+    /// Answers the requests in their order, and ends the stream at an error or at `stop`.
+    pub(super) async fn serve(
+        mut self,
+        feed: SharedFeed,
+        requests: Messages<WatchRequest>,
+        stop: impl Future<Output = Problem>,
+    ) {
+        let problem = tokio::select! {
+            biased;
+            problem = stop => problem,
+            // After the client's last request, only `stop` is left to wait for.
+            Err(problem) = self.answer_all(&feed, requests) => problem,
+        };
+        lock(&feed).end_stream(self.stream, problem);
     }
 
     async fn answer_all(
@@ -42,14 +56,17 @@ impl Requests {
         feed: &SharedFeed,
         requests: Messages<WatchRequest>,
     ) -> Result<(), Problem> {
-        let mut chunks = requests.map(|it| it.map(with_key)).ready_chunks(MAX_PIPELINED);
+        let mut chunks = requests.map_ok(with_lowest_key_if_empty).ready_chunks(MAX_PIPELINED);
         while let Some(chunk) = chunks.next().await {
-            let mut rest = &chunk[..];
-            while !rest.is_empty() {
+            let mut unanswered = &chunk[..];
+            while !unanswered.is_empty() {
+                // A client that doesn't read must not be able to pile up answers.
                 poll_fn(|context| lock(feed).poll_room(self.stream, context.waker())).await;
-                let checks = join_all(rest.iter().map(|it| prepare(&self.call, it))).await;
-                rest = &rest[self.answer_some(&mut lock(feed), rest, checks)?..];
-                if !rest.is_empty() {
+                let checks = unanswered.iter().map(|request| check_for(&self.call, request));
+                let checks = join_all(checks).await;
+                let answered = self.answer_some(&mut lock(feed), unanswered, checks)?;
+                unanswered = &unanswered[answered..];
+                if !unanswered.is_empty() {
                     sleep(RETRY_PAUSE).await;
                 }
             }
@@ -64,16 +81,16 @@ impl Requests {
         requests: &[Result<WatchRequest, Problem>],
         checks: Vec<Result<ResponseHeader, Problem>>,
     ) -> Result<usize, Problem> {
-        for (count, (request, check)) in requests.iter().zip(checks).enumerate() {
+        for (answered, (request, check)) in requests.iter().zip(checks).enumerate() {
             let request = request.as_ref().map_err(Problem::clone)?;
             let revision = match check {
                 Err(problem) if problem.is_outage() && self.call.requires_leader => {
                     return Err(NO_LEADER);
                 }
-                Err(problem) if is_transient(&problem) => return Ok(count),
+                Err(problem) if is_transient(&problem) => return Ok(answered),
                 Err(problem) => Err(problem),
                 Ok(header) => {
-                    feed.saw(header.revision.cast_unsigned(), header.raft_term);
+                    feed.note_header(&header);
                     Ok(header.revision.cast_unsigned())
                 }
             };
@@ -89,66 +106,83 @@ impl Requests {
         Ok(requests.len())
     }
 
+    /// `checked` is the revision at which the user could read the keys. An error ends the stream.
     fn create(
         &self,
         feed: &mut Feed,
         request: &WatchCreateRequest,
-        revision: Result<u64, Problem>,
+        checked: Result<u64, Problem>,
     ) -> Result<(), Problem> {
-        let (is_json, place) =
-            (self.protocol == Protocol::Json, self.call.api.watches.places.take());
-        // Over JSON, the status of the answer tells whether the first watch is refused.
-        let has_status = is_json && !self.has_answered;
-        match revision {
-            Err(problem) if has_status => return Err(problem),
-            Ok(_) if has_status && place.is_none() => return Err(BUSY),
+        if self.protocol == Protocol::Json && !self.has_answered {
+            return self.create_first_in_json(feed, request, checked?);
+        }
+        let api = &self.call.api;
+        match checked {
+            Ok(revision) => feed.create(self.stream, request, revision, api.watches.quota.take()),
             Err(problem) => {
-                self.call.api.note_refusal(&self.call.user, self.call.address, &problem);
-                feed.tell(self.stream, NO_WATCH, Body::Refused(reason_of(problem)));
+                api.note_refusal(&self.call.user, self.call.address, &problem);
+                feed.tell(self.stream, NO_WATCH, Content::Refused(reason_of(problem)));
             }
-            Ok(revision) => match end_at_once(request, revision).filter(|_| has_status) {
-                Some(end) => {
-                    feed.tell(self.stream, request.watch_id, Body::Created);
-                    feed.tell(self.stream, request.watch_id, Body::Canceled(end));
-                }
-                None => feed.create(self.stream, request, revision, place),
-            },
+        }
+        Ok(())
+    }
+
+    /// Over JSON, the first watch decides the HTTP status, so its refusal is an error of the stream.
+    fn create_first_in_json(
+        &self,
+        feed: &mut Feed,
+        request: &WatchCreateRequest,
+        revision: u64,
+    ) -> Result<(), Problem> {
+        let permit = self.call.api.watches.quota.take().ok_or(BUSY)?;
+        match immediate_cancellation(request, revision) {
+            Some(cancellation) => {
+                feed.tell(self.stream, request.watch_id, Content::Created);
+                feed.tell(self.stream, request.watch_id, Content::Canceled(cancellation));
+            }
+            None => feed.create(self.stream, request, revision, Some(permit)),
         }
         Ok(())
     }
 }
 
 /// As in etcd, an empty key means the lowest one.
-fn with_key(mut request: WatchRequest) -> WatchRequest {
-    if let Some(create) = request.create_request.as_mut().filter(|it| it.key.is_empty()) {
+fn with_lowest_key_if_empty(mut request: WatchRequest) -> WatchRequest {
+    if let Some(create) = &mut request.create_request
+        && create.key.is_empty()
+    {
         create.key = Bytes::from_static(&[0]);
     }
     request
 }
 
-/// Asks the cluster what the answer to a request needs.
-async fn prepare(
+/// Asks the cluster what the answer to a request needs: the current revision, and for a new watch
+/// whether the user may read its keys.
+async fn check_for(
     call: &Call,
     request: &Result<WatchRequest, Problem>,
 ) -> Result<ResponseHeader, Problem> {
     match request {
         Ok(WatchRequest { create_request: Some(create), .. }) => {
-            let (key, range_end) = (create.key.clone(), create.range_end.clone());
-            check(call, Some(Span { key, range_end })).await
+            let span = Span { key: create.key.clone(), range_end: create.range_end.clone() };
+            check_access(call, Some(span)).await
         }
-        Ok(WatchRequest { progress_request: Some(_), .. }) => check(call, None).await,
+        Ok(WatchRequest { progress_request: Some(_), .. }) => check_access(call, None).await,
+        // A cancellation and a malformed request need nothing.
         _ => Ok(ResponseHeader::default()),
     }
 }
 
 /// Why the first watch of a JSON client ends as soon as it is created, if it does.
-fn end_at_once(request: &WatchCreateRequest, revision: u64) -> Option<End> {
+fn immediate_cancellation(request: &WatchCreateRequest, revision: u64) -> Option<Cancellation> {
     if Keys::of(&request.key, &request.range_end).is_none() {
-        return Some(End { compact_revision: 0, reason: EMPTY_RANGE.into() });
+        return Some(Cancellation::because(EMPTY_RANGE.into()));
     }
-    // The client knows it from before the cluster was restored from a backup, and would miss changes.
-    let is_future = request.start_revision.max(0).cast_unsigned() > revision + 1;
-    is_future.then(|| End { compact_revision: revision + 1, reason: FUTURE_REVISION.text })
+    // The client knows a future revision from before the cluster was restored from a backup. If the
+    // watch waited for it, the client would miss changes.
+    let next = revision + 1;
+    let is_future = request.start_revision.max(0).cast_unsigned() > next;
+    is_future.then_some(Cancellation { compact_revision: next, reason: FUTURE_REVISION.text })
 }
 
 /// The reason of a refusal as etcd writes it. By this text the Go client knows to log in again.

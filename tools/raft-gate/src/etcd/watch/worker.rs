@@ -1,4 +1,4 @@
-//! The task that asks the cluster for a feed.
+//! The task that sends a feed's questions to the cluster. It has the sockets and the clock, and no rules.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -8,52 +8,52 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
 use raft_node::client::{Ask, AsyncClient};
 use raft_node::etcd::problem::Problem;
-use raft_node::etcd::{self, Changes, Request, Span};
+use raft_node::etcd::{self, Changes, Span};
+use raft_node::model::Time;
 use raft_node::wire::ReplyBody;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
-use super::feed::{Job, Outcome, Question};
+use super::feed::{Job, Outcome, Question, access_check};
 use super::{SharedFeed, lock};
 use crate::etcd::api::Call;
-use crate::etcd::failure::{RETRY_PAUSE, is_transient, unreadable};
-use crate::etcd::messages::{RangeRequest, RequestOp, ResponseHeader, TxnRequest};
+use crate::etcd::failure::{RETRY_PAUSE, unreadable};
+use crate::etcd::messages::ResponseHeader;
 
-/// `QUIET_TICKS` of these are a minute.
-const TICK: Duration = Duration::from_secs(10);
+/// How often a worker with a connection checks whether its feed still has streams. It doesn't leave with
+/// the last stream, because a client that waits for a lock opens a new one each time.
+const LINGER: Duration = Duration::from_secs(10);
 
-/// The most checks of a job that are under way at a time.
+/// The most access checks of a job that are in flight at a time.
 const MAX_CHECKS: usize = 64;
 
 /// Does the jobs of the user's feed until that has no streams.
 pub(super) async fn work(call: Call, feed: SharedFeed) {
+    let started = Instant::now();
+    // The first poll creates it.
     let client = OnceCell::new();
     let mut jobs = FuturesUnordered::new();
-    let mut ticks = interval_at(Instant::now() + TICK, TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut is_tick_due = false;
+    let mut linger = interval_at(started + LINGER, LINGER);
+    linger.set_missed_tick_behavior(MissedTickBehavior::Delay);
     poll_fn(|context| {
         loop {
             while let Some(job) = lock(&feed).next_job(context.waker()) {
                 jobs.push(run(&call, &client, job));
             }
-            let has_ticked = ticks.poll_tick(context).is_ready();
-            is_tick_due |= has_ticked;
-            // The connection stays for a while: a client that waits for a lock opens a stream each time.
-            if (has_ticked || !client.initialized()) && call.api.watches.retire(&call.user) {
-                return Poll::Ready(());
+            let has_lingered = linger.poll_tick(context).is_ready();
+            if has_lingered || !client.initialized() {
+                let is_retired = call.api.watches.retire(&call.user);
+                if is_retired {
+                    return Poll::Ready(());
+                }
             }
-            let (job, outcome) = match jobs.poll_next_unpin(context) {
-                Poll::Ready(Some(done)) => done,
-                _ if has_ticked => continue,
+            match jobs.poll_next_unpin(context) {
+                Poll::Ready(Some((job, outcome))) => {
+                    lock(&feed).finish(job, outcome, Time::ZERO + started.elapsed());
+                }
+                // The timer wakes this task again only if it is polled after its tick.
+                _ if has_lingered => {}
                 _ => return Poll::Pending,
-            };
-            let mut feed = lock(&feed);
-            // Only a leader's answer vouches for the term in a notification.
-            let has_leader = matches!(outcome, Outcome::Polled(Ok(_)));
-            feed.finish(job, outcome);
-            if has_leader && std::mem::take(&mut is_tick_due) {
-                feed.tick();
             }
         }
     })
@@ -65,16 +65,11 @@ async fn run(call: &Call, client: &OnceCell<AsyncClient>, job: Job) -> (Job, Out
     let outcome = match &job.question {
         Question::Poll(request) => Outcome::Polled(poll(call, client, request).await),
         Question::Check(spans) => {
-            let checks = stream::iter(spans.clone()).map(|span| check(call, Some(span)));
-            let revisions = checks.buffered(MAX_CHECKS).map(|it| Ok(it?.revision.cast_unsigned()));
-            Outcome::Checked(revisions.collect().await)
+            let checks = stream::iter(spans.clone()).map(|span| check_access(call, Some(span)));
+            Outcome::Checked(checks.buffered(MAX_CHECKS).collect().await)
         }
     };
-    let must_pause = match &outcome {
-        Outcome::Polled(result) => result.as_ref().is_err_and(is_transient),
-        Outcome::Checked(results) => results.iter().any(|it| it.as_ref().is_err_and(is_transient)),
-    };
-    if must_pause {
+    if outcome.needs_pause() {
         sleep(RETRY_PAUSE).await;
     }
     (job, outcome)
@@ -86,21 +81,16 @@ async fn poll(
     request: &etcd::Poll,
 ) -> Result<Changes, Problem> {
     let client = client.get_or_try_init(|| call.own_client()).await?;
-    let reply = client.ask(Ask::poll(request)).await;
-    let changes = match reply.map_err(|failure| call.problem(failure))? {
-        ReplyBody::Answer { answer, .. } => Changes::decode(answer).ok(),
-        _ => None,
-    };
-    changes.ok_or_else(unreadable)
+    let reply = client.ask(Ask::poll(request)).await.map_err(|failure| call.problem(failure))?;
+    let ReplyBody::Answer { answer, .. } = reply else { return Err(unreadable()) };
+    Changes::decode(answer).map_err(|_| unreadable())
 }
 
-/// Reads the current revision and term. With a span, it fails unless the user may read those keys.
-pub(super) async fn check(call: &Call, span: Option<Span>) -> Result<ResponseHeader, Problem> {
-    let count = span.map(|Span { key, range_end }| {
-        let range = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-        RequestOp { request_range: Some(range), ..RequestOp::default() }
-    });
-    let txn = TxnRequest { success: Vec::from_iter(count), ..TxnRequest::default() };
-    let answer = call.execute(Request { txn: Some(txn), ..Request::default() }).await?;
-    Ok(answer.checked()?.header.unwrap_or_default())
+/// Sends an [`access_check`], and returns the header of its answer.
+pub(super) async fn check_access(
+    call: &Call,
+    span: Option<Span>,
+) -> Result<ResponseHeader, Problem> {
+    let answer = call.execute(access_check(span)).await?;
+    Ok(answer.header.unwrap_or_default())
 }

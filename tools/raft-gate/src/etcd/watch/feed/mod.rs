@@ -2,11 +2,23 @@
 //!
 //! A watch is a position in the log. If it is *in step*, it gets its events from the one poll with which
 //! the feed follows the leader. It is *behind* if it begins in the past, if its client reads too slowly,
-//! or if rights have changed. Then [jobs] of its stream bring it in step again.
+//! or if rights have changed. Then jobs of its stream bring it in step again.
+//!
+//! ```text
+//! revisions   ... 17 18 19 20 21 22 23 24 25 26 ...
+//!                    ^              ^        ^
+//!                    |              |        a watch that begins in the future: in step
+//!                    |              `Feed::next`, where all other watches in step are
+//!                    a watch that is behind
+//! ```
 
+mod creation;
+mod delivery;
 mod jobs;
 #[cfg(test)]
 mod model;
+mod notifications;
+mod progress;
 #[cfg(test)]
 mod tests;
 
@@ -14,30 +26,36 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use raft_node::etcd::problem::{BUSY, COMPACTED, NO_LEADER};
+use raft_node::etcd::problem::Problem;
 
-pub(super) use self::jobs::{Job, Outcome, Question};
-use super::cover::Cover;
-use super::index::{Index, Keys, Serial, revision_of};
-use super::outbox::{Backlog, Body, End, Message, NO_WATCH, Outbox};
-use crate::etcd::messages::{Event, EventType, Filter, WatchCreateRequest};
-use crate::etcd::places::Place;
+pub(super) use self::creation::EMPTY_RANGE;
+pub use self::jobs::{Job, Outcome, Question, access_check};
+use self::notifications::Notifier;
+use self::progress::ProgressRequests;
+use super::coverage::Coverage;
+use super::keys::Keys;
+use super::outbox::{Backlog, Cancellation, Content, Message, NO_WATCH, Outbox, wake};
+use super::tree::WatchTree;
+use crate::etcd::messages::ResponseHeader;
+use crate::etcd::quota::Permit;
 
-/// A watch with `progress_notify` is told its progress after this many ticks without a message.
-pub(super) const QUIET_TICKS: u8 = 6;
+/// Identifies a watch or a stream within its feed. Unlike the id that a client knows, it is never used
+/// again.
+pub type Serial = u64;
 
-pub(super) const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-
+/// The streams and watches of one user.
+///
+/// No message depends on the order of the hash maps, so the simulator can repeat a run.
 #[derive(Default)]
-pub(super) struct Feed {
+pub struct Feed {
     streams: HashMap<Serial, Stream>,
     watches: HashMap<Serial, Watch>,
     last_serial: Serial,
     backlog: Arc<Backlog>,
     /// The watches that are in step.
-    index: Index,
-    cover: Cover,
+    tree: WatchTree,
+    coverage: Coverage,
+    notifier: Notifier,
     /// The watches that are in step have all events before this revision.
     next: u64,
     /// The highest revision and term that the cluster has told.
@@ -45,92 +63,89 @@ pub(super) struct Feed {
     term: u64,
     /// No later revision is known to have changed users or roles.
     rights_since: u64,
-    /// Whether the poll that follows the leader is under way.
+    /// Whether the poll that follows the leader is in flight.
     is_following: bool,
-    /// The streams that wait for a job, and how many have one.
-    waiting: VecDeque<Serial>,
-    jobs: usize,
-    /// The streams that wait for progress.
-    asking: BTreeSet<Serial>,
-    /// It waits for a job.
+    /// The streams that wait for a job to catch up, and how many have one.
+    awaiting_job: VecDeque<Serial>,
+    catch_up_jobs: usize,
+    /// The streams with an unanswered request for progress.
+    awaiting_progress: BTreeSet<Serial>,
+    /// The worker, while it waits for a job.
     worker: Option<Waker>,
 }
 
-#[derive(Default)]
 struct Stream {
+    /// Whether its client prefers an error to waiting for a leader.
     requires_leader: bool,
     outbox: Outbox,
+    /// Its watches, by the ids that its client knows.
     ids: HashMap<i64, Serial>,
+    /// Where the search for an unused id goes on.
     next_id: i64,
-    /// Each watch is in one of these, with its `next`.
+    /// Each watch is in one of these, as its `next` and its serial.
     in_step: BTreeSet<(u64, Serial)>,
     behind: BTreeSet<(u64, Serial)>,
     /// Whether it has a job, or waits for one.
     is_scheduled: bool,
-    /// The revisions of the first and the last request for progress that have no answer yet.
-    progress: Option<(u64, u64)>,
+    progress_requests: Option<ProgressRequests>,
 }
 
 struct Watch {
     stream: Serial,
     id: i64,
     keys: Keys,
-    /// The first revision that it still needs. In step, that is at least the feed's `next`, and this
-    /// field isn't updated.
+    /// The first revision that it still needs. While it is in step, this field isn't updated, and the
+    /// feed's `next` counts if that is higher.
     next: u64,
     /// The latest revision at which the user was found to have the right to read the keys.
     checked: u64,
-    no_put: bool,
-    no_delete: bool,
+    /// The options of its request.
+    wants_puts: bool,
+    wants_deletions: bool,
     prev_kv: bool,
     fragment: bool,
-    /// The ticks since its last message, if it wants to be told its progress.
-    quiet_ticks: Option<u8>,
-    _place: Place,
-}
-
-impl Watch {
-    fn wants(&self, event: &Event) -> bool {
-        let is_put = event.r#type() == EventType::Put;
-        revision_of(event) >= self.next && !if is_put { self.no_put } else { self.no_delete }
-    }
-}
-
-impl Stream {
-    fn unused_id(&mut self) -> i64 {
-        while self.ids.contains_key(&self.next_id) {
-            self.next_id += 1;
-        }
-        self.next_id += 1;
-        self.next_id - 1
-    }
-
-    /// The revision up to which all watches have their events, unless one of them is further. A client
-    /// resumes after that revision, and would get events twice, or some from before its start.
-    fn common_revision(&self, next: u64) -> Option<u64> {
-        let is_common = self.behind.is_empty() && self.in_step.last()?.0 <= next;
-        is_common.then(|| next - 1)
-    }
+    _permit: Permit,
 }
 
 impl Feed {
-    pub(super) fn new(backlog: Arc<Backlog>) -> Feed {
+    /// A feed without streams. It shares the backlog with the other feeds of the gate.
+    pub fn new(backlog: Arc<Backlog>) -> Feed {
         Feed { backlog, ..Feed::default() }
     }
 
-    pub(super) fn open(&mut self, requires_leader: bool) -> Serial {
-        self.last_serial += 1;
-        let outbox = Outbox::new(Arc::clone(&self.backlog));
-        self.streams
-            .insert(self.last_serial, Stream { requires_leader, outbox, ..Stream::default() });
-        self.last_serial
+    /// Opens a stream. With `requires_leader`, an outage of the cluster ends it.
+    pub fn open(&mut self, requires_leader: bool) -> Serial {
+        let stream = Stream {
+            requires_leader,
+            outbox: Outbox::new(Arc::clone(&self.backlog)),
+            ids: HashMap::new(),
+            next_id: 0,
+            in_step: BTreeSet::new(),
+            behind: BTreeSet::new(),
+            is_scheduled: false,
+            progress_requests: None,
+        };
+        let serial = self.new_serial();
+        self.streams.insert(serial, stream);
+        serial
     }
 
-    pub(super) fn close(&mut self, stream: Serial) {
-        let watches = self.streams.remove(&stream).map(|stream| stream.ids).unwrap_or_default();
-        watches.into_values().for_each(|watch| drop(self.remove(watch)));
-        self.asking.remove(&stream);
-        self.wake_worker();
+    /// Sends a stream its last messages: how far its watches have got, and then this error.
+    pub fn end_stream(&mut self, stream: Serial, problem: Problem) {
+        self.notify_at_end(stream);
+        self.tell(stream, NO_WATCH, Content::Failed(problem));
+    }
+
+    /// Removes a stream whose client has left, with its watches.
+    pub fn close(&mut self, serial: Serial) {
+        if let Some(stream) = self.streams.remove(&serial) {
+            for watch in stream.ids.into_values() {
+                self.remove_watch(watch);
+            }
+        }
+        self.awaiting_progress.remove(&serial);
+        // The worker may retire the feed now.
+        wake(&mut self.worker);
     }
 
     pub(super) fn has_streams(&self) -> bool {
@@ -141,151 +156,79 @@ impl Feed {
         self.term
     }
 
-    /// Notes what the header of an answer of the cluster has told.
-    pub(super) fn saw(&mut self, revision: u64, term: u64) {
-        (self.revision, self.term) = (self.revision.max(revision), self.term.max(term));
+    /// Notes the revision and the term of an answer of the cluster.
+    pub fn note_header(&mut self, header: &ResponseHeader) {
+        self.revision = self.revision.max(header.revision.cast_unsigned());
+        self.term = self.term.max(header.raft_term);
     }
 
-    /// Answers a request for a watch. Since the request, the user could read its keys at `revision`.
-    pub(super) fn create(
-        &mut self,
-        stream: Serial,
-        request: &WatchCreateRequest,
-        revision: u64,
-        place: Option<Place>,
-    ) {
-        let Some(owner) = self.streams.get_mut(&stream) else { return };
-        let is_duplicate = request.watch_id != 0 && owner.ids.contains_key(&request.watch_id);
-        let admitted = match (Keys::of(&request.key, &request.range_end), place) {
-            _ if request.start_revision < 0 => Err(COMPACTED.text),
-            (None, _) => Err(EMPTY_RANGE.into()),
-            _ if is_duplicate => Err(DUPLICATE_ID.into()),
-            (_, None) => Err(BUSY.text),
-            (Some(keys), Some(place)) => Ok((keys, place)),
-        };
-        let (keys, place) = match admitted {
-            Ok(admitted) => admitted,
-            Err(reason) => return self.tell(stream, NO_WATCH, Body::Refused(reason)),
-        };
-        let id = if request.watch_id == 0 { owner.unused_id() } else { request.watch_id };
-        let next = match request.start_revision {
-            0 => revision + 1,
-            start => start.cast_unsigned(),
-        };
-        self.last_serial += 1;
-        owner.ids.insert(id, self.last_serial);
-        owner.outbox.push(Message { id, revision, body: Body::Created });
-        if self.watches.is_empty() {
-            self.next = self.next.max(revision + 1);
-        }
-        self.cover.add(&keys, request.prev_kv);
-        let watch = Watch {
-            stream,
-            id,
-            keys,
-            next,
-            checked: revision,
-            no_put: request.filters().any(|filter| filter == Filter::Noput),
-            no_delete: request.filters().any(|filter| filter == Filter::Nodelete),
-            prev_kv: request.prev_kv,
-            fragment: request.fragment,
-            quiet_ticks: request.progress_notify.then_some(0),
-            _place: place,
-        };
-        self.watches.insert(self.last_serial, watch);
-        self.move_to(self.last_serial, next);
-        if !self.is_following {
-            self.wake_worker();
+    /// Cancels the watch that the client knows by this id. As in etcd, an unknown id gets no answer.
+    pub fn cancel(&mut self, stream: Serial, id: i64) {
+        if let Some(&watch) = self.streams.get(&stream).and_then(|stream| stream.ids.get(&id)) {
+            self.end_watch(watch, Cancellation::REQUESTED);
         }
     }
 
-    /// As in etcd, an unknown id gets no answer.
-    pub(super) fn cancel(&mut self, stream: Serial, id: i64) {
-        if let Some(watch) = self.streams.get(&stream).and_then(|stream| stream.ids.get(&id)) {
-            self.end(*watch, End::default());
-        }
-    }
-
-    /// Has the stream told its progress once that has reached `revision`.
-    pub(super) fn request_progress(&mut self, stream: Serial, revision: u64) {
-        let Some(Stream { progress, .. }) = self.streams.get_mut(&stream) else { return };
-        let (first, last) = progress.unwrap_or((revision, revision));
-        *progress = Some((first, last.max(revision)));
-        self.asking.insert(stream);
-        self.attend(stream);
-    }
-
-    /// Sends a message that says nothing about events.
-    pub(super) fn tell(&mut self, stream: Serial, id: i64, body: Body) {
+    /// Sends a message whose revision promises nothing about events.
+    pub(super) fn tell(&mut self, stream: Serial, id: i64, content: Content) {
         if let Some(stream) = self.streams.get_mut(&stream) {
-            stream.outbox.push(Message { id, revision: self.revision, body });
+            stream.outbox.push(Message { id, revision: self.revision, content });
         }
     }
 
     /// Takes the messages for the client of a stream.
-    pub(super) fn poll_take(&mut self, stream: Serial, waker: &Waker) -> Poll<Vec<Message>> {
-        let Some(Stream { outbox, .. }) = self.streams.get_mut(&stream) else {
-            return Poll::Pending;
-        };
-        let messages = outbox.poll_take(waker);
-        self.attend(stream);
+    pub fn poll_take(&mut self, serial: Serial, waker: &Waker) -> Poll<Vec<Message>> {
+        let Some(stream) = self.streams.get_mut(&serial) else { return Poll::Pending };
+        let messages = stream.outbox.poll_take(waker);
+        // The outbox may have room again.
+        self.attend(serial);
         messages
     }
 
-    /// Whether a stream has room for the answers to further requests.
+    /// Waits until a stream has room for the answers to further requests.
     pub(super) fn poll_room(&mut self, stream: Serial, waker: &Waker) -> Poll<()> {
-        self.streams.get_mut(&stream).map_or(Poll::Pending, |it| it.outbox.poll_room(waker))
-    }
-
-    /// Tells the watches that have been quiet for long their progress, if they want that.
-    pub(super) fn tick(&mut self) {
-        for watch in self.watches.values_mut() {
-            let Some(ticks) = &mut watch.quiet_ticks else { continue };
-            let Some(stream) = self.streams.get_mut(&watch.stream) else { continue };
-            *ticks = ticks.saturating_add(1);
-            let is_level = watch.next <= self.next && stream.behind.is_empty();
-            if *ticks >= QUIET_TICKS && is_level && !stream.outbox.is_full() {
-                let (id, revision) = (watch.id, self.next - 1);
-                stream.outbox.push(Message { id, revision, body: Body::Progress });
-                *ticks = 0;
-            }
+        match self.streams.get_mut(&stream) {
+            Some(stream) => stream.outbox.poll_room(waker),
+            None => Poll::Pending,
         }
     }
 
-    /// Ends the streams that don't want to wait for a leader.
-    fn lose_leader(&mut self) {
-        for stream in self.streams.values_mut() {
-            if std::mem::take(&mut stream.requires_leader) {
-                let body = Body::Failed(NO_LEADER);
-                stream.outbox.push(Message { id: NO_WATCH, revision: 0, body });
-            }
-        }
+    fn new_serial(&mut self) -> Serial {
+        self.last_serial += 1;
+        self.last_serial
     }
 
-    /// These watches, in the order of their creation.
-    fn serials(&self, is_meant: impl Fn(&Watch) -> bool) -> BTreeSet<Serial> {
-        self.watches.iter().filter(|(_, it)| is_meant(it)).map(|(serial, _)| *serial).collect()
+    /// All watches, in the order of their creation.
+    fn all_watches(&self) -> Vec<Serial> {
+        let mut serials: Vec<Serial> = self.watches.keys().copied().collect();
+        serials.sort_unstable();
+        serials
     }
 
     fn is_in_step(&self, serial: Serial) -> bool {
         let Some(watch) = self.watches.get(&serial) else { return false };
-        self.streams.get(&watch.stream).is_some_and(|it| it.in_step.contains(&(watch.next, serial)))
+        let Some(stream) = self.streams.get(&watch.stream) else { return false };
+        stream.in_step.contains(&(watch.next, serial))
     }
 
     /// Notes that a watch has all events before `next`, and decides whether it is in step.
-    fn move_to(&mut self, serial: Serial, next: u64) {
+    fn advance(&mut self, serial: Serial, next: u64) {
         let Some(watch) = self.watches.get_mut(&serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
-        if stream.in_step.remove(&(watch.next, serial)) {
-            self.index.remove(&watch.keys, serial);
+        let was_in_step = stream.in_step.remove(&(watch.next, serial));
+        if was_in_step {
+            self.tree.remove(&watch.keys, serial);
         }
         stream.behind.remove(&(watch.next, serial));
         watch.next = watch.next.max(next);
-        // The poll that is under way may be older than the check, and lack what was forbidden then.
-        let is_allowed = watch.checked >= self.rights_since && watch.next > watch.checked;
-        if is_allowed && watch.next >= self.next {
+        self.notifier.note_movement();
+
+        let is_checked = watch.checked >= self.rights_since;
+        // The poll in flight may be older than the check, and lack what was forbidden before it.
+        let is_past_check = watch.next > watch.checked;
+        if is_checked && is_past_check && watch.next >= self.next {
             stream.in_step.insert((watch.next, serial));
-            self.index.insert(&watch.keys, serial);
+            self.tree.insert(&watch.keys, serial);
         } else {
             stream.behind.insert((watch.next, serial));
             let stream = watch.stream;
@@ -293,16 +236,18 @@ impl Feed {
         }
     }
 
-    fn end(&mut self, serial: Serial, end: End) {
-        let Some(Watch { stream, id, .. }) = self.remove(serial) else { return };
-        self.tell(stream, id, Body::Canceled(end));
+    fn end_watch(&mut self, serial: Serial, cancellation: Cancellation) {
+        let Some(Watch { stream, id, .. }) = self.remove_watch(serial) else { return };
+        self.tell(stream, id, Content::Canceled(cancellation));
+        // A request for progress may have waited only for this watch.
         self.attend(stream);
     }
 
-    fn remove(&mut self, serial: Serial) -> Option<Watch> {
+    fn remove_watch(&mut self, serial: Serial) -> Option<Watch> {
         let watch = self.watches.remove(&serial)?;
-        self.index.remove(&watch.keys, serial);
-        self.cover.remove(&watch.keys, watch.prev_kv);
+        self.tree.remove(&watch.keys, serial);
+        self.coverage.remove(&watch.keys, watch.prev_kv);
+        self.notifier.remove(serial);
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
             stream.ids.remove(&watch.id);
             stream.in_step.remove(&(watch.next, serial));
@@ -311,29 +256,12 @@ impl Feed {
         Some(watch)
     }
 
-    /// Does what a stream with room is waiting for, if that is possible now.
-    fn attend(&mut self, serial: Serial) {
-        let Some(stream) = self.streams.get_mut(&serial).filter(|it| !it.outbox.is_full()) else {
-            return;
-        };
-        if let Some((first, last)) = stream.progress
-            && let Some(revision) =
-                if stream.ids.is_empty() { Some(last) } else { stream.common_revision(self.next) }
-            && revision >= first
-        {
-            stream.outbox.push(Message { id: NO_WATCH, revision, body: Body::Progress });
-            stream.progress = (revision < last).then_some((last, last));
-            if stream.progress.is_none() {
-                self.asking.remove(&serial);
-            }
+    /// Does what a stream is waiting for, if its outbox has room: tells its progress, and queues it for
+    /// a job.
+    fn attend(&mut self, stream: Serial) {
+        if self.streams.get(&stream).is_some_and(|stream| !stream.outbox.is_full()) {
+            self.answer_progress_requests(stream);
+            self.schedule_catch_up(stream);
         }
-        if !stream.behind.is_empty() && !std::mem::replace(&mut stream.is_scheduled, true) {
-            self.waiting.push_back(serial);
-            self.wake_worker();
-        }
-    }
-
-    fn wake_worker(&mut self) {
-        self.worker.take().into_iter().for_each(Waker::wake);
     }
 }

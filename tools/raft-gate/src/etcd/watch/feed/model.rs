@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Wake, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::etcd::problem::{BUSY, DENIED, Problem, TIMED_OUT};
 use raft_node::etcd::{self, Changes, Span, range_of};
+use raft_node::model::Time;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -17,9 +19,9 @@ use super::{Feed, Job, Outcome, Question, Serial};
 use crate::etcd::messages::{
     Event, EventType, Filter, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
-use crate::etcd::places::Places;
-use crate::etcd::watch::index::revision_of;
-use crate::etcd::watch::outbox::MAX_BACKLOG_BYTES;
+use crate::etcd::quota::Quota;
+use crate::etcd::watch::events::revision_of;
+use crate::etcd::watch::outbox::{Backlog, MAX_OUTBOX_BYTES};
 
 const KEYS: [&[u8]; 9] = [b"\0", b"a", b"a\0", b"ab", b"b", b"ba", b"d", b"\xff", b"\xff\xff"];
 
@@ -101,7 +103,10 @@ impl Cluster {
 
     fn answer(&self, question: &Question, random: &mut StdRng, fails: bool) -> Outcome {
         let problem = if random.random() { TIMED_OUT } else { BUSY };
-        let check = |it: &Span| self.check(&it.key, &it.range_end);
+        let check = |span: &Span| {
+            let revision = self.check(&span.key, &span.range_end)?.cast_signed();
+            Ok(ResponseHeader { revision, ..ResponseHeader::default() })
+        };
         match question {
             Question::Poll(_) if fails => Outcome::Polled(Err(problem)),
             Question::Poll(poll) => {
@@ -228,7 +233,8 @@ struct World {
     random: StdRng,
     cluster: Cluster,
     feed: Feed,
-    places: Arc<Places>,
+    now: Time,
+    quota: Arc<Quota>,
     worker: Arc<Woken>,
     /// The jobs under way, with their outcomes once the cluster has answered.
     jobs: Vec<(Job, Option<Outcome>)>,
@@ -280,7 +286,7 @@ impl World {
             }
             190..270 => {
                 if let Some((request, revision)) = client.checked.pop_front() {
-                    self.feed.create(client.stream, &request, revision, self.places.take());
+                    self.feed.create(client.stream, &request, revision, self.quota.take());
                     client.sent.push_back((request, revision));
                 }
             }
@@ -290,7 +296,8 @@ impl World {
                 self.feed.cancel(client.stream, id);
             }
             310..340 => self.ask_for_progress(at),
-            340..370 => self.feed.tick(),
+            340..365 => self.now = self.now + Duration::from_secs(1),
+            365..370 => self.now = self.now + Duration::from_secs(60),
             370..373 => self.cluster.compacted = now.saturating_sub(3).max(self.cluster.compacted),
             373..376 => self.cluster.known_from[self.random.random_range(0..KEYS.len())] = now,
             376..382 => {
@@ -341,7 +348,7 @@ impl World {
                 self.jobs.push((job, Some(outcome)));
             }
             (job, Some(outcome)) => {
-                self.feed.finish(job, outcome);
+                self.feed.finish(job, outcome, self.now);
                 Arc::clone(&self.worker).wake();
                 let is_full = self.feed.streams.values().any(|it| it.outbox.is_full());
                 *self.counts.entry("full").or_default() += u64::from(is_full);
@@ -362,7 +369,7 @@ impl World {
             }
         }
         self.clients.iter().for_each(|client| self.feed.close(client.stream));
-        assert_eq!(self.places.taken(), 0);
+        assert_eq!(self.quota.taken(), 0);
     }
 }
 
@@ -371,19 +378,20 @@ fn each_watch_gets_exactly_its_events_or_ends_and_no_progress_runs_ahead() {
     let mut counts = Counts::new();
     for seed in 0..300 {
         println!("seed {seed}");
+        // Other users may have filled the gate's memory.
+        let backlog =
+            if seed % 5 == 0 { Backlog::new(0, MAX_OUTBOX_BYTES) } else { Backlog::default() };
         let mut world = World {
             random: StdRng::seed_from_u64(seed),
             cluster: Cluster { log: vec![Vec::new()], ..Cluster::default() },
-            feed: Feed::default(),
-            places: Places::new(1000),
+            feed: Feed::new(Arc::new(backlog)),
+            now: Time::ZERO,
+            quota: Quota::new(1000),
             worker: Woken::new(),
             jobs: Vec::new(),
             clients: Vec::new(),
             counts,
         };
-        // Other users may have filled the gate's memory.
-        let others = if seed % 5 == 0 { MAX_BACKLOG_BYTES } else { 0 };
-        world.feed.backlog.0.store(others, Ordering::Relaxed);
         (0..=seed % 4).for_each(|_| world.connect());
         (0..1500).for_each(|_| world.step());
         world.settle();

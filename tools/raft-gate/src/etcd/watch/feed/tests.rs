@@ -1,23 +1,26 @@
 //! What the [model](super::model) doesn't show: limits, costs, and the ends of streams.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
 use raft_node::etcd::Changes;
-use raft_node::etcd::problem::{BAD_TOKEN, Problem, TIMED_OUT};
+use raft_node::etcd::problem::{BAD_TOKEN, NO_LEADER, Problem, TIMED_OUT};
+use raft_node::model::Time;
 
 use super::*;
-use crate::etcd::messages::{KeyValue, WatchResponse};
-use crate::etcd::places::Places;
-use crate::etcd::watch::outbox::{MAX_BACKLOG_BYTES, MAX_OUTBOX_BYTES};
+use crate::etcd::messages::{Event, KeyValue, WatchCreateRequest, WatchResponse};
+use crate::etcd::quota::Quota;
+use crate::etcd::watch::events::revision_of;
+use crate::etcd::watch::outbox::MAX_OUTBOX_BYTES;
 
 /// A feed of a cluster at revision 10, with a stream.
 struct Bench {
     feed: Feed,
     stream: Serial,
-    places: Arc<Places>,
+    quota: Arc<Quota>,
+    now: Time,
 }
 
 fn of_key(key: &'static str) -> WatchCreateRequest {
@@ -31,11 +34,12 @@ fn put(key: &'static str, mod_revision: i64, bytes: usize) -> Event {
 }
 
 impl Bench {
-    fn new(places: usize, requests: &[WatchCreateRequest]) -> Bench {
-        let (mut feed, places) = (Feed::default(), Places::new(places));
+    fn new(max_watches: usize, requests: &[WatchCreateRequest]) -> Bench {
+        let mut feed = Feed::default();
+        let quota = Quota::new(max_watches);
         let stream = feed.open(false);
-        requests.iter().for_each(|request| feed.create(stream, request, 10, places.take()));
-        Bench { feed, stream, places }
+        requests.iter().for_each(|request| feed.create(stream, request, 10, quota.take()));
+        Bench { feed, stream, quota, now: Time::ZERO }
     }
 
     fn job(&mut self) -> Job {
@@ -45,14 +49,31 @@ impl Bench {
     fn answer(&mut self, job: Job, events: &[Event]) {
         let through = events.last().map_or(10, revision_of);
         let changes = Changes { events: events.to_vec(), through, ..Changes::default() };
-        self.feed.finish(job, Outcome::Polled(Ok(changes)));
+        self.feed.finish(job, Outcome::Polled(Ok(changes)), self.now);
+    }
+
+    /// Lets time pass, and answers the poll that follows the leader.
+    fn follow_after(&mut self, time: Duration, events: &[Event]) {
+        self.now = self.now + time;
+        let job = self.job();
+        self.answer(job, events);
+    }
+
+    /// Reads the stream, and returns the watch and the revision of each notification.
+    fn read_notifications(&mut self) -> Vec<(i64, i64)> {
+        let mut responses = self.read();
+        responses.retain(|response| !response.created && response.events.is_empty());
+        let brief =
+            |response: WatchResponse| (response.watch_id, response.header.unwrap().revision);
+        responses.into_iter().map(brief).collect()
     }
 
     fn read_of(&mut self, stream: Serial) -> Vec<Result<WatchResponse, Problem>> {
         let Poll::Ready(all) = self.feed.poll_take(stream, Waker::noop()) else {
             return Vec::new();
         };
-        all.into_iter().flat_map(|message| message.responses(None)).collect()
+        let header = Some(ResponseHeader::default());
+        all.into_iter().flat_map(|message| message.responses(header.clone())).collect()
     }
 
     fn read(&mut self) -> Vec<WatchResponse> {
@@ -80,8 +101,10 @@ fn ids_are_assigned_around_the_chosen_ones_and_refusals_have_the_texts_of_etcd()
         ]
     );
     [7, 0, 0].into_iter().for_each(|id| bench.feed.cancel(bench.stream, id));
-    assert_eq!(bench.read(), [WatchResponse { canceled: true, ..WatchResponse::default() }]);
-    assert_eq!(bench.places.taken(), 2);
+    let header = Some(ResponseHeader::default());
+    let canceled = WatchResponse { header, canceled: true, ..WatchResponse::default() };
+    assert_eq!(bench.read(), [canceled]);
+    assert_eq!(bench.quota.taken(), 2);
 }
 
 #[test]
@@ -120,11 +143,12 @@ fn a_stream_that_is_not_read_holds_little_and_asks_for_nothing_and_its_watches_s
 fn streams_that_are_not_read_share_one_budget_and_starve_no_other() {
     const BYTES: usize = 1 << 20;
     let mut bench = Bench::new(1000, &[]);
-    bench.feed.backlog.0.store(MAX_BACKLOG_BYTES - 10 * BYTES, Ordering::Relaxed);
+    bench.feed = Feed::new(Arc::new(Backlog::new(10 * BYTES, MAX_OUTBOX_BYTES)));
+    bench.stream = bench.feed.open(false);
     let old = WatchCreateRequest { start_revision: 5, ..of_key("a") };
     let deaf = [(); 100].map(|()| bench.feed.open(false));
     for stream in deaf.into_iter().chain([bench.stream]) {
-        bench.feed.create(stream, &old, 10, bench.places.take());
+        bench.feed.create(stream, &old, 10, bench.quota.take());
     }
     let (_following, events) = (bench.job(), [put("a", 10, BYTES)]);
     while let Some(job) = bench.feed.next_job(Waker::noop()) {
@@ -137,7 +161,7 @@ fn streams_that_are_not_read_share_one_budget_and_starve_no_other() {
     assert_eq!(deaf.into_iter().filter(|it| bench.read_of(*it).len() == 2).count(), 10);
     assert!(bench.feed.backlog.is_full(), "their readers hold the messages");
     deaf.into_iter().chain([bench.stream]).for_each(|stream| bench.feed.close(stream));
-    assert_eq!(bench.feed.backlog.0.load(Ordering::Relaxed), MAX_BACKLOG_BYTES - 10 * BYTES);
+    assert_eq!(bench.feed.backlog.bytes(), 0);
 }
 
 #[test]
@@ -157,16 +181,49 @@ fn a_large_revision_is_one_message_unless_fragments_are_wanted() {
     }
 }
 
+fn notified(key: &'static str) -> WatchCreateRequest {
+    WatchCreateRequest { progress_notify: true, ..of_key(key) }
+}
+
 #[test]
-fn only_a_quiet_watch_is_told_its_progress() {
-    let notified = |key| WatchCreateRequest { progress_notify: true, ..of_key(key) };
-    let mut bench = Bench::new(3, &[notified("a"), notified("b"), of_key("c")]);
-    (1..QUIET_TICKS).for_each(|_| bench.feed.tick());
-    let job = bench.job();
-    bench.answer(job, &[put("a", 11, 1)]);
-    assert_eq!(bench.read().len(), 4);
-    bench.feed.tick();
-    assert_eq!(bench.read(), [WatchResponse { watch_id: 1, ..WatchResponse::default() }]);
+fn a_quiet_watch_is_notified_soon_after_it_has_moved_and_else_once_a_minute() {
+    let future = WatchCreateRequest { start_revision: 99, ..notified("d") };
+    let mut bench = Bench::new(4, &[notified("a"), notified("b"), of_key("c"), future]);
+    bench.follow_after(Duration::from_secs(1), &[put("a", 11, 1)]);
+    assert_eq!(bench.read_notifications(), [(1, 11)]);
+    bench.follow_after(Duration::from_millis(1), &[put("a", 12, 1)]);
+    assert_eq!(bench.read_notifications(), [], "the last round was too recent");
+    bench.follow_after(Duration::from_millis(200), &[]);
+    assert_eq!(bench.read_notifications(), [(1, 12)]);
+    for _ in 0..5 {
+        bench.follow_after(Duration::from_secs(10), &[]);
+    }
+    assert_eq!(bench.read_notifications(), []);
+    bench.follow_after(Duration::from_secs(20), &[]);
+    assert_eq!(bench.read_notifications(), [(0, 12), (1, 12)]);
+}
+
+#[test]
+fn many_watches_are_notified_less_often() {
+    let mut bench = Bench::new(1000, &vec![notified("a"); 1000]);
+    let mut notifications = 0;
+    for revision in 11..111 {
+        bench.follow_after(Duration::from_millis(100), &[put("ab", revision, 1)]);
+        notifications += bench.read_notifications().len();
+    }
+    assert_eq!(notifications, 2000, "in ten seconds");
+}
+
+#[test]
+fn a_stream_learns_how_far_each_watch_has_got_before_its_error() {
+    let behind = WatchCreateRequest { start_revision: 5, ..notified("b") };
+    let mut bench = Bench::new(4, &[notified("a"), notified("ab"), of_key("ac"), behind]);
+    bench.follow_after(Duration::ZERO, &[put("a", 11, 1)]);
+    assert_eq!(bench.read_notifications(), []);
+    bench.feed.end_stream(bench.stream, NO_LEADER);
+    let header = Some(ResponseHeader { revision: 11, ..ResponseHeader::default() });
+    let progress = WatchResponse { header, watch_id: 1, ..WatchResponse::default() };
+    assert_eq!(bench.read_of(bench.stream), [Ok(progress), Err(NO_LEADER)]);
 }
 
 #[test]
@@ -176,11 +233,11 @@ fn an_outage_ends_only_streams_that_require_a_leader_and_a_revoked_token_ends_al
     bench.read();
     for _ in 0..2 {
         let job = bench.job();
-        bench.feed.finish(job, Outcome::Polled(Err(TIMED_OUT)));
+        bench.feed.finish(job, Outcome::Polled(Err(TIMED_OUT)), bench.now);
     }
     assert_eq!((bench.read(), bench.read_of(strict)), (vec![], vec![Err(NO_LEADER)]));
     let job = bench.job();
-    bench.feed.finish(job, Outcome::Polled(Err(BAD_TOKEN)));
+    bench.feed.finish(job, Outcome::Polled(Err(BAD_TOKEN)), bench.now);
     let end = bench.read().remove(0);
     assert_eq!((end.canceled, &end.cancel_reason[..]), (true, &BAD_TOKEN.text[..]));
 }
@@ -190,9 +247,9 @@ fn a_watch_does_not_rely_on_a_poll_from_before_its_user_got_the_right() {
     let mut bench = Bench::new(2, &[of_key("a")]);
     let early = bench.job();
     let late = WatchCreateRequest { start_revision: 11, ..of_key("ab") };
-    bench.feed.create(bench.stream, &late, 12, bench.places.take());
+    bench.feed.create(bench.stream, &late, 12, bench.quota.take());
     let without = Changes { through: 11, ..Changes::default() };
-    bench.feed.finish(early, Outcome::Polled(Ok(without)));
+    bench.feed.finish(early, Outcome::Polled(Ok(without)), bench.now);
     let [_following, own] = [(); 2].map(|()| bench.job());
     assert!(matches!(own.question, Question::Poll(poll) if poll.from == 11));
 }

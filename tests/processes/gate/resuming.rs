@@ -1,0 +1,114 @@
+//! A quiet watch resumes at another gate without "compacted", although the history before it is gone.
+//! Kubernetes rebuilds a cache for each watch that can't.
+
+use super::Gate;
+use super::etcd::Client;
+use crate::bench::{Cluster, Shape, assert_contains, field};
+
+/// The keys "/quiet" and "/busy", in base64.
+const QUIET: &str = r#""key":"L3F1aWV0""#;
+const BUSY: &str = r#""key":"L2J1c3k=""#;
+
+/// A watch of the quiet key, with the options of kube-apiserver.
+struct Watch {
+    stream: Client,
+    /// The revision of its last message. The Go client resumes after it.
+    revision: u64,
+}
+
+impl Watch {
+    fn after(revision: u64, gate: &Gate) -> Watch {
+        let start = revision + 1;
+        let options = format!(r#""start_revision":{start},"prev_kv":true,"progress_notify":true"#);
+        let mut stream = Client::connect(gate);
+        stream.send("watch", &format!(r#"{{"create_request":{{{QUIET},{options}}}}}"#));
+        stream.wait_for("\"created\"");
+        Watch { stream, revision }
+    }
+
+    /// Reads notifications until one has reached this revision.
+    fn follow_to(&mut self, revision: u64) {
+        while self.revision < revision {
+            self.revision = revision_of(&self.stream.wait_for("{"));
+        }
+    }
+
+    /// Reads notifications until the stream ends, with an empty chunk.
+    fn follow_to_end(&mut self) {
+        loop {
+            let line = self.stream.wait_for("");
+            if line == "0\r\n" {
+                return;
+            }
+            if line.contains('{') {
+                self.revision = revision_of(&line);
+            }
+        }
+    }
+
+    /// Resumes at a new gate. The next change must arrive.
+    fn expect_to_resume(self, cluster: &Cluster) {
+        let gate = Gate::start(cluster);
+        let mut resumed = Watch::after(self.revision, &gate);
+        put(&gate, QUIET);
+        loop {
+            let message = resumed.stream.wait_for("{");
+            assert!(!message.contains("canceled"), "after {}: {message}", self.revision);
+            if message.contains("events") {
+                return assert_contains(&message, &[QUIET, "prev_kv"]);
+            }
+        }
+    }
+}
+
+fn revision_of(message: &str) -> u64 {
+    field(message, "revision").expect("it has a header").parse().expect("a number")
+}
+
+/// Returns the revision of the put.
+fn put(gate: &Gate, fields: &str) -> u64 {
+    revision_of(&Client::connect(gate).ask_for("revision", "kv/put", &format!("{{{fields}}}")))
+}
+
+/// One node with a short history, and a gate.
+fn start() -> (Cluster, Gate) {
+    let cluster = Cluster::elected(&Shape { cluster: "RecentBytes = 1MiB", ..Shape::LONE });
+    let gate = Gate::start(&cluster);
+    (cluster, gate)
+}
+
+#[test]
+fn a_quiet_watch_resumes_after_a_backup_and_a_restart_of_node_and_gate() {
+    let (mut cluster, mut gate) = start();
+    let mut watch = Watch::after(put(&gate, QUIET), &gate);
+    put(&gate, BUSY);
+    cluster.ctl("snapshot save --trigger backup.snap");
+    // A gate tells what it has seen. Its event shows that this gate has seen a later entry.
+    let mut witness = Client::connect(&gate);
+    witness.send("watch", &format!(r#"{{"create_request":{{{BUSY}}}}}"#));
+    witness.wait_for("\"created\"");
+    put(&gate, BUSY);
+    witness.wait_for("\"events\"");
+
+    gate.process.shut_down();
+    watch.follow_to_end();
+    cluster.node(1).shut_down();
+    cluster.start_node(1);
+    watch.expect_to_resume(&cluster);
+}
+
+#[test]
+fn a_quiet_watch_resumes_after_other_keys_have_filled_the_history_and_its_gate_is_killed() {
+    let (cluster, mut gate) = start();
+    let first = put(&gate, QUIET);
+    let mut watch = Watch::after(first, &gate);
+    let large = format!(r#"{BUSY},"value":"{}""#, "AAAA".repeat(30_000));
+    for _ in 0..16 {
+        watch.follow_to(put(&gate, &large));
+    }
+    let mut unnotified = Watch::after(first, &gate);
+    assert_contains(&unnotified.stream.wait_for("{"), &["compact_revision"]);
+
+    gate.process.kill();
+    watch.expect_to_resume(&cluster);
+}

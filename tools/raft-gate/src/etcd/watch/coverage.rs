@@ -1,0 +1,91 @@
+//! What a feed asks the leader for: all keys that begin with the same byte as a watched one. That
+//! rarely changes, and keeps most changes of other programs away from the gate.
+
+use bytes::Bytes;
+use raft_node::etcd::{Poll, Span};
+
+use super::keys::Keys;
+
+/// One for each first byte of a key.
+const FIRST_BYTES: usize = 256;
+
+/// Something that a poll can ask for.
+#[derive(Clone, Copy, Default)]
+struct Demand {
+    /// How many watches need it.
+    watches: u32,
+    /// Whether the last poll has asked for it.
+    is_polled: bool,
+}
+
+pub(super) struct Coverage {
+    first_bytes: [Demand; FIRST_BYTES],
+    previous_values: Demand,
+    /// Whether a watch needs something that the last poll hasn't asked for.
+    has_grown: bool,
+}
+
+impl Default for Coverage {
+    fn default() -> Coverage {
+        let none = Demand::default();
+        Coverage { first_bytes: [none; FIRST_BYTES], previous_values: none, has_grown: false }
+    }
+}
+
+impl Coverage {
+    pub(super) fn add(&mut self, keys: &Keys, prev_kv: bool) {
+        let mut has_grown = self.has_grown;
+        for demand in self.demands_of(keys, prev_kv) {
+            demand.watches += 1;
+            has_grown |= !demand.is_polled;
+        }
+        self.has_grown = has_grown;
+    }
+
+    pub(super) fn remove(&mut self, keys: &Keys, prev_kv: bool) {
+        for demand in self.demands_of(keys, prev_kv) {
+            demand.watches -= 1;
+        }
+    }
+
+    /// Whether the answer to the last poll may lack something that a watch needs.
+    pub(super) fn has_grown(&self) -> bool {
+        self.has_grown
+    }
+
+    /// The poll for all that the watches need, from this revision on.
+    pub(super) fn next_poll(&mut self, from: u64) -> Poll {
+        // Growth has spoiled the last poll. The coverage shrinks only after a useful one: watches that
+        // come and go could otherwise spoil them all.
+        let may_shrink = !self.has_grown;
+        self.has_grown = false;
+        for demand in self.first_bytes.iter_mut().chain([&mut self.previous_values]) {
+            if demand.watches > 0 {
+                demand.is_polled = true;
+            } else if may_shrink {
+                demand.is_polled = false;
+            }
+        }
+        let prev_kv = self.previous_values.is_polled;
+        Poll { from, spans: self.polled_spans(), prev_kv, is_in_step: true }
+    }
+
+    /// A span for each run of consecutive first bytes.
+    fn polled_spans(&self) -> Vec<Span> {
+        let is_polled = |byte: &u8| self.first_bytes[usize::from(*byte)].is_polled;
+        let bytes: Vec<u8> = (0..=u8::MAX).filter(is_polled).collect();
+        let span_of = |run: &[u8]| {
+            // After 255 comes 0, which as an end means that there is none.
+            let end = run[run.len() - 1].wrapping_add(1);
+            Span { key: Bytes::from(vec![run[0]]), range_end: Bytes::from(vec![end]) }
+        };
+        bytes.chunk_by(|byte, next| byte + 1 == *next).map(span_of).collect()
+    }
+
+    fn demands_of(&mut self, keys: &Keys, prev_kv: bool) -> impl Iterator<Item = &mut Demand> {
+        let bytes = keys.first_bytes();
+        let first = usize::from(*bytes.start());
+        let of_keys = self.first_bytes.iter_mut().skip(first).take(bytes.len());
+        of_keys.chain(prev_kv.then_some(&mut self.previous_values))
+    }
+}

@@ -1,0 +1,84 @@
+//! Finds the events of a watch in the answer to a poll.
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::keys::{Edge, Keys};
+use crate::etcd::messages::{Event, KeyValue};
+
+/// An event that all its watches share.
+pub(super) struct SharedEvent {
+    pub(super) event: Event,
+    /// What it takes in memory.
+    pub(super) bytes: usize,
+}
+
+/// The events of one poll.
+pub(super) struct PolledEvents<'a> {
+    /// In the order of their revisions.
+    events: &'a [Event],
+    /// The key of each event and its position in `events`, sorted by key.
+    by_key: Vec<(&'a Bytes, usize)>,
+    /// The copy of each event, made when the first watch wants it.
+    copies: Vec<OnceCell<Arc<SharedEvent>>>,
+}
+
+impl<'a> PolledEvents<'a> {
+    pub(super) fn new(events: &'a [Event]) -> PolledEvents<'a> {
+        let mut by_key = Vec::with_capacity(events.len());
+        for (position, event) in events.iter().enumerate() {
+            if let Some(kv) = &event.kv {
+                by_key.push((&kv.key, position));
+            }
+        }
+        by_key.sort_unstable();
+        PolledEvents { events, by_key, copies: vec![OnceCell::new(); events.len()] }
+    }
+
+    /// The keys that have changed, each once.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &'a Bytes> {
+        let runs = self.by_key.chunk_by(|(key, _), (next_key, _)| key == next_key);
+        runs.map(|run| run[0].0)
+    }
+
+    /// The wanted events of these keys, in the order of their revisions.
+    pub(super) fn select(
+        &self,
+        keys: &Keys,
+        is_wanted: impl Fn(&Event) -> bool,
+    ) -> Vec<Arc<SharedEvent>> {
+        let count_before = |edge: &Edge| self.by_key.partition_point(|(key, _)| edge.is_after(key));
+        let in_range = &self.by_key[count_before(&keys.edges.start)..count_before(&keys.edges.end)];
+        let mut positions: Vec<usize> = in_range.iter().map(|(_, position)| *position).collect();
+        positions.retain(|position| is_wanted(&self.events[*position]));
+        positions.sort_unstable();
+        positions.into_iter().map(|position| self.shared(position)).collect()
+    }
+
+    fn shared(&self, position: usize) -> Arc<SharedEvent> {
+        Arc::clone(self.copies[position].get_or_init(|| copy(&self.events[position])))
+    }
+}
+
+/// Copies an event. In the outbox of a slow client, a slice would keep the whole answer to the poll alive.
+fn copy(event: &Event) -> Arc<SharedEvent> {
+    let copy_kv = |kv: &KeyValue| KeyValue {
+        key: Bytes::copy_from_slice(&kv.key),
+        value: Bytes::copy_from_slice(&kv.value),
+        ..*kv
+    };
+    let bytes = size_of::<SharedEvent>() + event.encoded_len();
+    let event = Event {
+        r#type: event.r#type,
+        kv: event.kv.as_ref().map(copy_kv),
+        prev_kv: event.prev_kv.as_ref().map(copy_kv),
+    };
+    Arc::new(SharedEvent { event, bytes })
+}
+
+pub(super) fn revision_of(event: &Event) -> u64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision.cast_unsigned())
+}

@@ -1,0 +1,129 @@
+//! Progress notifications, for the watches that were created with `progress_notify`.
+//!
+//! After a broken stream, a client resumes each watch from its last message. etcd keeps its history on
+//! disk, and can afford to notify a quiet watch every ten minutes. A node's history ends at a restart or
+//! after some megabytes, so an old position is soon "compacted", and Kubernetes then rebuilds a cache. So
+//! a watch is notified soon after its position has moved, and once more when its stream ends.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_node::model::Time;
+
+use super::{Feed, Serial};
+use crate::etcd::watch::outbox::{Content, Message};
+
+/// The pause between two rounds of notifications grows with the number of watches. So a feed sends at
+/// most 250 a second, up to the longest pause.
+const PAUSE_PER_WATCH: Duration = Duration::from_millis(4);
+const MIN_PAUSE: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+/// A watch without a message for so long is notified even if it hasn't moved.
+const HEARTBEAT: Duration = Duration::from_secs(60);
+
+/// The pause between two rounds while no watch moves. These rounds only send heartbeats.
+const IDLE_PAUSE: Duration = Duration::from_secs(5);
+
+/// Decides when notifications are due.
+#[derive(Default)]
+pub(super) struct Notifier {
+    /// The watches that want them.
+    last_messages: BTreeMap<Serial, LastMessage>,
+    last_round: Time,
+    /// Whether any watch may have moved since the last round.
+    has_moved: bool,
+}
+
+#[derive(Clone, Copy)]
+struct LastMessage {
+    /// The client resumes after this revision.
+    revision: u64,
+    /// When it was sent. `None` means since the last round; the next one fills in its own time.
+    sent: Option<Time>,
+}
+
+impl Notifier {
+    /// Adds a watch that begins after this revision.
+    pub(super) fn add(&mut self, watch: Serial, revision: u64) {
+        self.last_messages.insert(watch, LastMessage { revision, sent: None });
+    }
+
+    pub(super) fn remove(&mut self, watch: Serial) {
+        self.last_messages.remove(&watch);
+    }
+
+    /// Notes that a watch was sent a message with this revision.
+    pub(super) fn note_message(&mut self, watch: Serial, revision: u64) {
+        if let Some(last) = self.last_messages.get_mut(&watch) {
+            *last = LastMessage { revision, sent: None };
+        }
+    }
+
+    pub(super) fn note_movement(&mut self) {
+        self.has_moved = true;
+    }
+
+    fn is_round_due(&self, now: Time) -> bool {
+        let watches = u32::try_from(self.last_messages.len()).unwrap_or(u32::MAX);
+        let shortest = if self.has_moved { MIN_PAUSE } else { IDLE_PAUSE };
+        now.since(self.last_round) >= (PAUSE_PER_WATCH * watches).clamp(shortest, MAX_PAUSE)
+    }
+
+    /// Begins a round. Returns each watch with the lowest revision that is worth a notification.
+    fn begin_round(&mut self, now: Time) -> Vec<(Serial, u64)> {
+        self.last_round = now;
+        self.has_moved = false;
+        let mut watches = Vec::with_capacity(self.last_messages.len());
+        for (&watch, last) in &mut self.last_messages {
+            let sent = *last.sent.get_or_insert(now);
+            let needs_heartbeat = now.since(sent) >= HEARTBEAT;
+            // Older Go clients resume *at* the revision of a notification. If that were the revision of
+            // their last event, they would get this event twice.
+            let lowest = if needs_heartbeat { last.revision } else { last.revision + 1 };
+            watches.push((watch, lowest));
+        }
+        watches
+    }
+}
+
+impl Feed {
+    /// Notifies the watches that have moved or have long been quiet, unless the last round was too recent.
+    pub(super) fn notify_if_due(&mut self, now: Time) {
+        if !self.notifier.is_round_due(now) {
+            return;
+        }
+        for (watch, lowest) in self.notifier.begin_round(now) {
+            if self.has_room_for(watch) {
+                self.notify(watch, lowest);
+            }
+        }
+    }
+
+    /// Notifies the watches of a stream that have moved. That is at most one message for each, so even a
+    /// full outbox takes them.
+    pub(super) fn notify_at_end(&mut self, stream: Serial) {
+        let Some(stream) = self.streams.get(&stream) else { return };
+        let positions = stream.in_step.iter().chain(&stream.behind);
+        let watches: Vec<Serial> = positions.map(|(_, watch)| *watch).collect();
+        for watch in watches {
+            if let Some(&last) = self.notifier.last_messages.get(&watch) {
+                self.notify(watch, last.revision + 1);
+            }
+        }
+    }
+
+    /// Tells a watch up to which revision it has all events, if that is at least `lowest`.
+    fn notify(&mut self, serial: Serial, lowest: u64) {
+        let is_in_step = self.is_in_step(serial);
+        let Some(watch) = self.watches.get(&serial) else { return };
+        let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
+        // A watch may begin in the future. Beyond the feed's `next`, no revision is known to exist.
+        let next = if is_in_step { self.next } else { watch.next.min(self.next) };
+        let revision = next - 1;
+        if revision >= lowest {
+            stream.outbox.push(Message { id: watch.id, revision, content: Content::Progress });
+            self.notifier.note_message(serial, revision);
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Requests for progress. The answer is one revision for the whole stream: all its watches have got their
+//! events up to it. Kubernetes asks for that before it serves a consistent read from its cache.
+
+use super::{Feed, Serial, Stream};
+use crate::etcd::watch::outbox::{Content, Message, NO_WATCH};
+
+/// The unanswered requests of a stream, by the revisions that the cluster had when they came. One answer
+/// serves all requests up to its revision, so those in between needn't be kept.
+#[derive(Clone, Copy)]
+pub(super) struct ProgressRequests {
+    oldest: u64,
+    newest: u64,
+}
+
+impl Feed {
+    /// Tells a stream its progress as soon as that has reached `revision`.
+    pub fn request_progress(&mut self, serial: Serial, revision: u64) {
+        let Some(stream) = self.streams.get_mut(&serial) else { return };
+        let only = ProgressRequests { oldest: revision, newest: revision };
+        let requests = stream.progress_requests.get_or_insert(only);
+        requests.newest = requests.newest.max(revision);
+        self.awaiting_progress.insert(serial);
+        self.attend(serial);
+    }
+
+    /// Answers the requests of a stream, as far as its watches have got.
+    pub(super) fn answer_progress_requests(&mut self, serial: Serial) {
+        let Some(stream) = self.streams.get_mut(&serial) else { return };
+        let Some(ProgressRequests { oldest, newest }) = stream.progress_requests else { return };
+        let has_watches = !stream.ids.is_empty();
+        let reached = if has_watches { stream.common_revision(self.next) } else { Some(newest) };
+        let Some(revision) = reached.filter(|revision| *revision >= oldest) else { return };
+
+        stream.outbox.push(Message { id: NO_WATCH, revision, content: Content::Progress });
+        if revision < newest {
+            stream.progress_requests = Some(ProgressRequests { oldest: newest, newest });
+        } else {
+            stream.progress_requests = None;
+            self.awaiting_progress.remove(&serial);
+        }
+    }
+}
+
+impl Stream {
+    /// The revision at which all watches stand, if there is one. A client resumes each of them after it.
+    fn common_revision(&self, feed_next: u64) -> Option<u64> {
+        // A watch that is behind would lose events.
+        if !self.behind.is_empty() {
+            return None;
+        }
+        // A watch that is further would get events twice, or some from before its start.
+        let (furthest_next, _) = self.in_step.last()?;
+        (*furthest_next <= feed_next).then(|| feed_next - 1)
+    }
+}

@@ -1,0 +1,82 @@
+//! The client's end of a stream: it turns the messages of the outbox into responses.
+
+use std::task::{Context, Poll, ready};
+
+use futures_util::stream::{self, Stream};
+use raft_node::etcd::problem::{COMPACTED, Problem};
+use tokio::task::JoinHandle;
+
+use super::feed::Serial;
+use super::outbox::{Content, Message};
+use super::{SharedFeed, lock};
+use crate::etcd::api::{Call, Protocol};
+use crate::etcd::header::NO_TERM;
+use crate::etcd::messages::WatchResponse;
+
+/// Dropping it closes the stream and its watches.
+pub(super) struct Reader {
+    call: Call,
+    protocol: Protocol,
+    feed: SharedFeed,
+    stream: Serial,
+    request_task: JoinHandle<()>,
+    /// Whether it has taken the error that ends the stream.
+    has_failed: bool,
+}
+
+impl Reader {
+    pub(super) fn new(
+        call: Call,
+        protocol: Protocol,
+        feed: SharedFeed,
+        stream: Serial,
+        request_task: JoinHandle<()>,
+    ) -> Reader {
+        Reader { call, protocol, feed, stream, request_task, has_failed: false }
+    }
+
+    /// Empties the outbox. The responses are built only as the client reads them.
+    pub(super) fn poll_responses(
+        &mut self,
+        context: &Context,
+    ) -> Poll<Option<impl Stream<Item = Result<WatchResponse, Problem>> + use<>>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
+        let mut feed = lock(&self.feed);
+        let mut messages = ready!(feed.poll_take(self.stream, context.waker()));
+        let mut term = feed.term();
+        drop(feed);
+
+        if let Some(failure) = messages.iter().position(Message::is_failure) {
+            messages.truncate(failure + 1);
+            self.has_failed = true;
+            // The last progress notifications are sent even if no leader has confirmed the term lately.
+            term = NO_TERM;
+        }
+        if self.protocol == Protocol::Json {
+            messages.iter_mut().for_each(explain_compaction);
+        }
+        // Each message fills in its own revision.
+        let header = self.call.header(0, term);
+        let responses = move |message: Message| message.responses(header.clone());
+        Poll::Ready(Some(stream::iter(messages.into_iter().flat_map(responses))))
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.request_task.abort();
+        lock(&self.feed).close(self.stream);
+    }
+}
+
+/// Gives the end of a compacted watch a reason in words. Over gRPC it has only the revision, as in etcd.
+fn explain_compaction(message: &mut Message) {
+    if let Content::Canceled(cancellation) = &mut message.content
+        && cancellation.compact_revision != 0
+        && cancellation.reason.is_empty()
+    {
+        cancellation.reason = COMPACTED.text;
+    }
+}

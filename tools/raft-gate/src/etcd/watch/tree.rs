@@ -1,0 +1,41 @@
+//! Finds the watches of a key.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use interavl::IntervalTree;
+
+use super::feed::Serial;
+use super::keys::{Edge, Keys};
+
+/// Watches by their keys. Those with the same range share a node of the tree.
+#[derive(Default)]
+pub(super) struct WatchTree(IntervalTree<Edge, BTreeSet<Serial>>);
+
+impl WatchTree {
+    pub(super) fn insert(&mut self, keys: &Keys, watch: Serial) {
+        self.0.entry(keys.edges.clone()).or_default().insert(watch);
+    }
+
+    pub(super) fn remove(&mut self, keys: &Keys, watch: Serial) {
+        let Some(watches) = self.0.get_mut(&keys.edges) else { return };
+        watches.remove(&watch);
+        if watches.is_empty() {
+            self.0.remove(&keys.edges);
+        }
+    }
+
+    /// The watches of any of these keys.
+    pub(super) fn watches_of<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> BTreeSet<Serial> {
+        let mut found = BTreeSet::new();
+        for key in keys {
+            for (_, watches) in self.0.iter_overlaps(&Keys::single(key).edges) {
+                // The watches of a range are found together. So if the first is known, all are.
+                if watches.first().is_some_and(|first| !found.contains(first)) {
+                    found.extend(watches);
+                }
+            }
+        }
+        found
+    }
+}
