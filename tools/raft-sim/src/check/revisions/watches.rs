@@ -1,0 +1,121 @@
+//! Watches of etcd's clients. Each response must have exactly the changes between the watch's position and
+//! the position after it. Clients resume where the last response has left them, so over all its streams
+//! and gates a watch sees every change once and in order, until it is told "compacted".
+
+use raft_gate::etcd_watches::{Filter, WatchCreateRequest, WatchResponse};
+use raft_node::etcd::messages::{Event, EventType};
+
+use super::{place_of, same};
+use crate::check::etcd_model::is_within;
+
+/// A response with events, progress or "compacted".
+#[derive(Clone, Debug)]
+pub(crate) struct Delivery {
+    /// The watch before the response. Its `start_revision` is the first revision that it still needs.
+    pub(crate) watch: WatchCreateRequest,
+    pub(crate) response: WatchResponse,
+}
+
+impl Delivery {
+    /// The revision after which the client resumes: that of the last event, or else that of the header.
+    pub(crate) fn through(&self) -> i64 {
+        match self.response.events.last() {
+            Some(event) => place_of(event).0,
+            None => self.response.header.as_ref().map_or(0, |header| header.revision),
+        }
+    }
+
+    /// `changes` has those of each entry up to the response's header, ordered by key.
+    pub(super) fn check(&self, changes: &[Vec<Event>]) -> Result<(), String> {
+        let WatchCreateRequest { key, range_end, start_revision: from, .. } = &self.watch;
+        let watch = format!("a watch of {key:?} to {range_end:?} that needs revision {from}");
+        let compact_revision = self.response.compact_revision;
+        if compact_revision > *from {
+            return Ok(());
+        }
+        if compact_revision != 0 {
+            return Err(format!("{watch} ends, though the history begins at {compact_revision}"));
+        }
+
+        let through = self.through();
+        let what = if self.response.events.is_empty() { "progress" } else { "events" };
+        let told = format!("{watch} is told {what} through {through}");
+        let Some(entries) = changes.get(*from as usize..(through + 1) as usize) else {
+            return Err(format!("{told}, which is before its position or after the header"));
+        };
+        if !self.response.events.is_sorted_by_key(|event| place_of(event).0) {
+            return Err(format!("{told}, out of order"));
+        }
+        let mut events = self.response.events.clone();
+        events.sort_by_key(place_of);
+        let mut expected = entries.iter().flatten().filter(|change| self.is_wanted(change));
+        for event in events {
+            // The check of polls judges when a node may lack a previous value.
+            let has_previous = self.watch.prev_kv && event.prev_kv.is_some();
+            let change = expected
+                .next()
+                .cloned()
+                .map(|change| Event { prev_kv: change.prev_kv.filter(|_| has_previous), ..change });
+            same(&format!("{told}: an event"), &Some(event), &change)?;
+        }
+        same(&format!("{told}: the next event"), &None, &expected.next())
+    }
+
+    fn is_wanted(&self, change: &Event) -> bool {
+        let hiding_filter = match change.r#type() {
+            EventType::Put => Filter::Noput,
+            EventType::Delete => Filter::Nodelete,
+        };
+        let (_, key) = place_of(change);
+        is_within(&key, &self.watch.key, &self.watch.range_end)
+            && !self.watch.filters().any(|filter| filter == hiding_filter)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_node::etcd::messages::{KeyValue, ResponseHeader};
+
+    use super::*;
+
+    fn put(mod_revision: i64) -> Event {
+        let kv = KeyValue { key: "z".into(), mod_revision, ..KeyValue::default() };
+        Event { kv: Some(kv), ..Event::default() }
+    }
+
+    /// The verdict on a response to a watch that needs revision 2. Its key has changed at 1, 3 and 4.
+    fn verdict(response: WatchResponse) -> Result<(), String> {
+        let changes = [vec![], vec![put(1)], vec![], vec![put(3)], vec![put(4)]];
+        let watch = WatchCreateRequest { key: "z".into(), start_revision: 2, ..Default::default() };
+        Delivery { watch, response }.check(&changes)
+    }
+
+    #[test]
+    fn only_all_changes_once_and_in_order_pass() {
+        let passes = |revisions: &[i64]| {
+            let events = revisions.iter().copied().map(put).collect();
+            verdict(WatchResponse { events, ..Default::default() }).is_ok()
+        };
+        assert!(passes(&[3]) && passes(&[3, 4]));
+        for wrong in [&[4][..], &[1], &[1, 3], &[3, 3], &[4, 3], &[3, 4, 5]] {
+            assert!(!passes(wrong), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn progress_neither_goes_back_nor_runs_ahead_of_an_event() {
+        let passes = |revision| {
+            let header = Some(ResponseHeader { revision, ..Default::default() });
+            verdict(WatchResponse { header, ..Default::default() }).is_ok()
+        };
+        assert_eq!([0, 1, 2, 3].map(passes), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_watch_is_compacted_only_if_it_needs_an_earlier_revision() {
+        let passes = |compact_revision| {
+            verdict(WatchResponse { compact_revision, ..Default::default() }).is_ok()
+        };
+        assert_eq!([2, 3].map(passes), [false, true]);
+    }
+}

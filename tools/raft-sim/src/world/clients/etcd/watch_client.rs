@@ -1,0 +1,176 @@
+//! A client with one stream of watches. Like etcd's Go client, it creates them one at a time, and after
+//! a broken stream resumes each after its last event or progress message.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
+use std::task::{Poll, Waker};
+
+use raft_gate::etcd_watches::{Feed, Filter, Permit, Serial, WatchCreateRequest, WatchResponse};
+use raft_node::etcd::messages::ResponseHeader;
+use raft_node::model::Index;
+
+use crate::check::revisions::{Delivery, Revisions, Told};
+use crate::world::journal;
+use crate::world::random::Random;
+
+/// The keys and ranges of watches. Their first bytes differ, so that a feed's poll grows and shrinks.
+const RANGES: [(&str, &str); 7] =
+    [("y", "\0"), ("y", "z"), ("z", "{"), ("y3", "z2"), ("y1", ""), ("z1", ""), ("z2", "")];
+
+const MAX_WATCHES: usize = 3;
+
+/// The id in a progress message for all watches of the stream.
+const ALL_WATCHES: i64 = -1;
+
+/// A watch, as the request that would resume it.
+type Watch = WatchCreateRequest;
+
+pub(super) struct WatchClient {
+    pub(super) stream: Serial,
+    requires_leader: bool,
+    /// How many of a thousand chances to read it takes.
+    read_permille: u64,
+    /// The watches that the feed hasn't got yet. The gate checks the first one.
+    unsent: VecDeque<Watch>,
+    is_being_checked: bool,
+    /// The watches that the feed has got, until the client has read their ids.
+    unconfirmed: VecDeque<Watch>,
+    open: BTreeMap<i64, Watch>,
+}
+
+impl WatchClient {
+    pub(super) fn connect(feed: &mut Feed, random: &mut Random) -> WatchClient {
+        let requires_leader = random.coin();
+        WatchClient {
+            stream: feed.open(requires_leader),
+            requires_leader,
+            read_permille: if random.coin() { 1000 } else { random.spread(20, 300) },
+            unsent: VecDeque::new(),
+            is_being_checked: false,
+            unconfirmed: VecDeque::new(),
+            open: BTreeMap::new(),
+        }
+    }
+
+    /// Opens a new stream for all its watches. What it hasn't read of the old one is lost.
+    pub(super) fn resume(&mut self, feed: &mut Feed) {
+        if !self.open.is_empty() {
+            journal::mark("world", "a watch of etcd resumes");
+        }
+        self.stream = feed.open(self.requires_leader);
+        self.is_being_checked = false;
+        self.unsent.append(&mut self.unconfirmed);
+        self.unsent.extend(take(&mut self.open).into_values());
+    }
+
+    /// Plans another watch: from now, from the past, or from the near future.
+    pub(super) fn add_watch(&mut self, random: &mut Random, latest: Index) {
+        if self.unsent.len() + self.unconfirmed.len() + self.open.len() >= MAX_WATCHES {
+            return;
+        }
+        let start = match random.below(10) {
+            0..4 => 0,
+            4..9 => latest.0.saturating_sub(random.spread(1, 200)).max(1),
+            _ => latest.0 + random.spread(1, 20),
+        };
+        let (key, range_end) = *random.pick(&RANGES).expect("there are ranges");
+        let filters = [Filter::Noput, Filter::Nodelete].into_iter().map(i32::from);
+        let filters = filters.filter(|_| random.permille(100)).collect();
+        self.unsent.push_back(Watch {
+            key: key.into(),
+            range_end: range_end.into(),
+            start_revision: start.cast_signed(),
+            progress_notify: random.permille(700),
+            filters,
+            prev_kv: random.coin(),
+            ..Watch::default()
+        });
+    }
+
+    /// The watch whose access the gate must check next, if no check is in progress.
+    pub(super) fn begin_check(&mut self) -> Option<&Watch> {
+        if self.is_being_checked {
+            return None;
+        }
+        let watch = self.unsent.front()?;
+        self.is_being_checked = true;
+        Some(watch)
+    }
+
+    /// Hands the feed the watch that the gate has checked at this revision.
+    pub(super) fn create(&mut self, feed: &mut Feed, revision: u64, permit: Option<Permit>) {
+        let watch = self.unsent.pop_front().expect("a watch was being checked");
+        self.is_being_checked = false;
+        feed.create(self.stream, &watch, revision, permit);
+        self.unconfirmed.push_back(watch);
+    }
+
+    pub(super) fn cancel_any(&self, feed: &mut Feed, random: &mut Random) {
+        let ids: Vec<i64> = self.open.keys().copied().collect();
+        if let Some(&id) = random.pick(&ids) {
+            feed.cancel(self.stream, id);
+        }
+    }
+
+    pub(super) fn wants_to_read(&self, random: &mut Random) -> bool {
+        random.permille(self.read_permille)
+    }
+
+    /// Reads all that waits. If the stream has ended, it resumes on a new one.
+    pub(super) fn read(&mut self, feed: &mut Feed, revisions: &mut Revisions) {
+        while let Poll::Ready(messages) = feed.poll_take(self.stream, Waker::noop()) {
+            let header = Some(ResponseHeader::default());
+            let responses = messages.into_iter().map(|message| message.responses(header.clone()));
+            for response in responses.flatten() {
+                let Ok(response) = response else {
+                    feed.close(self.stream);
+                    return self.resume(feed);
+                };
+                self.receive(response, revisions);
+            }
+        }
+    }
+
+    fn receive(&mut self, response: WatchResponse, revisions: &mut Revisions) {
+        let id = response.watch_id;
+        if response.created {
+            assert!(!response.canceled, "a watch is refused: {response:?}");
+            let mut watch = self.unconfirmed.pop_front().expect("the client has asked for it");
+            if watch.start_revision == 0 {
+                watch.start_revision = revision_of(&response) + 1;
+            }
+            assert!(self.open.insert(id, watch).is_none(), "the id {id} is in use");
+        } else if response.canceled {
+            assert!(response.cancel_reason.is_empty(), "a watch fails: {response:?}");
+            let mut watch = self.open.remove(&id).expect("only an open watch ends");
+            if response.compact_revision != 0 {
+                journal::mark("world", "a watch of etcd is compacted");
+                record(&mut watch, response, revisions);
+            }
+        } else if id == ALL_WATCHES {
+            for watch in self.open.values_mut() {
+                journal::mark("world", "a stream is told its progress");
+                record(watch, response.clone(), revisions);
+            }
+        } else {
+            match response.events.is_empty() {
+                true => journal::mark("world", "a watch of etcd is notified"),
+                false => journal::mark("world", "a watch of etcd gets events"),
+            }
+            let watch = self.open.get_mut(&id).expect("only an open watch gets messages");
+            record(watch, response, revisions);
+        }
+    }
+}
+
+/// Keeps a response for the check at the end, and moves the watch past it.
+fn record(watch: &mut Watch, response: WatchResponse, revisions: &mut Revisions) {
+    let index = Index(revision_of(&response).cast_unsigned());
+    let delivery = Delivery { watch: watch.clone(), response };
+    watch.start_revision = delivery.through() + 1;
+    revisions.tell(index, Told::Watched(Box::new(delivery)));
+}
+
+fn revision_of(response: &WatchResponse) -> i64 {
+    response.header.as_ref().expect("each response has a header").revision
+}

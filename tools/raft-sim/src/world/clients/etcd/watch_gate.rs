@@ -1,0 +1,311 @@
+//! A gate that serves watches with the real feed of `raft-gate`.
+//!
+//! A worker carries the gate's questions to the nodes, one at a time. The gate chooses among its open
+//! questions at random, and keeps each answer back for a random while. So the feed sees its jobs overlap
+//! and overtake each other, as they do on a real gate's connections.
+
+use std::fmt;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use prost::Message;
+use raft_gate::etcd_watches::{Backlog, Feed, Job, Outcome, Question, Quota, Serial, access_check};
+use raft_node::client::Ask;
+use raft_node::etcd::messages::ResponseHeader;
+use raft_node::etcd::problem::{NO_LEADER, Problem, TIMED_OUT};
+use raft_node::etcd::{Answer, Changes, Span};
+use raft_node::model::{Index, Time};
+use raft_node::wire::{Consistency, ReplyBody};
+
+use super::watch_client::WatchClient;
+use crate::check::revisions::{Revisions, Told};
+use crate::world::random::Random;
+use crate::world::scenario::Scenario;
+
+/// How many of a thousand calls of the worker are for the gate, while that has questions.
+const CALL_PERMILLE: u64 = 850;
+
+/// How many of a thousand answers the gate loses, as if its connection had broken.
+const LOSS_PERMILLE: u64 = 20;
+
+/// The most steps of the gate and its clients before each call of the worker.
+const MAX_STEPS: u64 = 16;
+
+const MAX_CLIENTS: u64 = 3;
+
+/// The least and the most bytes of an outbox. They are small, so that slow clients fall behind.
+const OUTBOX_BYTES: (u64, u64) = (128, 16 << 10);
+
+/// The shortest and the longest time between two calls on the feed's clock, in milliseconds. It only
+/// spaces notifications, so it needn't be the world's clock, and may race to reach their long pauses.
+const STEP_MS: (u64, u64) = (5, 5_000);
+
+/// Something for which the gate must ask the cluster.
+enum Errand {
+    Job(Job),
+    /// A client's request for a watch of these keys.
+    Create(Serial, Span),
+    /// A client's request for progress.
+    Progress(Serial),
+}
+
+/// What the cluster has answered to an errand.
+enum Reply {
+    Changes(Changes),
+    Header(ResponseHeader),
+}
+
+pub(super) struct WatchGate {
+    random: Random,
+    now: Time,
+    feed: Feed,
+    quota: Arc<Quota>,
+    backlog: Arc<Backlog>,
+    clients: Vec<WatchClient>,
+    unasked: Vec<Errand>,
+    /// The errand of the worker's last call. `calls` is the number of that call.
+    in_flight: Option<Errand>,
+    calls: u64,
+    /// The errands whose outcome the feed hasn't got yet.
+    answered: Vec<(Errand, Result<Reply, Problem>)>,
+}
+
+impl WatchGate {
+    /// The gate of the client with this index. Only the last worker has one.
+    pub(super) fn of(scenario: &Scenario, index: usize) -> Option<WatchGate> {
+        if index + 1 != scenario.all_clients() {
+            return None;
+        }
+        let mut random = Random::stream(scenario.seed, "watches of etcd");
+        let outbox_bytes = random.spread(OUTBOX_BYTES.0, OUTBOX_BYTES.1) as usize;
+        let backlog_bytes = outbox_bytes * random.spread(1, 16) as usize;
+        let backlog = Arc::new(Backlog::new(backlog_bytes, outbox_bytes));
+        let mut feed = Feed::new(Arc::clone(&backlog));
+        let mut clients = Vec::new();
+        for _ in 0..random.between(1, MAX_CLIENTS) {
+            let mut client = WatchClient::connect(&mut feed, &mut random);
+            client.add_watch(&mut random, Index::ZERO);
+            clients.push(client);
+        }
+        Some(WatchGate {
+            random,
+            now: Time::ZERO,
+            feed,
+            quota: Quota::new(usize::MAX),
+            backlog,
+            clients,
+            unasked: Vec::new(),
+            in_flight: None,
+            calls: 0,
+            answered: Vec::new(),
+        })
+    }
+
+    /// Lets the gate and its clients act. Returns the worker's next call with its number, unless the worker
+    /// is free for one of its own.
+    pub(super) fn next_call(&mut self, revisions: &mut Revisions) -> Option<(Ask, u64)> {
+        // The worker has given up its last call.
+        if let Some(errand) = self.in_flight.take() {
+            self.answered.push((errand, Err(TIMED_OUT)));
+        }
+        self.now = self.now + Duration::from_millis(self.random.spread(STEP_MS.0, STEP_MS.1));
+        for _ in 0..self.random.between(1, MAX_STEPS) {
+            self.step(revisions);
+            self.gather_errands();
+        }
+        if !self.random.permille(CALL_PERMILLE) {
+            return None;
+        }
+        let errand = take_any(&mut self.unasked, &mut self.random)?;
+        let ask = errand.ask();
+        self.in_flight = Some(errand);
+        self.calls += 1;
+        Some((ask, self.calls))
+    }
+
+    /// Takes the answer to a call. Returns the entry as of which it is.
+    pub(super) fn told(
+        &mut self,
+        call: u64,
+        body: ReplyBody,
+        revisions: &mut Revisions,
+    ) -> Result<Index, String> {
+        let ReplyBody::Answer { read_index, answer, .. } = body else {
+            return Err(format!("a question of a gate is answered with {body:?}"));
+        };
+        let Some(errand) = self.in_flight.take_if(|_| call == self.calls) else {
+            return Ok(read_index);
+        };
+        let reply = if let Errand::Job(Job { question: Question::Poll(poll), .. }) = &errand {
+            let changes = Changes::decode(answer).map_err(|error| error.to_string())?;
+            revisions.tell(read_index, Told::Polled(poll.clone(), changes.clone()));
+            Reply::Changes(changes)
+        } else {
+            let header = Answer::read(answer).and_then(|answer| answer.checked().ok()?.header);
+            Reply::Header(header.ok_or("an access check of a gate fails")?)
+        };
+        let is_lost = self.random.permille(LOSS_PERMILLE);
+        self.answered.push((errand, if is_lost { Err(TIMED_OUT) } else { Ok(reply) }));
+        Ok(read_index)
+    }
+
+    /// One thing happens. What causes errands is rare, since the worker carries only one in each call.
+    fn step(&mut self, revisions: &mut Revisions) {
+        let WatchGate { feed, random, clients, .. } = self;
+        let chosen = random.below(clients.len() as u64) as usize;
+        let client = &mut clients[chosen];
+        match random.below(1000) {
+            0..20 => client.add_watch(random, revisions.latest()),
+            20..26 => client.cancel_any(feed, random),
+            26..36 => self.unasked.push(Errand::Progress(client.stream)),
+            // Its connection breaks.
+            36..39 => {
+                feed.close(client.stream);
+                client.resume(feed);
+            }
+            // It leaves for good, and another client comes.
+            39 => {
+                feed.close(client.stream);
+                *client = WatchClient::connect(feed, random);
+            }
+            40 => self.restart(revisions),
+            41..500 => self.finish_any_errand(),
+            _ => {
+                if client.wants_to_read(random) {
+                    client.read(feed, revisions);
+                }
+            }
+        }
+    }
+
+    /// The gate is stopped or killed, and its clients resume at a new one.
+    fn restart(&mut self, revisions: &mut Revisions) {
+        let is_clean_stop = self.random.coin();
+        if is_clean_stop {
+            for client in &mut self.clients {
+                // Clients resume after any error, so it needn't be that of a real stop.
+                self.feed.end_stream(client.stream, NO_LEADER);
+                client.read(&mut self.feed, revisions);
+            }
+        }
+        self.feed = Feed::new(Arc::clone(&self.backlog));
+        self.unasked.clear();
+        self.answered.clear();
+        for client in &mut self.clients {
+            client.resume(&mut self.feed);
+        }
+    }
+
+    fn gather_errands(&mut self) {
+        while let Some(job) = self.feed.next_job(Waker::noop()) {
+            self.unasked.push(Errand::Job(job));
+        }
+        for client in &mut self.clients {
+            if let Some(watch) = client.begin_check() {
+                let span = Span { key: watch.key.clone(), range_end: watch.range_end.clone() };
+                self.unasked.push(Errand::Create(client.stream, span));
+            }
+        }
+    }
+
+    fn finish_any_errand(&mut self) {
+        let Some(answered) = take_any(&mut self.answered, &mut self.random) else { return };
+        match answered {
+            (Errand::Job(job), reply) => {
+                let outcome = outcome_of(&job.question, reply);
+                self.feed.finish(job, outcome, self.now);
+            }
+            (Errand::Create(stream, _), Ok(Reply::Header(header))) => {
+                self.feed.note_header(&header);
+                // The stream may have ended meanwhile.
+                if let Some(client) = self.clients.iter_mut().find(|client| client.stream == stream)
+                {
+                    client.create(
+                        &mut self.feed,
+                        header.revision.cast_unsigned(),
+                        self.quota.take(),
+                    );
+                }
+            }
+            (Errand::Progress(stream), Ok(Reply::Header(header))) => {
+                self.feed.note_header(&header);
+                self.feed.request_progress(stream, header.revision.cast_unsigned());
+            }
+            // The gate repeats the check of a request until it succeeds.
+            (request, _) => self.unasked.push(request),
+        }
+    }
+}
+
+impl fmt::Debug for WatchGate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchGate").field("calls", &self.calls).finish_non_exhaustive()
+    }
+}
+
+impl Errand {
+    fn ask(&self) -> Ask {
+        let span = match self {
+            Errand::Job(job) => match &job.question {
+                Question::Poll(poll) => return Ask::poll(poll),
+                // The worker may read all keys, so one check stands for all.
+                Question::Check(spans) => spans.first().cloned(),
+            },
+            Errand::Create(_, span) => Some(span.clone()),
+            Errand::Progress(_) => None,
+        };
+        Ask::etcd_read(&access_check(span), Consistency::Linearizable).expect("it is short")
+    }
+}
+
+fn outcome_of(question: &Question, reply: Result<Reply, Problem>) -> Outcome {
+    match (question, reply) {
+        (Question::Poll(_), Ok(Reply::Changes(changes))) => Outcome::Polled(Ok(changes)),
+        (Question::Poll(_), Err(problem)) => Outcome::Polled(Err(problem)),
+        (Question::Check(spans), Ok(Reply::Header(header))) => {
+            Outcome::Checked(vec![Ok(header); spans.len()])
+        }
+        (Question::Check(spans), Err(problem)) => Outcome::Checked(vec![Err(problem); spans.len()]),
+        (_, Ok(_)) => unreachable!("a reply is decoded by its question"),
+    }
+}
+
+fn take_any<T>(items: &mut Vec<T>, random: &mut Random) -> Option<T> {
+    let chosen = random.below(items.len() as u64) as usize;
+    (!items.is_empty()).then(|| items.swap_remove(chosen))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::world::{Choices, Fault, run};
+
+    #[test]
+    fn watches_get_events_and_progress_resume_and_are_compacted_in_repeatable_worlds() {
+        let mut missing = BTreeSet::from([
+            "sends a watch of etcd events",
+            "notifies a watch of etcd",
+            "tells a stream of watches its progress",
+            "resumes a watch of etcd",
+            "ends a watch of etcd as compacted",
+        ]);
+        let faults = Some(vec![Fault::Etcd, Fault::Crashes]);
+        let choices = Choices { faults, time: Some(Duration::from_secs(4)), ..Choices::default() };
+        let scenarios = (0..300).map(|seed| Scenario::draw(seed, &choices));
+        for scenario in scenarios.filter(|scenario| scenario.has(Fault::Etcd)) {
+            let outcome = run(&scenario, false);
+            assert_eq!(outcome.finding, None, "seed {}", scenario.seed);
+            missing.retain(|marker| !outcome.markers.contains_key(marker));
+            if missing.is_empty() {
+                // The feed has hash maps, whose order differs from run to run.
+                let again = run(&scenario, false);
+                assert_eq!((again.hash, again.markers), (outcome.hash, outcome.markers));
+                return;
+            }
+        }
+        panic!("no world has reached {missing:?}");
+    }
+}
