@@ -30,7 +30,7 @@ pub(super) enum Protocol {
     Json,
 }
 
-/// Who a client is.
+/// The user for whom a call acts.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub(super) enum User {
     /// The gate's own user.
@@ -42,6 +42,7 @@ pub(super) enum User {
     Named(Arc<str>),
 }
 
+/// The state that all calls share.
 pub(super) struct Api {
     pub(super) watches: Watches,
     pub(super) cluster: Arc<Cluster>,
@@ -62,14 +63,14 @@ pub(super) struct Call {
     pub(super) user: User,
     pub(super) address: SocketAddr,
     pub(super) reached: Reached,
-    /// Whether it has sent `hasleader`.
+    /// Whether the client has sent `hasleader`: it prefers an error to waiting for a leader.
     pub(super) requires_leader: bool,
     /// Until when it waits for the answer, if it has said so.
     pub(super) deadline: Option<Instant>,
 }
 
 impl Api {
-    /// It must be called within the runtime.
+    /// It must be called within tokio's runtime.
     pub(super) fn new(
         (options, access): (&Options, &Access),
         settings: &config::Gate,

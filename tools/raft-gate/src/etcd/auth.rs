@@ -16,18 +16,26 @@ use super::messages::{AuthenticateRequest, AuthenticateResponse};
 use super::upstream::Upstream;
 use crate::audit;
 
+/// What the cluster says about a token.
+struct TokenOwner {
+    /// `None` if no user has the token.
+    name: Option<String>,
+    /// Whether permissions are on.
+    has_permissions: bool,
+}
+
 impl Api {
-    /// Notes it if a client gets this error for lack of a permission.
+    /// Records an incident if a client gets this error for lack of a login or a permission.
     pub(super) fn note_refusal(&self, user: &User, address: SocketAddr, problem: &Problem) {
-        let (kind, reason) = match problem {
-            it if *it == DENIED => {
-                (IncidentKind::Request, "a call of etcd uses a key or lease without permission")
-            }
-            it if *it == USER_EMPTY || *it == BAD_TOKEN && *user == User::Own => {
-                (IncidentKind::Request, "an etcd client hasn't logged in")
-            }
-            it if *it == BAD_TOKEN => (IncidentKind::Login, audit::UNKNOWN_TOKEN),
-            _ => return,
+        let has_no_login = *problem == USER_EMPTY || (*problem == BAD_TOKEN && *user == User::Own);
+        let (kind, reason) = if *problem == DENIED {
+            (IncidentKind::Request, "a call of etcd uses a key or lease without permission")
+        } else if has_no_login {
+            (IncidentKind::Request, "an etcd client hasn't logged in")
+        } else if *problem == BAD_TOKEN {
+            (IncidentKind::Login, audit::UNKNOWN_TOKEN)
+        } else {
+            return;
         };
         let name = match user {
             User::Named(name) => name.to_string(),
@@ -50,6 +58,7 @@ impl Call {
         }
         match self.api.upstreams.find(&self.user)? {
             Some(upstream) => Ok(upstream),
+            // Boxed, so that the usual call doesn't carry this large future.
             None => Box::pin(self.admit()).await,
         }
     }
@@ -62,7 +71,8 @@ impl Call {
             User::Own => return Ok(Arc::clone(own)),
             User::Token(token) => {
                 let access = own.access.clone().token(token.as_bytes()).map_err(|_| BAD_TOKEN)?;
-                let name = self.owner(token).await?.0.ok_or(BAD_TOKEN)?;
+                let name = self.owner(token).await?.name.ok_or(BAD_TOKEN)?;
+                // The process now has a valid token in its memory, so it must leave no core file.
                 daemon::keep_secrets();
                 (name, access)
             }
@@ -74,13 +84,14 @@ impl Call {
         self.api.upstreams.add(&self.user, name, access)
     }
 
-    /// The user to whom a token belongs, and whether permissions are on.
-    async fn owner(&self, token: &str) -> Result<(Option<String>, bool), Problem> {
+    async fn owner(&self, token: &str) -> Result<TokenOwner, Problem> {
         let (_, known) = self.known_users(vec![TokenHash::of(token.as_bytes())]).await?;
-        Ok((known.owners.into_iter().next().flatten(), known.is_enabled))
+        let name = known.owners.into_iter().next().flatten();
+        Ok(TokenOwner { name, has_permissions: known.is_enabled })
     }
 
-    /// Asks as the gate's own user who is who. That is a linearizable read, and needs no permission.
+    /// Asks as the gate's own user who owns these tokens. That is a linearizable read, and needs no
+    /// permission.
     pub(super) async fn known_users(
         &self,
         tokens: Vec<TokenHash>,
@@ -97,7 +108,7 @@ impl Call {
         request: AuthenticateRequest,
     ) -> Result<AuthenticateResponse, Problem> {
         let AuthenticateRequest { name, password: token } = request;
-        let (owner, has_permissions) = self.owner(&token).await?;
+        let TokenOwner { name: owner, has_permissions } = self.owner(&token).await?;
         if !has_permissions && !self.api.requires_login {
             return Err(AUTH_OFF);
         }

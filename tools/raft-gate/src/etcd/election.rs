@@ -18,7 +18,7 @@ use super::messages::{
     CampaignRequest, CampaignResponse, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
     Event, EventType, Headed, KeyValue, LeaderKey, LeaderRequest, LeaderResponse,
     LeaseGrantRequest, LockRequest, LockResponse, ProclaimRequest, PutRequest, RangeRequest,
-    RequestOp, ResponseHeader, SortOrder, SortTarget, TxnRequest, UnlockRequest,
+    RequestOp, ResponseHeader, ResponseOp, SortOrder, SortTarget, TxnRequest, UnlockRequest,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use super::retries::Size;
@@ -39,18 +39,19 @@ const EXPIRED: &str = "mutex: session is expired";
 type Header = Option<ResponseHeader>;
 
 /// What a transaction has answered.
-struct Outcome {
+struct TxnResult {
     header: Header,
     succeeded: bool,
     /// The first key that each operation has read.
     found: Vec<Option<KeyValue>>,
 }
 
-impl From<Answer> for Outcome {
-    fn from(Answer { header, txn, .. }: Answer) -> Outcome {
+impl From<Answer> for TxnResult {
+    fn from(Answer { header, txn, .. }: Answer) -> TxnResult {
         let txn = txn.unwrap_or_default();
-        let found = txn.responses.into_iter().map(|it| it.response_range?.kvs.pop()).collect();
-        Outcome { header, succeeded: txn.succeeded, found }
+        let key_of = |response: ResponseOp| response.response_range?.kvs.pop();
+        let found = txn.responses.into_iter().map(key_of).collect();
+        TxnResult { header, succeeded: txn.succeeded, found }
     }
 }
 
@@ -74,8 +75,10 @@ struct Enqueued {
 
 impl Enqueued {
     fn new(mut candidate: LeaderKey, answer: Answer) -> Enqueued {
-        let Outcome { header, mut found, .. } = answer.into();
-        let [first, own] = [(); 2].map(|()| found.pop().flatten().unwrap_or_default());
+        let TxnResult { header, mut found, .. } = answer.into();
+        // `Call::enqueue` reads the candidate's own key, and then the first one.
+        let first = found.pop().flatten().unwrap_or_default();
+        let own = found.pop().flatten().unwrap_or_default();
         candidate.rev = own.create_revision;
         let is_first = first.create_revision == candidate.rev;
         Enqueued { candidate, header, put_at: own.mod_revision, is_first }
@@ -91,7 +94,8 @@ impl Call {
     }
 
     pub(super) async fn unlock(&self, request: UnlockRequest) -> Result<Headed, Problem> {
-        Ok(Headed { header: self.execute(Request::of(delete(&request.key))).await?.header })
+        let answer = self.execute(Request::of(delete(&request.key))).await?;
+        Ok(Headed { header: answer.header })
     }
 
     pub(super) async fn campaign(
@@ -103,35 +107,38 @@ impl Call {
 
     pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Result<Headed, Problem> {
         let leader = request.leader.ok_or_else(|| problem(NO_LEADER_KEY))?;
-        let Outcome { header, succeeded, .. } =
-            self.if_standing(&leader, put(&leader, request.value)).await?;
-        succeeded.then_some(Headed { header }).ok_or_else(|| problem(NOT_LEADER))
+        let TxnResult { header, succeeded, .. } =
+            self.if_still_candidate(&leader, put(&leader, request.value)).await?;
+        if succeeded { Ok(Headed { header }) } else { Err(problem(NOT_LEADER)) }
     }
 
     pub(super) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, Problem> {
-        Some(self.first(&request.name).await?)
-            .filter(|first| first.kv.is_some())
-            .ok_or_else(|| problem(NO_LEADER))
+        let first = self.first(&request.name).await?;
+        if first.kv.is_some() { Ok(first) } else { Err(problem(NO_LEADER)) }
     }
 
     pub(super) async fn resign(&self, request: ProclaimRequest) -> Result<Headed, Problem> {
         let leader = request.leader.ok_or_else(|| problem(NO_LEADER_KEY))?;
-        Ok(Headed { header: self.if_standing(&leader, delete(&leader.key)).await?.header })
+        let result = self.if_still_candidate(&leader, delete(&leader.key)).await?;
+        Ok(Headed { header: result.header })
     }
 
     /// Tells each leader, and each value that it proclaims.
     pub(super) fn observe(self, request: LeaderRequest) -> Messages<LeaderResponse> {
-        let reign = |(call, name): (Call, Bytes)| async move {
-            let first = call.patiently(|| call.first_or_next(&name)).await?;
-            let later = first.kv.as_ref().map(|kv| call.changes(only(&kv.key), &first.header));
-            let proclaimed = stream::iter(later)
-                .flatten()
-                .try_take_while(|(_, event)| ready(Ok(event.r#type() == EventType::Put)))
-                .map_ok(|(header, event)| LeaderResponse { header, kv: event.kv });
-            let first = stream::iter(first.kv.is_some().then_some(Ok(first)));
-            Ok::<_, Problem>(first.chain(proclaimed))
-        };
-        stream::repeat((self, request.name)).then(reign).try_flatten().boxed()
+        let reigns = stream::repeat((self, request.name));
+        reigns.then(|(call, name)| call.observe_reign(name)).try_flatten().boxed()
+    }
+
+    /// Waits for a leader. The result tells it and its later values, until its key is deleted.
+    async fn observe_reign(self, name: Bytes) -> Result<Messages<LeaderResponse>, Problem> {
+        let first = self.patiently(|| self.first_or_next(&name)).await?;
+        // The watch has missed changes. The next reign begins with another read.
+        let Some(leader) = &first.kv else { return Ok(stream::empty().boxed()) };
+        let proclaimed = self
+            .changes(only(&leader.key), &first.header)
+            .try_take_while(|(_, event)| ready(Ok(event.r#type() == EventType::Put)))
+            .map_ok(|(header, event)| LeaderResponse { header, kv: event.kv });
+        Ok(stream::iter([Ok(first)]).chain(proclaimed).boxed())
     }
 
     /// Puts a candidate's key, and waits until it is the first. `lost` is the error if the key is deleted
@@ -143,50 +150,70 @@ impl Call {
     ) -> Result<CampaignResponse, Problem> {
         // The task outlives a client that cancels, and must not go on sending for it.
         let call = Call { deadline: None, ..self.clone() };
-        let (mut client, answer) = oneshot::channel();
-        let place = self.api.candidates.take();
+        let (client, answer) = oneshot::channel();
+        // A gate that stops waits for these permits.
+        let permit = self.api.candidates.take();
         tokio::spawn(async move {
-            let _place = place;
-            let mut attempt = match call.prepare(request).await {
-                Ok(attempt) => attempt,
-                Err(problem) => return drop(client.send(Err(problem))),
-            };
-            let Enqueued { candidate, header, put_at, is_first } =
-                match call.enqueue(&mut attempt).await {
-                    Ok(enqueued) => enqueued,
-                    Err(problem) => {
-                        let is_doubtful = problem == TIMED_OUT;
-                        drop(client.send(Err(problem)));
-                        if is_doubtful {
-                            call.take_back(attempt).await;
-                        }
-                        return;
-                    }
-                };
-            // Its number would hold up the user's later changes.
-            drop(attempt);
-            let won = tokio::select! {
-                biased;
-                () = ready(()), if is_first => Ok(header),
-                () = client.closed() => Err(TIMED_OUT),
-                won = call.patiently(|| call.await_turn(&candidate, lost)) => won,
-            };
-            let (has_lost, leader) = (won.is_err(), Some(candidate.clone()));
-            let has_left =
-                client.send(won.map(|header| CampaignResponse { header, leader })).is_err();
-            if has_lost || has_left {
-                call.withdraw(&candidate, put_at).await;
-            }
+            call.run_candidate(request, lost, client).await;
+            drop(permit);
         });
         answer.await.unwrap_or(Err(TIMED_OUT))
+    }
+
+    /// Answers the client, and then deletes the key unless the client knows that it has won.
+    async fn run_candidate(
+        &self,
+        request: CampaignRequest,
+        lost: &'static str,
+        mut client: oneshot::Sender<Result<CampaignResponse, Problem>>,
+    ) {
+        let mut attempt = match self.prepare(request).await {
+            Ok(attempt) => attempt,
+            Err(problem) => {
+                let _ = client.send(Err(problem));
+                return;
+            }
+        };
+        let enqueued = match self.enqueue(&mut attempt).await {
+            Ok(enqueued) => enqueued,
+            Err(problem) => {
+                let may_have_put = problem == TIMED_OUT;
+                let _ = client.send(Err(problem));
+                if may_have_put {
+                    self.take_back(attempt).await;
+                }
+                return;
+            }
+        };
+        // Its number would hold up the user's later changes.
+        drop(attempt);
+
+        let Enqueued { candidate, header, put_at, is_first } = enqueued;
+        let won = if is_first {
+            Ok(header)
+        } else {
+            tokio::select! {
+                biased;
+                () = client.closed() => Err(TIMED_OUT),
+                won = self.patiently(|| self.await_turn(&candidate, lost)) => won,
+            }
+        };
+        let has_lost = won.is_err();
+        let response =
+            won.map(|header| CampaignResponse { header, leader: Some(candidate.clone()) });
+        let has_left = client.send(response).is_err();
+        if has_lost || has_left {
+            self.withdraw(&candidate, put_at).await;
+        }
     }
 
     async fn prepare(&self, request: CampaignRequest) -> Result<Attempt, Problem> {
         let CampaignRequest { name, mut lease, value } = request;
         if lease == 0 {
-            lease =
-                self.lease_grant(LeaseGrantRequest { ttl: DEFAULT_LEASE_SECONDS, id: 0 }).await?.id;
+            let grant = LeaseGrantRequest { ttl: DEFAULT_LEASE_SECONDS, id: 0 };
+            lease = self.lease_grant(grant).await?.id;
         }
+        // Go writes a negative number in hexadecimal with a sign, not as its complement.
         let sign = if lease < 0 { "-" } else { "" };
         let key = [&name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
         let candidate = LeaderKey { name, key, rev: 0, lease };
@@ -197,8 +224,9 @@ impl Call {
     async fn enqueue(&self, attempt: &mut Attempt) -> Result<Enqueued, Problem> {
         let Attempt { candidate, value, upstream, number } = attempt;
         // Without the values, the answer is short enough for the session to remember it.
-        let reads = [only(&candidate.key), by_creation(&candidate.name, SortOrder::Ascend)];
-        let [own, first] = reads.map(|it| get(RangeRequest { keys_only: true, ..it }));
+        let get_key = |range| get(RangeRequest { keys_only: true, ..range });
+        let own = get_key(only(&candidate.key));
+        let first = get_key(by_creation(&candidate.name, SortOrder::Ascend));
         let success = vec![put(candidate, std::mem::take(value)), own, first];
         let txn = Some(TxnRequest { success, ..TxnRequest::default() });
         let request = Request { txn, ..Request::default() };
@@ -209,14 +237,16 @@ impl Call {
     /// Deletes the key of a put that has timed out, if that has created it. Only the put's answer tells
     /// it from one with which the client meanwhile waits for the lock at another gate, or holds it.
     async fn take_back(&self, Attempt { candidate, upstream, number, .. }: Attempt) {
+        // Without a number, it was never sent.
         let Some(number) = number else { return };
         let answer = persistently(|| self.settle(&upstream, &number)).await;
         drop(number);
-        if let Some(answer) = answer.filter(|it| it.txn.is_some()) {
-            let Enqueued { candidate, put_at, .. } = Enqueued::new(candidate, answer);
-            if put_at == candidate.rev {
-                self.withdraw(&candidate, put_at).await;
-            }
+        // An empty answer says that the put has had no effect.
+        let Some(answer) = answer.filter(|answer| answer.txn.is_some()) else { return };
+        let Enqueued { candidate, put_at, .. } = Enqueued::new(candidate, answer);
+        let has_created_key = put_at == candidate.rev;
+        if has_created_key {
+            self.withdraw(&candidate, put_at).await;
         }
     }
 
@@ -229,13 +259,13 @@ impl Call {
         let last = by_creation(&candidate.name, SortOrder::Descend);
         let before = RangeRequest { max_create_revision: candidate.rev - 1, ..last };
         loop {
-            let Outcome { header, succeeded, mut found } =
-                self.if_standing(candidate, get(before.clone())).await?;
+            let TxnResult { header, succeeded, mut found } =
+                self.if_still_candidate(candidate, get(before.clone())).await?;
             if !succeeded {
                 return Err(problem(lost));
             }
-            let Some(before) = found.pop().flatten() else { return Ok(header) };
-            self.next_change(only(&before.key), &header, EventType::Delete).await?;
+            let Some(predecessor) = found.pop().flatten() else { return Ok(header) };
+            self.next_change(only(&predecessor.key), &header, EventType::Delete).await?;
         }
     }
 
@@ -243,9 +273,11 @@ impl Call {
     /// one that has put the key later, or one that has created it, if it is the first.
     async fn withdraw(&self, candidate: &LeaderKey, put_at: i64) {
         let mut deletion = delete(&candidate.key);
-        if put_at != candidate.rev {
+        let has_created_key = put_at == candidate.rev;
+        if !has_created_key {
             let RangeRequest { key, range_end, .. } =
                 by_creation(&candidate.name, SortOrder::Ascend);
+            // It holds if no key of the name was created before the candidate's.
             let is_first = Compare {
                 target: CompareTarget::Create.into(),
                 result: CompareResult::Greater.into(),
@@ -308,11 +340,11 @@ impl Call {
     }
 
     /// Carries out an operation if the candidate's key still is the one that it has created.
-    async fn if_standing(
+    async fn if_still_candidate(
         &self,
         candidate: &LeaderKey,
         operation: RequestOp,
-    ) -> Result<Outcome, Problem> {
+    ) -> Result<TxnResult, Problem> {
         let compare = vec![Compare {
             target: CompareTarget::Create.into(),
             key: candidate.key.clone(),
@@ -322,10 +354,11 @@ impl Call {
         self.transact(TxnRequest { compare, success: vec![operation], failure: Vec::new() }).await
     }
 
-    async fn transact(&self, txn: TxnRequest) -> Result<Outcome, Problem> {
+    async fn transact(&self, txn: TxnRequest) -> Result<TxnResult, Problem> {
         Ok(self.execute(Request { txn: Some(txn), ..Request::default() }).await?.into())
     }
 
+    /// Waits for a change of this kind. `None` if the cluster no longer knows the changes.
     async fn next_change(
         &self,
         keys: RangeRequest,
@@ -346,9 +379,15 @@ impl Call {
             ..WatchCreateRequest::default()
         });
         let request = WatchRequest { create_request, ..WatchRequest::default() };
-        let goes_on = |it: &WatchResponse| match it.canceled && it.compact_revision == 0 {
-            true => ready(Err(Problem::new(Code::Unavailable, it.cancel_reason.clone()))),
-            false => ready(Ok(!it.canceled)),
+        let goes_on = |response: &WatchResponse| {
+            ready(match response {
+                WatchResponse { canceled: false, .. } => Ok(true),
+                WatchResponse { compact_revision: 0, cancel_reason, .. } => {
+                    Err(Problem::new(Code::Unavailable, cancel_reason.clone()))
+                }
+                // It is compacted. The caller reads the keys again.
+                _ => Ok(false),
+            })
         };
         let events = |WatchResponse { header, events, .. }| {
             stream::iter(events).map(move |event: Event| {
@@ -379,6 +418,7 @@ fn problem(text: &'static str) -> Problem {
     Problem::new(Code::Unknown, text)
 }
 
+/// Reads one key.
 fn only(key: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), ..RangeRequest::default() }
 }

@@ -28,7 +28,7 @@ pub(super) fn problem_of(failure: Failure) -> Problem {
     if failure.is_permission_denied() {
         return DENIED;
     }
-    // It may have been done, as with etcd after this error.
+    // Unless it was refused, the request may have taken effect. In etcd, `TIMED_OUT` says that.
     let Failure::Refused(refused) = failure else { return TIMED_OUT };
     match refused.reason {
         Reason::NoLeader => NO_LEADER,
@@ -57,20 +57,19 @@ impl Call {
     pub(super) fn problem(&self, failure: Failure) -> Problem {
         let failure = self.api.cluster.explain(failure);
         let User::Named(user) = &self.user else { return problem_of(failure) };
-        // This client has no token that it could renew, and learns no reason that the operator needs.
+        // A client with a certificate has no token that it could renew, so `BAD_TOKEN` would mislead it.
         let reason = failure.to_string();
-        let is_unknown = failure.is_by_unknown_user();
-        match problem_of(failure) {
-            _ if is_unknown => {
-                static CERTIFICATE_DENIED: Seldom = Seldom::new();
-                if CERTIFICATE_DENIED.is_due() {
-                    log::warn!(user = &**user, reason; "certificate_denied");
-                }
-                DENIED
+        if failure.is_by_unknown_user() {
+            // The client learns no reason, and the operator needs one.
+            static CERTIFICATE_DENIED: Seldom = Seldom::new();
+            if CERTIFICATE_DENIED.take_turn() {
+                log::warn!(user = &**user, reason; "certificate_denied");
             }
-            problem if problem == BAD_TOKEN => Problem::new(Code::Unavailable, reason),
-            problem => problem,
+            return DENIED;
         }
+        let problem = problem_of(failure);
+        // It is the gate's own token that the nodes have refused.
+        if problem == BAD_TOKEN { Problem::new(Code::Unavailable, reason) } else { problem }
     }
 }
 

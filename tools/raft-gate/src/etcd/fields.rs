@@ -24,7 +24,10 @@ const BASE64: GeneralPurpose =
 
 const WRITTEN: &str = "a vector takes everything";
 
-/// A message, or the value of a field. `kind` is the name of the field's enumeration, if it has one.
+/// A message, or the value of a field.
+///
+/// prost gives all enumerations the type `i32`. So `kind` names the field's enumeration; it is empty for
+/// other fields. Each type overrides the one `of_` method for its form in JSON.
 pub(super) trait Json: Default + PartialEq {
     /// What an error says that a client must send.
     const EXPECTED: &str;
@@ -47,6 +50,7 @@ pub(super) trait Json: Default + PartialEq {
 /// Implements [`Json`] for messages, from their declarations. Unknown fields are ignored, and null
 /// stands for a missing one.
 macro_rules! json_fields {
+    // `@kind` finds the name of the enumeration in a field's encoding for prost.
     (@kind enumeration = $name:literal $($how:tt)*) => { $name };
     (@kind $($how:tt)*) => { "" };
     ($($(#[$doc:meta])* $name:ident {
@@ -67,6 +71,7 @@ macro_rules! json_fields {
             }
 
             fn of_object<'de, A: serde::de::MapAccess<'de>>(mut object: A) -> Result<Self, A::Error> {
+                // Each field of the message has a variable, which its member of the object fills.
                 $(let mut $field = None;)*
                 while let Some(given) = object.next_key::<String>()? {
                     $(
@@ -118,13 +123,20 @@ pub(super) fn is_name(given: &str, name: &str) -> bool {
 
 /// Adds a field to the object that `out` ends in, unless it is empty.
 pub(super) fn write_field<T: Json>(name: &str, value: &T, kind: &str, out: &mut Vec<u8>) {
-    if *value != T::default() {
-        let start = if out.ends_with(b"{") { "\"" } else { ",\"" };
-        [start, name, "\":"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
-        value.write(kind, out);
+    if *value == T::default() {
+        return;
     }
+    let is_first = out.ends_with(b"{");
+    if !is_first {
+        out.push(b',');
+    }
+    out.push(b'"');
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b"\":");
+    value.write(kind, out);
 }
 
+/// Reads the value of a field, which may be given only once.
 pub(super) fn read_field<'de, T: Json, A: MapAccess<'de>>(
     name: &'static str,
     field: &mut Option<T>,
@@ -134,7 +146,8 @@ pub(super) fn read_field<'de, T: Json, A: MapAccess<'de>>(
     if field.is_some() {
         return Err(Error::duplicate_field(name));
     }
-    *field = Some(object.next_value_seed(Reader(kind, PhantomData))?.unwrap_or_default());
+    let value = object.next_value_seed(Reader::of(kind))?;
+    *field = Some(value.unwrap_or_default());
     Ok(())
 }
 
@@ -143,21 +156,29 @@ pub(super) struct Nullable<T>(pub(super) Option<T>);
 
 impl<'de, T: Json> Deserialize<'de> for Nullable<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Nullable<T>, D::Error> {
-        Reader("", PhantomData).deserialize(deserializer).map(Nullable)
+        Reader::of("").deserialize(deserializer).map(Nullable)
     }
 }
 
 /// Reads a value of this kind. Null gives `None`.
-struct Reader<'a, T>(&'a str, PhantomData<T>);
+struct Reader<'a, T> {
+    kind: &'a str,
+    value: PhantomData<T>,
+}
 
-impl<T: Json> Reader<'_, T> {
+impl<'a, T: Json> Reader<'a, T> {
+    fn of(kind: &'a str) -> Reader<'a, T> {
+        Reader { kind, value: PhantomData }
+    }
+
+    /// serde's `Unexpected` serves as the type for any number, string or boolean.
     fn scalar<E: Error>(self, scalar: Unexpected<'_>) -> Result<Option<T>, E> {
-        // A string may be long, or a password.
+        // An error doesn't quote a string, which may be long, or a password.
         let shown = match scalar {
             Unexpected::Str(_) => Unexpected::Other("string"),
             other => other,
         };
-        T::of_scalar(scalar, self.0).map(Some).ok_or_else(|| E::invalid_value(shown, &self))
+        T::of_scalar(scalar, self.kind).map(Some).ok_or_else(|| E::invalid_value(shown, &self))
     }
 }
 
@@ -197,7 +218,7 @@ impl<'de, T: Json> Visitor<'de> for Reader<'_, T> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, array: A) -> Result<Option<T>, A::Error> {
-        T::of_array(array, self.0).map(Some)
+        T::of_array(array, self.kind).map(Some)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<Option<T>, A::Error> {
@@ -250,6 +271,7 @@ integers!(i64, u64);
 fn value_name(kind: &str, number: i32) -> Option<String> {
     fn of<T: TryFrom<i32> + Debug>(number: i32) -> Option<String> {
         let name = format!("{:?}", T::try_from(number).ok()?);
+        // It is the only name of two words.
         Some(name.replace("NotEqual", "Not_Equal").to_uppercase())
     }
     match kind {
@@ -269,15 +291,17 @@ impl Json for i32 {
     const EXPECTED: &str = "the name or number of a value";
 
     fn write(&self, kind: &str, out: &mut Vec<u8>) {
-        value_name(kind, *self).unwrap_or_else(|| self.to_string()).write("", out);
+        let name = value_name(kind, *self).unwrap_or_else(|| self.to_string());
+        name.write("", out);
     }
 
     fn of_scalar(scalar: Unexpected<'_>, kind: &str) -> Option<i32> {
         let mut values = (0..).map_while(|number| Some((number, value_name(kind, number)?)));
-        let given = integer(scalar);
-        let is_meant =
-            |number, name: &str| given == Some(number) || scalar == Unexpected::Str(name);
-        values.find_map(|(number, name)| is_meant(number, &name).then_some(number))
+        let given_number = integer(scalar);
+        let (number, _) = values.find(|(number, name)| {
+            given_number == Some(*number) || scalar == Unexpected::Str(name)
+        })?;
+        Some(number)
     }
 }
 
@@ -299,7 +323,9 @@ impl Json for Bytes {
     fn write(&self, _: &str, out: &mut Vec<u8>) {
         out.push(b'"');
         let mut encoder = EncoderWriter::new(out, &BASE64);
-        encoder.write_all(self).and_then(|()| encoder.finish()).expect(WRITTEN).push(b'"');
+        encoder.write_all(self).expect(WRITTEN);
+        let out = encoder.finish().expect(WRITTEN);
+        out.push(b'"');
     }
 
     fn of_scalar(scalar: Unexpected<'_>, _: &str) -> Option<Bytes> {
@@ -315,7 +341,9 @@ impl<T: Json> Json for Option<T> {
     const EXPECTED: &str = T::EXPECTED;
 
     fn write(&self, kind: &str, out: &mut Vec<u8>) {
-        self.iter().for_each(|message| message.write(kind, out));
+        if let Some(message) = self {
+            message.write(kind, out);
+        }
     }
 
     fn of_object<'de, A: MapAccess<'de>>(object: A) -> Result<Option<T>, A::Error> {
@@ -329,7 +357,9 @@ impl<T: Json> Json for Vec<T> {
     fn write(&self, kind: &str, out: &mut Vec<u8>) {
         out.push(b'[');
         for (number, element) in self.iter().enumerate() {
-            out.extend((number > 0).then_some(b','));
+            if number > 0 {
+                out.push(b',');
+            }
             element.write(kind, out);
         }
         out.push(b']');
@@ -337,7 +367,7 @@ impl<T: Json> Json for Vec<T> {
 
     fn of_array<'de, A: SeqAccess<'de>>(mut array: A, kind: &str) -> Result<Vec<T>, A::Error> {
         let mut elements = Vec::new();
-        while let Some(element) = array.next_element_seed(Reader(kind, PhantomData))? {
+        while let Some(element) = array.next_element_seed(Reader::of(kind))? {
             let null = || Error::invalid_type(Unexpected::Unit, &T::EXPECTED);
             elements.push(element.ok_or_else(null)?);
         }

@@ -32,14 +32,18 @@ impl Terms {
     /// The term to tell. A repeated change is answered with the entry that made it, perhaps in an earlier
     /// term than other answers have had.
     fn tell(&self, cluster_id: u64, term: u64) -> u64 {
+        // A cluster that was restored or begun anew counts its terms from the start.
         if self.cluster_id.load(Ordering::Acquire) != cluster_id {
-            self.told.store(0, Ordering::Release);
+            self.told.store(NO_TERM, Ordering::Release);
             self.cluster_id.store(cluster_id, Ordering::Release);
         }
-        match self.told.load(Ordering::Acquire) {
-            told if told >= term => told,
-            _ => self.told.fetch_max(term, Ordering::AcqRel).max(term),
+        // The term rarely rises, and a load doesn't contend with the other threads.
+        let told = self.told.load(Ordering::Acquire);
+        if told >= term {
+            return told;
         }
+        let before = self.told.fetch_max(term, Ordering::AcqRel);
+        before.max(term)
     }
 }
 
@@ -48,7 +52,8 @@ impl Call {
     /// [`NO_TERM`] it has none.
     #[allow(clippy::unnecessary_wraps, reason = "it is the type of the field")]
     pub(super) fn header(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
-        let (api, cluster_id) = (&self.api, self.api.cluster.id());
+        let api = &self.api;
+        let cluster_id = api.cluster.id();
         let raft_term = if term == NO_TERM { NO_TERM } else { api.terms.tell(cluster_id, term) };
         let member_id = api.members.own_id(&self.reached);
         Some(ResponseHeader { cluster_id, member_id, revision, raft_term })
@@ -60,16 +65,19 @@ impl Call {
         let needed = Instant::now();
         let confirm = async {
             let mut confirmed = self.api.terms.confirmed.lock().await;
+            // An answer serves this call only if its request began after the call.
             if confirmed.is_none_or(|(began, _)| began <= needed) {
-                *confirmed = Some((Instant::now(), self.ask_for_term().await));
+                let began = Instant::now();
+                let term = self.ask_for_term().await;
+                *confirmed = Some((began, term));
             }
             confirmed.and_then(|(_, term)| term)
         };
         timeout(MAX_CONFIRMATION_TIME, confirm).await.ok().flatten()
     }
 
-    /// Unlike a read of keys, this needs no permission.
     async fn ask_for_term(&self) -> Option<u64> {
+        // This is a linearizable read that needs no permission, unlike one of keys.
         let (confirmed, _) = self.known_users(Vec::new()).await.ok()?;
         let status = self.node_status(&self.api.upstreams.own).await.ok()?;
         // Another node may have answered, which lags. And the term of a candidate may never get a leader.

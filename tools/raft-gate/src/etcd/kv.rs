@@ -25,6 +25,7 @@ impl Call {
             let answer = Answer::read(self.read(&upstream, &request).await?);
             return self.completed(answer.ok_or_else(unreadable)?).await;
         }
+        // Nobody will settle this change, so its number needn't be kept.
         self.change(&upstream, &request, &mut None, Size::of_change(&request)).await
     }
 
@@ -37,7 +38,8 @@ impl Call {
         size: Size,
     ) -> Result<Answer, Problem> {
         let ask = |session: Option<SessionPart<'_>>| Ask::etcd_write(session, request);
-        self.answer_of_change(self.write_until_answered(upstream, &ask, number, size).await).await
+        let reply = self.write_until_answered(upstream, &ask, number, size).await;
+        self.answer_of_change(reply).await
     }
 
     /// Ends the doubt about a change that has timed out, by an empty one with the same number. The answer
@@ -54,8 +56,9 @@ impl Call {
 
     /// The encoded answer to a request that changes nothing.
     async fn read(&self, upstream: &Upstream, request: &Request) -> Result<Bytes, Problem> {
-        let lists = request.lists_leases || request.lease.as_ref().is_some_and(|it| it.keys);
+        let lists = request.lists_leases || request.lease.as_ref().is_some_and(|query| query.keys);
         let is_long = lists || request.txn.as_ref().is_some_and(has_ranges);
+        // A long answer would hold up all others on its connection.
         let client = if is_long { &upstream.bulk } else { &upstream.client };
         let ask = || Ask::etcd_read(request, Consistency::Linearizable);
         // A node answers pings while it works on a long read, and the client then waits for it.
@@ -70,8 +73,9 @@ impl Call {
         let ReplyBody::Done { answer, .. } = reply.map_err(|failure| self.problem(failure))? else {
             return Err(unreadable());
         };
-        // The change was made, which another error would deny.
-        self.completed(Answer::read(answer).ok_or(TIMED_OUT)?).await
+        // The change was made. Any other error than `TIMED_OUT` would say that it wasn't.
+        let answer = Answer::read(answer).ok_or(TIMED_OUT)?;
+        self.completed(answer).await
     }
 
     /// The answer with a complete header, unless it tells a problem.
@@ -83,7 +87,7 @@ impl Call {
     }
 
     async fn header_of_answer(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
-        // The cluster has answered before the gate's regular look at it.
+        // The header needs the cluster's id, which a gate that has just started may not know yet.
         if self.api.cluster.id() == 0 {
             let _ = Box::pin(self.node_status(&self.api.upstreams.own)).await;
         }
@@ -98,25 +102,31 @@ impl Call {
     /// The header of the response, and its other fields as the node has encoded them.
     pub(super) async fn range(&self, request: RangeRequest) -> Result<(Headed, Bytes), Problem> {
         let range = RequestOp { request_range: Some(request), ..RequestOp::default() };
-        let answer = self.read(&*self.upstream().await?, &Request::of(range)).await?;
+        let upstream = self.upstream().await?;
+        let answer = self.read(&upstream, &Request::of(range)).await?;
         let (answer, rest) = Answer::read_range(answer).ok_or_else(unreadable)?;
-        Ok((Headed { header: self.completed(answer).await?.header }, rest))
+        let header = self.completed(answer).await?.header;
+        Ok((Headed { header }, rest))
     }
 
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse, Problem> {
         let PutRequest { ref key, ref value, lease, prev_kv, ignore_value, ignore_lease } = request;
         let needs_state = lease != 0 || prev_kv || ignore_value || ignore_lease;
-        // An outdated cluster would carry it out, and refuse all other calls.
+        // A cluster below etcd's feature level would carry out a plain put, but refuse all other calls.
         let is_plain = !needs_state && self.api.cluster.has_level(etcd::LEVEL);
-        if is_plain && (1..=MAX_KEY_BYTES as usize).contains(&key.len()) {
+        // Only the executor has etcd's errors for a bad key.
+        let is_valid_key = (1..=MAX_KEY_BYTES as usize).contains(&key.len());
+        if is_plain && is_valid_key {
             return self.plain_put(key, value).await;
         }
         let put = RequestOp { request_put: Some(request), ..RequestOp::default() };
         let mut answer = Box::pin(self.execute(Request::of(put))).await?;
-        Ok(PutResponse { header: answer.header.take(), ..lone(answer, |it| it.response_put)? })
+        let header = answer.header.take();
+        let response = only_response(answer)?.response_put.ok_or_else(unreadable)?;
+        Ok(PutResponse { header, ..response })
     }
 
-    /// The store carries it out by itself, which spares the leader half of its work.
+    /// A put as a command of the store. It bypasses the executor, which spares the leader half of its work.
     async fn plain_put(&self, key: &[u8], value: &[u8]) -> Result<PutResponse, Problem> {
         let operation = Operation::Put { key, value };
         let ask = |session: Option<SessionPart<'_>>| {
@@ -139,17 +149,18 @@ impl Call {
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Problem> {
         let delete = RequestOp { request_delete_range: Some(request), ..RequestOp::default() };
-        let (request, upstream) = (Request::of(delete), self.upstream().await?);
+        let request = Request::of(delete);
+        let upstream = self.upstream().await?;
         let size = Size::of_change(&request);
         let mut all = DeleteRangeResponse::default();
         loop {
-            // After a deletion, another error would say that nothing was done.
+            // Once keys are deleted, any other error than `TIMED_OUT` would say that nothing was done.
             let failed = |problem| if all.deleted > 0 { TIMED_OUT } else { problem };
             let mut answer =
                 self.change(&upstream, &request, &mut None, size).await.map_err(failed)?;
             all.header = answer.header.take();
             let is_partial = answer.is_partial;
-            let part = lone(answer, |it| it.response_delete_range)?;
+            let part = only_response(answer)?.response_delete_range.ok_or_else(unreadable)?;
             all.deleted += part.deleted;
             all.prev_kvs.extend(part.prev_kvs);
             if !is_partial {
@@ -172,16 +183,18 @@ impl Call {
 }
 
 /// The response to the only operation of a request.
-fn lone<T>(answer: Answer, kind: impl FnOnce(ResponseOp) -> Option<T>) -> Result<T, Problem> {
-    answer.txn.and_then(|mut txn| txn.responses.pop()).and_then(kind).ok_or_else(unreadable)
+fn only_response(answer: Answer) -> Result<ResponseOp, Problem> {
+    answer.txn.and_then(|mut txn| txn.responses.pop()).ok_or_else(unreadable)
 }
 
 /// Whether a transaction may look at any number of keys.
 pub(super) fn has_ranges(txn: &TxnRequest) -> bool {
-    let is_range = |it: &RequestOp| {
-        it.request_range.as_ref().is_some_and(|it| !it.range_end.is_empty())
-            || it.request_delete_range.as_ref().is_some_and(|it| !it.range_end.is_empty())
-            || it.request_txn.as_ref().is_some_and(has_ranges)
+    let is_range = |operation: &RequestOp| {
+        let RequestOp { request_range, request_delete_range, request_txn, .. } = operation;
+        request_range.as_ref().is_some_and(|read| !read.range_end.is_empty())
+            || request_delete_range.as_ref().is_some_and(|delete| !delete.range_end.is_empty())
+            || request_txn.as_ref().is_some_and(has_ranges)
     };
-    txn.compare.iter().any(|it| !it.range_end.is_empty()) || txn.operations().any(is_range)
+    txn.compare.iter().any(|compare| !compare.range_end.is_empty())
+        || txn.operations().any(is_range)
 }

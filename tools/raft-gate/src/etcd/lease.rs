@@ -36,6 +36,9 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
 /// before it, so that one doesn't count as a repetition of the other.
 const OPENING_JITTER_NANOS: u64 = 1 << 14;
 
+/// What etcd tells as the time to live of a lease that doesn't exist.
+const ENDED_TTL: i64 = -1;
+
 type Header = Option<ResponseHeader>;
 
 impl Call {
@@ -44,8 +47,9 @@ impl Call {
         request: LeaseGrantRequest,
     ) -> Result<LeaseResponse, Problem> {
         let ttl = request.ttl.max(MIN_LEASE_SECONDS);
+        // With id 0, the client leaves the choice to the server.
         let id = if request.id == 0 { rand::random_range(1..=i64::MAX) } else { request.id };
-        let (_, found) = self.read_lease(id, false).await?;
+        let (_, found) = self.read_lease(id).await?;
         if ttl > found.max_seconds {
             return Err(LEASE_TOO_LONG);
         }
@@ -70,9 +74,10 @@ impl Call {
     }
 
     pub(super) async fn lease_revoke(&self, request: LeaseRequest) -> Result<Headed, Problem> {
-        let (_, found) = self.read_lease(request.id, false).await?;
-        let closing = session(request.id, found.opened_at.ok_or(LEASE_NOT_FOUND)?).close();
-        // It deletes all keys of the lease.
+        let (_, found) = self.read_lease(request.id).await?;
+        let opened_at = found.opened_at.ok_or(LEASE_NOT_FOUND)?;
+        let closing = session(request.id, opened_at).close();
+        // The change is large, because it deletes all keys of the lease.
         let closed = self.change_lease(closing, Size::Large).await?;
         Ok(Headed { header: closed.map_err(|failure| self.problem(failure))? })
     }
@@ -81,11 +86,12 @@ impl Call {
         &self,
         request: LeaseRequest,
     ) -> Result<LeaseTimeToLiveResponse, Problem> {
-        let (header, found) = self.read_lease(request.id, request.keys).await?;
+        let query = LeaseQuery { id: request.id, keys: request.keys };
+        let (header, found) = self.query_lease(query).await?;
         Ok(LeaseTimeToLiveResponse {
             header,
             id: request.id,
-            ttl: found.opened_at.map_or(-1, |_| seconds(found.left_nanos)),
+            ttl: found.opened_at.map_or(ENDED_TTL, |_| seconds(found.left_nanos)),
             granted_ttl: seconds(found.timeout_nanos),
             keys: found.keys,
         })
@@ -102,36 +108,48 @@ impl Call {
         self,
         requests: Messages<LeaseRequest>,
     ) -> Messages<LeaseResponse> {
-        // A client that has sent its last request, as with JSON, gets an error as soon as from other calls.
         let is_patient = Arc::new(AtomicBool::new(!self.requires_leader));
-        let at_end = Arc::clone(&is_patient);
-        let end = stream::poll_fn(move |_| {
-            at_end.store(false, Ordering::Relaxed);
-            Poll::Ready(None)
-        });
-        let renew = move |request: Result<LeaseRequest, Problem>| {
-            let (call, is_patient) = (self.clone(), Arc::clone(&is_patient));
-            async move {
-                let (id, deadline) = (request?.id, Instant::now() + RENEWAL_TIMEOUT);
-                loop {
-                    let renewed = call.renew(id).await;
-                    let waits = is_patient.load(Ordering::Relaxed) && Instant::now() < deadline;
-                    if !(waits && renewed.as_ref().is_err_and(Problem::is_outage)) {
-                        return renewed;
-                    }
-                    sleep(RETRY_PAUSE).await;
-                }
-            }
+        // This empty stream runs after the last request. A client that has sent that, as each one does
+        // with JSON, gets an error as soon as from other calls.
+        let end_of_patience = {
+            let is_patient = Arc::clone(&is_patient);
+            stream::poll_fn(move |_| {
+                is_patient.store(false, Ordering::Relaxed);
+                Poll::Ready(None)
+            })
         };
-        requests.chain(end).map(renew).buffered(MAX_RENEWALS).boxed()
+        let renew = move |request: Result<LeaseRequest, Problem>| {
+            let call = self.clone();
+            let is_patient = Arc::clone(&is_patient);
+            async move { call.renew_through_outage(request?.id, &is_patient).await }
+        };
+        requests.chain(end_of_patience).map(renew).buffered(MAX_RENEWALS).boxed()
     }
 
-    /// An answer without a time tells the client that the lease has ended.
+    /// Repeats a renewal while the cluster has no leader and the client is patient.
+    async fn renew_through_outage(
+        &self,
+        id: i64,
+        is_patient: &AtomicBool,
+    ) -> Result<LeaseResponse, Problem> {
+        let deadline = Instant::now() + RENEWAL_TIMEOUT;
+        loop {
+            let renewed = self.renew(id).await;
+            let may_wait = is_patient.load(Ordering::Relaxed) && Instant::now() < deadline;
+            match renewed {
+                Err(problem) if problem.is_outage() && may_wait => sleep(RETRY_PAUSE).await,
+                ended => return ended,
+            }
+        }
+    }
+
+    /// An answer with a `ttl` of 0 tells the client that the lease has ended.
     async fn renew(&self, id: i64) -> Result<LeaseResponse, Problem> {
-        let (header, found) = self.read_lease(id, false).await?;
+        let (header, found) = self.read_lease(id).await?;
         let ended = LeaseResponse { header, id, ttl: 0 };
         let Some(opened_at) = found.opened_at else { return Ok(ended) };
         let timeout = Some(Duration::from_nanos(found.timeout_nanos));
+        // Opening a session again, with its old time, renews it.
         let opening = session(id, opened_at).with_timeout(timeout).open();
         match self.change_lease(opening, Size::Small).await? {
             Ok(header) => Ok(LeaseResponse { header, id, ttl: seconds(found.timeout_nanos) }),
@@ -140,14 +158,18 @@ impl Call {
         }
     }
 
-    async fn read_lease(&self, id: i64, keys: bool) -> Result<(Header, Lease), Problem> {
-        let lease = Some(LeaseQuery { id, keys });
-        let answer = self.execute(Request { lease, ..Request::default() }).await?;
+    /// Reads a lease without its keys. If it doesn't exist, it has no `opened_at`.
+    async fn read_lease(&self, id: i64) -> Result<(Header, Lease), Problem> {
+        self.query_lease(LeaseQuery { id, keys: false }).await
+    }
+
+    async fn query_lease(&self, query: LeaseQuery) -> Result<(Header, Lease), Problem> {
+        let answer = self.execute(Request { lease: Some(query), ..Request::default() }).await?;
         Ok((answer.header, answer.lease.unwrap_or_default()))
     }
 
     async fn has_lease(&self, id: i64) -> bool {
-        self.read_lease(id, false).await.is_ok_and(|(_, found)| found.opened_at.is_some())
+        self.read_lease(id).await.is_ok_and(|(_, found)| found.opened_at.is_some())
     }
 
     /// Sends a command that opens or closes a session. The inner error is the cluster's.

@@ -13,6 +13,7 @@ use raft_node::wire::{Consistency, ReplyBody, StatusReply};
 use self::own_node::{NodeClient, node_of};
 use super::api::{Call, Protocol, VERSION};
 use super::failure::{problem_of, unreadable};
+use super::header::NO_TERM;
 use super::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Empty, Headed, Member,
     MemberListResponse, StatusResponse,
@@ -36,7 +37,7 @@ pub(super) struct Members {
 /// The addresses at which a client has reached this gate.
 #[derive(Clone)]
 pub(super) struct Reached {
-    /// It certainly belongs to this gate.
+    /// An address that certainly belongs to this gate.
     certain: Arc<str>,
     /// Another one that the client may need, for a name in a certificate or for a forwarded port.
     possible: Option<Arc<str>>,
@@ -46,13 +47,15 @@ impl Reached {
     /// `local` is the address of the socket, and `named` the one in the request. Over gRPC that may be of
     /// another gate: the Go client 3.4 names its first endpoint to all.
     pub(super) fn new(protocol: Protocol, local: &Arc<str>, named: Option<&str>) -> Reached {
-        match (protocol, named.filter(|named| **named != **local).map(Arc::from)) {
+        let other = named.filter(|named| **named != **local).map(Arc::from);
+        match (protocol, other) {
             (Protocol::Json, Some(certain)) => Reached { certain, possible: None },
             (_, possible) => Reached { certain: Arc::clone(local), possible },
         }
     }
 }
 
+/// A gate, as a member of etcd.
 struct Gate {
     scheme: String,
     authority: String,
@@ -94,11 +97,15 @@ impl Members {
         vec![member]
     }
 
+    /// The id of this gate, for a client that has reached it at these addresses.
     pub(super) fn own_id(&self, Reached { certain, possible }: &Reached) -> u64 {
         let own = &self.own;
-        let listed = |address: &str| self.listed.iter().find(|it| it.authority == address);
-        match [&**certain, &own.authority].into_iter().chain(possible.as_deref()).find_map(listed) {
+        // The most reliable address comes first.
+        let mut addresses = [&**certain, &own.authority].into_iter().chain(possible.as_deref());
+        let listed_at = |address: &str| self.listed.iter().find(|gate| gate.authority == address);
+        match addresses.find_map(listed_at) {
             Some(gate) => gate.id,
+            // This saves computing a hash for each answer.
             None if **certain == own.authority => own.id,
             None => id_of(&own.scheme, certain),
         }
@@ -109,20 +116,26 @@ impl Members {
     fn leader_id(&self, reached: &Reached, leader: NodeId, nodes: &[MemberInfo]) -> u64 {
         let stands_for_leader =
             |gate: &&Gate| node_of(gate, &self.listed, nodes).is_some_and(|node| node.id == leader);
-        let address = nodes.iter().find(|node| node.id == leader).map(|node| &*node.address);
-        let is_near = |gate: &&Gate| address.map(host) == Some(host(&gate.authority));
+        let leader_host =
+            nodes.iter().find(|node| node.id == leader).map(|node| host(&node.address));
+        let is_on_leader_host = |gate: &&Gate| Some(host(&gate.authority)) == leader_host;
         let gate = (self.listed.iter().find(stands_for_leader))
-            .or_else(|| self.listed.iter().find(is_near))
+            .or_else(|| self.listed.iter().find(is_on_leader_host))
             .or(self.listed.first());
         gate.map_or_else(|| self.own_id(reached), |gate| gate.id)
     }
 }
 
+/// The id of a gate is a hash of its URL, so all gates agree on it.
 fn id_of(scheme: &str, authority: &str) -> u64 {
-    let mut url = sha1_smol::Sha1::new();
-    [scheme, "://", authority].iter().for_each(|part| url.update(part.as_bytes()));
-    let digest = url.digest().bytes();
-    u64::from_be_bytes(*digest.first_chunk().expect("a digest has 20 bytes")) >> 1
+    let mut hasher = sha1_smol::Sha1::new();
+    for part in [scheme, "://", authority] {
+        hasher.update(part.as_bytes());
+    }
+    let digest = hasher.digest().bytes();
+    let first_bytes = *digest.first_chunk().expect("a digest has 20 bytes");
+    // With 63 bits, it is positive as a signed number, too.
+    u64::from_be_bytes(first_bytes) >> 1
 }
 
 fn host(authority: &str) -> &str {
@@ -138,13 +151,14 @@ impl Call {
             return Err(NO_LEADER);
         }
         // As that of etcd, this header has no revision.
-        let header = self.header(0, term.unwrap_or(0));
+        let header = self.header(0, term.unwrap_or(NO_TERM));
         Ok(MemberListResponse { header, members: self.api.members.list(&self.reached) })
     }
 
     pub(super) async fn status(&self, _: Empty) -> Result<StatusResponse, Problem> {
         let header = self.now().await?;
-        let status = self.node_status(&*self.upstream().await?).await?;
+        let upstream = self.upstream().await?;
+        let status = self.node_status(&upstream).await?;
         let nodes = status.configuration.members();
         let leader = status.leader.map(|id| self.api.members.leader_id(&self.reached, id, nodes));
         let bytes = i64::try_from(status.state_bytes).unwrap_or(i64::MAX);
@@ -190,10 +204,8 @@ impl Call {
 
     /// The check of `/health`: that of [`Call::check_endpoint`], and there is no alarm.
     pub(super) async fn check_health(&self) -> Result<(), Problem> {
-        match lacks_space(&self.check_member().await?) {
-            true => Err(unavailable("ALARM NOSPACE")),
-            false => Ok(()),
-        }
+        let leader = self.check_member().await?;
+        if lacks_space(&leader) { Err(unavailable("ALARM NOSPACE")) } else { Ok(()) }
     }
 
     /// The check of `etcdctl endpoint health`, which asks for the alarms by itself.
@@ -217,7 +229,10 @@ impl Call {
 
     /// Succeeds if the cluster knows etcd's calls.
     fn check_level(&self) -> Result<(), Problem> {
-        self.api.cluster.advice().map_or(Ok(()), |advice| Err(unavailable(advice)))
+        match self.api.cluster.advice() {
+            Some(advice) => Err(unavailable(advice)),
+            None => Ok(()),
+        }
     }
 
     async fn leader_status(&self) -> Result<StatusReply, Problem> {
@@ -230,13 +245,12 @@ impl Call {
 
     /// The status of the node that this upstream is connected to.
     pub(super) async fn node_status(&self, upstream: &Upstream) -> Result<StatusReply, Problem> {
-        match upstream.client.ask(Ask::status()).await.map_err(|failure| self.problem(failure))? {
-            ReplyBody::Status(status) => {
-                self.api.cluster.learn_id(&status);
-                Ok(*status)
-            }
-            _ => Err(unreadable()),
-        }
+        let reply = upstream.client.ask(Ask::status()).await;
+        let ReplyBody::Status(status) = reply.map_err(|failure| self.problem(failure))? else {
+            return Err(unreadable());
+        };
+        self.api.cluster.learn_id(&status);
+        Ok(*status)
     }
 }
 
@@ -263,7 +277,7 @@ mod tests {
         assert_eq!(alone.list(&json)[0].client_urls, urls[1..]);
 
         let listed = Members::new("http://0.0.0.0:1".into(), &urls);
-        let ids = Vec::from_iter(listed.list(&grpc).iter().map(|it| it.id));
+        let ids = Vec::from_iter(listed.list(&grpc).iter().map(|member| member.id));
         assert_eq!(ids, [listed.own_id(&grpc), listed.own_id(&json)]);
         let forwarded = Reached::new(Protocol::Grpc, &"172.17.0.2:1".into(), Some("10.0.0.1:1"));
         assert_eq!(listed.own_id(&forwarded), ids[1]);

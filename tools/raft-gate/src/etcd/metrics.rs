@@ -1,4 +1,4 @@
-//! What the etcd side of the gate tells of itself.
+//! The metrics of the gate's side for etcd.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use super::api::Api;
 use super::quota::Quota;
 use crate::metrics::Metric;
 
-/// What it has done since the start, and what it does now.
+/// The counters since the start, and the sources of the gauges.
 pub(crate) struct Metrics {
     pub(super) connections: Arc<Quota>,
     api: Arc<Api>,
@@ -20,9 +20,14 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(super) fn new(connections: Arc<Quota>, api: Arc<Api>) -> Metrics {
-        let count = AtomicU64::default;
-        let (accepted, refused, requests, errors) = (count(), count(), count(), count());
-        Metrics { connections, api, accepted, refused, requests, errors }
+        Metrics {
+            connections,
+            api,
+            accepted: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            requests: AtomicU64::new(0),
+            errors: AtomicU64::new(0),
+        }
     }
 
     /// The lines of `INFO`.
@@ -32,7 +37,8 @@ impl Metrics {
 
     pub(crate) fn list(&self) -> [Metric; 6] {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let (connections, watches) = (self.connections.taken(), self.api.watches.count());
+        let connections = self.connections.taken();
+        let watches = self.api.watches.count();
         [
             ("etcd_connections", "Open connections of etcd clients.", connections as u64),
             ("etcd_watches", "Watches of etcd clients.", watches as u64),

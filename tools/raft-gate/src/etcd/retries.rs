@@ -22,10 +22,10 @@ const OUTAGE_TIME: Duration = Duration::from_secs(7);
 /// How long a large change is repeated once a leader may be working on it.
 const OVERTIME: Duration = Duration::from_secs(60);
 
-/// A longer change is large.
+/// A change of more bytes is large.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// Whether a request may take long although the cluster is well.
+/// Whether a request may take long although the cluster is healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Size {
     Small,
@@ -70,13 +70,14 @@ impl Retries {
     }
 
     /// Pauses before the next attempt, or returns the failure of the whole request.
-    async fn after(&mut self, failure: Failure) -> Result<(), Failure> {
+    async fn pause_after(&mut self, failure: Failure) -> Result<(), Failure> {
         if self.size == Size::Large && may_be_at_work(&failure) {
             self.until = self.begun + OVERTIME;
         }
         // If nothing was done and no leader answers this gate, another gate may do better.
         let is_cut_off = self.doubt.is_none() && is_without_leader(&failure);
-        if is_cut_off || !may_pass(&failure) || Instant::now() + RETRY_PAUSE >= self.until {
+        let is_too_late = Instant::now() + RETRY_PAUSE >= self.until;
+        if is_cut_off || is_too_late || !may_pass(&failure) {
             return Err(self.doubt.take().unwrap_or(failure));
         }
         if matches!(failure, Failure::Unknown(_)) {
@@ -130,7 +131,7 @@ impl Call {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
-            retries.after(failure).await?;
+            retries.pause_after(failure).await?;
         }
     }
 
@@ -144,16 +145,19 @@ impl Call {
     ) -> Result<ReplyBody, Failure> {
         let mut retries = Retries::new(self, &upstream.client, size);
         loop {
-            // Under a new number, a change that may have taken effect could do so twice.
-            let result = match number.as_ref().filter(|_| retries.doubt.is_some()) {
-                Some(number) => Box::pin(upstream.client.ask(ask(Some(number.part()))?)).await,
-                None => upstream.write(ask, number).await,
+            let result = match number.as_ref() {
+                // Under a new number, a change that may have taken effect could do so twice.
+                Some(number) if retries.doubt.is_some() => {
+                    let repetition = ask(Some(number.part()))?;
+                    Box::pin(upstream.client.ask(repetition)).await
+                }
+                _ => upstream.write(ask, number).await,
             };
             let failure = match result {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
-            retries.after(failure).await?;
+            retries.pause_after(failure).await?;
         }
     }
 }

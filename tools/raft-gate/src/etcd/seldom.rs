@@ -14,8 +14,8 @@ impl Seldom {
         Seldom(Mutex::new(None))
     }
 
-    /// Whether the event is to be logged now.
-    pub(super) fn is_due(&self) -> bool {
+    /// Returns whether the event may be logged now. If so, the next one has to wait.
+    pub(super) fn take_turn(&self) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = last.is_none_or(|last| last.elapsed() >= REPEAT);
         if is_due {

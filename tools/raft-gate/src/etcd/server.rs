@@ -45,8 +45,10 @@ const MAX_CONNECTIONS: u64 = 10_000;
 /// How many more connections are told that there are too many.
 const MAX_REFUSED: usize = 32;
 
-/// The memory of all open calls, without their messages. Each counts as 4 KiB and its headers.
+/// The memory that an open call counts as, beside its headers and messages.
 const CALL_BYTES: usize = 4 << 10;
+
+/// The memory of all open calls, without their messages.
 const MAX_CALL_BYTES: usize = 640 << 20;
 
 /// Short and long messages have separate memory, so that large lists can't displace other calls.
@@ -64,13 +66,14 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const HEAD_TIME: Duration = Duration::from_millis(2400);
 
 /// The pause after a failure to accept a connection.
-const PAUSE: Duration = Duration::from_secs(1);
+const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 const MAX_THREADS: usize = 8;
 
 /// The server for clients of etcd.
 pub(crate) struct Etcd(Arc<Shared>);
 
+/// What all connections share.
 struct Shared {
     /// What clients are shown if they must use TLS.
     certificate: Option<ServerCertificate>,
@@ -78,6 +81,7 @@ struct Shared {
     metrics: Arc<Metrics>,
     patience: Duration,
     head_time: Duration,
+    /// The connections beyond the limit that are being told so.
     refusals: Arc<Quota>,
     call_bytes: Arc<Quota>,
     short_bytes: Arc<Quota>,
@@ -98,6 +102,7 @@ impl Etcd {
     ) -> Result<Etcd, Exit> {
         let refused = |error| Exit::System { what: "to wait for events", error };
         let threads = start_threads().map_err(|error| Exit::System { what: "a thread", error })?;
+        // The first thread accepts the connections.
         let _entered = threads[0].enter();
         let scheme = if certificate.is_some() { "https" } else { "http" };
         let own_url = format!("{scheme}://{}", listener.local_addr().map_err(refused)?);
@@ -149,11 +154,13 @@ impl Etcd {
 /// Each has a runtime of its own, which runs tasks in the order in which they were woken. So a connection
 /// writes once for all answers that are ready. A shared runtime would run it after each of them.
 fn start_threads() -> io::Result<Vec<Handle>> {
-    let start = |_| {
+    let start = |_| -> io::Result<Handle> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
+        // It runs the tasks that are spawned on it, until the process ends.
         let run = move || runtime.block_on(std::future::pending::<()>());
-        thread::Builder::new().name("etcd".to_owned()).spawn(run).map(|_| handle)
+        thread::Builder::new().name("etcd".to_owned()).spawn(run)?;
+        Ok(handle)
     };
     let processors = thread::available_parallelism().map_or(1, usize::from);
     (0..(processors / 2).clamp(1, MAX_THREADS)).map(start).collect()
@@ -173,7 +180,7 @@ impl Shared {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     warn!(reason:% = error; "accept_failed");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
         }
@@ -188,16 +195,16 @@ impl Shared {
         // The runtime of that thread polls the socket from now on.
         let _entered = thread.enter();
         let stream = TcpStream::from_std(stream.into_std()?)?;
-        let place = self.metrics.connections.take();
-        let is_refused = place.is_none();
+        let permit = self.metrics.connections.take();
+        let is_refused = permit.is_none();
         let counter = if is_refused { &self.metrics.refused } else { &self.metrics.accepted };
         counter.fetch_add(1, Ordering::Relaxed);
         // If there are too many even for a refusal, the connection just ends.
-        let Some(place) = place.or_else(|| self.refusals.take()) else { return Ok(()) };
+        let Some(permit) = permit.or_else(|| self.refusals.take()) else { return Ok(()) };
         let shared = Arc::clone(self);
         tokio::spawn(async move {
             connection::serve(shared, stream, address, is_refused).await;
-            drop(place);
+            drop(permit);
         });
         Ok(())
     }
@@ -218,6 +225,7 @@ impl Shared {
     /// Reserves the memory of a message.
     fn reserve(&self, bytes: usize) -> Option<Permit> {
         let is_short = bytes <= SHORT_MESSAGE_BYTES;
-        if is_short { &self.short_bytes } else { &self.long_bytes }.take_many(bytes)
+        let quota = if is_short { &self.short_bytes } else { &self.long_bytes };
+        quota.take_many(bytes)
     }
 }

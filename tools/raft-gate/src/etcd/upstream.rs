@@ -27,6 +27,9 @@ const MAX_CALLS: usize = 16_384;
 /// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
 
+/// As `fresh_until_s`: the session must be opened before the next change.
+const CLOSED: u64 = 0;
+
 /// Makes the request for a change, with its number in the session.
 pub(super) trait Numbered: Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure> {}
 
@@ -39,7 +42,7 @@ pub(super) struct Upstreams {
     others: Mutex<LruCache<User, Arc<Upstream>>>,
 }
 
-/// The way of one user to the cluster. Each call holds it while it waits.
+/// The clients with which one user reaches the cluster. Each call holds it while it waits.
 pub(super) struct Upstream {
     /// The name of its user. Empty for the gate's own.
     name: String,
@@ -51,6 +54,7 @@ pub(super) struct Upstream {
     session: Session,
 }
 
+/// The session in which a user's changes are numbered.
 struct Session {
     name: Vec<u8>,
     /// How often it was opened under this name, by this user or by earlier ones.
@@ -99,7 +103,9 @@ impl Upstreams {
         }
         let mut session = Session::new();
         if others.len() >= MAX_USERS {
-            let (idle, upstream) = others.iter().rfind(|(_, it)| calls(it) == 0).ok_or(BUSY)?;
+            // The cache lists the most recently used first.
+            let oldest_idle = others.iter().rfind(|(_, upstream)| calls(upstream) == 0);
+            let (idle, upstream) = oldest_idle.ok_or(BUSY)?;
             // The cluster remembers even a closed session for an hour. One of the same name replaces it.
             session.name.clone_from(&upstream.session.name);
             session.openings = upstream.session.openings().into();
@@ -120,8 +126,8 @@ impl Upstreams {
     pub(super) fn sessions(&self) -> Vec<(Access, Vec<u8>)> {
         let others = self.others();
         let all = others.iter().map(|(_, upstream)| upstream).chain([&self.own]);
-        let opened = all.filter(|it| it.session.openings() > 0);
-        opened.map(|it| (it.access.clone(), it.session.name.clone())).collect()
+        let opened = all.filter(|upstream| upstream.session.openings() > 0);
+        opened.map(|upstream| (upstream.access.clone(), upstream.session.name.clone())).collect()
     }
 
     fn others(&self) -> MutexGuard<'_, LruCache<User, Arc<Upstream>>> {
@@ -131,13 +137,15 @@ impl Upstreams {
 
 /// How many calls use an upstream.
 fn calls(upstream: &Arc<Upstream>) -> usize {
+    // One reference belongs to `Upstreams`, or to the caller that asks.
     Arc::strong_count(upstream) - 1
 }
 
 impl Upstream {
     /// Its clients connect when they are first used.
     fn new(options: &Options, name: String, access: Access, session: Session) -> Arc<Upstream> {
-        let [client, bulk] = [(); 2].map(|()| AsyncClient::with(options.clone().with(&access)));
+        let client = AsyncClient::with(options.clone().with(&access));
+        let bulk = AsyncClient::with(options.clone().with(&access));
         Arc::new(Upstream { name, access, client, bulk, session })
     }
 
@@ -148,13 +156,13 @@ impl Upstream {
         ask: &impl Numbered,
         number: &mut Option<Number>,
     ) -> Result<ReplyBody, Failure> {
-        let result = self.write_once(ask, number).await;
-        // The cluster has evicted the session, or was restored from an earlier backup. If that was the
-        // answer to the first attempt, nothing was done.
-        let is_refused = |it: &Failure| it.is_by_end_of_session() && it.tried().is_empty();
-        match result.as_ref().is_err_and(is_refused) {
-            true => Box::pin(self.write_once(ask, number)).await,
-            false => result,
+        match self.write_once(ask, number).await {
+            // The cluster has evicted the session, or was restored from an earlier backup. If that was
+            // the answer to the first attempt, nothing was done, and a new session can take the change.
+            Err(failure) if failure.is_by_end_of_session() && failure.tried().is_empty() => {
+                Box::pin(self.write_once(ask, number)).await
+            }
+            result => result,
         }
     }
 
@@ -170,16 +178,17 @@ impl Upstream {
         let opening = session.openings();
         let result = self.client.write_keeping(ask, number).await;
         match &result {
-            Err(failure) if failure.is_by_end_of_session() => session.has_ended(opening).await,
+            Err(failure) if failure.is_by_end_of_session() => session.note_end(opening).await,
             Err(_) => {}
-            Ok(_) => session.was_used(),
+            Ok(_) => session.note_use(),
         }
         result
     }
 
     /// Opens the session, unless another call does so meanwhile.
     async fn open_session(&self) -> Result<(), Failure> {
-        let (session, time) = (&self.session, self.client.options().timeout);
+        let session = &self.session;
+        let time = self.client.options().timeout;
         let open = async {
             let _opening = session.opening.lock().await;
             if !session.is_fresh() {
@@ -189,8 +198,11 @@ impl Upstream {
             }
             Ok(())
         };
-        let refused = || Refused { reason: Reason::TimedOut(time), tried: Vec::new() };
-        timeout(time, open).await.unwrap_or_else(|_| Err(Failure::Refused(Box::new(refused()))))
+        // The timeout includes the wait for the lock. The caller's change wasn't sent, so it is a refusal.
+        timeout(time, open).await.unwrap_or_else(|_| {
+            let refused = Refused { reason: Reason::TimedOut(time), tried: Vec::new() };
+            Err(Failure::Refused(Box::new(refused)))
+        })
     }
 }
 
@@ -199,7 +211,7 @@ impl Session {
         Session {
             name: format!("{GATE_SESSION_PREFIX}{:016x}", rand::random::<u64>()).into_bytes(),
             openings: AtomicU64::new(0),
-            fresh_until_s: AtomicU64::new(0),
+            fresh_until_s: AtomicU64::new(CLOSED),
             origin: Instant::now(),
             opening: tokio::sync::Mutex::new(()),
         }
@@ -218,18 +230,18 @@ impl Session {
     }
 
     /// A change was made in it. That doesn't revive it if a later one has found that it has ended.
-    fn was_used(&self) {
+    fn note_use(&self) {
         let later = self.fresh_from_now_s();
-        let extend = |until| (until != 0 && until < later).then_some(later);
+        let extend = |until| (until != CLOSED && until < later).then_some(later);
         let _ = self.fresh_until_s.fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
     }
 
     /// The cluster has forgotten the session of this opening. All calls in flight learn that, some only
     /// after the next opening.
-    async fn has_ended(&self, opening: u64) {
+    async fn note_end(&self, opening: u64) {
         let _opening = self.opening.lock().await;
         if self.openings() == opening {
-            self.fresh_until_s.store(0, Ordering::Release);
+            self.fresh_until_s.store(CLOSED, Ordering::Release);
         }
     }
 }

@@ -34,6 +34,7 @@ impl NodeClient {
     fn for_endpoint(&self, endpoint: Endpoint, own: &Upstream) -> AsyncClient {
         let endpoints = vec![endpoint];
         let mut client = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // The node's address may have changed since the last check.
         client.take_if(|client| client.options().endpoints != endpoints);
         let options = Options { endpoints, fixed: true, ..own.client.options().clone() };
         client.get_or_insert_with(|| AsyncClient::with(options.with(&own.access))).clone()
@@ -67,13 +68,15 @@ impl Call {
             return Some(node);
         }
         let are_local = join_all(nodes.iter().map(|node| is_local(&node.address))).await;
-        let mut local = nodes.iter().zip(are_local).filter(|(_, is_local)| *is_local);
+        let local = nodes.iter().zip(are_local).filter(|(_, is_local)| *is_local);
+        let local: Vec<&MemberInfo> = local.map(|(node, _)| node).collect();
         let mut last_local = members.last_local.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // The name of a node that is down may no longer resolve, as in Kubernetes.
-        let Some((first, _)) = local.next() else {
-            return nodes.iter().find(|node| Some(node.id) == *last_local);
+        let only = match local[..] {
+            // The name of a node that is down may no longer resolve, as in Kubernetes.
+            [] => return nodes.iter().find(|node| Some(node.id) == *last_local),
+            [only] => Some(only),
+            _ => None,
         };
-        let only = local.next().is_none().then_some(first);
         *last_local = only.map(|node| node.id);
         only
     }
@@ -90,9 +93,9 @@ async fn check_node(client: &AsyncClient, leader: &StatusReply) -> Result<(), St
         return Err("hasn't told its status".to_owned());
     };
     // If the leader's disk is full, too, the alarm NOSPACE tells that.
-    match disk_trouble(&status).filter(|_| disk_trouble(leader).is_none()) {
-        Some(trouble) => Err(format!("can't store entries: {}", trouble.message)),
-        None => Ok(()),
+    match (disk_trouble(&status), disk_trouble(leader)) {
+        (Some(trouble), None) => Err(format!("can't store entries: {}", trouble.message)),
+        _ => Ok(()),
     }
 }
 
@@ -113,7 +116,7 @@ pub(super) fn node_of<'a>(
     match nodes[..] {
         [only] => Some(only),
         _ if nodes.len() != gates.len() => None,
-        _ => gates.iter().position(|other| other.id == gate.id).map(|place| nodes[place]),
+        _ => gates.iter().position(|other| other.id == gate.id).map(|position| nodes[position]),
     }
 }
 

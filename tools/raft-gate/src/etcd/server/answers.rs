@@ -28,19 +28,21 @@ pub(super) const STOPPED: Problem = Problem {
     text: std::borrow::Cow::Borrowed("etcdserver: server stopped"),
 };
 
+/// [`Peer::deadline`] or [`Peer::lenient_deadline`].
 type Deadline = fn(&Peer) -> Option<Permit>;
 pub(super) type Body = UnsyncBoxBody<Bytes, Infallible>;
 pub(super) type Response = hyper::Response<Body>;
 
+/// The direction of a call from the gate to the client.
 pub(super) struct Answers {
     pub(super) peer: Arc<Peer>,
     pub(super) user: User,
     pub(super) protocol: Protocol,
-    /// The place of the call, unless there are too many.
-    pub(super) place: Option<Permit>,
+    /// The memory of the call. `None` if there are too many calls.
+    pub(super) permit: Option<Permit>,
 }
 
-/// Bytes that hyper drops when it has sent them.
+/// Bytes that hyper drops when it has sent them. That frees their memory, and meets their deadline.
 struct Unsent<B> {
     bytes: B,
     _memory: Permit,
@@ -57,9 +59,9 @@ impl Answers {
     /// The answer of a call that has only one.
     pub(super) fn only<A: Message + Json>(self, answer: Result<A, Problem>) -> Response {
         if self.protocol == Protocol::Json {
-            return self.page(json::CONTENT_TYPE, answer.map(|it| json::encode(&it)));
+            return self.page(json::CONTENT_TYPE, answer.map(|answer| json::encode(&answer)));
         }
-        let message = answer.and_then(|it| self.unsent(grpc::encode(&it), Peer::deadline));
+        let message = answer.and_then(|answer| self.unsent(grpc::encode(&answer), Peer::deadline));
         self.message(message.map(|bytes| [bytes]))
     }
 
@@ -74,7 +76,7 @@ impl Answers {
             return self.only(rest.map(|rest| RangeResponse { header: headed.header, ..rest }));
         }
         let start = grpc::encode_start(&headed, rest.len());
-        // A short answer would keep the buffer that it shares with others.
+        // A short answer is copied. Otherwise it would keep alive the buffer that it shares with others.
         if rest.len() <= SHORT_MESSAGE_BYTES {
             let message = self.unsent([&start[..], &rest].concat(), Peer::deadline);
             return self.message(message.map(|bytes| [bytes]));
@@ -136,28 +138,46 @@ impl Answers {
 
     /// Sends each message in a frame of its own, since clients of the JSON API parse each chunk alone.
     pub(super) fn all<A: Message + Json + 'static>(self, messages: Messages<A>) -> Response {
-        let (kind, encode, deadline): (_, fn(&A) -> _, Deadline) = match self.protocol {
-            Protocol::Grpc => (grpc::CONTENT_TYPE, |it| grpc::encode(it), Peer::lenient_deadline),
-            Protocol::Json => (json::CONTENT_TYPE, |it| json::encode_streamed(it), Peer::deadline),
+        let kind = match self.protocol {
+            Protocol::Grpc => grpc::CONTENT_TYPE,
+            Protocol::Json => json::CONTENT_TYPE,
         };
-        let next = move |state: Option<(Answers, Messages<A>)>| async move {
+        // The state is `None` after the last frame.
+        let next_frame = |state: Option<(Answers, Messages<A>)>| async move {
             let (answers, mut messages) = state?;
-            match messages.next().await.map(|message| answers.unsent(encode(&message?), deadline)) {
-                Some(Ok(bytes)) => Some((Frame::data(bytes), Some((answers, messages)))),
-                end => Some((answers.last_frame(end.and_then(Result::err))?, None)),
-            }
+            let problem = match messages.next().await {
+                Some(message) => {
+                    match message.and_then(|message| answers.encode_streamed(&message)) {
+                        Ok(bytes) => return Some((Frame::data(bytes), Some((answers, messages)))),
+                        Err(problem) => Some(problem),
+                    }
+                }
+                None => None,
+            };
+            Some((answers.last_frame(problem)?, None))
         };
-        streamed(kind, stream::unfold(Some((self, messages)), next).fuse())
+        streamed(kind, stream::unfold(Some((self, messages)), next_frame).fuse())
     }
 
+    fn encode_streamed(&self, message: &(impl Message + Json)) -> Result<Bytes, Problem> {
+        match self.protocol {
+            Protocol::Grpc => self.unsent(grpc::encode(message), Peer::lenient_deadline),
+            Protocol::Json => self.unsent(json::encode_streamed(message), Peer::deadline),
+        }
+    }
+
+    /// The frame that ends a stream, if it needs one.
     fn last_frame(self, problem: Option<Problem>) -> Option<Frame<Bytes>> {
-        problem.iter().for_each(|it| self.count_error(it));
+        if let Some(problem) = &problem {
+            self.count_error(problem);
+        }
         match self.protocol {
             Protocol::Grpc => Some(Frame::trailers(grpc::status(problem.as_ref()))),
-            // Clients of the JSON API reconnect when a stream just ends.
-            Protocol::Json => Some(Frame::data(
-                json::streamed_error(&problem.filter(|it| *it != STOPPED)?).into(),
-            )),
+            Protocol::Json => {
+                // A stop sends no error: clients of the JSON API reconnect when a stream just ends.
+                let problem = problem.filter(|problem| *problem != STOPPED)?;
+                Some(Frame::data(json::streamed_error(&problem).into()))
+            }
         }
     }
 

@@ -5,15 +5,39 @@
 //! That changes one byte of HPACK. The new name is shorter, so the gate's table of headers still has
 //! every entry that the client's has.
 
-/// A literal header with this name, which enters the table.
-const AUTHORITY: u8 = 0x40 | 1;
-const HOST: u8 = 0x40 | 38;
+/// HPACK (RFC 7541) begins a header with one of these bits. The others are an index into its table.
+/// `INDEXED`: the table has name and value. `LITERAL`: it has the name, and the value follows and enters it.
+const INDEXED: u8 = 0x80;
+const LITERAL: u8 = 0x40;
+
+/// The first byte of some headers, with their indexes in HPACK's static table.
+const AUTHORITY: u8 = LITERAL | 1;
+const METHOD_POST: u8 = INDEXED | 3;
+const PATH: u8 = LITERAL | 4;
+const OTHER_PATH: u8 = LITERAL | 5;
+const SCHEME_HTTP: u8 = INDEXED | 6;
+const SCHEME_HTTPS: u8 = INDEXED | 7;
+const HOST: u8 = LITERAL | 38;
+
+/// The bits of a byte that have an index or a value's length. If all are set, the number goes on in the
+/// next byte. Of a length, the highest bit says whether the value is in Huffman code.
+const NUMBER_BITS: u8 = 0x7f;
 
 /// How a malformed value begins: `htt` or `#`, as text and in Huffman code.
 const MALFORMED: [&[u8]; 4] = [b"htt", b"#", &[0x9d, 0x29], &[0xff]];
 
+/// What a client of HTTP/2 sends before its first frame: `PRI * HTTP/2.0...`.
 const PREFACE_BYTES: usize = 24;
+
+/// A frame begins with its length (3 bytes), its type (1), its flags (1) and its stream (4).
 const FRAME_HEADER_BYTES: usize = 9;
+const LENGTH_BYTES: usize = 3;
+
+/// Types of frames, and their flags.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
 
 /// Enough for a frame's header, the longest path of a call, and the beginning of the authority.
 const HEAD_BYTES: usize = 96;
@@ -35,9 +59,13 @@ impl Frames {
         while !input.is_empty() {
             let missing = self.frame_bytes() - self.read_bytes;
             let (part, rest) = input.split_at_mut(missing.min(input.len()));
-            self.head.extend_from_slice(&part[..part.len().min(HEAD_BYTES - self.head.len())]);
-            let at = malformed_authority(&self.head).and_then(|at| at.checked_sub(self.read_bytes));
-            if let Some(name) = at.and_then(|at| part.get_mut(at)) {
+            let kept_bytes = part.len().min(HEAD_BYTES - self.head.len());
+            self.head.extend_from_slice(&part[..kept_bytes]);
+            // The name can be changed only while it is in this part.
+            if let Some(in_frame) = malformed_authority(&self.head)
+                && let Some(in_part) = in_frame.checked_sub(self.read_bytes)
+                && let Some(name) = part.get_mut(in_part)
+            {
                 *name = HOST;
             }
             self.read_bytes += part.len();
@@ -57,14 +85,12 @@ impl Frames {
             [0, high, low, ..] => FRAME_HEADER_BYTES + usize::from(u16::from_be_bytes([high, low])),
             // No frame may be so long: this is HTTP/1.
             [_, _, _, ..] => usize::MAX,
-            _ => 3,
+            _ => LENGTH_BYTES,
         }
     }
 }
 
 fn is_streamed_data(head: &[u8]) -> bool {
-    const DATA: u8 = 0;
-    const END_STREAM: u8 = 1;
     matches!(head, [0, _, _, DATA, flags, ..] if flags & END_STREAM == 0)
 }
 
@@ -72,20 +98,35 @@ fn is_streamed_data(head: &[u8]) -> bool {
 /// priority, with `POST`, the scheme and the path. A value that hasn't arrived yet may be malformed, and
 /// renaming a good one does no harm, since no pseudo-header follows.
 fn malformed_authority(head: &[u8]) -> Option<usize> {
-    let [0, _, _, 1, 0..=5, _, _, _, _, 0x83, 0x86 | 0x87, path @ ..] = head else { return None };
-    let authority = match path {
-        [0x44 | 0x45, length, rest @ ..] => rest.get(usize::from(length & 0x7f)..)?,
-        // The path is in the table. Its index takes two bytes or one.
-        [0xff, _, rest @ ..] | [0x80..=0xff, rest @ ..] => rest,
+    let ([0, _, _, HEADERS, flags, ..], headers) =
+        head.split_first_chunk::<FRAME_HEADER_BYTES>()?
+    else {
+        return None;
+    };
+    // The flags for padding and priority are higher ones.
+    if *flags > END_STREAM | END_HEADERS {
+        return None;
+    }
+    let [METHOD_POST, SCHEME_HTTP | SCHEME_HTTPS, from_path @ ..] = headers else { return None };
+    let from_authority = match from_path {
+        [PATH | OTHER_PATH, length, rest @ ..] => rest.get(usize::from(length & NUMBER_BITS)..)?,
+        // The path is in the table, since an earlier call has had it.
+        [INDEXED..=u8::MAX, ..] => skip_number(from_path),
         _ => return None,
     };
-    let value = match authority {
-        [AUTHORITY, 0x7f | 0xff, _, value @ ..] | [AUTHORITY, _, value @ ..] => value,
-        [AUTHORITY] => &[],
-        _ => return None,
-    };
-    let is_malformed = MALFORMED.iter().any(|start| start.iter().zip(value).all(|(a, b)| a == b));
-    is_malformed.then(|| head.len() - authority.len())
+    let [AUTHORITY, from_length @ ..] = from_authority else { return None };
+    let value = skip_number(from_length);
+    let may_begin_with = |start: &&[u8]| value.starts_with(start) || start.starts_with(value);
+    MALFORMED.iter().any(may_begin_with).then(|| head.len() - from_authority.len())
+}
+
+/// The bytes after an index or a length of one or two bytes.
+fn skip_number(bytes: &[u8]) -> &[u8] {
+    match bytes {
+        [first, _, rest @ ..] if first & NUMBER_BITS == NUMBER_BITS => rest,
+        [_, rest @ ..] => rest,
+        [] => &[],
+    }
 }
 
 #[cfg(test)]

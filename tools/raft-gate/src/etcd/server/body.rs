@@ -23,6 +23,7 @@ const MAX_STREAM_BYTES: usize = 16 << 20;
 /// A piece of this length takes no further frame.
 const PIECE_BYTES: usize = 4 << 10;
 
+/// The body of a request: hyper's, or that of a test.
 trait Frames: hyper::body::Body<Data = Bytes, Error: Display> + Unpin {}
 
 impl<B: hyper::body::Body<Data = Bytes, Error: Display> + Unpin> Frames for B {}
@@ -41,7 +42,7 @@ pub(super) struct Piece {
 /// What a piece holds until the call takes it.
 enum Room {
     /// Its share of the memory of its stream, and of that of the gate.
-    Reserved { _places: (Permit, Permit) },
+    Reserved { _of_stream: Permit, _of_gate: Permit },
     /// There was none, so nothing more is read until this is dropped.
     Lacking { _taken: oneshot::Sender<()> },
 }
@@ -87,6 +88,7 @@ impl Body {
 
 async fn next_frame(body: &mut impl Frames) -> Result<Option<Bytes>, Problem> {
     let frame = body.frame().await.transpose().map_err(malformed)?;
+    // Trailers count as an empty frame.
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
@@ -99,16 +101,18 @@ async fn pass_on(
     let stream_bytes = Quota::new(MAX_STREAM_BYTES);
     while let Some(first) = next_frame(&mut body).await? {
         let bytes = pack(&first, &mut body)?;
-        // A frame keeps the connection's whole buffer.
+        // A frame would keep the connection's whole buffer alive while this task waits.
         drop(first);
         let cost = bytes.len() + size_of::<Piece>();
         // A send fails only when the call has ended, which ends this task, too.
         let send = |room| drop(pieces.send(Ok(Piece { bytes, _room: room })));
-        if let Some(places) = stream_bytes.take_many(cost).zip(gate_bytes.take_many(cost)) {
-            send(Room::Reserved { _places: places });
+        let permits = stream_bytes.take_many(cost).zip(gate_bytes.take_many(cost));
+        if let Some((of_stream, of_gate)) = permits {
+            send(Room::Reserved { _of_stream: of_stream, _of_gate: of_gate });
         } else {
             let (taken, is_taken) = oneshot::channel();
             send(Room::Lacking { _taken: taken });
+            // Nothing is sent on this channel: the wait ends when the piece is dropped.
             let _ = is_taken.await;
         }
     }
@@ -118,11 +122,12 @@ async fn pass_on(
 /// Joins a frame with those that have arrived after it.
 fn pack(first: &[u8], body: &mut impl Frames) -> Result<Bytes, Problem> {
     let mut bytes = first.to_vec();
-    while bytes.len() < PIECE_BYTES
-        && let Some(frame) = next_frame(body).now_or_never().transpose()?.flatten()
-    {
+    while bytes.len() < PIECE_BYTES {
+        let Some(arrived) = next_frame(body).now_or_never() else { break };
+        let Some(frame) = arrived? else { break };
         bytes.extend_from_slice(&frame);
     }
+    // This frees the spare capacity, which no quota counts.
     Ok(bytes.into_boxed_slice().into())
 }
 

@@ -54,33 +54,47 @@ pub(super) struct Peer {
     pub(super) local: Arc<str>,
     /// Whether the connection is beyond the limit.
     pub(super) is_refused: bool,
-    /// The messages that the client hasn't fully sent or read: those begun in an even period of patience,
-    /// and in an odd one. This saves a timer for each message.
-    unfinished: [Arc<Quota>; 2],
+    /// The messages that the client hasn't fully sent or read.
+    unfinished: PendingMessages,
     /// The same for the unread messages of gRPC streams, which share the connection with other calls.
-    unread: [Arc<Quota>; 2],
+    unread: PendingMessages,
+    /// Time is cut into periods of the gate's patience. This is the number of the current one.
     period: AtomicUsize,
+}
+
+/// Counts messages by the period in which they began: even or odd. This saves a timer for each message.
+struct PendingMessages([Arc<Quota>; 2]);
+
+impl PendingMessages {
+    fn new() -> PendingMessages {
+        PendingMessages([Quota::unlimited(), Quota::unlimited()])
+    }
+
+    fn of(&self, period: usize) -> &Arc<Quota> {
+        &self.0[period % 2]
+    }
 }
 
 impl Peer {
     /// The connection ends unless the result is dropped by the end of the next period.
     pub(super) fn deadline(&self) -> Option<Permit> {
-        self.unfinished[self.period.load(Ordering::Relaxed) % 2].take()
+        self.unfinished.of(self.period.load(Ordering::Relaxed)).take()
     }
 
     /// The same, but only if the gate is short of memory.
     pub(super) fn lenient_deadline(&self) -> Option<Permit> {
-        self.unread[self.period.load(Ordering::Relaxed) % 2].take()
+        self.unread.of(self.period.load(Ordering::Relaxed)).take()
     }
 
     /// Ends when the client has missed a deadline.
     async fn too_slow(&self) {
         for next in 1.. {
             sleep(self.shared.patience).await;
-            let is_late = |messages: &[Arc<Quota>; 2]| messages[next % 2].taken() > 0;
-            if is_late(&self.unfinished)
-                || is_late(&self.unread) && self.shared.is_short_of_memory()
-            {
+            // The next period shares its counter with the one before the last. Whatever is left there
+            // has had at least a whole period.
+            let has_late = |messages: &PendingMessages| messages.of(next).taken() > 0;
+            let hoards_memory = has_late(&self.unread) && self.shared.is_short_of_memory();
+            if has_late(&self.unfinished) || hoards_memory {
                 return;
             }
             self.period.store(next, Ordering::Relaxed);
@@ -97,39 +111,32 @@ pub(super) async fn serve(
 ) {
     let Ok(local) = stream.local_addr() else { return };
     let local = SocketAddr::new(local.ip().to_canonical(), local.port()).to_string().into();
-    let lifetime = |usual| if is_refused { REFUSAL_TIME } else { usual };
-    let open = timeout(lifetime(IDLE_TIME), Socket::open(stream, shared.certificate.as_ref()));
+    let time = if is_refused { REFUSAL_TIME } else { IDLE_TIME };
     let opened = tokio::select! {
-        opened = open => opened,
+        opened = timeout(time, Socket::open(stream, shared.certificate.as_ref())) => opened,
         () = shared.stopping() => return,
     };
-    if let Ok(Err(Unopened(Some(Failure::Refused(reason))))) = &opened {
-        audit::refused(IncidentKind::Login, "", &client.to_string(), reason);
-    }
     let (socket, user) = match opened {
         Ok(Ok(opened)) => opened,
-        Ok(Err(Unopened(Some(reason)))) if shared.handshake_failed.is_due() => {
-            return warn!(client:%, reason:%; "handshake_failed");
-        }
-        _ => return,
+        Ok(Err(Unopened(Some(failure)))) => return log_failed_handshake(&shared, client, &failure),
+        // The client has left, or has sent nothing in time.
+        Ok(Err(Unopened(None))) | Err(_) => return,
     };
-    let [unfinished, unread] = [(); 2].map(|()| [(); 2].map(|()| Quota::unlimited()));
-    let period = AtomicUsize::new(0);
     let peer = Arc::new(Peer {
         shared,
         user,
         address: client,
         local,
         is_refused,
-        unfinished,
-        unread,
-        period,
+        unfinished: PendingMessages::new(),
+        unread: PendingMessages::new(),
+        period: AtomicUsize::new(0),
     });
     tokio::select! {
         biased;
         served = serve_requests(&peer, socket) => {
-            let reason = served.err().and_then(|error| unusual(&*error));
-            if let Some(reason) = reason.filter(|_| peer.shared.connection_failed.is_due()) {
+            let Some(reason) = served.err().and_then(|error| unusual(&*error)) else { return };
+            if peer.shared.connection_failed.take_turn() {
                 warn!(client:%, reason; "connection_failed");
             }
         }
@@ -138,6 +145,15 @@ pub(super) async fn serve(
             warn!(client:%, reason; "client_expelled");
         }
         () = sleep(REFUSAL_TIME), if is_refused => {}
+    }
+}
+
+fn log_failed_handshake(shared: &Shared, client: SocketAddr, reason: &Failure) {
+    if let Failure::Refused(reason) = reason {
+        audit::refused(IncidentKind::Login, "", &client.to_string(), reason);
+    }
+    if shared.handshake_failed.take_turn() {
+        warn!(client:%, reason:%; "handshake_failed");
     }
 }
 
@@ -153,6 +169,7 @@ async fn serve_requests(
         if let Some(deadline) = deadline {
             answer = deadline::enforce(deadline, answer, Arc::clone(&peer.shared.metrics)).boxed();
         }
+        // A probe may close its half of the connection, and still waits for its page.
         if is_probe {
             hides_end.store(true, Ordering::Relaxed);
             answer = show_end_after(answer, Arc::clone(&hides_end)).boxed();
@@ -166,6 +183,7 @@ async fn serve_requests(
         served = &mut connection => return served,
         () = peer.shared.stopping() => connection.as_mut().graceful_shutdown(),
     }
+    // The calls that have begun are still answered.
     connection.await
 }
 
@@ -173,7 +191,9 @@ async fn serve_requests(
 async fn show_end_after<T>(answer: impl Future<Output = T>, hides_end: Arc<AtomicBool>) -> T {
     let answer = answer.await;
     hides_end.store(false, Ordering::Relaxed);
-    std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await.wake();
+    // The socket has said "pending" without a reason to wake this task later.
+    let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+    waker.wake();
     answer
 }
 
@@ -202,9 +222,12 @@ fn builder(is_refused: bool) -> Builder<TokioExecutor> {
 /// The reason of a failure, unless the client has just left or was idle.
 fn unusual(error: &(dyn Error + 'static)) -> Option<String> {
     let error = error.downcast_ref::<hyper::Error>()?;
+    if error.is_incomplete_message() || error.is_timeout() {
+        return None;
+    }
     match error.source() {
-        _ if error.is_incomplete_message() || error.is_timeout() => None,
+        Some(cause) if cause.is::<io::Error>() => None,
+        Some(cause) => Some(format!("{error}: {cause}")),
         None => Some(error.to_string()),
-        Some(cause) => (!cause.is::<io::Error>()).then(|| format!("{error}: {cause}")),
     }
 }

@@ -29,8 +29,10 @@ const MAX_DIGITS: usize = 8;
 pub(super) fn of(headers: &HeaderMap) -> Option<Instant> {
     let timeout = headers.get(const { HeaderName::from_static("grpc-timeout") })?;
     let is_grpc = headers.get(CONTENT_TYPE)?.as_bytes().starts_with(grpc::CONTENT_TYPE.as_bytes());
-    let timeout = parse(timeout.as_bytes()).filter(|_| is_grpc)?;
-    Instant::now().checked_add(timeout)
+    if !is_grpc {
+        return None;
+    }
+    Instant::now().checked_add(parse(timeout.as_bytes())?)
 }
 
 /// Reads a number with its unit, such as `500m` for half a second.
@@ -88,6 +90,7 @@ impl Body for Limited {
         let deadline = self.deadline;
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         ready!(timer.as_mut().poll(context));
+        // This drops the call, and the body ends after the trailers.
         self.body = answers::Body::default();
         self.metrics.errors.fetch_add(1, Ordering::Relaxed);
         Poll::Ready(Some(Ok(Frame::trailers(grpc::status(Some(&DEADLINE_EXCEEDED))))))

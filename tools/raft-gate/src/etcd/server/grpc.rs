@@ -15,21 +15,27 @@ use super::requests::malformed;
 
 pub(super) const CONTENT_TYPE: &str = "application/grpc";
 
-/// Whether the message is compressed, and its length.
+/// One byte says whether the message is compressed, and four have its length, big-endian.
 const PREFIX_BYTES: usize = 5;
+const UNCOMPRESSED: u8 = 0;
 
 /// The length of the first message with its prefix, if all of it has arrived.
 pub(super) fn first_length(bytes: &[u8]) -> Result<Option<usize>, Problem> {
     let Some(&[is_compressed, ref length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
-    match u32::from_be_bytes(*length) as usize {
-        _ if is_compressed != 0 => {
-            Err(Problem::new(Code::Unimplemented, "raft-gate doesn't read compressed requests"))
-        }
-        length if length > MAX_REQUEST_BYTES => Err(TOO_LARGE),
-        length => Ok(Some(PREFIX_BYTES + length).filter(|&length| length <= bytes.len())),
+    if is_compressed != UNCOMPRESSED {
+        return Err(Problem::new(
+            Code::Unimplemented,
+            "raft-gate doesn't read compressed requests",
+        ));
     }
+    let message_bytes = u32::from_be_bytes(*length) as usize;
+    if message_bytes > MAX_REQUEST_BYTES {
+        return Err(TOO_LARGE);
+    }
+    let total_bytes = PREFIX_BYTES + message_bytes;
+    Ok((total_bytes <= bytes.len()).then_some(total_bytes))
 }
 
 /// Reads a message of [`first_length`].
@@ -53,8 +59,8 @@ pub(super) fn encode(message: &impl Message) -> Vec<u8> {
 pub(super) fn encode_start(message: &impl Message, rest_bytes: usize) -> Vec<u8> {
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-    bytes.push(0);
-    // The memory for answers refuses a longer one.
+    bytes.push(UNCOMPRESSED);
+    // A message beyond 4 GiB is never sent: the memory for answers refuses it.
     bytes.extend(u32::try_from(length + rest_bytes).unwrap_or(u32::MAX).to_be_bytes());
     message.encode_raw(&mut bytes);
     bytes
@@ -63,7 +69,8 @@ pub(super) fn encode_start(message: &impl Message, rest_bytes: usize) -> Vec<u8>
 /// The trailers of a call that ends with this problem, or without one.
 pub(super) fn status(problem: Option<&Problem>) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
-    let code = problem.map_or(HeaderValue::from_static("0"), |it| (it.code as i32).into());
+    let ok = HeaderValue::from_static("0");
+    let code = problem.map_or(ok, |problem| (problem.code as i32).into());
     trailers.insert(const { HeaderName::from_static("grpc-status") }, code);
     if let Some(problem) = problem {
         let text = percent_encoded(&problem.text).try_into().expect("it is visible ASCII");
@@ -72,6 +79,7 @@ pub(super) fn status(problem: Option<&Problem>) -> HeaderMap {
     trailers
 }
 
+/// gRPC allows only printable ASCII in `grpc-message`, and escapes all else as in a URL.
 fn percent_encoded(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {

@@ -23,7 +23,7 @@ pub(super) struct Scanner {
 }
 
 impl Scanner {
-    /// The length of the first object, if all of it has arrived. The next call must come without it.
+    /// The length of the first object, if all of it has arrived. The caller then removes it from `bytes`.
     pub(super) fn first_length(&mut self, bytes: &[u8]) -> Option<usize> {
         for byte in &bytes[self.scanned..] {
             self.scanned += 1;
@@ -33,7 +33,11 @@ impl Scanner {
                 _ if self.is_in_string => self.is_escaped = *byte == b'\\',
                 b'{' => self.depth += 1,
                 b'}' if self.depth > 1 => self.depth -= 1,
-                b'}' => return Some(std::mem::take(self).scanned),
+                b'}' => {
+                    let length = self.scanned;
+                    *self = Scanner::default();
+                    return Some(length);
+                }
                 _ => {}
             }
         }
@@ -43,13 +47,19 @@ impl Scanner {
 
 /// Reads the first object, if there is one.
 pub(super) fn decode<Q: Json>(bytes: &[u8], limit: TxnLimit) -> Result<Option<Q>, Problem> {
-    // Bytes are in base64, which has no braces.
+    // An empty object takes two bytes here, and hundreds in memory. Keys and values don't count, since
+    // base64 has no braces.
     if memchr::memchr_iter(b'{', bytes).count() > limit.parts() {
         let text = format!("a request has at most {} objects", limit.parts());
         return Err(Problem::new(Code::InvalidArgument, text));
     }
-    let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<Nullable<Q>>();
-    values.find_map(|value| value.map(|it| it.0).transpose()).transpose().map_err(malformed)
+    for value in serde_json::Deserializer::from_slice(bytes).into_iter::<Nullable<Q>>() {
+        // A `null` is skipped.
+        if let Nullable(Some(request)) = value.map_err(malformed)? {
+            return Ok(Some(request));
+        }
+    }
+    Ok(None)
 }
 
 pub(super) fn encode(message: &impl Json) -> Vec<u8> {
@@ -88,14 +98,18 @@ pub(super) fn status(problem: &Problem) -> StatusCode {
 }
 
 pub(super) fn error(problem: &Problem) -> Vec<u8> {
-    let (text, code) = (Value::from(&*problem.text), code(problem) as i32);
+    // As a value of JSON, the text is written with its quotes and escapes.
+    let text = Value::from(&*problem.text);
+    let code = code(problem) as i32;
     format!(r#"{{"error":{text},"message":{text},"code":{code}}}"#).into()
 }
 
 /// An error in a stream has other fields.
 pub(super) fn streamed_error(problem: &Problem) -> Vec<u8> {
-    let (text, code, status) = (Value::from(&*problem.text), code(problem) as i32, status(problem));
-    let (number, reason) = (status.as_u16(), status.canonical_reason().unwrap_or_default());
+    let text = Value::from(&*problem.text);
+    let code = code(problem) as i32;
+    let number = status(problem).as_u16();
+    let reason = status(problem).canonical_reason().unwrap_or_default();
     let codes = format!(r#""grpc_code":{code},"http_code":{number}"#);
     format!(r#"{{"error":{{{codes},"message":{text},"http_status":"{reason}"}}}}"#).into()
 }

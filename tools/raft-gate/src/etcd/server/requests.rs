@@ -24,12 +24,13 @@ pub(super) fn malformed(error: impl Display) -> Problem {
     Problem::new(Code::InvalidArgument, format!("the request can't be read: {error}"))
 }
 
+/// The direction of a call from the client to the gate.
 pub(super) struct Requests {
     peer: Arc<Peer>,
     protocol: Protocol,
     body: Body,
     /// Whether the client waits for `100 Continue`, which the first read sends.
-    awaits_sign: bool,
+    awaits_continue: bool,
     /// What has arrived of the next messages.
     buffer: BytesMut,
     scanner: json::Scanner,
@@ -42,10 +43,17 @@ impl Requests {
         peer: Arc<Peer>,
         protocol: Protocol,
         body: Incoming,
-        awaits_sign: bool,
+        awaits_continue: bool,
     ) -> Requests {
-        let (buffer, scanner, memory) = Default::default();
-        Requests { peer, protocol, body: Body::Direct(body), awaits_sign, buffer, scanner, memory }
+        Requests {
+            peer,
+            protocol,
+            body: Body::Direct(body),
+            awaits_continue,
+            buffer: BytesMut::new(),
+            scanner: json::Scanner::default(),
+            memory: None,
+        }
     }
 
     /// The length of the body, if the client has told it.
@@ -77,6 +85,7 @@ impl Requests {
         let next = |requests: Option<Requests>| async move {
             let mut requests = requests?;
             let request = requests.next().await.transpose()?;
+            // An error is the last item.
             let rest = request.is_ok().then_some(requests);
             Some((request, rest))
         };
@@ -99,40 +108,55 @@ impl Requests {
                     Protocol::Json => json::decode(&bytes, limit),
                 };
             }
-            // A newline may follow an object.
-            let is_json = self.protocol == Protocol::Json;
-            if self.buffer.is_empty() || is_json && self.buffer.trim_ascii_start().is_empty() {
-                (self.buffer, self.scanner, self.memory) = Default::default();
+            if self.is_between_messages() {
+                self.free_buffer();
             } else if deadline.is_none() {
                 deadline = self.peer.deadline();
             }
-            if !self.read_more().await? {
+            let has_more = self.read_more().await?;
+            if !has_more {
                 self.scanner = json::Scanner::default();
-                return match std::mem::take(&mut self.buffer) {
-                    rest if is_json => json::decode(&rest, limit),
-                    rest if rest.is_empty() => Ok(None),
-                    _ => Err(malformed("it ends within a message")),
+                let rest = std::mem::take(&mut self.buffer);
+                return match self.protocol {
+                    Protocol::Json => json::decode(&rest, limit),
+                    Protocol::Grpc if rest.is_empty() => Ok(None),
+                    Protocol::Grpc => Err(malformed("it ends within a message")),
                 };
             }
         }
     }
 
+    fn is_between_messages(&self) -> bool {
+        match self.protocol {
+            Protocol::Grpc => self.buffer.is_empty(),
+            // A newline may follow an object.
+            Protocol::Json => self.buffer.trim_ascii_start().is_empty(),
+        }
+    }
+
+    fn free_buffer(&mut self) {
+        self.buffer = BytesMut::new();
+        self.scanner = json::Scanner::default();
+        self.memory = None;
+    }
+
+    /// The length of the first message in the buffer, if all of it has arrived.
     fn first_length(&mut self) -> Result<Option<usize>, Problem> {
         match self.protocol {
             Protocol::Grpc => grpc::first_length(&self.buffer),
-            Protocol::Json => match self.scanner.first_length(&self.buffer) {
-                length if length.unwrap_or(self.buffer.len()) > json::MAX_REQUEST_BYTES => {
-                    Err(TOO_LARGE)
-                }
-                length => Ok(length),
-            },
+            Protocol::Json => {
+                let length = self.scanner.first_length(&self.buffer);
+                let least_bytes = length.unwrap_or(self.buffer.len());
+                if least_bytes > json::MAX_REQUEST_BYTES { Err(TOO_LARGE) } else { Ok(length) }
+            }
         }
     }
 
     async fn whole_body(&mut self) -> Result<Bytes, Problem> {
-        let told = usize::try_from(self.length().unwrap_or(0)).unwrap_or(usize::MAX);
-        while told.max(self.buffer.len()) <= json::MAX_REQUEST_BYTES {
-            if !self.read_more().await? {
+        let announced = usize::try_from(self.length().unwrap_or(0)).unwrap_or(usize::MAX);
+        while announced.max(self.buffer.len()) <= json::MAX_REQUEST_BYTES {
+            let has_more = self.read_more().await?;
+            if !has_more {
                 return Ok(std::mem::take(&mut self.buffer).freeze());
             }
         }
@@ -141,10 +165,11 @@ impl Requests {
 
     /// Adds the next piece of the body to the buffer. Returns whether there was one.
     async fn read_more(&mut self) -> Result<bool, Problem> {
-        self.awaits_sign = false;
+        self.awaits_continue = false;
         let Some(piece) = self.body.next_piece().await? else { return Ok(false) };
-        // A copy lets go of the connection's buffer, which a key that a watch keeps would hold.
+        // The piece is copied. As a slice, a key that is kept would keep the connection's buffer alive.
         self.buffer.extend_from_slice(&piece);
+        // The old reservation ends first, or the buffer would count twice.
         self.memory = None;
         self.memory = Some(self.peer.shared.reserve(self.buffer.len()).ok_or(BUSY)?);
         Ok(true)
@@ -152,14 +177,16 @@ impl Requests {
 
     /// Drops the rest of a request that is refused.
     pub(super) async fn discard(mut self) {
-        (self.buffer, self.memory) = Default::default();
-        let (mut dropped, _deadline) = (0, self.peer.deadline());
-        while self.protocol == Protocol::Json
-            && !self.awaits_sign
-            && dropped < MAX_DROPPED_BYTES
-            && let Ok(Some(piece)) = self.body.next_piece().await
-        {
-            dropped += piece.len();
+        self.free_buffer();
+        // A gRPC client reads while it sends, and one that awaits `100 Continue` sends nothing.
+        if self.protocol == Protocol::Grpc || self.awaits_continue {
+            return;
+        }
+        let _deadline = self.peer.deadline();
+        let mut dropped_bytes = 0;
+        while dropped_bytes < MAX_DROPPED_BYTES {
+            let Ok(Some(piece)) = self.body.next_piece().await else { return };
+            dropped_bytes += piece.len();
         }
     }
 }

@@ -50,16 +50,17 @@ enum Route {
     Probe(Probe),
 }
 
-/// The handler of a call with one request and one answer. One that `waits` ends when the gate stops.
+/// The handler of a call with one request and one answer. With `unless_stopped`, it ends when the
+/// gate stops, since it may wait for ever.
 macro_rules! unary {
-    ($method:ident $(, $waits:ident)?) => {
+    ($method:ident $(, $wrapper:ident)?) => {
         |Exchange { call, mut requests, answers }| {
             Box::pin(async move {
                 let answer = match requests.only().await {
                     Ok(request) => call.$method(request),
                     Err(problem) => return refuse(requests, answers, problem).await,
                 };
-                $(let answer = $waits(answer, &answers.peer);)?
+                $(let answer = $wrapper(answer, &answers.peer);)?
                 let answer = answer.await;
                 answers.only(answer)
             })
@@ -71,13 +72,15 @@ macro_rules! unary {
 fn method(name: &str) -> Option<Handler> {
     Some(match name {
         "/etcdserverpb.KV/Put" | "kv/put" => unary!(put),
-        "/etcdserverpb.KV/Range" | "kv/range" => |it| range(it).boxed(),
+        "/etcdserverpb.KV/Range" | "kv/range" => |exchange| range(exchange).boxed(),
         "/etcdserverpb.KV/Txn" | "kv/txn" => unary!(txn),
         "/etcdserverpb.KV/DeleteRange" | "kv/deleterange" => unary!(delete_range),
         "/etcdserverpb.KV/Compact" | "kv/compaction" => unary!(compact),
-        "/etcdserverpb.Watch/Watch" | "watch" => |it| watch(it).boxed(),
+        "/etcdserverpb.Watch/Watch" | "watch" => |exchange| watch(exchange).boxed(),
         "/etcdserverpb.Lease/LeaseGrant" | "lease/grant" => unary!(lease_grant),
-        "/etcdserverpb.Lease/LeaseKeepAlive" | "lease/keepalive" => |it| keep_alive(it).boxed(),
+        "/etcdserverpb.Lease/LeaseKeepAlive" | "lease/keepalive" => {
+            |exchange| keep_alive(exchange).boxed()
+        }
         "/etcdserverpb.Lease/LeaseRevoke" | "lease/revoke" | "kv/lease/revoke" => {
             unary!(lease_revoke)
         }
@@ -92,13 +95,15 @@ fn method(name: &str) -> Option<Handler> {
         "/etcdserverpb.Maintenance/Alarm" | "maintenance/alarm" => unary!(alarm),
         "/etcdserverpb.Maintenance/Defragment" | "maintenance/defragment" => unary!(defragment),
         "/etcdserverpb.Auth/Authenticate" | "auth/authenticate" => unary!(authenticate),
-        "/v3lockpb.Lock/Lock" | "lock/lock" => unary!(lock, waits),
+        "/v3lockpb.Lock/Lock" | "lock/lock" => unary!(lock, unless_stopped),
         "/v3lockpb.Lock/Unlock" | "lock/unlock" => unary!(unlock),
-        "/v3electionpb.Election/Campaign" | "election/campaign" => unary!(campaign, waits),
+        "/v3electionpb.Election/Campaign" | "election/campaign" => unary!(campaign, unless_stopped),
         "/v3electionpb.Election/Proclaim" | "election/proclaim" => unary!(proclaim),
         "/v3electionpb.Election/Leader" | "election/leader" => unary!(leader),
         "/v3electionpb.Election/Resign" | "election/resign" => unary!(resign),
-        "/v3electionpb.Election/Observe" | "election/observe" => |it| observe(it).boxed(),
+        "/v3electionpb.Election/Observe" | "election/observe" => {
+            |exchange| observe(exchange).boxed()
+        }
         "/grpc.health.v1.Health/Check" => unary!(health_check),
         "/grpc.health.v1.Health/Watch" => |exchange| watch_health(exchange).boxed(),
         _ => return None,
@@ -122,19 +127,19 @@ const REPLACED: &[(&str, &str, &str)] = &[
 pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<'static, Response> {
     peer.shared.metrics.requests.fetch_add(1, Ordering::Relaxed);
     let (head, body) = request.into_parts();
-    let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], |it| it.as_bytes());
+    let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
     let is_grpc = head.version == Version::HTTP_2 && kind.starts_with(grpc::CONTENT_TYPE.as_ref());
     let protocol = if is_grpc { Protocol::Grpc } else { Protocol::Json };
-    let awaits_sign = head.version == Version::HTTP_11 && head.headers.contains_key(EXPECT);
-    let requests = Requests::new(Arc::clone(peer), protocol, body, awaits_sign);
+    let awaits_continue = head.version == Version::HTTP_11 && head.headers.contains_key(EXPECT);
+    let requests = Requests::new(Arc::clone(peer), protocol, body, awaits_continue);
     let header_bytes: usize = head.headers.values().map(HeaderValue::len).sum();
     let bytes = CALL_BYTES + header_bytes + head.uri.host().map_or(0, str::len);
-    let place = peer.shared.call_bytes.take_many(bytes).filter(|_| !peer.is_refused);
+    let permit = if peer.is_refused { None } else { peer.shared.call_bytes.take_many(bytes) };
     let call = call(peer, &head, protocol);
-    let answers = Answers { peer: Arc::clone(peer), user: call.user.clone(), protocol, place };
+    let answers = Answers { peer: Arc::clone(peer), user: call.user.clone(), protocol, permit };
     let route = route(&head, protocol);
-    if answers.place.is_none() {
-        // A gate that is only busy must not be restarted for it.
+    if answers.permit.is_none() {
+        // Liveness probes still succeed: a gate that is only busy must not be restarted.
         return match route {
             Ok(Route::Probe(probe)) if probe.is_liveness() => ready(probe.alive()).boxed(),
             _ => refuse(requests, answers, BUSY).boxed(),
@@ -148,6 +153,7 @@ pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<
 }
 
 fn route(head: &Parts, protocol: Protocol) -> Result<Route, Problem> {
+    // Only browsers send this header. Any page could otherwise reach a gate on its visitor's host.
     if head.headers.contains_key(ORIGIN) {
         return Err(Problem::new(Code::PermissionDenied, "web pages can't use this API"));
     }
@@ -169,6 +175,7 @@ fn route(head: &Parts, protocol: Protocol) -> Result<Route, Problem> {
 /// `name` is as for [`method`], if the path belongs to the API.
 fn not_served(path: &str, name: Option<&str>) -> Problem {
     let code = if name.is_some() { Code::Unimplemented } else { Code::NotFound };
+    // A call that is served, but only with POST, needs no advice.
     let name = name.filter(|name| method(name).is_none()).unwrap_or_default();
     let name = name.trim_start_matches("/etcdserverpb.");
     let begins = |start: &&str| name.starts_with(start);
@@ -193,12 +200,12 @@ fn call(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
         [HeaderName::from_static("hasleader"), HeaderName::from_static("grpc-metadata-hasleader")];
     let first = |names: &[HeaderName]| {
         let mut values = names.iter().filter_map(|name| head.headers.get(name));
-        values.find(|it| !it.is_empty()).map(|it| String::from_utf8_lossy(it.as_bytes()))
+        let value = values.find(|value| !value.is_empty())?;
+        Some(String::from_utf8_lossy(value.as_bytes()))
     };
-    let host = head.uri.authority().map(|it| it.as_str().into()).or_else(|| first(&[HOST]));
-    // Of the malformed ones that `authority` lets through, a URL still tells the address.
-    let host =
-        host.as_deref().filter(|it| !it.starts_with('#')).and_then(|it| it.rsplit('/').next());
+    let authority = head.uri.authority().map(|authority| authority.as_str().into());
+    let authority = authority.or_else(|| first(&[HOST]));
+    let host = authority.as_deref().and_then(address_in);
     Call {
         api: Arc::clone(&peer.shared.api),
         user: first(&TOKEN).map_or_else(|| peer.user.clone(), |token| User::Token(token.into())),
@@ -209,12 +216,17 @@ fn call(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
     }
 }
 
+/// The address in an authority. Of the [malformed ones](super::authority), a URL still has it.
+fn address_in(authority: &str) -> Option<&str> {
+    if authority.starts_with('#') { None } else { authority.rsplit('/').next() }
+}
+
 async fn refuse(requests: Requests, answers: Answers, problem: Problem) -> Response {
     requests.discard().await;
     answers.error(&problem)
 }
 
-async fn waits<A>(
+async fn unless_stopped<A>(
     answer: impl Future<Output = Result<A, Problem>>,
     peer: &Peer,
 ) -> Result<A, Problem> {
@@ -225,6 +237,7 @@ async fn waits<A>(
     }
 }
 
+/// The handler of a page that is read with GET.
 fn page(path: &str) -> Option<Handler> {
     Some(match path {
         "/version" => |Exchange { answers, .. }| {
@@ -302,6 +315,7 @@ async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
         let responses = call.serve_watches(Protocol::Grpc, requests.all(), answers.stop());
         return answers.all(responses);
     }
+    // In JSON, the answer to the first request decides the status.
     let deadline = answers.peer.deadline();
     let first = match requests.next::<WatchRequest>().await {
         Ok(Some(first)) if first.create_request.is_some() => first,
@@ -314,13 +328,16 @@ async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
     drop(deadline);
     // A client without a revision takes the head of the answer as the beginning of its watch, so it must
     // wait for a leader. Patroni has a revision, and can't abandon a watch without the head.
-    let has_revision = first.create_request.as_ref().is_some_and(|it| it.start_revision != 0);
+    let has_revision =
+        first.create_request.as_ref().is_some_and(|create| create.start_revision != 0);
     let needs_head = has_revision && !call.requires_leader;
     let requests = stream::iter([Ok(first)]).chain(requests.all()).boxed();
     let mut all = call.serve_watches(Protocol::Json, requests, answers.stop());
-    let created = match needs_head {
-        true => timeout(answers.peer.shared.head_time, all.next()).await.unwrap_or_default(),
-        false => all.next().await,
+    let created = if needs_head {
+        // After this time, the head goes out without the first message.
+        timeout(answers.peer.shared.head_time, all.next()).await.unwrap_or(None)
+    } else {
+        all.next().await
     };
     match created {
         Some(Err(problem)) if problem.is_outage() => {

@@ -60,19 +60,26 @@ impl Socket {
             return Err(Unopened(None));
         }
         let mismatch = |reason: &str| Err(Unopened(Some(Failure::Broken(reason.to_owned()))));
-        let (stream, user): (Box<dyn Stream>, _) = match (certificate, first == [FIRST_BYTE]) {
+        let uses_tls = first == [FIRST_BYTE];
+        let (stream, user): (Box<dyn Stream>, _) = match (certificate, uses_tls) {
             (None, false) => (Box::new(stream), User::Own),
             (None, true) => return mismatch("a client uses TLS, and the gate has no certificate"),
             (Some(_), false) => return mismatch("a client doesn't use TLS"),
             (Some(certificate), true) => {
                 let stream = TlsAcceptor::from(certificate.http_config()).accept(stream).await?;
-                let name = certificate.client_name(stream.get_ref().1);
+                let (_, session) = stream.get_ref();
+                let name = certificate.client_name(session);
                 let name = name.map_err(|reason| Unopened(Some(Failure::Refused(reason))))?;
                 (Box::new(stream), name.map_or(User::Own, |name| User::Named(name.into())))
             }
         };
-        let (stream, frames) = (BufWriter::with_capacity(WRITE_BYTES, stream), Frames::default());
-        Ok((Socket { stream, is_gathering: false, frames, hides_end: Arc::default() }, user))
+        let socket = Socket {
+            stream: BufWriter::with_capacity(WRITE_BYTES, stream),
+            is_gathering: false,
+            frames: Frames::default(),
+            hides_end: Arc::default(),
+        };
+        Ok((socket, user))
     }
 }
 
@@ -83,6 +90,7 @@ impl AsyncRead for Socket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.frames.streamed >= FRAMES_PER_TURN {
+            // It yields: the task runs again after all others that are ready.
             self.frames.streamed = 0;
             context.waker().wake_by_ref();
             return Poll::Pending;
@@ -90,7 +98,8 @@ impl AsyncRead for Socket {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         self.frames.mend(&mut buffer.filled_mut()[before..]);
-        let is_hidden = buffer.filled().len() == before && self.hides_end.load(Ordering::Relaxed);
+        let is_end = buffer.filled().len() == before;
+        let is_hidden = is_end && self.hides_end.load(Ordering::Relaxed);
         if is_hidden { Poll::Pending } else { Poll::Ready(read) }
     }
 }
@@ -122,7 +131,8 @@ impl AsyncWrite for Socket {
     /// h2 flushes after each message of 256 bytes or more, which would cost a system call each. So only a
     /// flush without a write before it counts. hyper makes that one when it is polled again.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if std::mem::take(&mut self.is_gathering) {
+        if self.is_gathering {
+            self.is_gathering = false;
             context.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }

@@ -169,7 +169,7 @@ fn any_requests_are_read_as_they_were_written_however_they_are_cut() {
     let requests = prop::collection::vec(transactions(), 0..4);
     proptest!(repeatable(300), |(sent in requests, piece in 1..40_usize, other in r#"[{}"\\a]{0,6}"#)| {
         let stream: Vec<u8> = sent.iter().flat_map(grpc::encode).collect();
-        let messages = split(&stream, piece, |it| grpc::first_length(it).unwrap());
+        let messages = split(&stream, piece, |bytes| grpc::first_length(bytes).unwrap());
         let read: Result<Vec<TxnRequest>, _> = messages.into_iter().map(|message| grpc::decode(message, LIMIT)).collect();
         prop_assert_eq!(&read.unwrap(), &sent);
 
@@ -180,7 +180,7 @@ fn any_requests_are_read_as_they_were_written_however_they_are_cut() {
         };
         let stream: String = sent.iter().map(with_other).collect();
         let mut scanner = json::Scanner::default();
-        let messages = split(stream.as_bytes(), piece, |it| scanner.first_length(it));
+        let messages = split(stream.as_bytes(), piece, |bytes| scanner.first_length(bytes));
         let read: Vec<TxnRequest> =
             messages.iter().map(|message| json::decode(message, LIMIT).unwrap().unwrap()).collect();
         prop_assert_eq!(read, sent);
@@ -198,6 +198,6 @@ fn a_damaged_request_is_read_or_refused_as_invalid() {
             grpc::decode::<TxnRequest>(damaged(grpc::encode(&request)), LIMIT).err(),
             json::decode::<TxnRequest>(&damaged(json::encode(&request)), LIMIT).err(),
         ];
-        prop_assert!(problems.iter().flatten().all(|it| it.code == Code::InvalidArgument));
+        prop_assert!(problems.iter().flatten().all(|problem| problem.code == Code::InvalidArgument));
     });
 }

@@ -45,6 +45,7 @@ impl Probe {
         let is_excluded = |name: &str| {
             parameters().any(|parameter| parameter.strip_prefix("exclude=") == Some(name))
         };
+        // The path is `/PAGE` or `/PAGE/CHECK`.
         let mut path = uri.path().splitn(3, '/').skip(1);
         let page = path.next()?;
         let single = path.next();

@@ -72,33 +72,36 @@ impl Cluster {
     }
 
     fn check(&self, key: &[u8], range_end: &[u8]) -> Result<u64, Problem> {
-        let is_denied = self.forbidden.is_some_and(|it| has(key, range_end, it));
+        let is_denied = self.forbidden.is_some_and(|forbidden| has(key, range_end, forbidden));
         if is_denied { Err(DENIED) } else { Ok(self.revision()) }
     }
 
     /// Where the history ends for the keys that begin like any in this range.
     fn first_known(&self, key: &[u8], range_end: &[u8]) -> u64 {
         let range = range_of(key, range_end);
-        let is_near = |it: &[u8]| key[0] <= it[0] && range.to().is_none_or(|to| it[..1] < *to);
-        KEYS.iter().zip(self.known_from).filter(|it| is_near(it.0)).fold(0, |max, it| it.1.max(max))
+        let is_near =
+            |other: &[u8]| key[0] <= other[0] && range.to().is_none_or(|to| other[..1] < *to);
+        let near = KEYS.iter().zip(self.known_from).filter(|(other, _)| is_near(other));
+        near.map(|(_, known_from)| known_from).max().unwrap_or(0)
     }
 
     fn poll(&self, poll: &etcd::Poll, max_entries: u64) -> Changes {
         let etcd::Poll { from, spans, prev_kv, is_in_step } = poll;
-        let known = spans.iter().map(|it| self.first_known(&it.key, &it.range_end));
+        let known = spans.iter().map(|span| self.first_known(&span.key, &span.range_end));
         let first = known.fold(if *is_in_step { 0 } else { self.compacted }, u64::max);
         let compact_revision = if *from < first { first } else { 0 };
         let last = if *from < first { 0 } else { self.revision() };
         let through = last.clamp(from - 1, from - 1 + max_entries);
         let is_seen = |event: &&Event| {
-            spans.iter().any(|it| has(&it.key, &it.range_end, key_of(event)))
+            spans.iter().any(|span| has(&span.key, &span.range_end, key_of(event)))
                 && self.forbidden != Some(key_of(event))
         };
-        let events = self.events(*from, through).filter(is_seen).map(|it| with_prev(it, *prev_kv));
+        let events =
+            self.events(*from, through).filter(is_seen).map(|event| with_prev(event, *prev_kv));
         let revision = self.revision().cast_signed();
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
-        let (events, from, rights) = (events.collect(), *from, self.rights);
-        Changes { header, events, from, through, compact_revision, rights }
+        let events = events.collect();
+        Changes { header, events, from: *from, through, compact_revision, rights: self.rights }
     }
 
     fn answer(&self, question: &Question, random: &mut StdRng, fails: bool) -> Outcome {
@@ -162,7 +165,7 @@ type Counts = BTreeMap<&'static str, u64>;
 
 impl Client {
     fn receive(&mut self, mut response: WatchResponse, cluster: &Cluster) -> &'static str {
-        let revision = response.header.as_ref().map_or(0, |it| it.revision.cast_unsigned());
+        let revision = response.header.as_ref().map_or(0, |header| header.revision.cast_unsigned());
         let id = response.watch_id;
         assert!(self.fragments.is_empty() || !response.events.is_empty(), "fragments are adjacent");
         self.fragments.append(&mut response.events);
@@ -219,10 +222,10 @@ impl Client {
         let is_wanted = |event: &&Event| {
             let filter = if event.r#type == 0 { Filter::Noput } else { Filter::Nodelete };
             has(&request.key, &request.range_end, key_of(event))
-                && !request.filters().any(|it| it == filter)
+                && !request.filters().any(|given| given == filter)
         };
         let wanted = cluster.events(*next, revision).filter(is_wanted);
-        let wanted: Vec<Event> = wanted.map(|it| with_prev(it, request.prev_kv)).collect();
+        let wanted: Vec<Event> = wanted.map(|event| with_prev(event, request.prev_kv)).collect();
         let brief = |all: &[Event]| Vec::from_iter(all.iter().map(revision_of));
         assert!(events == wanted, "{:?} for {:?}: {request:?}", brief(events), brief(&wanted));
         *next = revision + 1;
@@ -258,7 +261,8 @@ impl World {
     }
 
     fn request(&mut self) -> WatchCreateRequest {
-        let (random, now) = (&mut self.random, self.cluster.revision().cast_signed());
+        let random = &mut self.random;
+        let now = self.cluster.revision().cast_signed();
         let [key, end] = [(); 2].map(|()| KEYS[random.random_range(0..KEYS.len())]);
         let start = (now + random.random_range(-30..5)).max(1);
         WatchCreateRequest {
@@ -274,7 +278,8 @@ impl World {
     }
 
     fn step(&mut self) {
-        let (at, now) = (self.random.random_range(0..self.clients.len()), self.cluster.revision());
+        let at = self.random.random_range(0..self.clients.len());
+        let now = self.cluster.revision();
         let client = &mut self.clients[at];
         match self.random.random_range(0..1000) {
             0..150 => self.cluster.write(&mut self.random),
@@ -300,11 +305,13 @@ impl World {
             365..370 => self.now = self.now + Duration::from_secs(60),
             370..373 => self.cluster.compacted = now.saturating_sub(3).max(self.cluster.compacted),
             373..376 => self.cluster.known_from[self.random.random_range(0..KEYS.len())] = now,
+            // The user loses the right to read a key, or gets it back.
             376..382 => {
                 self.cluster.log.push(Vec::new());
                 let key =
                     KEYS.choose(&mut self.random).filter(|_| self.cluster.forbidden.is_none());
-                (self.cluster.forbidden, self.cluster.rights) = (key.copied(), now + 1);
+                self.cluster.forbidden = key.copied();
+                self.cluster.rights = now + 1;
             }
             382..386 => {
                 self.feed.close(self.clients.swap_remove(at).stream);
@@ -325,7 +332,9 @@ impl World {
         let Some(waker) = client.woken.take() else { return };
         while let Poll::Ready(messages) = self.feed.poll_take(client.stream, &waker) {
             let header = Some(ResponseHeader::default());
-            for response in messages.into_iter().flat_map(|it| it.responses(header.clone())) {
+            for response in
+                messages.into_iter().flat_map(|message| message.responses(header.clone()))
+            {
                 let kind = client.receive(response.expect("no stream fails"), &self.cluster);
                 *self.counts.entry(kind).or_default() += 1;
             }
@@ -350,7 +359,7 @@ impl World {
             (job, Some(outcome)) => {
                 self.feed.finish(job, outcome, self.now);
                 Arc::clone(&self.worker).wake();
-                let is_full = self.feed.streams.values().any(|it| it.outbox.is_full());
+                let is_full = self.feed.streams.values().any(|stream| stream.outbox.is_full());
                 *self.counts.entry("full").or_default() += u64::from(is_full);
             }
         }

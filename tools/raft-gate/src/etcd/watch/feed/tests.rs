@@ -77,7 +77,10 @@ impl Bench {
     }
 
     fn read(&mut self) -> Vec<WatchResponse> {
-        self.read_of(self.stream).into_iter().map(|it| it.expect("the stream goes on")).collect()
+        self.read_of(self.stream)
+            .into_iter()
+            .map(|response| response.expect("the stream goes on"))
+            .collect()
     }
 }
 
@@ -88,9 +91,11 @@ fn ids_are_assigned_around_the_chosen_ones_and_refusals_have_the_texts_of_etcd()
     let mut bench =
         Bench::new(3, &[chosen.clone(), of_key("a"), chosen, empty, of_key("a"), of_key("a")]);
     let answers = bench.read();
-    assert!(answers.iter().all(|it| it.created && it.canceled == (it.watch_id == -1)));
+    assert!(
+        answers.iter().all(|answer| answer.created && answer.canceled == (answer.watch_id == -1))
+    );
     assert_eq!(
-        Vec::from_iter(answers.iter().map(|it| (it.watch_id, &it.cancel_reason[..]))),
+        Vec::from_iter(answers.iter().map(|answer| (answer.watch_id, &answer.cancel_reason[..]))),
         [
             (1, ""),
             (0, ""),
@@ -112,7 +117,8 @@ fn the_leader_is_asked_only_for_keys_that_begin_like_watched_ones() {
     let prefix = WatchCreateRequest { range_end: "c".into(), ..of_key("b") };
     let mut bench = Bench::new(9, &[of_key("/x"), of_key("ab"), prefix]);
     let Question::Poll(poll) = bench.job().question else { panic!("it is a check") };
-    let spans = Vec::from_iter(poll.spans.iter().map(|it| [&it.key[..], &it.range_end].concat()));
+    let spans =
+        Vec::from_iter(poll.spans.iter().map(|span| [&span.key[..], &span.range_end].concat()));
     assert_eq!((poll.from, poll.prev_kv, spans), (11, false, vec![b"/0".into(), b"ac".into()]));
 }
 
@@ -128,8 +134,10 @@ fn a_stream_that_is_not_read_holds_little_and_asks_for_nothing_and_its_watches_s
     let mut ids = Vec::new();
     for round in 0..11 {
         let responses = bench.read();
-        assert!(responses.len() <= 100 && responses.iter().all(|it| it.events == events));
-        ids.extend(responses.iter().map(|it| it.watch_id));
+        assert!(
+            responses.len() <= 100 && responses.iter().all(|response| response.events == events)
+        );
+        ids.extend(responses.iter().map(|response| response.watch_id));
         if round < 10 {
             let job = bench.job();
             bench.answer(job, &events);
@@ -150,7 +158,8 @@ fn streams_that_are_not_read_share_one_budget_and_starve_no_other() {
     for stream in deaf.into_iter().chain([bench.stream]) {
         bench.feed.create(stream, &old, 10, bench.quota.take());
     }
-    let (_following, events) = (bench.job(), [put("a", 10, BYTES)]);
+    let _following = bench.job();
+    let events = [put("a", 10, BYTES)];
     while let Some(job) = bench.feed.next_job(Waker::noop()) {
         bench.answer(job, &events);
     }
@@ -158,7 +167,7 @@ fn streams_that_are_not_read_share_one_budget_and_starve_no_other() {
     let job = bench.job();
     bench.answer(job, &events);
     assert_eq!(bench.read()[0].events, events);
-    assert_eq!(deaf.into_iter().filter(|it| bench.read_of(*it).len() == 2).count(), 10);
+    assert_eq!(deaf.into_iter().filter(|stream| bench.read_of(*stream).len() == 2).count(), 10);
     assert!(bench.feed.backlog.is_full(), "their readers hold the messages");
     deaf.into_iter().chain([bench.stream]).for_each(|stream| bench.feed.close(stream));
     assert_eq!(bench.feed.backlog.bytes(), 0);
@@ -176,7 +185,10 @@ fn a_large_revision_is_one_message_unless_fragments_are_wanted() {
         let job = bench.job();
         bench.answer(job, &events);
         let parts = bench.read().split_off(1);
-        assert_eq!(Vec::from_iter(parts.iter().map(|it| (it.events.len(), it.fragment))), expected);
+        assert_eq!(
+            Vec::from_iter(parts.iter().map(|part| (part.events.len(), part.fragment))),
+            expected
+        );
         assert_eq!(parts[0].encoded_len() < 2 << 20, fragment);
     }
 }
@@ -250,6 +262,7 @@ fn a_watch_does_not_rely_on_a_poll_from_before_its_user_got_the_right() {
     bench.feed.create(bench.stream, &late, 12, bench.quota.take());
     let without = Changes { through: 11, ..Changes::default() };
     bench.feed.finish(early, Outcome::Polled(Ok(without)), bench.now);
-    let [_following, own] = [(); 2].map(|()| bench.job());
+    let _following = bench.job();
+    let own = bench.job();
     assert!(matches!(own.question, Question::Poll(poll) if poll.from == 11));
 }
