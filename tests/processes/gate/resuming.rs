@@ -3,11 +3,14 @@
 
 use super::Gate;
 use super::etcd::Client;
-use crate::bench::{Cluster, Shape, assert_contains, field};
+use crate::bench::{Cluster, Shape, assert_contains, field, wait_for};
 
 /// The keys "/quiet" and "/busy", in base64.
 const QUIET: &str = r#""key":"L3F1aWV0""#;
 const BUSY: &str = r#""key":"L2J1c3k=""#;
+
+/// So many values of 90 KB overflow the history.
+const LARGE_UPDATES: u32 = 16;
 
 /// A watch of the quiet key, with the options of kube-apiserver.
 struct Watch {
@@ -103,9 +106,12 @@ fn a_quiet_watch_resumes_after_other_keys_have_filled_the_history_and_its_gate_i
     let first = put(&gate, QUIET);
     let mut watch = Watch::after(first, &gate);
     let large = format!(r#"{BUSY},"value":"{}""#, "AAAA".repeat(30_000));
-    for _ in 0..16 {
+    let mut updates = 0;
+    wait_for("a notification after each update", || {
         watch.follow_to(put(&gate, &large));
-    }
+        updates += 1;
+        (updates == LARGE_UPDATES).then_some(())
+    });
     let mut unnotified = Watch::after(first, &gate);
     assert_contains(&unnotified.stream.wait_for("{"), &["compact_revision"]);
 
