@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::header::Terms;
 use super::members::{Members, Reached};
-use super::places::Places;
+use super::quota::Quota;
 use super::upstream::Upstreams;
 use super::watch::Watches;
 use crate::cluster::Cluster;
@@ -30,7 +30,7 @@ pub(super) enum Protocol {
     Json,
 }
 
-/// Who a client is.
+/// The user for whom a call acts.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub(super) enum User {
     /// The gate's own user.
@@ -42,6 +42,7 @@ pub(super) enum User {
     Named(Arc<str>),
 }
 
+/// The state that all calls share.
 pub(super) struct Api {
     pub(super) watches: Watches,
     pub(super) cluster: Arc<Cluster>,
@@ -49,7 +50,7 @@ pub(super) struct Api {
     pub(super) terms: Terms,
     pub(super) members: Members,
     /// The calls that wait for a lock or an election, or still give up their key.
-    pub(super) candidates: Arc<Places>,
+    pub(super) candidates: Arc<Quota>,
     /// Whether only clients are served that have logged in.
     pub(super) requires_login: bool,
     pub(super) txn_limit: TxnLimit,
@@ -62,14 +63,14 @@ pub(super) struct Call {
     pub(super) user: User,
     pub(super) address: SocketAddr,
     pub(super) reached: Reached,
-    /// Whether it has sent `hasleader`.
+    /// Whether the client has sent `hasleader`: it prefers an error to waiting for a leader.
     pub(super) requires_leader: bool,
     /// Until when it waits for the answer, if it has said so.
     pub(super) deadline: Option<Instant>,
 }
 
 impl Api {
-    /// It must be called within the runtime.
+    /// It must be called within tokio's runtime.
     pub(super) fn new(
         (options, access): (&Options, &Access),
         settings: &config::Gate,
@@ -82,7 +83,7 @@ impl Api {
             upstreams: Upstreams::new(options, access),
             terms: Terms::default(),
             members: Members::new(own_url, &settings.etcd_urls),
-            candidates: Places::new(usize::MAX),
+            candidates: Quota::unlimited(),
             requires_login: settings.require_login,
             txn_limit: TxnLimit::new(settings.max_txn_ops),
         })

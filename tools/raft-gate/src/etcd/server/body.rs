@@ -15,7 +15,7 @@ use raft_node::etcd::problem::Problem;
 use tokio::sync::{mpsc, oneshot};
 
 use super::requests::malformed;
-use crate::etcd::places::{Place, Places};
+use crate::etcd::quota::{Permit, Quota};
 
 /// How far a stream is read ahead. That is room for the requests of as many watches as a gate can have.
 const MAX_STREAM_BYTES: usize = 16 << 20;
@@ -23,6 +23,7 @@ const MAX_STREAM_BYTES: usize = 16 << 20;
 /// A piece of this length takes no further frame.
 const PIECE_BYTES: usize = 4 << 10;
 
+/// The body of a request: hyper's, or that of a test.
 trait Frames: hyper::body::Body<Data = Bytes, Error: Display> + Unpin {}
 
 impl<B: hyper::body::Body<Data = Bytes, Error: Display> + Unpin> Frames for B {}
@@ -41,7 +42,7 @@ pub(super) struct Piece {
 /// What a piece holds until the call takes it.
 enum Room {
     /// Its share of the memory of its stream, and of that of the gate.
-    Reserved { _places: (Place, Place) },
+    Reserved { _of_stream: Permit, _of_gate: Permit },
     /// There was none, so nothing more is read until this is dropped.
     Lacking { _taken: oneshot::Sender<()> },
 }
@@ -56,7 +57,7 @@ impl Body {
     }
 
     /// Begins to read ahead, within the memory that all streams of the gate have for that.
-    pub(super) fn read_ahead(self, gate_bytes: &Arc<Places>) -> Body {
+    pub(super) fn read_ahead(self, gate_bytes: &Arc<Quota>) -> Body {
         let Body::Direct(body) = self else { return self };
         let (pieces, receiver) = mpsc::unbounded_channel();
         let gate_bytes = Arc::clone(gate_bytes);
@@ -87,28 +88,31 @@ impl Body {
 
 async fn next_frame(body: &mut impl Frames) -> Result<Option<Bytes>, Problem> {
     let frame = body.frame().await.transpose().map_err(malformed)?;
+    // Trailers count as an empty frame.
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
 /// Sends the body as pieces, until it ends.
 async fn pass_on(
     mut body: impl Frames,
-    gate_bytes: &Arc<Places>,
+    gate_bytes: &Arc<Quota>,
     pieces: &mpsc::UnboundedSender<Result<Piece, Problem>>,
 ) -> Result<(), Problem> {
-    let stream_bytes = Places::new(MAX_STREAM_BYTES);
+    let stream_bytes = Quota::new(MAX_STREAM_BYTES);
     while let Some(first) = next_frame(&mut body).await? {
         let bytes = pack(&first, &mut body)?;
-        // A frame keeps the connection's whole buffer.
+        // A frame would keep the connection's whole buffer alive while this task waits.
         drop(first);
         let cost = bytes.len() + size_of::<Piece>();
         // A send fails only when the call has ended, which ends this task, too.
         let send = |room| drop(pieces.send(Ok(Piece { bytes, _room: room })));
-        if let Some(places) = stream_bytes.take_many(cost).zip(gate_bytes.take_many(cost)) {
-            send(Room::Reserved { _places: places });
+        let permits = stream_bytes.take_many(cost).zip(gate_bytes.take_many(cost));
+        if let Some((of_stream, of_gate)) = permits {
+            send(Room::Reserved { _of_stream: of_stream, _of_gate: of_gate });
         } else {
             let (taken, is_taken) = oneshot::channel();
             send(Room::Lacking { _taken: taken });
+            // Nothing is sent on this channel: the wait ends when the piece is dropped.
             let _ = is_taken.await;
         }
     }
@@ -118,11 +122,12 @@ async fn pass_on(
 /// Joins a frame with those that have arrived after it.
 fn pack(first: &[u8], body: &mut impl Frames) -> Result<Bytes, Problem> {
     let mut bytes = first.to_vec();
-    while bytes.len() < PIECE_BYTES
-        && let Some(frame) = next_frame(body).now_or_never().transpose()?.flatten()
-    {
+    while bytes.len() < PIECE_BYTES {
+        let Some(arrived) = next_frame(body).now_or_never() else { break };
+        let Some(frame) = arrived? else { break };
         bytes.extend_from_slice(&frame);
     }
+    // This frees the spare capacity, which no quota counts.
     Ok(bytes.into_boxed_slice().into())
 }
 
@@ -142,7 +147,7 @@ mod tests {
         let sent: Vec<u8> = (0..=u8::MAX).cycle().take(10 * PIECE_BYTES).collect();
         let frame = |bytes| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(bytes)));
         let body = StreamBody::new(stream::iter(sent.chunks(8).map(frame)));
-        let room_for_two = Places::new(2 * (PIECE_BYTES + size_of::<Piece>()));
+        let room_for_two = Quota::new(2 * (PIECE_BYTES + size_of::<Piece>()));
         let (pieces, mut receiver) = mpsc::unbounded_channel();
         let mut reader = pin!(pass_on(body, &room_for_two, &pieces));
         let mut received = Vec::new();
