@@ -74,7 +74,7 @@ fn all_watches_of_a_stream_get_each_change_once_while_leaders_are_killed() {
 }
 
 #[test]
-fn a_change_of_a_redis_client_is_reported_without_the_previous_value() {
+fn a_change_of_a_redis_client_is_reported_with_the_previous_value_where_etcd_has_written() {
     let (_cluster, gate) = start(&PATIENT);
     let [mut client, mut stream] = [&gate; 2].map(Client::connect);
     client.ask_for("revision", "kv/put", &format!(r#"{{{KEY},"value":"MQ=="}}"#));
@@ -89,7 +89,11 @@ fn a_change_of_a_redis_client_is_reported_without_the_previous_value() {
     assert_eq!(field(before, "value"), Some("MQ=="));
     assert_eq!(ask(&mut gate.connect(), "SET a 3"), Ok("OK".to_owned()));
     let event = stream.wait_for("{");
-    assert!(field(&event, "value") == Some("Mw==") && !event.contains("prev_kv"), "{event}");
+    let (after, before) = event.split_once("prev_kv").expect("it has the previous value");
+    assert_eq!(
+        [after, before].map(|version| field(version, "value")),
+        [Some("Mw=="), Some("Mg==")]
+    );
 }
 
 #[test]

@@ -23,6 +23,7 @@ pub use cli::run;
 
 /// What the simulator runs of the gate.
 pub mod simulation {
+    pub use crate::etcd::watch;
     pub use crate::redis::simulated::{Dial, Output, RedisGate};
 }
 

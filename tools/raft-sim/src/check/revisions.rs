@@ -2,6 +2,8 @@
 //! and the keys are noted after each entry. Transactions, reads at earlier revisions and polls must agree
 //! with these notes.
 
+mod watches;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
@@ -11,6 +13,7 @@ use raft_node::etcd::{Answer, Changes, Poll, Request, lease_of, session_name};
 use raft_node::kv::{Executed, KeyEnd, Machine};
 use raft_node::model::{EntryRef, Index};
 
+pub(crate) use self::watches::Delivery;
 use super::batches::RequestId;
 use super::etcd_model::{Keys, Model, is_within};
 
@@ -29,6 +32,7 @@ pub(crate) enum Told {
     Executed(RequestId, Answer),
     Read(Request, Answer),
     Polled(Poll, Changes),
+    Watched(Box<Delivery>),
 }
 
 /// The writes of etcd's clients, and what these clients were told.
@@ -95,6 +99,7 @@ impl Revisions {
             }
             Told::Read(request, answer) => model(after.clone()).check(request, answer),
             Told::Polled(poll, changes) => replay.check_poll(poll, changes),
+            Told::Watched(delivery) => delivery.check(&replay.events),
         })
     }
 
@@ -168,11 +173,15 @@ impl Replay {
         }
         let mut found = changes.events.clone();
         found.sort_by_key(place_of);
-        // A journal may have lost its beginning, but has all changes by etcd's calls after that.
-        let first_previous = found.iter().find(|it| it.prev_kv.is_some()).map(|it| place_of(it).0);
+        // For each first byte, a journal may have lost its beginning. After that it has all changes, whoever has
+        // made them.
+        let mut journaled_since: BTreeMap<u8, i64> = BTreeMap::new();
         for found in found {
             let (revision, key) = place_of(&found);
-            let is_journaled = key >= ONLY_ETCD && first_previous.is_some_and(|it| it < revision);
+            let is_journaled = journaled_since.get(&key[0]).is_some_and(|since| *since < revision);
+            if found.prev_kv.is_some() {
+                journaled_since.entry(key[0]).or_insert(revision);
+            }
             let has_previous = poll.prev_kv && (is_journaled || found.prev_kv.is_some());
             let expected = expected.next().cloned();
             let expected =

@@ -2,7 +2,7 @@
 //! the position after it. Clients resume where the last response has left them, so over all its streams
 //! and gates a watch sees every change once and in order, until it is told "compacted".
 
-use raft_gate::etcd_watches::{Filter, WatchCreateRequest, WatchResponse};
+use raft_gate::simulation::watch::{Filter, WatchCreateRequest, WatchResponse};
 use raft_node::etcd::messages::{Event, EventType};
 
 use super::{place_of, same};

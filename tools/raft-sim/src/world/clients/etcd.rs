@@ -1,6 +1,9 @@
 //! A worker that sends the calls of etcd's API, as a gate does for Kubernetes: it compares and writes keys,
 //! some with a lease, lists them in pages and at earlier revisions, compacts, and polls for changes.
 
+mod watch_client;
+mod watch_gate;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +19,7 @@ use raft_node::kv::{Command, Lifetime, Operation, SessionId};
 use raft_node::model::{Index, LogTime};
 use raft_node::wire::{Consistency, ReplyBody};
 
+use self::watch_gate::WatchGate;
 use super::worker::Work;
 use super::{Client, Purpose};
 use crate::check::revisions::{MIXED, ONLY_ETCD, Revisions, Told};
@@ -36,6 +40,8 @@ pub(super) enum Asked {
     Poll(Poll),
     /// A plain write, or the beginning or end of a lease. The log shows what it has done.
     Plain,
+    /// The question of its gate with this number.
+    ForGate(u64),
 }
 
 #[derive(Debug)]
@@ -60,6 +66,8 @@ pub(super) struct EtcdClient {
     page: Option<RangeRequest>,
     /// Where the next poll begins.
     from: u64,
+    /// The gate whose watches it serves, if any.
+    gate: Option<WatchGate>,
 }
 
 impl EtcdClient {
@@ -80,6 +88,7 @@ impl EtcdClient {
             expiring: None,
             page: None,
             from: 0,
+            gate: WatchGate::of(scenario, index),
         }
     }
 
@@ -242,6 +251,9 @@ impl Client {
         revisions: &mut Revisions,
     ) -> (Ask, Purpose) {
         let (etcd, latest, mut since) = (self.etcd(), revisions.latest(), Index::ZERO);
+        if let Some((ask, call)) = etcd.gate.as_mut().and_then(|gate| gate.next_call(revisions)) {
+            return (ask, Purpose::Work { work: Work::Etcd(Asked::ForGate(call)), since });
+        }
         // Below the feature level of etcd's writes, a key may lack its creation index.
         let is_plain = revisions.written > Index::ZERO && etcd.random.permille(etcd.plain_permille);
         let kind = if etcd.expiring.is_some() { 99 } else { etcd.random.below(100) };
@@ -308,6 +320,10 @@ impl Client {
                 let applied =
                     changes.header.as_ref().ok_or("a poll's answer has no header")?.revision;
                 (Index(applied.cast_unsigned()), Told::Polled(poll, changes))
+            }
+            (Work::Etcd(Asked::ForGate(call)), body) => {
+                let gate = self.etcd().gate.as_mut().expect("its gate has asked");
+                return gate.told(call, body, revisions);
             }
             (Work::Etcd(Asked::Plain), ReplyBody::Done { at, .. }) => return Ok(at.index),
             (work, body) => return Err(format!("{work:?} is answered with {body:?}")),

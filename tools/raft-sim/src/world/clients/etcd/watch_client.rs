@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::task::{Poll, Waker};
 
-use raft_gate::etcd_watches::{Feed, Filter, Permit, Serial, WatchCreateRequest, WatchResponse};
+use raft_gate::simulation::watch::{
+    Feed, Filter, Permit, Serial, WatchCreateRequest, WatchResponse,
+};
 use raft_node::etcd::messages::ResponseHeader;
 use raft_node::model::Index;
 

@@ -10,7 +10,9 @@ use std::task::Waker;
 use std::time::Duration;
 
 use prost::Message;
-use raft_gate::etcd_watches::{Backlog, Feed, Job, Outcome, Question, Quota, Serial, access_check};
+use raft_gate::simulation::watch::{
+    Backlog, Feed, Job, Outcome, Question, Quota, Serial, access_check,
+};
 use raft_node::client::Ask;
 use raft_node::etcd::messages::ResponseHeader;
 use raft_node::etcd::problem::{NO_LEADER, Problem, TIMED_OUT};
