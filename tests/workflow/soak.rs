@@ -15,7 +15,7 @@ case "$*" in
 "explore --list") printf 'elections  Two terms.\nreads      One read.\n' ;;
 explore*) echo '{"scopes":[{"finding":null,"is_complete":true,"states":9}]}' ;;
 sweep*) echo '{"seeds":250,"findings":[],"undecided":[]}' ;;
-mutants*) echo '{"mutants":[{"verdict":"found","seed":3}]}' ;;
+mutants*) echo '{"mutants":[{"verdict":"found","seed":3,"text":"lost"}]}' ;;
 test*) echo 'test result: ok. 4 passed; 0 failed' ;;
 fuzz*) echo 'Done 77 runs in 601 second(s)' >&2 ;;
 esac
@@ -135,6 +135,7 @@ fn a_miss_or_a_finding_fails_the_soak_for_good() {
             "not complete after 8 states",
         ),
         ("tests-properties", "test*", "'test kv::twin ... FAILED'", "kv::twin"),
+        ("tests-etcd", "test*", "'running 1 test'", "a test has crashed or hung"),
         ("fuzz-wire", "fuzz*", "'Test unit written to crash-1' >&2", "the input is in crash-1"),
     ] {
         instead(&checkout, call, &format!("echo {output}; exit 1"));
@@ -142,7 +143,7 @@ fn a_miss_or_a_finding_fails_the_soak_for_good() {
         assert_contains(&checkout.expect(&format!("tools/soak {piece}"), FAILED), &failure);
     }
     checkout.write("target/instead", "");
-    assert_eq!(checkout.expect("tools/soak", FAILED).matches("\nFAILED ").count(), 6);
+    assert_eq!(checkout.expect("tools/soak", FAILED).matches("\nFAILED ").count(), 7);
     checkout.expect("tools/soak --check", FAILED);
 }
 
@@ -152,6 +153,11 @@ fn a_piece_that_couldnt_run_has_no_result_and_is_tried_again() {
     let checkout = checkout();
     for (piece, call, action) in [
         ("bug-C1-vote", "mutants*", "exit 2"),
+        (
+            "bug-G1-retry",
+            "mutants*",
+            r#"echo '{"mutants":[{"verdict":"found","text":"SIGKILL"}]}'; exit 0"#,
+        ),
         ("seeds-0000", "sweep*", r#"echo '{"seeds":9,"findings":[]}'; exit 0"#),
         ("scope-reads", "build*", "exit 101"),
         ("tests-etcd", "test*", "echo 'test result: ok. 0 passed'; exit 0"),
@@ -164,6 +170,15 @@ fn a_piece_that_couldnt_run_has_no_result_and_is_tried_again() {
         checkout.expect(&line, PASSED);
     }
     assert_contains(&checkout.expect("tools/soak fuzz-wrie", INCOMPLETE), "no piece has a name");
+}
+
+#[test]
+#[ignore = "needs python3 and git"]
+fn no_variable_of_the_caller_narrows_a_piece() {
+    let checkout = checkout();
+    instead(&checkout, "test*", r#"[ -z "$FUZZ_TARGET" ] || exit 1"#);
+    let mut soak = checkout.command("tools/soak tests-parsers");
+    assert!(soak.env("FUZZ_TARGET", "rdb").output().unwrap().status.success());
 }
 
 #[test]
