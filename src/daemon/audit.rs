@@ -28,7 +28,7 @@ pub(super) const REFUSAL_EVENTS: [&str; 2] = ["request_denied", "login_failed"];
 /// What similar refusals have in common.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Key {
-    /// The reporter, without its port. Empty for the node's own refusals.
+    /// The gate or admin that has acted for the user, without its port. Empty if the user has connected itself.
     via: String,
     host: String,
     kind: IncidentKind,

@@ -1,4 +1,4 @@
-//! Mapped files. This is the only module with `unsafe`.
+//! Mapped files. Only this module and `allocator.rs` have `unsafe`.
 
 use std::fs::File;
 use std::io;

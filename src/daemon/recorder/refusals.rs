@@ -7,9 +7,10 @@ use crate::daemon::audit::REFUSAL_EVENTS;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Share {
-    /// The node's own refusals of clients.
+    /// Refusals of clients that have connected themselves.
     Own,
-    /// Refusals that a gate has reported. Any client can claim to be one.
+    /// Refusals with a `via`: a gate or an admin has acted for the user, or has reported the refusal. Any client can
+    /// make such a report.
     Reported,
     /// Reads and watches of all keys.
     KeyReads,

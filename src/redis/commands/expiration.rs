@@ -175,7 +175,7 @@ fn show_expiry(keyspace: &Keyspace<'_>, words: &mut Words<'_>, format: TimeForma
     let milliseconds = if format.is_date {
         keyspace.batch.wall + time_left.as_millis() as i64
     } else {
-        // Round up, so that a key that still exists never shows 0.
+        // Round up, so that `PTTL` never shows 0 for a key that still exists.
         time_left.as_nanos().div_ceil(NANOSECONDS_PER_MILLISECOND) as i64
     };
     match format.unit {

@@ -1,6 +1,6 @@
 //! The Redis commands, by the type of value that they work on.
 //!
-//! Each module has a table of its commands, and a handler for each. A handler gets the words after
+//! The module of each type has a table of its commands and their handlers. A handler gets the words after
 //! the command's name, whose number has been checked against the arity. It sees the store only
 //! through a `Keyspace`, which checks permissions and charges the work to a budget of *steps*.
 //!
