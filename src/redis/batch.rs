@@ -11,7 +11,7 @@ use crate::kv::effect::EXECUTED_ANSWER;
 use crate::machine::fields::reader_after;
 use crate::model::{ByteReader, Index, LogTime, Malformed, PutBytes};
 
-/// The latest wall clock: far from the ends of the numbers, so that no sum of times overflows.
+/// The highest accepted wall clock, in milliseconds. It is far below `i64::MAX`, so sums of times can't overflow.
 pub(super) const MAX_WALL: i64 = 1 << 52;
 
 /// The encoding of a length or a count takes so many bytes.
@@ -28,12 +28,12 @@ const NEWCOMER: u8 = 2;
 pub struct Batch {
     /// The gate's wall clock, in milliseconds since 1970.
     pub wall: i64,
-    /// What random choices are made from.
+    /// The seed for the random choices of commands, such as `SPOP`.
     pub seed: u64,
     /// The scripts that `EVALSHA` finds. Nodes know no others.
     pub scripts: Vec<Script>,
     pub calls: Vec<Call>,
-    /// Whether the answer is to have the lines of `redis.log`.
+    /// Whether the answer should include the lines that scripts write with `redis.log`.
     pub wants_log: bool,
 }
 
@@ -49,16 +49,16 @@ pub struct Script {
 pub struct Call {
     pub database: Database,
     pub is_transaction: bool,
-    /// Whether this is the first attempt of a command that waits. It leaves an element to each client that
-    /// waits already.
+    /// Whether this is the first attempt of a blocking command, such as `BLPOP`. It must leave one element
+    /// for each client that is already waiting, so that clients are served in order of arrival.
     pub is_newcomer: bool,
-    /// If one of these keys has changed, nothing is done, and the reply is [`Reply::NullArray`].
+    /// If one of these keys has changed, no command runs, and the reply is [`Reply::NullArray`].
     pub watched: Vec<Watched>,
     /// The words of each command.
     pub commands: Vec<Vec<Bytes>>,
 }
 
-/// A key of `WATCH`, as it was.
+/// The state of a key at the time of `WATCH`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Watched {
     /// The key in the cluster.
@@ -86,7 +86,8 @@ pub struct Wait {
     pub keys: Vec<Bytes>,
     /// `None` is for ever.
     pub timeout: Option<Duration>,
-    /// The words to send next, if they differ from the command's own: `$` of `XREAD` has become an id.
+    /// The command for the next attempt; empty if it is the same again. `XREAD` needs this to replace `$`
+    /// with the id that was the last one at its first attempt.
     pub retry: Vec<Bytes>,
 }
 
@@ -161,7 +162,7 @@ impl Batch {
         });
         put_list(&self.calls, &mut out, Call::encode);
         if self.wants_log {
-            out.put_u8(LINE);
+            out.put_u8(LOG_LINE);
         }
         out
     }
@@ -174,7 +175,7 @@ impl Batch {
             Ok(Script { digest: read_bytes(reader, source)?, text: read_bytes(reader, source)? })
         })?;
         let calls = read_list(&mut reader, |reader| Call::decode(reader, source))?;
-        let wants_log = source.get(reader.offset()) == Some(&LINE);
+        let wants_log = source.get(reader.offset()) == Some(&LOG_LINE);
         if wants_log {
             reader.u8("flag")?;
         }
@@ -190,9 +191,10 @@ impl Outcome {
             Outcome::Wait(wait) => {
                 out.put_slice(&[WAIT, wait.kind as u8]);
                 put_words(&wait.keys, out);
-                // Rounded up, since 0 is for ever.
+                // 0 encodes "no timeout", so a real timeout is rounded up to at least 1 ms.
                 let milliseconds = |time: Duration| time.as_nanos().div_ceil(1_000_000).max(1);
-                out.put_u64_le(wait.timeout.map_or(0, milliseconds).try_into().unwrap_or(u64::MAX));
+                let timeout = wait.timeout.map_or(0, milliseconds);
+                out.put_u64_le(timeout.try_into().unwrap_or(u64::MAX));
                 put_words(&wait.retry, out);
             }
         }
@@ -203,13 +205,13 @@ impl Outcome {
         Outcome::decode_with_log(answer).map(|(outcomes, _)| outcomes)
     }
 
-    /// The same, and the lines of `redis.log`. Each is a level, a space and a text.
+    /// Reads the outcomes and the lines of `redis.log` in an answer. Each line is a level, a space and a text.
     pub fn decode_with_log(answer: &Bytes) -> Result<(Vec<Outcome>, Vec<Bytes>), Malformed> {
         let mut reader = reader_after(EXECUTED_ANSWER, "answer", answer)?;
         let mut outcomes = Vec::new();
         let mut lines = Vec::new();
         while let Some(&first) = answer.get(reader.offset()) {
-            if first == LINE {
+            if first == LOG_LINE {
                 reader.u8("line")?;
                 lines.push(read_bytes(&mut reader, answer)?);
             } else {
@@ -237,11 +239,12 @@ impl Outcome {
 /// The first byte of a [`Wait`]. No reply begins with it.
 const WAIT: u8 = b'W';
 
-/// The same for a line of `redis.log`. At the end of a batch, it asks for them.
-const LINE: u8 = b'L';
+/// In an answer, the first byte of a line of `redis.log`; no reply begins with it either. As the optional last
+/// byte of a batch, it encodes [`Batch::wants_log`].
+const LOG_LINE: u8 = b'L';
 
 pub(super) fn put_line(line: &[u8], answer: &mut Vec<u8>) {
-    answer.put_u8(LINE);
+    answer.put_u8(LOG_LINE);
     answer.put_long_bytes(line);
 }
 

@@ -1,4 +1,5 @@
-//! How many clients there are for each name. Cloning it takes no time, so the executor gets a copy.
+//! The number of clients for each name: the subscribers of a channel, or the clients that wait for a key.
+//! The tree is copy-on-write, so the executor thread gets a cheap clone.
 
 use crate::machine::key::Key;
 use crate::machine::tree::{Tree, Value};
@@ -12,7 +13,8 @@ struct Count(u64);
 impl Value for Count {}
 
 impl Counts {
-    /// Something that had added `before` to the count of a name adds `after` now.
+    /// Updates a count that is the sum of several shares, such as those of the gates. One share changes from
+    /// `before` to `after`. A name is removed when its count reaches zero.
     pub fn change(&mut self, name: &[u8], before: u32, after: u32) {
         match self.get(name) + u64::from(after) - u64::from(before) {
             0 => _ = self.0.remove(name),

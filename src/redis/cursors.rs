@@ -20,7 +20,8 @@ use crate::model::Hash128;
 /// How many names are remembered. Each has at most 4 KiB.
 const MAX_CURSORS: usize = 4096;
 
-/// The digits of the hash in a short cursor. No spelled cursor has as many, since it isn't a multiple of three.
+/// The digits of the hash in a short cursor. This isn't a multiple of three, so the length of a cursor tells
+/// whether it is short or spelled.
 const HASH_DIGITS: usize = 13;
 
 /// Where a scan continues.
@@ -63,8 +64,8 @@ pub(super) fn hash(name: &[u8]) -> u64 {
 
 /// The names for the latest short cursors. Clones share them.
 ///
-/// Each belongs to a `user`, which is any number. Otherwise one user could test guesses at the names of keys
-/// that only another may read.
+/// Names are remembered separately for each `user`, a number that the caller chooses. Otherwise a user could
+/// send the hash of a guessed name, and learn whether another user's scan has passed such a key.
 #[derive(Clone, Debug, Default)]
 pub struct Cursors(Arc<Mutex<Table>>);
 
@@ -74,8 +75,9 @@ type Slot = (u64, u64);
 #[derive(Debug, Default)]
 struct Table {
     remembered: HashMap<Slot, Remembered>,
-    /// The first one is evicted next.
+    /// The same cursors in the order of eviction.
     by_priority: BTreeMap<Priority, Slot>,
+    /// A counter that serves as the clock for `last_use`.
     uses: u64,
 }
 
@@ -106,8 +108,8 @@ impl Cursors {
     pub(super) fn open(&self, user: u64, name: &[u8]) -> Bytes {
         let hash = hash(name);
         let mut table = self.table();
-        let others = table.remove((user, hash)).map_or(0, |earlier| earlier.holders);
-        table.insert((user, hash), name.into(), others.saturating_add(1));
+        let other_holders = table.remove((user, hash)).map_or(0, |earlier| earlier.holders);
+        table.insert((user, hash), name.into(), other_holders.saturating_add(1));
         format!("1{hash:0HASH_DIGITS$}").into()
     }
 

@@ -1,5 +1,7 @@
-//! The elements of collections as words, which don't depend on how a type lies in its map, and the commands
-//! that restore a collection from them. Since only commands do that, no input can make an invalid map.
+//! Exports a collection as a list of elements, and restores it from them.
+//!
+//! An element is a few words (byte strings), and doesn't depend on how its type is stored. A collection is
+//! restored by ordinary Redis commands, so no input can produce an invalid map.
 //!
 //! An element of a list or set is one word, of a hash a field and its value, and of a sorted set a member
 //! and its score. Those of a stream come in this order, and -1 stands for an unknown number:
@@ -19,15 +21,15 @@ use crate::kv::{Map, MapKind};
 
 pub type Element = Vec<Bytes>;
 
-/// The id of an entry that a consumer claims and acknowledges, only to become active. It is arbitrary, and
-/// in the last millisecond, so no real pending entry has it.
+/// The id of a temporary stream entry. Claiming an entry is the only way to set a consumer's "time active".
+/// The id has the highest possible time and an arbitrary sequence, so no real pending entry has it.
 const SPARE_ID: &[u8] = b"18446744073709551615-7046029254386353131";
 
 pub const fn has_single_words(kind: MapKind) -> bool {
     matches!(kind, MapKind::List | MapKind::Set)
 }
 
-/// How many fields, elements, members or entries it has.
+/// The length of a collection, as `HLEN`, `LLEN`, `SCARD`, `ZCARD` or `XLEN` reports it.
 pub(super) fn length(map: Map<'_>) -> usize {
     match map.kind() {
         MapKind::Hash | MapKind::List | MapKind::Set | MapKind::SortedSet => map.elements(),
@@ -35,10 +37,11 @@ pub(super) fn length(map: Map<'_>) -> usize {
     }
 }
 
-/// Its elements, without the first `skipped` ones.
+/// The elements of a collection, without the first `skipped` ones.
 pub(super) fn all<'a>(map: Map<'a>, skipped: usize) -> Box<dyn Iterator<Item = Element> + 'a> {
     let fields = map.range(skipped..usize::MAX);
     let copy = Bytes::copy_from_slice;
+    // The fields of hashes and sets begin with a hash of their name, which `unhashed` strips.
     match map.kind() {
         MapKind::Hash => Box::new(
             fields.map(move |(field, value)| vec![copy(unhashed(&[], field)), copy(value)]),
@@ -46,14 +49,20 @@ pub(super) fn all<'a>(map: Map<'a>, skipped: usize) -> Box<dyn Iterator<Item = E
         MapKind::List => Box::new(fields.map(move |(_, element)| vec![copy(element)])),
         MapKind::Set => Box::new(fields.map(move |(field, _)| vec![copy(unhashed(&[], field))])),
         MapKind::SortedSet => Box::new(scored_members(map, skipped)),
-        MapKind::Stream => Box::new(stream_elements(map, skipped, false)),
+        MapKind::Stream => {
+            let only_entries = false;
+            Box::new(stream_elements(map, skipped, only_entries))
+        }
     }
 }
 
-/// The elements that [`length`] counts.
+/// The elements that [`length`] counts: of a stream only the entries, and of other collections all.
 pub(super) fn data<'a>(map: Map<'a>) -> Box<dyn Iterator<Item = Element> + 'a> {
     match map.kind() {
-        MapKind::Stream => Box::new(stream_elements(map, 0, true)),
+        MapKind::Stream => {
+            let only_entries = true;
+            Box::new(stream_elements(map, 0, only_entries))
+        }
         _ => all(map, 0),
     }
 }
@@ -63,19 +72,20 @@ pub fn check(kind: MapKind, element: &[Bytes]) -> Result<(), &'static str> {
     let are_times = |words: &[Bytes]| {
         words.iter().all(|word| integer(word).is_some_and(|time| (-1..=MAX_WALL).contains(&time)))
     };
-    let (is_right, form) = match (kind, element.first().map(|word| &word[..]), element.len()) {
+    let (is_valid, problem) = match (kind, element.first().map(|word| &word[..]), element.len()) {
         (MapKind::List | MapKind::Set, _, words) => (words == 1, "expected one value"),
         (MapKind::Hash, _, words) => (words == 2, "expected a field and its value"),
         (MapKind::SortedSet, _, words) => {
             (words == 2 && double(&element[1]).is_some(), "expected a member and its score")
         }
+        // The rest are elements of streams. The documentation of this module lists their words.
         (_, Some(b"pending"), 6) => (are_times(&element[4..5]), "the time is invalid"),
         (_, Some(b"consumer"), 5) => (are_times(&element[3..]), "a time is invalid"),
         (_, Some(b"group" | b"end"), 4) => (true, ""),
         (_, Some(b"entry"), words @ 4..) => (words % 2 == 0, "a field has no value"),
         _ => (false, "expected a group, pending, consumer, entry or end with all its words"),
     };
-    if is_right { Ok(()) } else { Err(form) }
+    if is_valid { Ok(()) } else { Err(problem) }
 }
 
 /// A collection that is restored.
@@ -92,7 +102,7 @@ impl Target {
     /// elements replace whatever the key holds.
     pub fn restore(&self, elements: &[Element], is_first: bool) -> Vec<Batch> {
         let mut steps = Steps { target: self, batches: Vec::new() };
-        steps.begin(0);
+        steps.set_clock(0);
         if is_first {
             steps.add("DEL", &[]);
         }
@@ -127,8 +137,9 @@ struct Steps<'a> {
 }
 
 impl Steps<'_> {
-    /// Goes on with this time on the wall clock, which is the only way to set a consumer's times.
-    fn begin(&mut self, wall: i64) {
+    /// Makes the following commands run at this wall-clock time, in a new batch if necessary. No command
+    /// takes a consumer's times as arguments, so they can only be restored through the clock.
+    fn set_clock(&mut self, wall: i64) {
         let wall = wall.max(0);
         if self.batches.last().is_none_or(|batch| batch.wall != wall) {
             let call =
@@ -144,10 +155,10 @@ impl Steps<'_> {
         self.batches.last_mut().expect("one was begun").calls[0].commands.push(command);
     }
 
-    /// Gives the empty stream an entry for a moment. Only an entry that exists can be claimed, but one that
-    /// is pending may have been deleted.
-    fn with_entry(&mut self, id: &[u8], claim: impl FnOnce(&mut Self)) {
-        // This gives an error if it isn't empty, because the elements are out of order.
+    /// Adds an entry to the still empty stream, runs `claim`, and empties the stream again. `XCLAIM` needs an
+    /// existing entry, but the real entry of a pending id may have been deleted.
+    fn with_temporary_entry(&mut self, id: &[u8], claim: impl FnOnce(&mut Self)) {
+        // This fails if the stream already has entries, which means that the elements are out of order.
         self.add("XSETID", &[b"0-0"]);
         self.add("XADD", &[id, b"", b""]);
         claim(self);
@@ -162,8 +173,8 @@ impl Steps<'_> {
                 self.add("XGROUP CREATE", &[name, last, b"ENTRIESREAD", read])
             }
             [b"pending", group, id, consumer, delivered, count] => {
-                // No delivery can be later than the present.
-                self.begin(MAX_WALL);
+                // `XCLAIM` doesn't accept a `TIME` in the future, so the clock is set to its maximum.
+                self.set_clock(MAX_WALL);
                 let claim = [
                     group,
                     consumer,
@@ -176,18 +187,19 @@ impl Steps<'_> {
                     b"FORCE",
                     b"JUSTID",
                 ];
-                self.with_entry(id, |steps| steps.add("XCLAIM", &claim));
+                self.with_temporary_entry(id, |steps| steps.add("XCLAIM", &claim));
             }
             [b"consumer", group, name, seen, active] => {
+                // The time is -1 if the consumer has never got an entry.
                 if time(active) >= 0 {
-                    self.begin(time(active));
-                    self.with_entry(SPARE_ID, |steps| {
+                    self.set_clock(time(active));
+                    self.with_temporary_entry(SPARE_ID, |steps| {
                         steps.add("XCLAIM", &[group, name, b"0", SPARE_ID, b"FORCE", b"JUSTID"]);
                         steps.add("XACK", &[group, SPARE_ID]);
                     });
                 }
                 // A claim that gets nothing creates the consumer, and counts as seen.
-                self.begin(time(seen));
+                self.set_clock(time(seen));
                 self.add("XCLAIM", &[group, name, b"0", b"0-0"]);
             }
             [b"entry", ref words @ ..] => self.add("XADD", words),

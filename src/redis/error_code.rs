@@ -15,9 +15,9 @@ pub const COMPILE_ERROR: &str = "Error compiling script";
 pub enum ErrorCode {
     /// Most errors.
     General,
-    /// Nothing was done. Clients send the command or its whole pipeline again.
+    /// The command wasn't executed. Clients send the command or its whole pipeline again.
     Loading,
-    /// Nothing was done, and no client retries.
+    /// The command wasn't executed, and no client retries.
     NotReady,
     /// The client must log in. Some do that, and then send their pipeline again.
     NoAuth,

@@ -11,7 +11,8 @@ use bytes::Bytes;
 pub use self::memory::Spare;
 use super::batch::put_line;
 use super::keyspace::{
-    Budget, EFFECT_STEPS, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES, PATCHES, Removals, Target,
+    Budget, CALLS_PER_UNPATCHED_CALL, EFFECT_STEPS, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES,
+    Removals, Target,
 };
 use super::stop::{Halt, NOT_PERMITTED, Result, Stop};
 use super::table::find;
@@ -22,16 +23,17 @@ use crate::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
 use crate::model::{Index, LogId, LogTime};
 
 /// What a single call may use. That takes about a second, and no more than 64 MiB for its reply.
-const WHOLE: Budget = Budget { steps: 20_000_000, reply_bytes: 64 << 20, changes: MAX_CHANGES };
+const FULL_BUDGET: Budget =
+    Budget { steps: 20_000_000, reply_bytes: 64 << 20, changes: MAX_CHANGES };
 
 /// What a read may use on the event loop: about a millisecond.
-const QUICK: Budget = Budget { steps: 20_000, reply_bytes: 2 << 20, changes: 0 };
+const EVENT_LOOP_BUDGET: Budget = Budget { steps: 20_000, reply_bytes: 2 << 20, changes: 0 };
 
 /// After so many steps, or bytes of answers and effects, a batch leaves its other calls to the next one.
 const ENOUGH_STEPS: usize = 40_000;
 const ENOUGH_BYTES: usize = 1 << 20;
 
-/// What commands know beside the state.
+/// What commands need to know in addition to the replicated state.
 #[derive(Clone, Debug)]
 pub struct Environment {
     /// The user's roles; `None` if permissions are off.
@@ -67,7 +69,7 @@ impl Default for Environment {
 #[derive(Debug)]
 pub struct Request<'a> {
     pub session: Option<SessionPart<'a>>,
-    /// The user that the entry names, if permissions are in force. Its command is ignored.
+    /// The user who has sent the batch, if permissions are on. Only the user counts, not the command in it.
     pub sent: Option<UserCommand<'a>>,
     pub batch: &'a Batch,
 }
@@ -81,22 +83,23 @@ pub fn execute(
     environment: &Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Execution {
-    let mut lines = Vec::new();
+    let mut script_log = Vec::new();
     let sender = (request.session, request.sent);
     let mut done = state.execute((id, time), sender, |store, context, log, room| {
         let before = store.clone();
         let target = Target::Write(store, log, id.index);
-        let mut keys =
-            Keyspace::new(target, context.time(), request.batch, environment, scripts, WHOLE);
-        keys.patch_bytes = (context.common.feature_level() >= PATCH_LEVEL).then_some(0);
-        let outcomes = keys.run_batch(Some(&before), room).expect("only reads are left unanswered");
-        let is_enough = keys.has_done_enough(WHOLE, outcomes.len());
-        keys.put_log(&mut lines);
+        let mut keyspace =
+            Keyspace::new(target, context.time(), request.batch, environment, scripts, FULL_BUDGET);
+        keyspace.supports_patches = context.common.feature_level() >= PATCH_LEVEL;
+        let outcomes =
+            keyspace.run_batch(Some(&before), room).expect("only reads are left unanswered");
+        let is_enough = keyspace.has_done_enough(FULL_BUDGET, outcomes.len());
+        keyspace.put_script_log(&mut script_log);
         (outcomes, is_enough)
     });
     // The lines of `redis.log` are added only now, so that no session remembers them.
     if let Some(answer) = &mut done.answer {
-        answer.extend(&lines);
+        answer.extend(&script_log);
     }
     done
 }
@@ -104,14 +107,14 @@ pub fn execute(
 /// Why a read has no answer yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unanswered {
-    /// It would show a key that has expired.
+    /// It has found a key that has expired since the last entry, and must wait for the next entry.
     Expired,
     /// It is too much work for the event loop, or has a script.
     Slow,
 }
 
-/// Answers a batch that changes nothing. Without `scripts`, which only the executor's thread has, it gives
-/// up after little work.
+/// Answers a read-only batch. The event loop passes no `scripts`, and gets a small budget. If the result is
+/// [`Unanswered::Slow`], the executor thread repeats the read with `scripts` and the full budget.
 pub fn read(
     state: &State,
     now: LogTime,
@@ -119,12 +122,15 @@ pub fn read(
     environment: &Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> std::result::Result<Vec<u8>, Unanswered> {
-    let budget = if scripts.is_some() { WHOLE } else { QUICK };
-    let target = Target::Read(&state.0.machine);
-    let mut keys = Keyspace::new(target, now, batch, environment, scripts, budget);
-    keys.hidden_until = state.living().time;
-    let mut answer = keys.run_batch(None, usize::MAX)?;
-    keys.put_log(&mut answer);
+    let budget = if scripts.is_some() { FULL_BUDGET } else { EVENT_LOOP_BUDGET };
+    let living = state.living();
+    let target = Target::Read(living.store);
+    let mut keyspace = Keyspace::new(target, now, batch, environment, scripts, budget);
+    keyspace.hidden_until = living.time;
+    // No session remembers the answer to a read, so any length fits.
+    let session_room = usize::MAX;
+    let mut answer = keyspace.run_batch(None, session_room)?;
+    keyspace.put_script_log(&mut answer);
     Ok(answer)
 }
 
@@ -150,24 +156,28 @@ impl<'a> Keyspace<'a> {
             adds_lasting_data: false,
             first_writer: None,
             allows_oom: false,
-            patch_bytes: None,
+            supports_patches: false,
+            patch_budget: 0,
             budget: Cell::new(budget),
             removals: Removals::default(),
             random: Cell::new(batch.seed),
         }
     }
 
-    /// Runs the first calls, and returns the answer. `before` is the store as it is now, if it may change.
-    /// A session has `room` for so many bytes of the answer.
+    /// Runs calls in order until the batch has done enough work, and returns their encoded outcomes. The
+    /// gate sends the other calls again.
+    ///
+    /// `before` is a clone of the store for rolling back a call; `None` for a read. `session_room` is the
+    /// longest answer that the client's session can remember for a retry.
     fn run_batch(
         &mut self,
         before: Option<&Store>,
-        room: usize,
+        session_room: usize,
     ) -> std::result::Result<Vec<u8>, Unanswered> {
         let mut answer = vec![EXECUTED_ANSWER];
-        let whole = self.budget.get();
-        // Only a read on the event loop may make no changes, and it has another thread to turn to.
-        let is_quick_read = whole.changes == 0;
+        let initial_budget = self.budget.get();
+        // Only `EVENT_LOOP_BUDGET` allows no changes.
+        let is_on_event_loop = initial_budget.changes == 0;
         for (at, call) in self.batch.calls.iter().enumerate() {
             // The first call must get its outcome, or the gate would send the same batch for ever.
             let may_defer = at > 0;
@@ -178,10 +188,10 @@ impl<'a> Keyspace<'a> {
             }
             let outcome = match ran {
                 Ok(outcome) => outcome,
-                // It gets the whole budget in the next batch.
+                // The call will be the first of the next batch, and have the full budget there.
                 Err(Halt::Exhausted(_) | Halt::Expired) if may_defer => break,
                 Err(Halt::Expired) => return Err(Unanswered::Expired),
-                Err(Halt::Exhausted(_)) if is_quick_read => return Err(Unanswered::Slow),
+                Err(Halt::Exhausted(_)) if is_on_event_loop => return Err(Unanswered::Slow),
                 Err(Halt::Exhausted(why)) => Outcome::Reply(Reply::error(format_args!(
                     "the command {why}; nothing was done"
                 ))),
@@ -191,19 +201,20 @@ impl<'a> Keyspace<'a> {
                 }
                 Err(Halt::Limit(error)) => Outcome::Reply(error),
             };
-            let earlier = answer.len();
+            let earlier_bytes = answer.len();
             outcome.encode(&mut answer);
-            // A reply that is too long for the session goes alone in the next batch. Otherwise a retry at the
-            // next leader wouldn't get the replies to the earlier calls either.
+            // A session remembers an answer whole or not at all. If this reply makes the answer too long, a
+            // retry after a fail-over would lose the replies to the earlier calls, too. So the call is rolled
+            // back and left to the next batch.
             if let Some(before) = before
                 && may_defer
-                && !can_remember(answer.len(), self.logged(), room)
+                && !can_remember(answer.len(), self.effect_bytes(), session_room)
             {
                 self.undo(before, mark);
-                answer.truncate(earlier);
+                answer.truncate(earlier_bytes);
                 break;
             }
-            if self.has_done_enough(whole, answer.len()) {
+            if self.has_done_enough(initial_budget, answer.len()) {
                 break;
             }
         }
@@ -224,7 +235,7 @@ impl<'a> Keyspace<'a> {
     }
 
     /// Appends what the scripts have logged, if the gate wants it.
-    fn put_log(&mut self, answer: &mut Vec<u8>) {
+    fn put_script_log(&mut self, answer: &mut Vec<u8>) {
         let Some(scripts) = &mut self.scripts else { return };
         // They are taken in any case, so that the next batch doesn't get them.
         let lines = scripts.take_log();
@@ -234,13 +245,13 @@ impl<'a> Keyspace<'a> {
     }
 
     /// The bytes of the effects so far.
-    fn logged(&self) -> usize {
+    fn effect_bytes(&self) -> usize {
         if let Target::Write(_, log, _) = &self.target { log.len() } else { 0 }
     }
 
-    fn has_done_enough(&self, whole: Budget, answer_bytes: usize) -> bool {
-        whole.steps - self.budget.get().steps > ENOUGH_STEPS
-            || answer_bytes + self.logged() > ENOUGH_BYTES
+    fn has_done_enough(&self, initial_budget: Budget, answer_bytes: usize) -> bool {
+        initial_budget.steps - self.budget.get().steps > ENOUGH_STEPS
+            || answer_bytes + self.effect_bytes() > ENOUGH_BYTES
             || self.scripts.as_ref().is_some_and(|scripts| scripts.has_had_its_turn())
     }
 
@@ -249,13 +260,15 @@ impl<'a> Keyspace<'a> {
         if let Target::Write(_, log, _) = &mut self.target { log.mark() } else { 0 }
     }
 
-    /// Takes back the effects after a mark. A clone for each call would make every call copy what it
-    /// changes, so the rare one that fails applies the effects before it again.
+    /// Rolls back the effects after `mark`: restores the store from `before` the batch, and replays the
+    /// effects of the earlier calls. A clone before each call would be simpler, but then every call would
+    /// pay for copy-on-write, and rollbacks are rare.
     fn undo(&mut self, before: &Store, mark: usize) {
         let Target::Write(store, log, index) = &mut self.target else { return };
         if log.len() > mark {
             store.clone_from(before);
             let mut replayed = 0;
+            // `cut` truncates the log, and returns the effects that remain.
             for (key, effect) in log.cut(mark) {
                 store.apply_effect(key, effect, *index);
                 replayed += 1;
@@ -275,9 +288,9 @@ impl<'a> Keyspace<'a> {
         self.first_writer = None;
         self.allows_oom = false;
         self.removals = Removals::default();
-        if self.patch_bytes.is_some() {
-            let logs_whole_values = self.random_below(PATCHES) == 0;
-            self.patch_bytes = Some(if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES });
+        if self.supports_patches {
+            let logs_whole_values = self.random_below(CALLS_PER_UNPATCHED_CALL) == 0;
+            self.patch_budget = if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES };
         }
         if let Some(scripts) = &mut self.scripts {
             scripts.begin_call();
@@ -308,7 +321,8 @@ impl<'a> Keyspace<'a> {
         for words in &call.commands {
             match self.run(words) {
                 Ok(reply) | Err(Stop::Error(reply)) => replies.push(reply),
-                // Clients look for the error in the place of their command.
+                // The whole transaction is rolled back. Clients expect one reply for each command, so the
+                // error is repeated for all of them, unless that would make the reply too long.
                 Err(Stop::Refused(error) | Stop::Halt(Halt::Limit(error))) => {
                     let count = call.commands.len();
                     let is_short = error.bytes() * count <= self.budget.get().reply_bytes;
@@ -343,10 +357,11 @@ impl<'a> Keyspace<'a> {
         if !entry.takes(words.len()) {
             return Err(Mistake::Count(entry.name).into());
         }
-        let logged = self.logged();
+        let effect_bytes_before = self.effect_bytes();
         let ran = run(self, &mut Words::new(&words[1..], self.database));
-        // A message is logged, but changes no key.
-        if self.logged() != logged && !matches!(entry.name, "publish" | "spublish") {
+        let has_effects = self.effect_bytes() != effect_bytes_before;
+        // A published message is an effect, too, but changes no key.
+        if has_effects && !matches!(entry.name, "publish" | "spublish") {
             self.first_writer.get_or_insert(entry.name);
         }
         ran

@@ -1,4 +1,4 @@
-//! When a key expires, as requests say it.
+//! The expiry that a command asks for, and the time to live that follows from it.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub enum Unit {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Expiry {
     Never,
-    /// As before.
+    /// The key keeps its present expiry, as with `KEEPTTL`.
     Kept,
     /// After this many milliseconds. Zero or less: at once.
     After(i64),
@@ -25,22 +25,23 @@ pub enum Expiry {
     At(i64),
 }
 
-/// The time that a key still has.
+/// A key's time to live, counted from now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Left {
     Unlimited,
-    /// What it had before.
+    /// The key keeps its present time to live.
     Kept,
     Time(Duration),
-    /// None: the key is to be deleted.
+    /// The time has already passed, so the key is to be deleted.
     Nothing,
 }
 
-/// About what the wall clock shows, in milliseconds since 1970.
-const CLOCK: i64 = 1 << 41;
+/// A rough stand-in for the current time, in milliseconds since 1970. Only the check for overflow uses it.
+const APPROXIMATE_NOW: i64 = 1 << 41;
 
 impl Expiry {
-    /// Reads a time in this unit. `is_date`: counted from 1970, not from now.
+    /// Converts a command's argument. It counts from 1970 if `is_date`, and otherwise from now. An error
+    /// names the `command`.
     pub fn read(
         number: i64,
         unit: Unit,
@@ -51,8 +52,8 @@ impl Expiry {
             Unit::Seconds => 1000,
             Unit::Milliseconds => 1,
         };
-        // Redis adds the time to that of the clock, and refuses what is too large for it.
-        let latest = if is_date { i64::MAX } else { i64::MAX - CLOCK };
+        // Redis adds a relative time to its clock, and returns an error if the sum overflows.
+        let latest = if is_date { i64::MAX } else { i64::MAX - APPROXIMATE_NOW };
         let milliseconds = number.checked_mul(factor).filter(|time| *time <= latest);
         let milliseconds = milliseconds.ok_or(Mistake::ExpireTime(command))?;
         Ok(if is_date { Expiry::At(milliseconds) } else { Expiry::After(milliseconds) })
@@ -68,7 +69,7 @@ impl Expiry {
         };
         match u64::try_from(milliseconds) {
             Ok(0) | Err(_) => Left::Nothing,
-            // The cluster has no longer ones.
+            // A longer time is silently cut to the cluster's maximum.
             Ok(left) => Left::Time(Duration::from_millis(left).min(MAX_TIME_TO_LIVE)),
         }
     }

@@ -1,14 +1,14 @@
 //! Patterns for keys, as `KEYS` and `SCAN` take them.
 
-/// Whether `text` has the form of `pattern`: `*` stands for any bytes, `?` for one, `[a-c]` and
-/// `[^a]` for one of these or any other, and a backslash takes the meaning from the next byte.
+/// Whether `text` matches `pattern`. `*` matches any bytes, `?` one byte, `[a-c]` one byte of a set, and
+/// `[^a]` one byte outside a set. A backslash escapes the next byte.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let mut unlimited = usize::MAX;
     matches_within(pattern, text, &mut unlimited) == Some(true)
 }
 
-/// The same, and subtracts its `comparisons`: one for each byte of the pattern that it looks at. `None` if they
-/// run out.
+/// Matches within a budget. Each byte of the pattern that is examined takes one from `comparisons`. Returns
+/// `None` if the budget runs out.
 ///
 /// Most texts take about one for each of their bytes. The worst take the product of the two lengths.
 pub(super) fn matches_within(
@@ -16,12 +16,13 @@ pub(super) fn matches_within(
     mut text: &[u8],
     comparisons: &mut usize,
 ) -> Option<bool> {
-    // Where to try again if the rest doesn't fit: the last star, which then stands for one more byte.
+    // The pattern after the latest star, and the text from which it was last tried. After a mismatch, the
+    // star takes one more byte of that text, and the match resumes there.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         if let [b'*', after @ ..] = pattern {
             *comparisons = comparisons.checked_sub(1)?;
-            // The last star takes the rest of any text.
+            // A star at the end of the pattern matches the rest of any text.
             if after.is_empty() {
                 return Some(true);
             }
@@ -30,8 +31,9 @@ pub(super) fn matches_within(
             continue;
         }
         let Some((byte, rest)) = text.split_first() else { return Some(pattern.is_empty()) };
-        let (fits, after) = one(pattern, *byte);
-        *comparisons = comparisons.checked_sub((pattern.len() - after.len()).max(1))?;
+        let (fits, after) = match_byte(pattern, *byte);
+        let examined_bytes = pattern.len() - after.len();
+        *comparisons = comparisons.checked_sub(examined_bytes.max(1))?;
         if fits {
             pattern = after;
             text = rest;
@@ -45,23 +47,23 @@ pub(super) fn matches_within(
     }
 }
 
-/// What follows the first star. It can be tried at each byte of a text.
+/// The part of a pattern after its first star. It is the costly part: a match may try it at each byte of a text.
 pub(super) fn tail(pattern: &[u8]) -> Option<&[u8]> {
     pattern.splitn(2, |byte| *byte == b'*').nth(1)
 }
 
-/// Whether the first part of the pattern stands for this byte, and what follows that part.
-fn one(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
+/// Returns whether the first item of the pattern matches this byte, and the pattern after that item.
+fn match_byte(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     match pattern {
         [] => (false, pattern),
         [b'?', after @ ..] => (true, after),
-        [b'[', set @ ..] => class(set, byte),
+        [b'[', set @ ..] => match_set(set, byte),
         [b'\\', literal, after @ ..] | [literal, after @ ..] => (*literal == byte, after),
     }
 }
 
-/// The same for a set of bytes, which begins after its bracket.
-fn class(set: &[u8], byte: u8) -> (bool, &[u8]) {
+/// Like [`match_byte`], for an item such as `[a-c]`. `set` begins after the opening bracket.
+fn match_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut rest) = match set {
         [b'^', rest @ ..] => (true, rest),
         _ => (false, set),
@@ -81,7 +83,7 @@ fn class(set: &[u8], byte: u8) -> (bool, &[u8]) {
     }
 }
 
-/// What every text of this form begins with.
+/// The literal beginning of a pattern. Every text that matches begins with it.
 pub fn prefix(pattern: &[u8]) -> &[u8] {
     let special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
     &pattern[..pattern.iter().position(special).unwrap_or(pattern.len())]

@@ -1,5 +1,11 @@
 //! The store as commands see it. It checks the user's rights, hides expired keys, records each change as an
 //! effect, and counts work, so that no command has to.
+//!
+//! An *effect* is one elementary write, such as "set this field". The log entry of a batch consists of its
+//! effects. Work is counted in two units, and a [`Budget`] limits both:
+//!
+//! - *Steps* measure the time that the leader needs to execute the commands.
+//! - *Changes* measure the time that every node needs to apply the effects.
 
 mod removals;
 
@@ -23,44 +29,53 @@ use crate::model::{Index, LogTime};
 /// The most changes of an entry. Every node applies them in one turn, in less than 0.1 s.
 pub(super) const MAX_CHANGES: usize = 150_000;
 
-/// What finding a key counts for, and what recording and applying an effect does.
+/// The cost of looking up a key.
 const LOOKUP_STEPS: usize = 4;
+
+/// The cost of recording and applying an effect.
 pub(super) const EFFECT_STEPS: usize = 8;
 
 /// Copying or hashing so many bytes counts as a step.
-const STEP_BYTES: usize = 512;
+const BYTES_PER_STEP: usize = 512;
 
 /// Overwriting or deleting so many bytes counts as a change, since every node hashes them.
-const CHANGE_BYTES: usize = 2048;
+const BYTES_PER_CHANGE: usize = 2048;
 
-/// Removing a range of fields counts as a change for so many of them, since their memory is freed.
+/// Removing a range costs one more change for every so many fields, since every node frees their memory.
 const RANGE_FIELDS_PER_CHANGE: usize = 64;
 
 /// So many comparisons with a pattern count as a step.
-const STEP_COMPARISONS: usize = 32;
+const COMPARISONS_PER_STEP: usize = 32;
 
-/// The copy of a map counts as a change for so many of its bytes, up to a limit: it shares the tree with the
-/// original, and the first change of either copies only a path.
+/// Copying a map costs one change for every so many bytes.
 const COPY_BYTES_PER_CHANGE: u64 = 256;
+
+/// The highest cost of copying a map. The copy shares its tree with the original, and a later write to
+/// either one duplicates only one path of that tree.
 const MAX_COPY_CHANGES: u64 = 64;
 
-/// What a value takes in a reply beside its bytes.
-const ITEM_BYTES: usize = 8;
+/// What each value in a reply costs in addition to its length.
+const REPLY_OVERHEAD_BYTES: usize = 8;
 
-/// What a field may have beyond the longest value: a member comes with its score, for example.
+/// By how much the name of a field may exceed `MaxValueSize`. A sorted set, for example, stores a member
+/// together with its score in the name.
 const FIELD_SLACK_BYTES: u64 = 64;
 
-/// A write with at most this time to live may be a lock.
-const LOCK_TIME: Duration = Duration::from_secs(3600);
+/// A new key with at most this time to live may be a lock, so it may use the memory reserve for locks.
+const MAX_LOCK_TIME: Duration = Duration::from_secs(3600);
 
-/// A shorter value is logged whole.
-const MIN_PATCHED_BYTES: usize = 256;
+/// A *patch* is an effect that has only the changed part of a string. It is used only if it saves at least
+/// so many bytes of the log.
+const MIN_BYTES_SAVED_BY_PATCH: usize = 256;
 
-/// Each patch makes every node copy and hash the whole value. So about one call in so many logs its values
-/// whole, and snapshots, which follow the bytes of the log, keep its replay short.
-pub(super) const PATCHES: usize = 64;
+/// One call in so many, chosen at random, logs whole values instead of patches.
+///
+/// A patch is short in the log, but every node copies and hashes the whole value to apply it. Snapshots are
+/// triggered by the size of the log, so a log with only patches would take very long to replay.
+pub(super) const CALLS_PER_UNPATCHED_CALL: usize = 64;
 
-/// The values that a call patches have so many bytes in all. Then it logs them whole, which can be merged.
+/// The total length of the values that one call may patch. Beyond that, the call logs whole values: the log
+/// can merge repeated writes of those, but not patches.
 pub(super) const PATCH_BUDGET_BYTES: usize = 16 << 20;
 
 const TOO_MANY_STEPS: Halt = Halt::Exhausted("takes too many steps");
@@ -79,33 +94,38 @@ pub(super) struct Budget {
 /// The store on which a batch runs.
 pub(super) enum Target<'a> {
     Read(&'a Store),
-    /// The store of the entry at this index.
+    /// The store that the batch changes, the effects so far, and the index of the entry that will hold them.
     Write(&'a mut Store, &'a mut EffectLog, Index),
 }
 
+/// The store and the context in which the calls of one batch run.
 pub(super) struct Keyspace<'a> {
     pub(super) target: Target<'a>,
     pub(super) environment: &'a Environment,
-    /// Its `wall` is the time for commands that name or tell a date.
+    /// Commands that take or return a date, such as `EXPIREAT`, use the wall clock of this batch.
     pub(super) batch: &'a Batch,
     pub(super) scripts: Option<&'a mut dyn super::Scripts>,
     /// Log time, by which keys expire.
     pub(super) now: LogTime,
-    /// Keys that have expired by this time are hidden: by `now` for a write, by the last entry for a read.
+    /// Keys that have expired by this time count as absent. For a write this is `now`, and for a read it is
+    /// the log time of the last applied entry.
     pub(super) hidden_until: LogTime,
     pub(super) database: Database,
     /// Whether a command may wait: not in a transaction or script.
     pub(super) may_wait: bool,
     /// See [`Call::is_newcomer`](super::Call::is_newcomer).
     pub(super) is_newcomer: bool,
-    /// Whether the call has written a field, or a new key that doesn't expire soon. Then it isn't a lock.
+    /// Whether the call has written a field, or a new key that doesn't expire soon. Such a call isn't just
+    /// taking a lock, so it may not use the memory reserve for locks.
     pub(super) adds_lasting_data: bool,
     /// The name of the first command of the call that has changed a key.
     pub(super) first_writer: Option<&'static str>,
     /// Whether a script of the call has the flag `allow-oom`.
     pub(super) allows_oom: bool,
-    /// What is left of [`PATCH_BUDGET_BYTES`]; `None` before the feature level of patches.
-    pub(super) patch_bytes: Option<usize>,
+    /// Whether the cluster's feature level allows patches in entries.
+    pub(super) supports_patches: bool,
+    /// How many bytes of values the call may still patch; see [`PATCH_BUDGET_BYTES`].
+    pub(super) patch_budget: usize,
     pub(super) budget: Cell<Budget>,
     pub(super) removals: Removals,
     /// The state of [`Keyspace::random_below`].
@@ -124,15 +144,15 @@ impl Keyspace<'_> {
 
     /// Counts the work of visiting an element, or of computing on so many bytes.
     pub(super) fn visit(&self, bytes: usize) -> Result<()> {
-        self.spend(1 + bytes / STEP_BYTES)
+        self.spend(1 + bytes / BYTES_PER_STEP)
     }
 
     /// A copy of stored bytes, which counts as work and as part of a reply.
     pub(super) fn copy(&self, bytes: &[u8]) -> Result<Bytes> {
         self.visit(bytes.len())?;
         let budget = self.budget.get();
-        let left = budget.reply_bytes.checked_sub(bytes.len() + ITEM_BYTES);
-        let reply_bytes = left.ok_or(Halt::Exhausted("reads or answers too many bytes"))?;
+        let remaining = budget.reply_bytes.checked_sub(bytes.len() + REPLY_OVERHEAD_BYTES);
+        let reply_bytes = remaining.ok_or(Halt::Exhausted("reads or answers too many bytes"))?;
         self.budget.set(Budget { reply_bytes, ..budget });
         Ok(Bytes::copy_from_slice(bytes))
     }
@@ -145,13 +165,14 @@ impl Keyspace<'_> {
         bytes.map_or(Ok(Reply::Null), |bytes| self.bulk(bytes))
     }
 
-    /// Whether a text has the form of a pattern.
+    /// Whether a text matches a glob pattern. The comparisons count as work.
     pub(super) fn matches(&self, pattern: &[u8], text: &[u8]) -> Result<bool> {
-        let allowed = self.budget.get().steps * STEP_COMPARISONS;
-        let mut left = allowed;
-        let fits = glob::matches_within(pattern, text, &mut left).ok_or(TOO_MANY_STEPS)?;
-        self.spend(1 + (allowed - left) / STEP_COMPARISONS)?;
-        Ok(fits)
+        let allowed = self.budget.get().steps * COMPARISONS_PER_STEP;
+        let mut remaining = allowed;
+        let is_match = glob::matches_within(pattern, text, &mut remaining).ok_or(TOO_MANY_STEPS)?;
+        let comparisons = allowed - remaining;
+        self.spend(1 + comparisons / COMPARISONS_PER_STEP)?;
+        Ok(is_match)
     }
 
     /// A random number below `end`, which isn't 0. The generator is SplitMix64.
@@ -165,15 +186,19 @@ impl Keyspace<'_> {
         ((u128::from(mixed) * end as u128) >> u64::BITS) as usize
     }
 
-    /// Whether a list or sorted set has an element that isn't meant for a client that has waited longer.
+    /// Whether a blocking command may pop an element of this list or sorted set.
+    ///
+    /// Clients are served in order of arrival. If A waits in `BLPOP` and an element is pushed, A is woken
+    /// and sends its command again. A new `BLPOP` of B may arrive before that, and must leave the element to A.
     pub(super) fn has_spare_element(&self, key: &[u8], map: Map<'_>) -> bool {
-        let earlier = if self.is_newcomer { self.environment.waiting.get(key) } else { 0 };
-        map.elements() as u64 > earlier
+        let earlier_clients = if self.is_newcomer { self.environment.waiting.get(key) } else { 0 };
+        map.elements() as u64 > earlier_clients
     }
 
-    /// Lets the client wait. In a transaction or script, the reply is `otherwise`.
+    /// Blocks the client. A transaction or script can't block, so there the command returns `otherwise`.
     pub(super) fn wait(&self, wait: Wait, otherwise: Reply) -> Result {
-        // A user that can't take what arrives shouldn't be in the queue for it.
+        // Popping an element needs the right to write. A client without it would be woken in vain, and
+        // delay the clients after it in the queue.
         if wait.kind != MapKind::Stream {
             wait.keys.iter().try_for_each(|key| self.permit(Right::Write, key))?;
         }
@@ -207,16 +232,19 @@ impl Keyspace<'_> {
         Living { store: self.store(), time: self.hidden_until }
     }
 
-    /// Whether a key is hidden. A read of a key that has expired since the last entry waits for the next.
+    /// Whether a key has expired, and so counts as absent.
     pub(super) fn has_expired(&self, key: &[u8]) -> Result<bool> {
         match self.store().end_of(key) {
             KeyEnd::At(end) if end <= self.hidden_until => Ok(true),
+            // Only a read gets here: the key has expired by this node's clock, but not yet by the log. If
+            // the read called it absent, a new leader with a slower clock could show it again.
             KeyEnd::At(end) if end <= self.now => Err(Halt::Expired.into()),
             _ => Ok(false),
         }
     }
 
-    /// Lets a read wait until the keys that have expired are hidden, so that it can count keys.
+    /// Postpones a read if any key has expired since the last entry. Commands that count keys need this,
+    /// because they don't check each key with [`Keyspace::has_expired`].
     pub(super) fn await_expirations(&self) -> Result<()> {
         let is_due = self.living().next_expiry().is_some_and(|end| end <= self.now);
         if is_due { Err(Halt::Expired.into()) } else { Ok(()) }
@@ -234,7 +262,7 @@ impl Keyspace<'_> {
         Ok(self.peek(key)?.map(|(value, _)| value))
     }
 
-    /// The value of a key that is absent or a string.
+    /// The value of a string key; `None` if the key is absent. Another type gives `WRONGTYPE`.
     pub(super) fn string(&self, key: &[u8]) -> Result<Option<&[u8]>> {
         match self.get(key)? {
             None => Ok(None),
@@ -243,7 +271,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// The map of a key that is absent or of this kind. It is empty if, and only if, the key is absent.
+    /// The map of a key of this kind. Another type gives `WRONGTYPE`. An absent key gives an empty map; a
+    /// stored map is never empty.
     pub(super) fn map(&self, key: &[u8], kind: MapKind) -> Result<Map<'_>> {
         match self.get(key)? {
             None => Ok(Map::empty(kind)),
@@ -252,7 +281,7 @@ impl Keyspace<'_> {
         }
     }
 
-    /// When a key that was found expires; `None` if it has no time to live.
+    /// When an existing key expires; `None` if it has no time to live.
     pub(super) fn expires_at(&self, key: &[u8]) -> Option<LogTime> {
         match self.store().end_of(key) {
             KeyEnd::At(time) => Some(time),
@@ -260,7 +289,7 @@ impl Keyspace<'_> {
         }
     }
 
-    /// How long a key that was found still lives; `None` if it has no time to live.
+    /// How long an existing key still lives; `None` if it has no time to live.
     pub(super) fn time_left(&self, key: &[u8]) -> Option<Duration> {
         self.expires_at(key).map(|at| Duration::from_nanos(at.0.saturating_sub(self.now.0)))
     }
@@ -269,48 +298,56 @@ impl Keyspace<'_> {
 /// Changes. They need the right to write.
 impl Keyspace<'_> {
     /// Sets a key of any type to a string.
-    pub(super) fn put(&mut self, key: &[u8], value: &[u8], left: Left) -> Result<()> {
-        if left == Left::Nothing {
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8], time_to_live: Left) -> Result<()> {
+        // An expiry in the past deletes the key.
+        if time_to_live == Left::Nothing {
             return self.delete(key).map(drop);
         }
-        self.check_length(value.len(), 0)?;
-        let existed = self.prepare(key)?;
-        let is_lock = matches!(left, Left::Time(time) if time <= LOCK_TIME);
-        self.adds_lasting_data |= !existed && !is_lock;
+        self.check_value_length(value)?;
+        let existed = self.prepare_write(key)?;
+        let may_be_lock = matches!(time_to_live, Left::Time(time) if time <= MAX_LOCK_TIME);
+        if !existed && !may_be_lock {
+            self.adds_lasting_data = true;
+        }
         self.record(key, Effect::Put(value), 1)?;
-        self.set_left(key, left)
+        self.set_time_to_live(key, time_to_live)
     }
 
-    /// Sets a string that differs from the present one, lengthened with zero bytes, only in this part. If it
-    /// is longer, the part reaches its end.
-    pub(super) fn patch(&mut self, key: &[u8], value: &[u8], part: Range<usize>) -> Result<()> {
-        let is_worth_it = value.len() >= MIN_PATCHED_BYTES + part.len();
-        let left = self.patch_bytes.and_then(|left| left.checked_sub(value.len()));
-        if !is_worth_it || left.is_none() {
+    /// Sets a string to `value`, but logs only the bytes in `changed` if that pays, as for `APPEND`.
+    ///
+    /// Nodes rebuild `value` from the old string: they pad it with zero bytes up to the end of `changed`,
+    /// and overwrite that range. So `changed` must cover all other differences, and if the string grows, it
+    /// must reach the new end.
+    pub(super) fn patch(&mut self, key: &[u8], value: &[u8], changed: Range<usize>) -> Result<()> {
+        let saves_enough = value.len() >= MIN_BYTES_SAVED_BY_PATCH + changed.len();
+        let is_within_budget = value.len() <= self.patch_budget;
+        if !saves_enough || !is_within_budget {
             return self.put(key, value, Left::Kept);
         }
-        self.check_length(value.len(), 0)?;
+        self.check_value_length(value)?;
         self.visit(value.len())?;
-        let existed = self.prepare(key)?;
-        self.adds_lasting_data |= !existed;
-        self.patch_bytes = left;
-        let effect = Effect::Patch { offset: part.start as u32, bytes: &value[part] };
+        let existed = self.prepare_write(key)?;
+        if !existed {
+            self.adds_lasting_data = true;
+        }
+        self.patch_budget -= value.len();
+        let effect = Effect::Patch { offset: changed.start as u32, bytes: &value[changed] };
         self.record(key, effect, 1)
     }
 
     /// Deletes a key of any type, and returns whether it existed.
     pub(super) fn delete(&mut self, key: &[u8]) -> Result<bool> {
-        let existed = self.prepare(key)?;
+        let existed = self.prepare_write(key)?;
         if existed {
             self.record(key, Effect::Delete, 1)?;
         }
         Ok(existed)
     }
 
-    /// Sets how long a key lives that was found or written.
-    pub(super) fn set_left(&mut self, key: &[u8], left: Left) -> Result<()> {
+    /// Sets the time to live of an existing key.
+    pub(super) fn set_time_to_live(&mut self, key: &[u8], time_to_live: Left) -> Result<()> {
         self.permit(Right::Write, key)?;
-        match left {
+        match time_to_live {
             Left::Kept => Ok(()),
             Left::Unlimited if self.store().end_of(key) == KeyEnd::Never => Ok(()),
             Left::Unlimited => self.record(key, Effect::SetEnd(None), 1),
@@ -319,7 +356,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Sets a field of a key that is absent or of this kind, as [`Keyspace::map`] has shown.
+    /// Sets a field, and creates the key if it is absent. The caller must have checked the key's type with
+    /// [`Keyspace::map`].
     pub(super) fn set_field(
         &mut self,
         key: &[u8],
@@ -328,26 +366,28 @@ impl Keyspace<'_> {
         value: &[u8],
     ) -> Result<()> {
         self.check_length(field.len(), FIELD_SLACK_BYTES)?;
-        self.check_length(value.len(), 0)?;
-        self.prepare(key)?;
+        self.check_value_length(value)?;
+        self.prepare_write(key)?;
         self.adds_lasting_data = true;
-        let before = self.store().bytes();
+        let bytes_before = self.store().bytes();
         self.record(key, Effect::SetField { kind, field, value }, 1)?;
-        // The length of the old value shows without a second lookup.
-        let freed_bytes = before.saturating_sub(self.store().bytes()) as usize;
-        Ok(self.count_changes(freed_bytes / CHANGE_BYTES)?)
+        // Overwriting a long value costs extra. Measuring how much the store has shrunk saves a look-up of
+        // the old value.
+        let freed_bytes = bytes_before.saturating_sub(self.store().bytes()) as usize;
+        Ok(self.count_changes(freed_bytes / BYTES_PER_CHANGE)?)
     }
 
     /// Removes a field, and returns whether it existed. A key is deleted with its last field.
     pub(super) fn remove_field(&mut self, key: &[u8], kind: MapKind, field: &[u8]) -> Result<bool> {
         self.permit(Right::Write, key)?;
         let Some(old) = self.map(key, kind)?.get(field) else { return Ok(false) };
-        let changes = 1 + old.len() / CHANGE_BYTES;
+        let changes = 1 + old.len() / BYTES_PER_CHANGE;
         self.record(key, Effect::RemoveFields { first: field, last: field }, changes)?;
         Ok(true)
     }
 
-    /// Removes the fields of these ranks, as far as they exist, in logarithmic time.
+    /// Removes the fields at these positions of the map, in logarithmic time. Positions beyond its end are
+    /// ignored.
     pub(super) fn remove_ranks(
         &mut self,
         key: &[u8],
@@ -366,28 +406,33 @@ impl Keyspace<'_> {
         self.record(key, Effect::RemoveFields { first: &first, last: &last }, changes)
     }
 
-    /// Replaces a key of any type with a copy of another that exists, with its time to live.
+    /// Copies the value and the time to live of `from`, which must exist. It replaces whatever `to` holds.
     pub(super) fn copy_key(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
-        let left = self.time_left(from).map_or(Left::Unlimited, Left::Time);
+        let time_to_live = self.time_left(from).map_or(Left::Unlimited, Left::Time);
         if let Some(Typed::String(value)) = self.get(from)? {
             let value = value.to_vec();
             self.delete(to)?;
-            return self.put(to, &value, left);
+            return self.put(to, &value, time_to_live);
         }
         self.delete(to)?;
         self.adds_lasting_data = true;
-        let before = self.store().bytes();
+        let bytes_before = self.store().bytes();
         self.record(to, Effect::CopyMap(from), 1)?;
-        let copied_bytes = self.store().bytes() - before;
+        let copied_bytes = self.store().bytes() - bytes_before;
         let changes = (copied_bytes / COPY_BYTES_PER_CHANGE).min(MAX_COPY_CHANGES);
         self.count_changes(changes as usize)?;
-        self.set_left(to, left)
+        self.set_time_to_live(to, time_to_live)
     }
 
     /// Sends a message to the subscribers of a channel, once the entry is committed.
     pub(super) fn publish(&mut self, channel: &Topic, message: &[u8]) -> Result<()> {
         self.permit(Right::Write, &channel.name)?;
         self.record(&channel.in_entry(), Effect::Publish(message), 1)
+    }
+
+    /// Refuses a value that is longer than `MaxValueSize`.
+    fn check_value_length(&self, value: &[u8]) -> Result<()> {
+        self.check_length(value.len(), 0)
     }
 
     /// Refuses a value that is more than `slack` bytes longer than `MaxValueSize`.
@@ -401,13 +446,16 @@ impl Keyspace<'_> {
     }
 
     /// Checks that a key may be written, deletes it if it has expired, and returns whether it exists.
-    fn prepare(&mut self, key: &[u8]) -> Result<bool> {
+    fn prepare_write(&mut self, key: &[u8]) -> Result<bool> {
         self.permit(Right::Write, key)?;
-        let Some((value, written)) = self.store().typed(key) else { return Ok(false) };
-        // Every node hashes a string that is replaced. One of this entry is paid for already.
+        let Some((value, written_by)) = self.store().typed(key) else { return Ok(false) };
+        // Every node hashes the old string to take it out of the state hash, which counts as changes. If
+        // this same entry has written the old string, that write has paid for it.
         if let (Typed::String(value), Target::Write(.., index)) = (value, &self.target) {
             self.visit(value.len())?;
-            self.count_changes(if written == *index { 0 } else { value.len() / CHANGE_BYTES })?;
+            if written_by != *index {
+                self.count_changes(value.len() / BYTES_PER_CHANGE)?;
+            }
         }
         let has_expired = self.has_expired(key)?;
         if has_expired {
@@ -416,6 +464,7 @@ impl Keyspace<'_> {
         Ok(!has_expired)
     }
 
+    /// Subtracts so many changes from the budget.
     fn count_changes(&self, changes: usize) -> std::result::Result<(), Halt> {
         let budget = self.budget.get();
         let changes =
@@ -426,7 +475,8 @@ impl Keyspace<'_> {
 
     /// Applies an effect to the store, and adds it to the entry. It counts as so many `changes`.
     fn record(&mut self, key: &[u8], effect: Effect<'_>, changes: usize) -> Result<()> {
-        // The first change of a removal is counted when the call ends.
+        // A removal costs one change less here. `count_removals` charges that one at the end of the call,
+        // when it knows whether the removals can be merged into ranges.
         let is_removal = matches!(effect, Effect::RemoveFields { .. });
         self.count_changes(changes - usize::from(is_removal))?;
         self.spend(EFFECT_STEPS)?;

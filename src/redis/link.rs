@@ -1,5 +1,8 @@
 //! What a gate and the leader tell each other about waiting clients and subscribers.
 //! docs/wire-protocol.md has the encodings.
+//!
+//! A *link* is a gate's connection for this purpose. The gate sends an [`Update`] when its clients subscribe
+//! or block. The leader sends a [`Notice`] to deliver a published message or to wake a blocked client.
 
 use bytes::{BufMut, Bytes};
 
@@ -9,7 +12,7 @@ use crate::kv::{MAX_KEY_BYTES, MapKind};
 use crate::machine::fields::reader_after;
 use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
-/// The first byte of an [`Update`], which is the query of a scan.
+/// The first byte of an [`Update`]. An update travels as the query of a scan, and this byte tells them apart.
 const LINK: u8 = 13;
 
 /// The most that the changes of an update may [weigh](Change::weight) together.
@@ -21,7 +24,7 @@ const NAME_OVERHEAD_BYTES: usize = 192;
 /// The most bytes of a pattern after its first star.
 const MAX_TAIL_BYTES: usize = 256;
 
-/// What a shard channel begins with in an entry.
+/// The prefix that tells a shard channel (`SPUBLISH`) from an ordinary one in a log entry.
 const SHARD_MARK: &[u8] = b"\xffshard/";
 
 /// The first byte of each kind of [`Change`].
@@ -65,7 +68,7 @@ pub struct Ticket(pub Index, pub u32);
 pub enum Awaited {
     /// A list has an element that nobody else was woken for.
     List,
-    /// A sorted set has one.
+    /// A sorted set has an element that nobody else was woken for.
     SortedSet,
     /// A stream has changed.
     Stream,
@@ -73,6 +76,7 @@ pub enum Awaited {
     Group,
 }
 
+/// A client that is blocked in a command such as `BLPOP`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Waiter {
     pub ticket: Ticket,
@@ -83,32 +87,35 @@ pub struct Waiter {
     pub keys: Vec<Bytes>,
 }
 
+/// A change of a gate's subscribers or waiting clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     /// So many clients of the link subscribe to the topic now.
     Subscribers(Topic, u32),
     /// A client waits, or waits again after a wake.
     Wait(Waiter),
-    /// It no longer waits.
+    /// The client with this ticket no longer waits.
     Forget(Ticket),
 }
 
 /// A gate's request. It sends the next one when this one is answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Update {
-    /// Makes the connection a link. The gate has all messages up to this entry; a future one means "now".
+    /// Makes the connection a link. The gate has received all messages up to this entry, and wants the later
+    /// ones. With an index beyond the log, it gets only the messages from now on.
     Open(Index),
-    /// What the gate had told the previous leader. No messages are sent yet.
+    /// Repeats the subscriptions and waiters that the gate had at the previous leader. The new leader holds
+    /// back messages until the first [`Update::Change`], since more subscriptions may follow.
     Restore(Vec<Change>),
-    /// If it is the first or changes subscribers, its answer follows all messages from before it, and
-    /// precedes all later ones.
+    /// Reports new changes. The answer to the first such update, and to any that changes subscribers, is a
+    /// barrier: messages that were published before the update arrive before it, and later ones after it.
     Change(Vec<Change>),
 }
 
 /// What the leader sends on a link.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Notice {
-    /// A message, and its channel as [`Topic::of_entry`] reads it.
+    /// A channel, in the form that [`Topic::of_entry`] reads, and a message that was published to it.
     Message(Bytes, Bytes),
     /// This client should try again. The leader has forgotten that it waits.
     Wake(Ticket),
@@ -150,7 +157,8 @@ impl Topic {
 
     /// The channel as an entry names it.
     pub(super) fn in_entry(&self) -> Vec<u8> {
-        [if self.kind == TopicKind::Shard { SHARD_MARK } else { b"" }, &self.name].concat()
+        let mark: &[u8] = if self.kind == TopicKind::Shard { SHARD_MARK } else { b"" };
+        [mark, &self.name[..]].concat()
     }
 
     /// The kind and name of a channel that an entry names.
@@ -164,7 +172,7 @@ impl Topic {
         (self.kind == TopicKind::Pattern).then(|| glob::prefix(&self.name))
     }
 
-    /// How many bytes of a pattern may be compared with each byte of a channel.
+    /// The length of a pattern after its first star, which bounds the cost of a match; 0 for a channel.
     pub fn tail_bytes(&self) -> usize {
         glob::tail(&self.name).filter(|_| self.kind == TopicKind::Pattern).map_or(0, <[u8]>::len)
     }
@@ -186,8 +194,9 @@ impl Topic {
 
 impl Ticket {
     fn encode(self, out: &mut Vec<u8>) {
-        out.put_u64_le(self.0.0);
-        out.put_u32_le(self.1);
+        let Ticket(first_attempt, position) = self;
+        out.put_u64_le(first_attempt.0);
+        out.put_u32_le(position);
     }
 
     fn decode(reader: &mut ByteReader<'_>) -> Result<Ticket, Malformed> {
@@ -255,11 +264,10 @@ impl Change {
                 let ticket = Ticket::decode(reader)?;
                 let awaited = one_of(reader, "awaited", &Awaited::ALL)?;
                 let attempt = Index(reader.u64("attempt")?);
-                // More keys would be too heavy even if all were empty.
-                let most = (MAX_UPDATE_WEIGHT / NAME_OVERHEAD_BYTES) as u32;
-                let keys =
-                    (0..reader.count("keys", most, size_of::<u32>())?).map(|_| read_name(reader));
-                let keys = keys.collect::<Result<_, _>>()?;
+                // More keys would exceed the weight of an update even if all were empty.
+                let max_keys = (MAX_UPDATE_WEIGHT / NAME_OVERHEAD_BYTES) as u32;
+                let count = reader.count("keys", max_keys, size_of::<u32>())?;
+                let keys = (0..count).map(|_| read_name(reader)).collect::<Result<_, _>>()?;
                 Change::Wait(Waiter { ticket, awaited, attempt, keys })
             }
             FORGET => Change::Forget(Ticket::decode(reader)?),

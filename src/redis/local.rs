@@ -36,13 +36,13 @@ impl Local {
         self.wall += time.as_millis() as i64;
     }
 
-    fn next(&self) -> LogId {
+    fn next_id(&self) -> LogId {
         LogId::new(Term(1), self.machine.applied().index.next())
     }
 
     /// Applies an entry, and returns its id and the answer.
     pub fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> (LogId, Bytes) {
-        let id = self.next();
+        let id = self.next_id();
         let mut entry = BytesMut::new();
         let mut answer = BytesMut::new();
         EntryHeader { kind, id, time: self.log_time }.encode(payload, &mut entry);
@@ -54,7 +54,7 @@ impl Local {
     /// Executes a batch and applies its entry, which must give the state that the execution has left.
     pub fn execute(&mut self, session: Option<SessionPart<'_>>, batch: &Batch) -> (LogId, Bytes) {
         let mut state = self.machine.view();
-        let at = (self.next(), self.log_time);
+        let at = (self.next_id(), self.log_time);
         let request = Request { session, sent: None, batch };
         let done =
             super::execute(&mut state, at, &request, &self.environment, Some(&mut *self.scripts));
@@ -83,12 +83,13 @@ impl Local {
             words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
         let writes = find(&words[0]).is_none_or(|entry| entry.writes());
         let calls = vec![Call::one(Database::default(), words)];
-        let batch = Batch { wall: self.wall, seed: self.next().index.0, calls, ..Batch::default() };
+        let batch =
+            Batch { wall: self.wall, seed: self.next_id().index.0, calls, ..Batch::default() };
         let answer = if writes { self.execute(None, &batch).1 } else { self.read(&batch) };
         Outcome::decode_all(&answer).expect("it was just encoded").remove(0)
     }
 
-    /// The same. A command that waits gets the reply of its timeout.
+    /// Like [`Local::outcome`], but a command that would block gets the reply of its timeout.
     pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Reply {
         match self.outcome(words) {
             Outcome::Reply(reply) => reply,

@@ -7,24 +7,25 @@ pub fn digits(number: f64) -> String {
     if number.trunc() == number && number.abs() <= MAX_WHOLE {
         return (number as i64).to_string();
     }
-    let short = format!("{number:e}");
-    let Some((mantissa, exponent)) = short.split_once('e') else {
-        return short.to_ascii_lowercase();
+    let scientific = format!("{number:e}");
+    let Some((mantissa, exponent)) = scientific.split_once('e') else {
+        // Only NaN and the infinities have no exponent.
+        return scientific.to_ascii_lowercase();
     };
-    let count = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
+    let digit_count = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
     let exponent: i32 = exponent.parse().expect("it was written as a number");
     // The power of ten of the last digit.
-    let last = exponent - count + 1;
+    let last_digit_power = exponent - digit_count + 1;
     // The bounds are those of `fpconv_dtoa`, which Redis uses.
-    match last {
+    match last_digit_power {
         // A whole number with few zeros at its end.
-        0.. if exponent < count + 7 => number.to_string(),
+        0.. if exponent < digit_count + 7 => number.to_string(),
         // A few digits after the point.
         -6..0 => number.to_string(),
         // More of them, in a number that is neither tiny nor large.
         ..0 if exponent.abs() < 4 => number.to_string(),
-        _ if exponent < 0 => short,
-        _ => short.replace('e', "e+"),
+        _ if exponent < 0 => scientific,
+        _ => scientific.replace('e', "e+"),
     }
 }
 

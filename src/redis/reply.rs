@@ -38,7 +38,7 @@ pub enum Reply {
     Pairs(Vec<(Reply, Reply)>),
     /// A map in version 3, and an array for each pair in version 2.
     Groups(Vec<(Reply, Reply)>),
-    /// What nobody has asked for: a message for a subscriber. Version 2 has an array.
+    /// Data that answers no request, such as a message for a subscriber. Version 2 has an array.
     Push(Vec<Reply>),
     /// Pairs of a name and its value. Version 2 has one array with all of them.
     Map(Vec<(Reply, Reply)>),
@@ -107,9 +107,9 @@ impl Reply {
 
     pub fn encode(&self, version: Version, out: &mut BytesMut) {
         match self {
-            Reply::Status(text) => line(b'+', text, out),
-            Reply::Error(text) => line(b'-', text, out),
-            Reply::Integer(number) => head(b':', *number, out),
+            Reply::Status(text) => put_text_line(b'+', text, out),
+            Reply::Error(text) => put_text_line(b'-', text, out),
+            Reply::Integer(number) => put_number_line(b':', *number, out),
             Reply::Bulk(bytes) => encode_bulk(bytes, out),
             Reply::Null if version == Version::Two => out.put_slice(b"$-1\r\n"),
             Reply::NullArray if version == Version::Two => out.put_slice(b"*-1\r\n"),
@@ -122,48 +122,48 @@ impl Reply {
                     (Reply::Push(_), Version::Three) => b'>',
                     _ => b'*',
                 };
-                head(kind, items.len() as i64, out);
+                put_number_line(kind, items.len() as i64, out);
                 items.iter().for_each(|item| item.encode(version, out));
             }
             Reply::Boolean(value) if version == Version::Three => {
                 out.put_slice(if *value { b"#t\r\n" } else { b"#f\r\n" });
             }
-            Reply::Boolean(value) => head(b':', i64::from(*value), out),
+            Reply::Boolean(value) => put_number_line(b':', i64::from(*value), out),
             Reply::Double(number) => {
                 let is_negative_zero = *number == 0.0 && number.is_sign_negative();
                 let digits = if is_negative_zero { "-0".to_owned() } else { digits(*number) };
                 match version {
                     Version::Two => encode_bulk(digits.as_bytes(), out),
-                    Version::Three => line(b',', &digits, out),
+                    Version::Three => put_text_line(b',', &digits, out),
                 }
             }
             Reply::BigNumber(digits) => match version {
                 Version::Two => encode_bulk(digits.as_bytes(), out),
-                Version::Three => line(b'(', digits, out),
+                Version::Three => put_text_line(b'(', digits, out),
             },
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
-                let nests = matches!(
+                let has_array_per_pair = matches!(
                     (self, version),
                     (Reply::Pairs(_), Version::Three) | (Reply::Groups(_), Version::Two)
                 );
                 let count = pairs.len() as i64;
                 match version {
                     // An array with an array for each pair.
-                    _ if nests => head(b'*', count, out),
+                    _ if has_array_per_pair => put_number_line(b'*', count, out),
                     // One array with all names and values.
-                    Version::Two => head(b'*', 2 * count, out),
-                    Version::Three => head(b'%', count, out),
+                    Version::Two => put_number_line(b'*', 2 * count, out),
+                    Version::Three => put_number_line(b'%', count, out),
                 }
                 for (name, value) in pairs {
-                    if nests {
-                        head(b'*', 2, out);
+                    if has_array_per_pair {
+                        put_number_line(b'*', 2, out);
                     }
                     name.encode(version, out);
                     value.encode(version, out);
                 }
             }
             Reply::Text(format, text) if version == Version::Three => {
-                head(b'=', (format.len() + ":".len() + text.len()) as i64, out);
+                put_number_line(b'=', (format.len() + ":".len() + text.len()) as i64, out);
                 out.put_slice(format);
                 out.put_u8(b':');
                 out.put_slice(text);
@@ -176,22 +176,22 @@ impl Reply {
 
 /// Appends the encoding of a key or value, which both versions have in common.
 fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
-    // Otherwise the line's end would double the memory for a long value.
+    // Reserve room for the final CRLF, too. Appending it to a full buffer would double the buffer's size.
     out.reserve(bytes.len() + FRAMING_BYTES);
-    head(b'$', bytes.len() as i64, out);
+    put_number_line(b'$', bytes.len() as i64, out);
     out.put_slice(bytes);
     out.put_slice(b"\r\n");
 }
 
 /// A line with a number: an integer, or the length of what follows.
-fn head(kind: u8, number: i64, out: &mut BytesMut) {
+fn put_number_line(kind: u8, number: i64, out: &mut BytesMut) {
     out.put_u8(kind);
     out.put_slice(itoa::Buffer::new().format(number).as_bytes());
     out.put_slice(b"\r\n");
 }
 
 /// A text on a line of its own. A line break in it would end the reply, so it becomes a space.
-fn line(kind: u8, text: &str, out: &mut BytesMut) {
+fn put_text_line(kind: u8, text: &str, out: &mut BytesMut) {
     out.put_u8(kind);
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
     out.put_slice(b"\r\n");

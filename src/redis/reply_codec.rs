@@ -77,7 +77,9 @@ pub(super) fn read_list<'a, T>(
     mut item: impl FnMut(&mut ByteReader<'a>) -> Result<T, Malformed>,
 ) -> Result<Vec<T>, Malformed> {
     let count = reader.count("items", u32::MAX, 1)?;
-    let mut items = Vec::with_capacity(count.min(1024));
+    // The count isn't trusted, and an item takes far more memory than its shortest encoding.
+    const MAX_PREALLOCATED_ITEMS: usize = 1024;
+    let mut items = Vec::with_capacity(count.min(MAX_PREALLOCATED_ITEMS));
     for _ in 0..count {
         items.push(item(reader)?);
     }

@@ -1,4 +1,4 @@
-//! The options of `SET`. The gate reads them too, since the store carries out most forms by itself.
+//! The options of `SET`. The gate reads them too, since it sends most forms as transactions of the store.
 
 use bytes::Bytes;
 
@@ -17,6 +17,7 @@ pub struct Set {
     pub answer: SetAnswer,
 }
 
+/// The reply that a form of `SET` gives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SetAnswer {
     /// `OK`, or nothing if the condition didn't hold.
@@ -109,14 +110,16 @@ fn condition_option(words: &mut Words<'_>) -> Parsed<Option<Condition>> {
 #[derive(Default)]
 pub(super) struct ExpiryOption {
     name: Option<&'static str>,
-    /// Its time, which Redis reads after all options.
+    /// The option's argument. It is parsed after all options, so that errors come in the same order as in Redis.
     time: Bytes,
 }
 
 impl ExpiryOption {
-    /// Takes an option with a time, or this one, which has none.
+    /// Consumes `EX`, `PX`, `EXAT` or `PXAT` with its time, or else `timeless`. That is the command's option
+    /// without an argument: `KEEPTTL` for `SET`, and `PERSIST` for `GETEX`.
     pub(super) fn take(&mut self, words: &mut Words<'_>, timeless: &'static str) -> Parsed<()> {
         let names = [timeless, "EX", "PX", "EXAT", "PXAT"];
+        // `takes` consumes the word if it matches.
         let name = names.into_iter().find(|name| words.takes(name)).ok_or(Mistake::Syntax)?;
         if self.name.is_some_and(|before| before != name) {
             return Err(Mistake::Syntax);

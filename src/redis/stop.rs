@@ -1,4 +1,12 @@
-//! Why a command ends without its result.
+//! The ways in which a command can end without its normal reply.
+//!
+//! A *call* is a single command, a script or a transaction.
+//!
+//! | Variant | Can a script catch it? | The earlier changes of the call |
+//! |---|---|---|
+//! | `Stop::Error` | yes | are kept, as in Redis |
+//! | `Stop::Refused` | yes | are rolled back, unless a script catches it and then succeeds |
+//! | `Stop::Halt` | no | are always rolled back |
 
 use super::{Mistake, Reply, Wait};
 
@@ -11,35 +19,40 @@ pub const MEMORY_FULL: &str = "OOM command not allowed when used memory > 'maxme
 pub const NOT_PERMITTED: &str =
     "NOPERM this user has no permissions to access one of the keys used as arguments";
 
-/// The same for the operator.
+/// How a node explains [`NOT_PERMITTED`] to the operator.
 pub const DENIAL_REASON: &str =
     "a Redis command or script uses a key or channel without permission";
 
 pub(super) type Result<T = Reply> = std::result::Result<T, Stop>;
 
+/// Why a command has returned early.
 #[derive(Debug)]
 pub(super) enum Stop {
-    /// An error that Redis has, too. What was changed before it stays.
+    /// An error that Redis would also return, such as `WRONGTYPE`. Earlier changes of the call are kept.
     Error(Reply),
-    /// An error where Redis would go on, such as a key that the cluster can't hold. A script may catch
-    /// it. Otherwise nothing is done.
+    /// Redis would accept this command, but the cluster doesn't support it: its key is too long, for
+    /// example. A script can catch the error with `redis.pcall` and continue. If the error ends the
+    /// call instead, it becomes a [`Halt::Limit`], and the whole call is rolled back.
     Refused(Reply),
-    /// The command found nothing, and its client waits.
+    /// A blocking command, such as `BLPOP`, has found no element, so its client must wait.
     Wait(Box<Wait>),
+    /// The whole call is aborted and rolled back.
     Halt(Halt),
 }
 
-/// Why a command, or its whole transaction or script, has no effect. No script can catch it.
+/// Why a whole call is aborted and rolled back. No script can catch this.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Halt {
-    /// It has met a limit that Redis doesn't have. Its author couldn't expect that, so none of its changes
-    /// may stay. This is the reply.
+    /// The call fails with this reply, usually at a limit such as `MaxValueSize` or `MaxScriptTime`. Code
+    /// that was written for Redis doesn't expect to stop there, so it must not be left half done.
     Limit(Reply),
-    /// The user lacks a right.
+    /// The user lacks the permission for a key or channel.
     Denied,
-    /// It takes more work, or makes a longer reply or entry, than is left.
+    /// The batch has used up its budget of work, reply bytes or changes. The executor retries the call if
+    /// it can give it a larger budget. Otherwise the text completes the error "the command ...".
     Exhausted(&'static str),
-    /// A read has met a key that has expired, and must wait for the entry that deletes it.
+    /// A read has found a key that has expired since the last entry. The read is retried after the next
+    /// entry, which makes the expiry final on all nodes.
     Expired,
 }
 

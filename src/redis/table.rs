@@ -9,8 +9,8 @@ use super::keyspace::Keyspace;
 use super::stop::Result;
 use super::words::{Words, integer};
 
-/// The version of Redis that clients and scripts are told. Clients choose their commands by it, so it is the latest
-/// one whose commands for our types are all here: 7.4 has added times to live for the fields of a hash.
+/// The version of Redis that is reported to clients and scripts. Clients choose their commands by it. It stays
+/// below 7.4, because that has added times to live for the fields of a hash, which aren't supported here.
 pub const VERSION: &str = "7.2.4";
 
 /// The same, with a byte for each part.
@@ -40,7 +40,7 @@ pub enum Mode {
     Read,
     /// It may change keys or publish, so it needs an entry of the log.
     Write,
-    /// The same, and it may wait.
+    /// Like `Write`, and it may block its client.
     Wait,
 }
 
@@ -49,21 +49,21 @@ pub enum Mode {
 pub enum Keys {
     /// The first one, the last one (negative: counted from the end), and the distance between two.
     Range(i8, i8, i8),
-    /// This word says how many follow it.
+    /// The word at this position is the number of keys, and the keys follow it.
     Counted(usize),
-    /// Word 1, and those that word 2 counts.
+    /// Word 1 is a key, word 2 the number of further keys, and these follow it, as in `ZUNIONSTORE`.
     DestinationAndCounted,
     /// The first half of the words after the option `STREAMS`. The options begin at this word.
     Streams(usize),
 }
 
-/// No key, the first word, the first two, and all.
+/// The usual cases: no key, the first argument, the first two arguments, and all arguments.
 pub const NO: Keys = Keys::Range(0, 0, 0);
 pub const ONE: Keys = Keys::Range(1, 1, 1);
 pub const TWO: Keys = Keys::Range(1, 2, 1);
 pub const ALL: Keys = Keys::Range(1, -1, 1);
 
-/// What follows a command's name, and what it does.
+/// [`Entry::usage`] and [`Entry::summary`].
 type Docs = (&'static str, &'static str);
 
 pub(super) const fn read(name: &'static str, arity: i8, keys: Keys, run: Run, docs: Docs) -> Entry {
@@ -108,7 +108,7 @@ pub fn find(name: &[u8]) -> Option<&'static Entry> {
 struct FoldedName {
     head: u128,
     tail: u64,
-    /// It tells a name from the same one with zero bytes at its end.
+    /// Without the length, the padding would make `get` equal to `get\0`.
     length: usize,
 }
 
@@ -127,7 +127,8 @@ impl FoldedName {
 impl Entry {
     /// A command that the gate carries out itself.
     pub const fn of_gate(name: &'static str, arity: i8, keys: Keys, docs: Docs) -> Entry {
-        Entry { name, arity, mode: Mode::Read, keys, usage: docs.0, summary: docs.1, run: None }
+        let (usage, summary) = docs;
+        Entry { name, arity, mode: Mode::Read, keys, usage, summary, run: None }
     }
 
     /// Whether nodes execute it.
@@ -147,8 +148,9 @@ impl Entry {
     /// The keys among the words of a request, its name included.
     pub fn keys_of(&self, words: &[Bytes]) -> Vec<Bytes> {
         let counted = |at: usize| {
-            let count = words.get(at).and_then(|word| integer(word));
-            words.iter().skip(at + 1).take(count.unwrap_or(0).try_into().unwrap_or(0))
+            // A missing, malformed or negative count means no keys.
+            let count = words.get(at).and_then(|word| integer(word)).unwrap_or(0);
+            words.iter().skip(at + 1).take(usize::try_from(count).unwrap_or(0))
         };
         match self.keys {
             Keys::Range(0, ..) => Vec::new(),

@@ -7,7 +7,7 @@ use super::batch::{bytes_of_words, put_list, put_words, read_words};
 use super::elements::{self, Element};
 use super::reply_codec::{read_bytes, read_list};
 use crate::kv::living::FEW_HIDDEN;
-use crate::kv::{Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Typed};
+use crate::kv::{Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Store, Typed};
 use crate::machine::fields::{read_up_to, reader_after};
 use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
@@ -15,19 +15,20 @@ use crate::model::{ByteReader, Index, Malformed, PutBytes};
 const TYPED_SCAN: u8 = 16;
 const TYPED_PAGE: u8 = 41;
 
-/// One of these bytes comes before each record of a page and after the last one.
+/// The tags within a page. Each record begins with `LENGTH`, `VALUE` or `COLLECTION`. The page ends with
+/// `CURSOR` if more keys follow, and otherwise with `LAST`.
 const LAST: u8 = 0;
 const LENGTH: u8 = 1;
 const VALUE: u8 = 2;
 const CURSOR: u8 = 3;
 const COLLECTION: u8 = 4;
 
-/// The most elements of a record, and their most bytes unless it has only one. So the records of a
-/// collection don't depend on where pages end.
+/// A large collection is split into records of at most so many elements and bytes; a single element may be
+/// longer. The limits are fixed, so the split doesn't depend on the size of the pages.
 const RECORD_ELEMENTS: usize = 1000;
 const RECORD_BYTES: usize = 64 << 10;
 
-/// Which elements of each collection a scan tells.
+/// Which elements of each collection a scan returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
     Nothing = 0,
@@ -45,7 +46,8 @@ pub struct TypedScan<'a> {
     pub resume: Resume,
 }
 
-/// Where a collection continues. If it has changed since, it begins again.
+/// The position within a collection at which the last page has ended. If the key has been modified since, the
+/// scan returns that collection from its beginning.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Resume {
     pub key: Vec<u8>,
@@ -120,8 +122,8 @@ impl<'a> TypedScan<'a> {
         }
     }
 
-    /// Appends the first page of the answer, which ends with the record that gives it `max_bytes`. Returns
-    /// the encoded query for the other pages, if there are any.
+    /// Appends the first page of the answer. Records are added until the page has at least `max_bytes`.
+    /// Returns the encoded query for the other pages, if there are any.
     pub fn put_page(
         mut self,
         state: &State,
@@ -133,21 +135,23 @@ impl<'a> TypedScan<'a> {
         let start = out.len();
         let max_bytes = scan.max_bytes.clamp(1, max_bytes) as usize;
         let mut previous_key = scan.to;
-        let mut hidden = 0;
+        let mut expired_keys = 0;
+        let store = state.living().store;
         for (key, item) in state.living().scanned(&scan) {
-            // The next page would begin with this key. A backward scan names the end of its range, which is excluded.
+            // If the page ends here, the next one must begin with this key. The cursor of a backward scan is
+            // an exclusive upper bound, so there it is the key that was visited before this one.
             let cursor = if scan.backward { previous_key } else { key };
             // A key without an item has expired. Passing many of those would take too long for one page.
             let item = match item {
                 Some(item) => item,
-                None if hidden == FEW_HIDDEN => return self.end_page(cursor, out),
+                None if expired_keys == FEW_HIDDEN => return self.end_page(cursor, out),
                 None => {
                     previous_key = key;
-                    hidden += 1;
+                    expired_keys += 1;
                     continue;
                 }
             };
-            let map = collection_of(state, key, item);
+            let map = collection_of(store, key, item);
             let is_resumed = self.resume.key == key && self.resume.mod_index == item.mod_index;
             if !is_resumed {
                 self.resume.offset = 0;
@@ -159,8 +163,9 @@ impl<'a> TypedScan<'a> {
                         Resume { key: key.into(), mod_index: item.mod_index, ..self.resume };
                     return self.end_page(cursor, out);
                 }
-                self.resume.offset = self.put_record(key, item, map, out);
-                if self.resume.offset == 0 {
+                let next_offset = self.put_record(key, item, map, out);
+                self.resume.offset = next_offset.unwrap_or(0);
+                if next_offset.is_none() {
                     break;
                 }
             }
@@ -179,23 +184,23 @@ impl<'a> TypedScan<'a> {
         (rest.scan.limit > 0).then(|| rest.encode())
     }
 
-    /// Appends a record, and returns the offset of the key's next one; 0 if none follows.
+    /// Appends a record, and returns the offset of the key's next record, if one follows.
     fn put_record(
         &self,
         key: &[u8],
         item: Item<'_>,
         map: Option<Map<'_>>,
         out: &mut BytesMut,
-    ) -> u64 {
-        let string = if self.scan.keys_only { LENGTH } else { VALUE };
-        out.put_u8(if map.is_some() { COLLECTION } else { string });
+    ) -> Option<u64> {
+        let string_tag = if self.scan.keys_only { LENGTH } else { VALUE };
+        out.put_u8(if map.is_some() { COLLECTION } else { string_tag });
         out.put_long_bytes(key);
         out.put_u64_le(item.version);
         out.put_u64_le(item.mod_index.0);
         let Some(map) = map else {
             out.put_u32_le(item.value.len() as u32);
             out.put_slice(if self.scan.keys_only { &[] } else { item.value });
-            return 0;
+            return None;
         };
         let offset = self.resume.offset;
         let (included, has_more) = match self.detail {
@@ -209,17 +214,17 @@ impl<'a> TypedScan<'a> {
         out.put_u64_le(offset);
         out.put_bool(has_more);
         put_list(&included, out, |words, out| put_words(words, out));
-        if has_more { offset + included.len() as u64 } else { 0 }
+        if has_more { Some(offset + included.len() as u64) } else { None }
     }
 }
 
 /// The map of a key, if it holds a collection.
-fn collection_of<'a>(state: &'a State, key: &[u8], item: Item<'_>) -> Option<Map<'a>> {
+fn collection_of<'a>(store: &'a Store, key: &[u8], item: Item<'_>) -> Option<Map<'a>> {
     // A plain scan shows a collection as an empty value, so other keys need no second look-up.
     if !item.value.is_empty() {
         return None;
     }
-    match state.0.machine.typed(key)? {
+    match store.typed(key)? {
         (Typed::Map(map), _) => Some(map),
         (Typed::String(_), _) => None,
     }
@@ -231,7 +236,9 @@ fn one_record(elements: impl Iterator<Item = Element>) -> (Vec<Element>, bool) {
     let mut bytes = 0;
     for element in elements {
         bytes += bytes_of_words(&element);
-        if included.len() == RECORD_ELEMENTS || bytes > RECORD_BYTES && !included.is_empty() {
+        // The first element is included however long it is, or the scan would never get past it.
+        let is_too_long = bytes > RECORD_BYTES && !included.is_empty();
+        if included.len() == RECORD_ELEMENTS || is_too_long {
             return (included, true);
         }
         included.push(element);

@@ -8,7 +8,7 @@ use super::Reply;
 /// How many databases `SELECT` offers, as Redis does.
 pub const DATABASES: u8 = 16;
 
-/// The first byte of the keys of all databases but the first one. It occurs in no text.
+/// The first byte of the keys of all databases but the first one. It never occurs in UTF-8.
 const DATABASE_MARK: u8 = 0xff;
 
 /// What is wrong with a request.
@@ -45,7 +45,7 @@ pub enum Mistake {
 }
 
 impl Mistake {
-    /// Whether Redis would accept the request.
+    /// Whether the request only breaks a limit of this cluster, and Redis would accept it.
     pub const fn is_limit(&self) -> bool {
         matches!(self, Mistake::Key | Mistake::MarkedKey)
     }
@@ -90,7 +90,8 @@ impl Database {
         }
     }
 
-    /// The end, excluded, of its keys in the cluster; empty if there is none.
+    /// The exclusive upper bound of its keys in the cluster. Only database 0 needs one, since it has no
+    /// prefix. For the others this is empty.
     pub fn end(self) -> Vec<u8> {
         match self.0 {
             0 => vec![DATABASE_MARK],
@@ -98,12 +99,12 @@ impl Database {
         }
     }
 
-    /// A key of the cluster that belongs to this database, as clients name it.
+    /// Strips this database's prefix from a key of the cluster, which gives the name that clients use.
     pub fn name(self, key: &[u8]) -> &[u8] {
         &key[self.prefix().len()..]
     }
 
-    /// The key in the cluster.
+    /// Checks a client's name for a key, and adds this database's prefix, which gives the key in the cluster.
     pub fn key(self, word: &Bytes) -> Result<Bytes, Mistake> {
         let fits = |length: usize| (1..=MAX_KEY_BYTES as usize).contains(&length);
         if self.0 == 0 {
@@ -199,11 +200,12 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     const MAX_DIGITS: usize = i64::MAX.ilog10() as usize + 1;
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let is_canonical = match digits {
+        // "0" is a number, but "-0" isn't.
         [b'0'] => digits.len() == text.len(),
         [first, ..] => (b'1'..=b'9').contains(first),
         [] => false,
     };
-    // A long value isn't even read.
+    // Checking the length first avoids scanning a long value.
     if !is_canonical || digits.len() > MAX_DIGITS {
         return None;
     }

@@ -236,7 +236,7 @@ fn getex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let reply = keyspace.bulk(value)?;
     // Redis checks the time only if the key exists.
     if let Some(expiry) = expiry_option.read("getex")? {
-        keyspace.set_left(&key, expiry.left(keyspace.batch.wall))?;
+        keyspace.set_time_to_live(&key, expiry.left(keyspace.batch.wall))?;
     }
     Ok(reply)
 }

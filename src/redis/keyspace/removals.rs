@@ -22,27 +22,30 @@ pub(in crate::redis) struct Removals {
 }
 
 impl Removals {
-    /// Notes one that takes so many bytes of the log.
+    /// Notes a removal that takes so many bytes of the log.
     pub(super) const fn add(&mut self, bytes: usize) {
         self.count += 1;
         self.bytes += bytes;
     }
 
-    /// Whether a log that contains them may still fit into an entry.
+    /// Whether the log may still fit into an entry once the removals are merged. Their own bytes don't count
+    /// toward the entry yet, and have a separate bound.
     pub(super) const fn may_fit(&self, log: &EffectLog) -> bool {
         self.bytes <= MAX_REMOVAL_BYTES && log.len() - self.bytes <= MAX_EFFECT_BYTES
     }
 }
 
-/// The fields from `first` to `last`, which so many effects have removed.
+/// A range of removed fields, from `first` to `last` inclusive.
 struct Gap<'a> {
     first: &'a [u8],
     last: &'a [u8],
+    /// How many effects were merged into this range.
     effects: usize,
 }
 
 impl Keyspace<'_> {
-    /// Counts the removals of a call that has ended. Its effects begin at `mark`.
+    /// Charges the removals of a finished call to the budget, after merging them if they don't fit. The
+    /// call's effects begin at the position `mark` of the log.
     pub(in crate::redis) fn count_removals(&mut self, mark: usize) -> Result<(), Halt> {
         let mut changes = mem::take(&mut self.removals).count;
         let Target::Write(store, log, _) = &mut self.target else { return Ok(()) };
@@ -56,10 +59,11 @@ impl Keyspace<'_> {
     }
 }
 
-/// Rewrites the effects after `mark`, which have led to `store`. Returns how many changes the removals are now.
+/// Merges adjacent removals among the effects after `mark`, and returns how many changes the removals cost
+/// then. `store` is the state after all these effects.
 fn merge_removals(log: &mut EffectLog, mark: usize, store: &Store) -> usize {
     let original = log.clone();
-    let order_matters = keys_in_order(&original, mark);
+    let order_matters = keys_whose_order_matters(&original, mark);
     let mut removed: BTreeMap<&[u8], Vec<Gap<'_>>> = BTreeMap::new();
     let mut changes = 0;
     // The effects of the call are written again: first those that stay as they are, then the merged removals.
@@ -76,11 +80,11 @@ fn merge_removals(log: &mut EffectLog, mark: usize, store: &Store) -> usize {
         }
     }
     for (key, mut gaps) in removed {
-        let rest = match store.typed(key) {
+        let remaining_fields = match store.typed(key) {
             Some((Typed::Map(map), _)) => Some(map),
             _ => None,
         };
-        merge_gaps(&mut gaps, rest);
+        merge_gaps(&mut gaps, remaining_fields);
         for Gap { first, last, effects } in gaps {
             changes += 1 + effects / RANGE_FIELDS_PER_CHANGE;
             log.push(key, Effect::RemoveFields { first, last });
@@ -89,8 +93,10 @@ fn merge_removals(log: &mut EffectLog, mark: usize, store: &Store) -> usize {
     changes
 }
 
-/// The keys whose effects must stay in order. The others only lose fields or are deleted, and nothing copies them.
-fn keys_in_order(log: &EffectLog, mark: usize) -> BTreeSet<&[u8]> {
+/// The keys whose removals must not be moved to the end of the call. If a call removes a field and then sets
+/// it again, a moved removal would delete the new value. Moving is safe for a key that only loses fields or
+/// is deleted, and isn't copied.
+fn keys_whose_order_matters(log: &EffectLog, mark: usize) -> BTreeSet<&[u8]> {
     let mut keys = BTreeSet::new();
     for (key, effect) in log.since(mark) {
         match effect {
@@ -102,12 +108,14 @@ fn keys_in_order(log: &EffectLog, mark: usize) -> BTreeSet<&[u8]> {
     keys
 }
 
-/// Joins the gaps that no field of the `rest` of their map separates.
-fn merge_gaps(gaps: &mut Vec<Gap<'_>>, rest: Option<Map<'_>>) {
+/// Joins two gaps if no remaining field lies between them. `None` means that the whole key is gone.
+fn merge_gaps(gaps: &mut Vec<Gap<'_>>, remaining_fields: Option<Map<'_>>) {
     gaps.sort_unstable_by_key(|gap| gap.first);
     // If the closure returns true, `next` is dropped, so `gap` takes its fields over.
     gaps.dedup_by(|next, gap| {
-        let is_adjacent = rest.is_none_or(|map| map.rank(gap.first) == map.rank(next.first));
+        // The rank of a name is the number of remaining fields before it.
+        let is_adjacent =
+            remaining_fields.is_none_or(|map| map.rank(gap.first) == map.rank(next.first));
         if is_adjacent {
             gap.last = gap.last.max(next.last);
             gap.effects += next.effects;

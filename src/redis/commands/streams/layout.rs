@@ -193,31 +193,64 @@ mod tests {
     use crate::kv::Typed;
     use crate::redis::Local;
 
+    /// The name and the value of a field.
+    type Field = (Vec<u8>, Vec<u8>);
+
+    /// Joins the parts of a name, and those of a value.
+    fn field(name: &[&[u8]], value: &[&[u8]]) -> Field {
+        (name.concat(), value.concat())
+    }
+
+    fn run(local: &mut Local, command: &str) {
+        local.call(&command.split(' ').collect::<Vec<_>>());
+    }
+
+    fn stored_fields(local: &Local, key: &[u8]) -> Vec<Field> {
+        let store = local.machine.living().store;
+        let Some((Typed::Map(map), _)) = store.typed(key) else { panic!("no map") };
+        map.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect()
+    }
+
+    /// The expected bytes are spelled out, not made by the codec, so that a change of the format fails here.
     #[test]
     fn the_layout_is_as_documented() {
         let mut local = Local::new(Box::new(()));
         local.wall = 300;
-        let mut fields_after = |lines: &str| -> Vec<_> {
-            for line in lines.split("; ") {
-                local.call(&line.split(' ').collect::<Vec<_>>());
-            }
-            let Some((Typed::Map(map), _)) = local.machine.0.machine.typed(b"s") else {
-                panic!("no map")
-            };
-            map.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect()
-        };
-        let id = b"\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02";
-        let expected: [(&[&[u8]], &[u8]); 6] = [
-            (&[b"\0", id], b"\x01f\x02vv"),
-            (&[b"\x01"], b"\xc8\x01\0\xc8\x01\0\x02"),
-            (&[b"\x02g"], b"\x01\x02\0"),
-            (&[b"\x03\x01gc"], b"\xac\x02\xad\x02"),
-            (&[b"\x04\x01g", id], b"\xac\x02\x01c"),
-            (&[b"\x05\x01g\x01c", id], b""),
-        ];
-        let expected = expected.map(|(field, value)| (field.concat(), value.to_vec()));
-        fields_after("XADD s 1-2 f vv; XADD s 200-0 a b; XDEL s 200; XGROUP CREATE s g 0");
-        assert_eq!(fields_after("XREADGROUP GROUP g c STREAMS s >"), expected);
-        assert_eq!(fields_after("XGROUP DESTROY s g"), expected[..2]);
+        run(&mut local, "XADD s 1-2 f vv");
+        run(&mut local, "XADD s 200-0 a b");
+        run(&mut local, "XDEL s 200");
+        run(&mut local, "XGROUP CREATE s g 0");
+        run(&mut local, "XREADGROUP GROUP g c STREAMS s >");
+
+        // In the name of a field, an id is two big-endian numbers of 8 bytes.
+        let id_1_2_in_name: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2];
+        // In a value, numbers are LEB128: 200 is 0xc8 0x01, and 300 is 0xac 0x02.
+        let id_1_2: &[u8] = &[1, 2];
+        let id_200_0: &[u8] = &[0xc8, 0x01, 0];
+        let time_300: &[u8] = &[0xac, 0x02];
+        // An optional number is stored plus 1, and 0 stands for none.
+        let optional_time_300: &[u8] = &[0xad, 0x02];
+        let unknown_entries_read: &[u8] = &[0];
+        let two_entries_added: &[u8] = &[2];
+        let one_delivery: &[u8] = &[1];
+        // Counted bytes follow their length.
+        let counted_f: &[u8] = &[1, b'f'];
+        let counted_vv: &[u8] = &[2, b'v', b'v'];
+        let counted_g: &[u8] = &[1, b'g'];
+        let counted_c: &[u8] = &[1, b'c'];
+
+        // One field for each row of the table at the top of this file. Each name begins with its tag.
+        let entry = field(&[&[0], id_1_2_in_name], &[counted_f, counted_vv]);
+        let head = field(&[&[1]], &[id_200_0, id_200_0, two_entries_added]);
+        let group = field(&[&[2], b"g"], &[id_1_2, unknown_entries_read]);
+        let consumer = field(&[&[3], counted_g, b"c"], &[time_300, optional_time_300]);
+        let pending = field(&[&[4], counted_g, id_1_2_in_name], &[time_300, one_delivery, b"c"]);
+        let pending_by_consumer = field(&[&[5], counted_g, counted_c, id_1_2_in_name], &[]);
+        let expected = [entry, head, group, consumer, pending, pending_by_consumer];
+        assert_eq!(stored_fields(&local, b"s"), expected);
+
+        // Only the entry and the head outlast the group.
+        run(&mut local, "XGROUP DESTROY s g");
+        assert_eq!(stored_fields(&local, b"s"), expected[..2]);
     }
 }
