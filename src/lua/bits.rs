@@ -2,18 +2,18 @@
 
 use mlua::{Lua, Result, Table, Variadic};
 
-type OfOne = fn(u32) -> u32;
-type OfTwo = fn(u32, u32) -> u32;
+type Unary = fn(u32) -> u32;
+type Binary = fn(u32, u32) -> u32;
 
 pub(super) fn library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
-    let single: [(&str, OfOne); 3] =
+    let single: [(&str, Unary); 3] =
         [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", u32::swap_bytes)];
     for (name, operation) in single {
         let function = lua.create_function(move |_, number| Ok(signed(operation(bits(number)))))?;
         library.set(name, function)?;
     }
-    let folded: [(&str, OfTwo); 3] =
+    let folded: [(&str, Binary); 3] =
         [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
     for (name, operation) in folded {
         let function = lua.create_function(move |_, (first, more): (f64, Variadic<f64>)| {
@@ -22,7 +22,7 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
         library.set(name, function)?;
     }
     // Only the lowest five bits of the distance count.
-    let shifts: [(&str, OfTwo); 5] = [
+    let shifts: [(&str, Binary); 5] = [
         ("lshift", u32::wrapping_shl),
         ("rshift", u32::wrapping_shr),
         ("arshift", |bits, by| bits.cast_signed().wrapping_shr(by).cast_unsigned()),
@@ -39,7 +39,7 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
     Ok(library)
 }
 
-/// The lowest digits of a number, in upper case if their count is negative.
+/// `bit.tohex`: the lowest `count` hexadecimal digits of a number. A negative count asks for upper case.
 fn hexadecimal(_: &Lua, (number, count): (f64, Option<f64>)) -> Result<String> {
     const ALL_DIGITS: usize = 8;
     let count = count.map_or(ALL_DIGITS as i32, |count| bits(count).cast_signed());

@@ -5,7 +5,7 @@ use mlua::{Error, Lua, MultiValue, Result, Value};
 use super::errors::Coded;
 use super::limits::Limit;
 use super::link::{CALL, REPLY, read_reply};
-use super::memory::convert;
+use super::memory::without_limit_if_safe;
 use super::state::State;
 use super::values::{Room, number, to_lua};
 use crate::model::PutBytes;
@@ -25,7 +25,7 @@ impl Answer {
     }
 
     fn to_lua(&self, lua: &Lua, state: &State) -> Result<Value> {
-        convert(lua, self.bytes, || to_lua(lua, &self.reply, state.version.get()))
+        without_limit_if_safe(lua, self.bytes, || to_lua(lua, &self.reply, state.version.get()))
     }
 }
 
@@ -47,8 +47,8 @@ pub(super) fn try_call(lua: &Lua, state: &State, values: MultiValue) -> Result<V
 
 /// Sends a command to the node, and waits for the answer.
 fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<Answer> {
-    if let Some(limit) = state.end.get() {
-        return Err(state.end(lua, limit));
+    if let Some(limit) = state.aborted_by.get() {
+        return Err(state.abort(lua, limit));
     }
     if values.is_empty() {
         return Ok(Answer::error("Please specify at least one argument for this redis lib call"));
@@ -64,14 +64,18 @@ fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<Answer> {
         return Ok(Answer { reply, bytes: message.len() });
     }
     // The node has sent `HALT`, or is gone.
-    Err(state.end(lua, Limit::Command))
+    Err(state.abort(lua, Limit::Command))
 }
 
 /// Writes strings and numbers as words.
 fn put_command(values: &MultiValue, out: &mut Vec<u8>) -> std::result::Result<(), Limit> {
     let mut room = Room::new();
     out.extend((values.len() as u32).to_le_bytes());
-    let mut put = |word: &[u8]| room.take(word.len()).map(|()| out.put_long_bytes(word));
+    let mut put = |word: &[u8]| -> std::result::Result<(), Limit> {
+        room.take(word.len())?;
+        out.put_long_bytes(word);
+        Ok(())
+    };
     values.iter().try_for_each(|value| match value {
         Value::String(string) => put(&string.as_bytes()),
         other => put(digits(number(other).unwrap_or_default()).as_bytes()),

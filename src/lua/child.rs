@@ -14,7 +14,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::limits::{MAX_PROCESS_BYTES, STACK_BYTES};
 use super::link::{HALT, Job, Pipes, READY, REPLY, UNKNOWN};
-use super::machine::Machine;
+use super::machine::{Machine, Outcome};
 use super::sandbox;
 use super::state::State;
 
@@ -24,7 +24,8 @@ pub(super) const NAME: &str = "raft-lua";
 /// The only argument of the child.
 pub(super) const ARGUMENT: &str = "--run-scripts-of-parent";
 
-/// Whether this program knows that argument. Another one might do anything if it were started again.
+/// Whether this program calls [`serve_if_child`], and so understands [`ARGUMENT`]. If it doesn't, starting it
+/// again as a child would run its ordinary `main`.
 pub(super) static CAN_BE_CHILD: AtomicBool = AtomicBool::new(false);
 
 /// The first thing that `main` does. If this process is a node's interpreter, it serves the node, and
@@ -39,22 +40,25 @@ pub fn serve_if_child() -> Option<ExitCode> {
 }
 
 fn serve_parent() -> io::Result<()> {
-    // The copies have none of the buffers of the standard streams. A confined process couldn't make them.
+    // Duplicate the descriptors, to bypass the buffering of Rust's standard streams. This must come first,
+    // because a confined process can't create descriptors.
     let input = io::stdin().as_fd().try_clone_to_owned()?;
     let output = io::stdout().as_fd().try_clone_to_owned()?;
     confine()?;
-    serve(Pipes(input.into(), output.into()))
+    serve(Pipes { input: input.into(), output: output.into() })
 }
 
 fn confine() -> io::Result<()> {
-    // A loop in C wouldn't notice that the pipes have closed.
+    // Die with the node. A script that is stuck in a C function wouldn't notice that the pipes have closed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    // systemd signals all processes of a service, and a node that stops still needs its scripts.
+    // Ignore these signals. systemd sends them to all processes of a service, and a node that is shutting
+    // down still runs scripts.
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::default())?;
     }
-    // Scripts run without these two as well. If the host lacks memory, this process should go first.
+    // The next two settings are optional, so their errors are ignored.
     let _ = std::fs::write("/proc/self/comm", NAME);
+    // This is the highest score: if the host runs out of memory, Linux kills this process before the node.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let limits = [
         (Resource::Data, MAX_PROCESS_BYTES),
@@ -74,23 +78,23 @@ fn confine() -> io::Result<()> {
 /// Runs scripts until a pipe fails.
 pub(super) fn serve(pipes: Pipes) -> io::Result<()> {
     let state = Rc::new(State::new(pipes));
-    let mut machine = Machine::new(&state).map_err(broken)?;
+    let mut machine = Machine::new(&state).map_err(to_io_error)?;
     state.link.borrow_mut().send(READY, |_| {});
     loop {
         // Between two scripts, the node sends only `RUN`.
         let (_, message) = state.link.borrow_mut().receive(usize::MAX)?;
-        let ran = Job::read(&message, |job| machine.run(job)).map_err(io::Error::other)?;
-        match ran {
-            Ok(None) => state.link.borrow_mut().send(UNKNOWN, |_| {}),
-            Ok(Some(reply)) => state.link.borrow_mut().send(REPLY, |out| reply.write(out)),
-            Err(error) => state.link.borrow_mut().send(HALT, |out| error.write(out)),
+        let outcome = Job::read(&message, |job| machine.run(job)).map_err(io::Error::other)?;
+        match outcome {
+            Outcome::NeedsText => state.link.borrow_mut().send(UNKNOWN, |_| {}),
+            Outcome::Finished(reply) => state.link.borrow_mut().send(REPLY, |out| reply.write(out)),
+            Outcome::Aborted(error) => state.link.borrow_mut().send(HALT, |out| error.write(out)),
         }
-        if !machine.has_room() {
-            machine = Machine::new(&state).map_err(broken)?;
+        if machine.holds_too_much_memory() {
+            machine = Machine::new(&state).map_err(to_io_error)?;
         }
     }
 }
 
-fn broken(error: mlua::Error) -> io::Error {
+fn to_io_error(error: mlua::Error) -> io::Error {
     io::Error::other(error.to_string())
 }

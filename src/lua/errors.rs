@@ -1,11 +1,13 @@
-//! Errors of scripts, as the script that catches them and the client see them.
+//! Converts the errors of Lua: for a script that catches one, and for the client if the script doesn't.
 
 use mlua::{Error, Lua, Result, Value};
 
 use super::limits::{Limit, MAX_MEMORY};
+use super::state::Failure;
 use crate::redis::{Reply, quoted};
 
-/// The name of `prelude.lua` in errors. They belong to the line of the script that has called it.
+/// The name of `prelude.lua` in Lua's errors. Users don't know that file, so such a location is removed, or
+/// replaced with the line of the script that has called the prelude.
 pub(super) const PRELUDE: &str = "prelude";
 
 /// The name of every script in errors.
@@ -24,7 +26,7 @@ pub(super) fn coded(text: &str) -> Error {
     Error::external(Coded(format!("ERR {text}")))
 }
 
-/// What an error says, without the functions that it came through.
+/// The message of an error, without its stack trace.
 pub(super) fn reason(error: &Error) -> String {
     match error {
         Error::CallbackError { cause, .. } => reason(cause),
@@ -44,10 +46,10 @@ pub(super) fn reason(error: &Error) -> String {
 }
 
 /// The limit that has caused an error, if one has.
-pub(super) fn limit(lua: &Lua, problem: &Value) -> Option<Limit> {
+pub(super) fn limit_of_value(lua: &Lua, problem: &Value) -> Option<Limit> {
     match problem {
         Value::Error(error) => limit_of_error(lua, error),
-        Value::String(text) => limit_of_text(lua, &beginning(&text.as_bytes())),
+        Value::String(text) => limit_of_text(lua, &truncated(&text.as_bytes())),
         _ => None,
     }
 }
@@ -65,7 +67,8 @@ pub(super) fn limit_of_error(lua: &Lua, error: &Error) -> Option<Limit> {
     }
 }
 
-/// Only its text tells that an error of Lua is a lack of memory. Those of scripts begin with their line.
+/// Recognises a lack of memory by the error's text, since Lua passes nothing else to a handler. A script's
+/// own `error("not enough memory")` doesn't match, because Lua prefixes it with its line.
 fn limit_of_text(lua: &Lua, text: &str) -> Option<Limit> {
     /// Parts of Lua's errors about a stack that can't grow.
     const FULL_STACK: [&str; 3] = ["too many results to", "too many arguments to", "overflow ("];
@@ -73,24 +76,26 @@ fn limit_of_text(lua: &Lua, text: &str) -> Option<Limit> {
     (text == "not enough memory" || lacks_stack).then_some(Limit::Memory)
 }
 
-/// Whether memory may be the reason why a stack can't grow, which doubles it.
+/// Whether the memory limit may be why a stack couldn't grow. A stack grows by doubling, so that can happen
+/// once half of the memory is in use.
 fn may_lack_stack(lua: &Lua) -> bool {
     lua.used_memory() > MAX_MEMORY / 2
 }
 
-/// What an error in `prelude.lua` says after its line.
-fn after_line(text: &[u8]) -> Option<&[u8]> {
+/// Turns `prelude:12: message` into `message`; `None` if the text doesn't begin with such a location.
+fn strip_prelude_location(text: &[u8]) -> Option<&[u8]> {
     let rest = text.strip_prefix(PRELUDE.as_bytes())?.strip_prefix(b":")?;
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     rest[digits..].strip_prefix(b": ")
 }
 
-/// An error as a script sees it that catches it: a text, or with a code, a table with the field `err`.
+/// The value that a script gets when it catches an error. A [`Coded`] error becomes a table with the field
+/// `err`, and any other error from Rust a string.
 pub(super) fn caught(lua: &Lua, problem: Value) -> Result<Value> {
     let error = match problem {
         Value::Error(error) => error,
         Value::String(text) => {
-            let text = match after_line(&text.as_bytes()) {
+            let text = match strip_prelude_location(&text.as_bytes()) {
                 Some(rest) => lua.create_string(rest)?,
                 None => text,
             };
@@ -107,30 +112,30 @@ pub(super) fn caught(lua: &Lua, problem: Value) -> Result<Value> {
     Ok(Value::Table(table))
 }
 
-/// An error that ends the script, as its client sees it, and the line. Lua asks for it where the error
-/// occurs. It needs no memory of Lua, since there may be none.
-pub(super) fn fatal(lua: &Lua, problem: &Value) -> (String, Option<String>) {
+/// Describes an uncaught error for the client. Lua calls this before it unwinds the stack, so the script's
+/// line can still be found. It allocates nothing in Lua, whose memory may be exhausted.
+pub(super) fn fatal(lua: &Lua, problem: &Value) -> Failure {
     let place = place(lua);
     // Lua's own errors begin with the line, so the others get it, too.
     let line = match &place {
         Some(place) => format!("{}: ", place.trim_start_matches('@')),
-        // A tail call leaves none.
+        // After a tail call, the script has no frame on the stack.
         None => String::new(),
     };
     let text = match problem {
         Value::Error(error) if error.downcast_ref::<Coded>().is_some() => reason(error),
         Value::Error(error) => format!("ERR {line}{}", reason(error)),
         Value::Table(table) => match table.raw_get("err") {
-            Ok(Value::String(text)) => beginning(&text.as_bytes()),
+            Ok(Value::String(text)) => truncated(&text.as_bytes()),
             _ => "ERR the error is a table without the field 'err'".to_owned(),
         },
-        Value::String(text) => match after_line(&text.as_bytes()) {
-            Some(rest) => format!("ERR {line}{}", beginning(rest)),
-            None => format!("ERR {}", beginning(&text.as_bytes())),
+        Value::String(text) => match strip_prelude_location(&text.as_bytes()) {
+            Some(rest) => format!("ERR {line}{}", truncated(rest)),
+            None => format!("ERR {}", truncated(&text.as_bytes())),
         },
         other => format!("ERR {}", other.to_string().unwrap_or_default()),
     };
-    (text, place)
+    Failure { text, place }
 }
 
 /// The reply of a script that an error has ended at this place.
@@ -139,13 +144,13 @@ pub(super) fn failed_at(text: &str, digest: &[u8], place: &str) -> Reply {
 }
 
 /// As much of an error as a client gets.
-fn beginning(text: &[u8]) -> String {
+fn truncated(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(MAX_ERROR_BYTES)]).into_owned()
 }
 
-/// The line of the script that is carried out.
+/// The innermost running line outside the prelude, as `source:line`.
 fn place(lua: &Lua) -> Option<String> {
-    // To find a level takes as long as it is deep.
+    // Lua walks the stack from its top for each level, so an unbounded search would take quadratic time.
     const MAX_LEVELS: usize = 200;
     (1..MAX_LEVELS)
         .map_while(|level| {

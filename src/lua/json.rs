@@ -12,7 +12,7 @@ use mlua::{Error, Function, Lua, LuaString, Result, Table, Value};
 pub(super) use self::settings::Settings;
 use self::settings::Switch;
 use super::limits::{Limit, MAX_JSON_NESTING, MAX_TEXT_BYTES};
-use super::memory::convert;
+use super::memory::without_limit_if_safe;
 
 /// The field of a metatable that makes an empty table an array.
 const ARRAY_MARK: &str = "__is_cjson_array";
@@ -21,50 +21,52 @@ const BACKSPACE: u8 = 0x08;
 const FORM_FEED: u8 = 0x0c;
 const DELETE: u8 = 0x7f;
 
-/// What all copies of the library use.
+/// What all instances of the library share. `cjson.new` makes further ones, each with its own settings.
 struct Shared {
     /// Lua's `string.format`.
     format: Function,
-    /// Lua's `getmetatable`. That of `mlua` panics without memory.
+    /// Lua's `getmetatable`. `Table::metatable` of `mlua` would panic if Lua's memory is full.
     metatable: Function,
 }
 
 pub(super) fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> Result<Table> {
     let format = lua.globals().get::<Table>("string")?.get("format")?;
     let metatable = lua.globals().get("getmetatable")?;
-    copy(lua, &Rc::new(Shared { format, metatable }), settings)
+    new_instance(lua, &Rc::new(Shared { format, metatable }), settings)
 }
 
-/// A copy of the library with these settings.
-fn copy(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -> Result<Table> {
+/// An instance of the library with these settings.
+fn new_instance(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -> Result<Table> {
     let library = lua.create_table()?;
-    // Each function of Lua owns its references.
-    let own = Rc::clone(shared);
-    let chosen = Rc::clone(settings);
+    // Each closure outlives this function, so it gets its own clones of the `Rc`s.
+    let own_shared = Rc::clone(shared);
+    let own_settings = Rc::clone(settings);
     let encode = move |lua: &Lua, value| {
-        let mut writer = Writer { lua, shared: &own, settings: chosen.get(), text: Vec::new() };
+        let mut writer =
+            Writer { lua, shared: &own_shared, settings: own_settings.get(), text: Vec::new() };
         writer.value(&value, 0)?;
         lua.create_string(&writer.text)
     };
     library.set("encode", lua.create_function(encode)?)?;
-    let chosen = Rc::clone(settings);
+    let own_settings = Rc::clone(settings);
     let decode = move |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
-        let settings = chosen.get();
+        let settings = own_settings.get();
         let array_mark = match settings.marks_arrays {
             Switch::On => Some(lua.create_table_from([(ARRAY_MARK, true)])?),
             _ => None,
         };
         let mut reader = Reader { lua, settings, array_mark, text: &text, at: 0 };
-        let value = convert(lua, text.len(), || reader.value(0))?;
-        match reader.next() {
+        let value = without_limit_if_safe(lua, text.len(), || reader.value(0))?;
+        match reader.peek() {
             None => Ok(value),
             Some(_) => Err(reader.expected("the end")),
         }
     };
     library.set("decode", lua.create_function(decode)?)?;
-    let own = Rc::clone(shared);
-    library.set("new", lua.create_function(move |lua, ()| copy(lua, &own, &Rc::default()))?)?;
+    let own_shared = Rc::clone(shared);
+    let new = lua.create_function(move |lua, ()| new_instance(lua, &own_shared, &Rc::default()))?;
+    library.set("new", new)?;
     settings::add_to(&library, lua, settings)?;
     library.set("null", Value::NULL)?;
     library.set("_NAME", "cjson")?;
@@ -108,14 +110,14 @@ impl Writer<'_> {
         }
         match self.array_length(table)? {
             // An empty table is an object, unless it was decoded from an array.
-            Some(length) if length > 0 || self.is_marked(table)? => {
+            Some(length) if length > 0 || self.has_array_mark(table)? => {
                 self.array(table, length, nesting)
             }
             _ => self.object(table, nesting),
         }
     }
 
-    fn is_marked(&self, table: &Table) -> Result<bool> {
+    fn has_array_mark(&self, table: &Table) -> Result<bool> {
         match self.shared.metatable.call(table)? {
             Value::Table(metatable) => metatable.raw_get(ARRAY_MARK),
             _ => Ok(false),
@@ -156,6 +158,7 @@ impl Writer<'_> {
             return Ok(());
         }
         let digits = match self.settings.precision {
+            // Lua's own conversion has this precision, and saves the call of `string.format`.
             settings::MAX_PRECISION => self.lua.coerce_string(value.clone())?,
             precision => self.shared.format.call((format!("%.{precision}g"), value))?,
         };
@@ -241,8 +244,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The next character that isn't a space.
-    fn next(&mut self) -> Option<u8> {
+    /// Skips white space, and returns the next character without consuming it.
+    fn peek(&mut self) -> Option<u8> {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.text.get(self.at) {
             self.at += 1;
         }
@@ -251,7 +254,7 @@ impl Reader<'_> {
 
     /// Reads the next character that isn't a space, if it is this one.
     fn takes(&mut self, character: u8) -> bool {
-        let is_next = self.next() == Some(character);
+        let is_next = self.peek() == Some(character);
         self.at += usize::from(is_next);
         is_next
     }
@@ -263,7 +266,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self, nesting: usize) -> Result<Value> {
-        match self.next() {
+        match self.peek() {
             Some(b'{') => self.object(nesting + 1),
             Some(b'[') => self.array(nesting + 1),
             Some(b'"') => self.string().map(Value::String),
@@ -297,6 +300,7 @@ impl Reader<'_> {
             return Ok(value);
         }
         match rest.strip_prefix(b"-").unwrap_or(rest) {
+            // A leading zero, a hexadecimal number, a plus sign, `inf` or `nan`.
             [b'0', b'0'..=b'9' | b'x' | b'X', ..] | [b'+' | b'i' | b'I' | b'n' | b'N', ..] => {
                 self.invalid_number()
             }
@@ -359,7 +363,7 @@ impl Reader<'_> {
                 return Err(self.expected("comma or object end"));
             }
             is_first = false;
-            if self.next() != Some(b'"') {
+            if self.peek() != Some(b'"') {
                 return Err(self.expected("object key string"));
             }
             let name = self.string()?;
@@ -399,8 +403,9 @@ impl Reader<'_> {
             Some(b'b') => BACKSPACE,
             Some(b'f') => FORM_FEED,
             Some(b'u') => {
-                let letter = self.letter().ok_or_else(|| self.expected("unicode escape code"))?;
-                string.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                let character =
+                    self.unicode_escape().ok_or_else(|| self.expected("unicode escape code"))?;
+                string.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
                 return Ok(());
             }
             _ => return Err(self.expected("escape code")),
@@ -410,8 +415,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Reads `uXXXX`, or `uXXXX\uXXXX` for a letter beyond U+FFFF, which takes two code units of UTF-16.
-    fn letter(&mut self) -> Option<char> {
+    /// Reads `uXXXX`, or `uXXXX\uXXXX` for a character beyond U+FFFF, which takes two code units of UTF-16.
+    fn unicode_escape(&mut self) -> Option<char> {
         const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
         let (first, mut rest) = code_unit(&self.text[self.at..])?;
         let mut second = None;
@@ -420,9 +425,9 @@ impl Reader<'_> {
             second = Some(unit);
             rest = after;
         }
-        let letter = char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?;
+        let character = char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?;
         self.at = self.text.len() - rest.len();
-        Some(letter)
+        Some(character)
     }
 }
 

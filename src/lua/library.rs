@@ -5,7 +5,7 @@ use std::rc::Rc;
 use mlua::{Error, Lua, LuaString, Result, Table, Value, Variadic};
 use sha1_smol::Sha1;
 
-use super::errors::{PRELUDE, caught, coded, fatal, limit};
+use super::errors::{PRELUDE, caught, coded, fatal, limit_of_value};
 use super::limits::{Limit, MAX_LINE_BYTES, MAX_SCRIPT_BYTES, MAX_TEXT_BYTES};
 use super::link::LOG;
 use super::memory::UsesCoroutines;
@@ -36,32 +36,38 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
         Ok(())
     };
     native.set("randomseed", state.function(lua, seed)?)?;
-    native.set("clock", state.function(lua, |_, state, ()| Ok(state.clock().as_secs_f64()))?)?;
+    let clock =
+        state.function(lua, |_, state, ()| Ok(state.processor_time_of_call().as_secs_f64()))?;
+    native.set("clock", clock)?;
     Ok(native)
 }
 
-/// Every error passes `caught` or `fatal` before the script can go on. They end it if a limit is the cause.
+/// Adds the prelude's error handlers. It calls `caught` for each error that a script catches, and `fatal` for
+/// one that it doesn't. Both abort the script if a limit has caused the error, so `pcall` can't evade a limit.
 fn add_errors(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
-    let caught = |lua: &Lua, state: &State, problem: Value| {
-        let passed = state.end.get().or(limit(lua, &problem));
-        match passed {
-            Some(limit) => Err(state.end(lua, limit)),
+    let on_caught = |lua: &Lua, state: &State, problem: Value| {
+        let exceeded = state.aborted_by.get().or(limit_of_value(lua, &problem));
+        match exceeded {
+            Some(limit) => Err(state.abort(lua, limit)),
             None => caught(lua, problem),
         }
     };
-    native.set("caught", state.function(lua, caught)?)?;
-    let fatal = |lua: &Lua, state: &State, problem: Value| {
-        state.end.set(state.end.get().or(limit(lua, &problem)));
-        if state.end.get().is_none() {
+    native.set("caught", state.function(lua, on_caught)?)?;
+    let on_fatal = |lua: &Lua, state: &State, problem: Value| {
+        let exceeded = state.aborted_by.get().or(limit_of_value(lua, &problem));
+        state.aborted_by.set(exceeded);
+        if exceeded.is_none() {
             state.failure.replace(Some(fatal(lua, &problem)));
         }
         Ok(())
     };
-    native.set("fatal", state.function(lua, fatal)?)?;
-    native.set("has_ended", state.function(lua, |_, state, ()| Ok(state.end.get().is_some()))?)
+    native.set("fatal", state.function(lua, on_fatal)?)?;
+    let is_aborted = state.function(lua, |_, state, ()| Ok(state.aborted_by.get().is_some()))?;
+    native.set("has_ended", is_aborted)
 }
 
-/// The limits that the prelude checks: each is a number of bytes, and a function that fails.
+/// Adds the limits that the prelude checks itself. `max_NAME` is the number of bytes, and `refuse_NAME` a
+/// function that raises the limit's error.
 fn add_limits(native: &Table, lua: &Lua) -> Result<()> {
     let limits =
         [("text", MAX_TEXT_BYTES, Limit::Text), ("script", MAX_SCRIPT_BYTES, Limit::Script)];
@@ -122,7 +128,7 @@ fn random(_: &Lua, state: &State, limits: (Option<f64>, Option<f64>)) -> Result<
 /// The levels of `redis.log`, in the order of their numbers.
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
 
-/// `redis.log`. Whatever the level, the text is only for people who look for a mistake in a script.
+/// `redis.log`. The node logs every line at its debug level, whatever level the script names.
 fn log(lua: &Lua, state: &State, (level, texts): (Value, Variadic<Value>)) -> Result<()> {
     if texts.is_empty() {
         return Err(coded("redis.log() requires two arguments or more."));
@@ -143,5 +149,5 @@ fn log(lua: &Lua, state: &State, (level, texts): (Value, Variadic<Value>)) -> Re
     let mut link = state.link.borrow_mut();
     link.send(LOG, |out| out.extend(line));
     // Otherwise the line would be lost if the script hangs or crashes.
-    link.flush().map_err(|_| state.end(lua, Limit::Command))
+    link.flush().map_err(|_| state.abort(lua, Limit::Command))
 }

@@ -1,4 +1,4 @@
-//! What a script may use. It runs while no other command of Redis is executed.
+//! The limits on a script's time and memory. No other Redis command is executed while a script runs.
 
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ pub(super) const MAX_SCRIPT_BYTES: usize = 512 << 10;
 /// After how many instructions Lua checks its time.
 pub(super) const INSTRUCTIONS_PER_CHECK: u32 = 1000;
 
-/// How long the node waits for the scripts of a call, if Lua may compute for `max_time`. Then it kills an
-/// interpreter that gets no processor, or spends its time on sending commands.
+/// How long the node waits for the scripts of a call, if Lua may compute for `max_time`. After that it kills
+/// the interpreter. This catches one that gets no processor, or spends its time on sending commands.
 pub(super) fn max_wait(max_time: Duration) -> Duration {
     const LEAST: Duration = Duration::from_secs(2);
-    (5 * max_time).max(LEAST)
+    const FACTOR: u32 = 5;
+    (FACTOR * max_time).max(LEAST)
 }
 
 /// What the kernel lets the interpreter's process have: the memory of Lua, messages, and their copies.
@@ -24,12 +25,12 @@ pub(super) const STACK_BYTES: usize = 8 << 20;
 /// The memory of Lua.
 pub(super) const MAX_MEMORY: usize = 64 << 20;
 
-/// If Lua has more than this after a script, it begins anew. Otherwise what one script has left to be
-/// collected could be missing for the next one.
+/// If Lua holds more than this after a script, the interpreter replaces it with a new instance. Otherwise the
+/// garbage of one script could make the next one run out of memory.
 pub(super) const MAX_MEMORY_KEPT: usize = 16 << 20;
 
-/// The longest text that a single function makes, such as `string.rep`. It is that of the longest
-/// value that a cluster can be set to accept.
+/// The longest text that a single function makes, such as `string.rep`. This is the highest
+/// `MaxValueSize` that a cluster can have.
 pub(super) const MAX_TEXT_BYTES: usize = 4 << 20;
 
 /// The most bytes of a command's words, of its reply, and of the script's reply.
@@ -51,7 +52,7 @@ pub(super) enum Limit {
     Time(Duration),
     #[error("the script was ended after {0:?} in all")]
     Wait(Duration),
-    /// The node knows why, and answers that.
+    /// The node has aborted the script during a command. The client gets the node's reason, not this text.
     #[error("a command has ended the script")]
     Command,
     #[error("not enough memory")]

@@ -1,4 +1,4 @@
-//! The messages between a node and its interpreter. Each is a four-byte length, a kind, and the rest.
+//! The messages between a node and its interpreter. Each is a four-byte length, a one-byte kind, and a payload.
 //! Both ends are the same program, so the format can change at any time.
 
 use std::convert::Infallible;
@@ -14,7 +14,8 @@ use crate::redis::Reply;
 pub(super) const RUN: u8 = b'R';
 /// To the interpreter: the reply to a command. To the node: the reply of the script.
 pub(super) const REPLY: u8 = b'=';
-/// To the interpreter, in place of a reply: the script must end. To the node: it was ended, with this error.
+/// To the interpreter, in place of a reply: abort the script. To the node: a limit has aborted the script,
+/// and the payload is the error.
 pub(super) const HALT: u8 = b'!';
 /// To the node: the interpreter has started.
 pub(super) const READY: u8 = b'+';
@@ -22,27 +23,28 @@ pub(super) const READY: u8 = b'+';
 pub(super) const CALL: u8 = b'C';
 /// To the node: the level and the text of `redis.log`. It has no answer.
 pub(super) const LOG: u8 = b'L';
-/// To the node: the job needs the script's text.
+/// To the node: the interpreter has no script with the job's digest. Send the job again, with the text.
 pub(super) const UNKNOWN: u8 = b'?';
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A message begins with the length of its rest, and its kind.
+/// A message begins with the length of its payload, and its kind.
 const LENGTH_BYTES: usize = 4;
 const HEAD_BYTES: usize = LENGTH_BYTES + 1;
 
 /// One end of the two pipes.
 #[derive(Debug)]
-pub(super) struct Link<S>(BufReader<Collecting<S>>);
+pub(super) struct Link<S>(BufReader<FlushBeforeRead<S>>);
 
-/// Writes what was collected before it reads.
+/// Buffers outgoing messages, and writes them before each read. So neither end can wait for the answer to a
+/// message that is still in its buffer.
 #[derive(Debug)]
-struct Collecting<S> {
+struct FlushBeforeRead<S> {
     stream: S,
     unsent: Vec<u8>,
 }
 
-impl<S: Write> Collecting<S> {
+impl<S: Write> FlushBeforeRead<S> {
     fn flush(&mut self) -> io::Result<()> {
         let sent = self.stream.write_all(&self.unsent);
         self.unsent.clear();
@@ -51,7 +53,7 @@ impl<S: Write> Collecting<S> {
     }
 }
 
-impl<S: Read + Write> Read for Collecting<S> {
+impl<S: Read + Write> Read for FlushBeforeRead<S> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         self.flush()?;
         self.stream.read(bytes)
@@ -61,17 +63,20 @@ impl<S: Read + Write> Read for Collecting<S> {
 /// A pipe for each direction. With one socket for both, each read would also wake the end that waits for the
 /// answer.
 #[derive(Debug)]
-pub(super) struct Pipes(pub(super) PipeReader, pub(super) PipeWriter);
+pub(super) struct Pipes {
+    pub(super) input: PipeReader,
+    pub(super) output: PipeWriter,
+}
 
 impl Read for Pipes {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.0.read(bytes)
+        self.input.read(bytes)
     }
 }
 
 impl Write for Pipes {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.1.write(bytes)
+        self.output.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -81,7 +86,7 @@ impl Write for Pipes {
 
 impl<S: Read + Write> Link<S> {
     pub(super) fn new(stream: S) -> Link<S> {
-        Link(BufReader::with_capacity(BUFFER_BYTES, Collecting { stream, unsent: Vec::new() }))
+        Link(BufReader::with_capacity(BUFFER_BYTES, FlushBeforeRead { stream, unsent: Vec::new() }))
     }
 
     pub(super) fn stream(&mut self) -> &mut S {
@@ -96,7 +101,7 @@ impl<S: Read + Write> Link<S> {
         });
     }
 
-    /// The same, unless `put` fails.
+    /// Like [`Link::send`], but queues nothing if `put` fails.
     pub(super) fn try_send<E>(
         &mut self,
         kind: u8,
@@ -120,7 +125,7 @@ impl<S: Read + Write> Link<S> {
         self.0.get_mut().flush()
     }
 
-    /// The kind and the rest of the next message.
+    /// Waits for the next message, and returns its kind and its payload.
     pub(super) fn receive(&mut self, max_bytes: usize) -> io::Result<(u8, Bytes)> {
         let mut head = [0; HEAD_BYTES];
         self.0.read_exact(&mut head)?;
@@ -129,9 +134,9 @@ impl<S: Read + Write> Link<S> {
         if length > max_bytes {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let mut rest = vec![0; length];
-        self.0.read_exact(&mut rest)?;
-        Ok((kind, rest.into()))
+        let mut payload = vec![0; length];
+        self.0.read_exact(&mut payload)?;
+        Ok((kind, payload.into()))
     }
 }
 
@@ -160,7 +165,8 @@ pub(super) fn read_words(
 /// A script that is to be compiled, and perhaps run.
 #[derive(Debug)]
 pub(super) struct Job<'a> {
-    /// Whether its time begins anew. Otherwise it goes on from the script before it.
+    /// Whether this is the first script of its call, which resets the time limit. Later scripts of the same
+    /// transaction get only the time that is left.
     pub(super) begins_call: bool,
     pub(super) only_compiles: bool,
     pub(super) seed: u32,

@@ -1,25 +1,36 @@
-//! The Lua that runs all scripts, one after the other.
+//! The instance of Lua that compiles and runs all scripts, one after the other.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use mlua::{Error, Function, Lua, LuaOptions, Result, StdLib, Table, Value};
 
-use super::errors::{PRELUDE, SCRIPT, failed_at, limit, limit_of_error, reason};
+use super::errors::{PRELUDE, SCRIPT, failed_at, limit_of_error, limit_of_value, reason};
 use super::library;
 use super::limits::MAX_MEMORY_KEPT;
 use super::link::Job;
-use super::memory::{UsesCoroutines, convert, limit_memory};
-use super::state::State;
+use super::memory::{UsesCoroutines, limit_memory, without_limit_if_safe};
+use super::state::{Failure, State};
 use super::values::to_reply;
 use crate::redis::{COMPILE_ERROR, Reply};
+
+/// How a job has ended.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    /// The script's reply, which may be its own error. Its writes are kept.
+    Finished(Reply),
+    /// A limit or a failure of Lua has aborted the script with this error. The node rolls its writes back.
+    Aborted(Reply),
+    /// The job has only a digest, and no script with that digest is compiled.
+    NeedsText,
+}
 
 #[derive(Debug)]
 pub(super) struct Machine {
     lua: Lua,
     /// The function of `prelude.lua` that compiles a script.
     compile: Function,
-    /// The one that runs it.
+    /// The function of `prelude.lua` that runs a compiled script.
     start: Function,
     /// The scripts that were compiled, by their digests.
     compiled: Table,
@@ -35,33 +46,38 @@ impl Machine {
         let (compile, start) = prelude.call(native)?;
         let compiled = lua.create_table()?;
         limit_memory(&lua)?;
-        state.watch(&lua)?;
+        state.install_time_check(&lua)?;
         Ok(Machine { lua, compile, start, compiled, state: Rc::clone(state) })
     }
 
-    /// Whether enough memory is left for the next script.
-    pub(super) fn has_room(&self) -> bool {
-        self.lua.used_memory() <= MAX_MEMORY_KEPT
+    /// Whether this instance should be replaced, so that the next script has enough memory.
+    pub(super) fn holds_too_much_memory(&self) -> bool {
+        self.lua.used_memory() > MAX_MEMORY_KEPT
     }
 
-    /// The reply of the script, which may be its own error; `None` if its text is needed. The error is that
-    /// of a limit.
-    pub(super) fn run(&mut self, job: &Job<'_>) -> std::result::Result<Option<Reply>, Reply> {
+    pub(super) fn run(&mut self, job: &Job<'_>) -> Outcome {
         let ran = self.state.begin(&self.lua, job).and_then(|()| self.try_run(job));
         self.state.pause();
-        match self.state.end.get() {
-            Some(limit) => Err(limit.into()),
-            None => ran.map_err(|error| {
-                let limit = limit_of_error(&self.lua, &error);
-                limit.map_or_else(|| Reply::error(reason(&error)), Reply::from)
-            }),
+        if let Some(limit) = self.state.aborted_by.get() {
+            return Outcome::Aborted(limit.into());
+        }
+        match ran {
+            Ok(Some(reply)) => Outcome::Finished(reply),
+            Ok(None) => Outcome::NeedsText,
+            Err(error) => match limit_of_error(&self.lua, &error) {
+                Some(limit) => Outcome::Aborted(limit.into()),
+                None => Outcome::Aborted(Reply::error(reason(&error))),
+            },
         }
     }
 
+    /// Compiles the job's text, if it has one, and runs the script. Returns `None` if the digest is unknown.
     fn try_run(&mut self, job: &Job<'_>) -> Result<Option<Reply>> {
-        let digest = convert(&self.lua, job.digest.len(), || self.lua.create_string(job.digest))?;
+        let digest = without_limit_if_safe(&self.lua, job.digest.len(), || {
+            self.lua.create_string(job.digest)
+        })?;
         if let Some(text) = job.text {
-            // Whatever happens, the digest no longer stands for another text.
+            // Forget the old script first. If the new text doesn't compile, the digest must not find the old one.
             self.compiled.raw_set(&digest, Value::Nil)?;
             let (function, problem): (Option<Function>, Value) =
                 self.compile.call((self.lua.create_string(text)?, SCRIPT))?;
@@ -73,7 +89,7 @@ impl Machine {
         }
         match self.compiled.raw_get(digest)? {
             None => Ok(None),
-            Some(_) if self.state.is_late() => Err(self.state.time_limit().into()),
+            Some(_) if self.state.is_out_of_time() => Err(self.state.time_limit().into()),
             Some(_) if job.only_compiles => Ok(Some(Reply::Null)),
             Some(function) => self.call(function, job).map(Some),
         }
@@ -84,18 +100,20 @@ impl Machine {
         self.lua.remove_app_data::<UsesCoroutines>();
         let keys = self.strings(job.keys)?;
         let arguments = self.strings(job.arguments)?;
-        let (is_done, value): (bool, Value) = self.start.call((function, keys, arguments))?;
-        if is_done {
+        let (has_succeeded, value): (bool, Value) = self.start.call((function, keys, arguments))?;
+        if has_succeeded {
             // The reply is made in Rust, and takes no memory of Lua.
-            return convert(&self.lua, 0, || to_reply(&value, self.state.version.get()));
+            return without_limit_if_safe(&self.lua, 0, || {
+                to_reply(&value, self.state.version.get())
+            });
         }
         // The prelude's handler of errors has left the failure in the state, and returned nil.
         let failure = self.state.failure.take();
         match failure.filter(|_| value.is_nil()) {
-            Some((text, Some(place))) => Ok(failed_at(&text, job.digest, &place)),
-            Some((text, None)) => Ok(Reply::Error(text.into())),
-            // Lua had no memory, or no stack, to ask what has happened.
-            None => match limit(&self.lua, &value) {
+            Some(Failure { text, place: Some(place) }) => Ok(failed_at(&text, job.digest, &place)),
+            Some(Failure { text, place: None }) => Ok(Reply::Error(text.into())),
+            // Lua couldn't run the handler, for lack of memory or stack, so `value` is the raw error.
+            None => match limit_of_value(&self.lua, &value) {
                 Some(limit) => Err(limit.into()),
                 None => Err(Error::runtime(value.to_string()?)),
             },
@@ -104,9 +122,9 @@ impl Machine {
 
     /// Makes `KEYS` or `ARGV`.
     fn strings(&self, texts: &[Bytes]) -> Result<Table> {
-        // As in the message, each counts with its length.
+        // The size of these strings in the node's message, where each follows its four-byte length.
         let bytes = texts.iter().map(|text| size_of::<u32>() + text.len()).sum();
         let texts = texts.iter().map(|text| mlua::LuaString::wrap(&text[..]));
-        convert(&self.lua, bytes, || self.lua.create_sequence_from(texts))
+        without_limit_if_safe(&self.lua, bytes, || self.lua.create_sequence_from(texts))
     }
 }

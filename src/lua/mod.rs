@@ -1,8 +1,11 @@
 //! Lua scripts. They run in a child process of the node, which is killed if it takes too long, so that
-//! no script can end or hold up a node. Their commands come back over a pipe.
+//! no script can crash or block a node. Their commands come back over a pipe.
 //!
 //! `runner` and `timed` are the node's side, `link` has the messages, and the other modules are the child's.
 //! `strings.c` replaces Lua's hash of long strings.
+//!
+//! The child is also called the *interpreter*. A *call* is a client's single command or transaction; it may run
+//! several scripts, which share one time limit.
 
 mod bits;
 mod calls;

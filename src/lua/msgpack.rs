@@ -3,18 +3,25 @@
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::limits::{Limit, MAX_JSON_NESTING, MAX_MESSAGE_BYTES};
-use super::memory::convert;
+use super::memory::without_limit_if_safe;
 use super::values::extend_sign;
 
-/// A table that lies deeper is packed as nil, so that one which contains itself has an end.
+/// A table that is nested deeper is packed as nil, so that packing a cyclic table terminates.
 const MAX_PACKED_NESTING: usize = 16;
 
 /// The most results that Lua's stack takes from a function (`LUAI_MAXCSTACK`).
 const MAX_RESULTS: usize = 8000;
 
+/// The limit that makes `unpack` return all values, if it starts at offset 0.
+const NO_LIMIT: i64 = 0;
+
+/// The next offset that `unpack` returns when no input is left.
+const END_OF_INPUT: i64 = -1;
+
 /// The first byte of a value, with the names of MessagePack's specification. Numbers are big-endian.
 mod tag {
-    // These ranges have the number or the length in the byte itself. So do the bytes before and after all tags.
+    // Each "fix" tag begins a range of bytes: the distance from the tag is the length. The bytes below `FIXMAP`
+    // and from `NEGATIVE_FIXINT` on are small integers that stand for themselves.
     pub(super) const FIXMAP: u8 = 0x80;
     pub(super) const FIXARRAY: u8 = 0x90;
     pub(super) const FIXSTR: u8 = 0xa0;
@@ -41,7 +48,8 @@ mod tag {
 pub(super) fn library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
     library.set("pack", lua.create_function(pack)?)?;
-    library.set("unpack", lua.create_function(|lua, text| unpack(lua, (text, 0, None)))?)?;
+    let all = |lua: &Lua, text: LuaString| unpack(lua, (text, NO_LIMIT, None));
+    library.set("unpack", lua.create_function(all)?)?;
     let one = |lua: &Lua, (text, offset)| unpack(lua, (text, 1, offset));
     library.set("unpack_one", lua.create_function(one)?)?;
     library.set("unpack_limit", lua.create_function(unpack)?)?;
@@ -64,6 +72,7 @@ fn put(value: &Value, nesting: usize, out: &mut Vec<u8>) -> Result<()> {
         Value::Integer(number) => put_integer(*number, out),
         // Negative zero, which `mlua` doesn't take for an integer.
         Value::Number(number) if *number == 0.0 => put_integer(0, out),
+        // Four bytes suffice if no precision is lost.
         Value::Number(number) if f64::from(*number as f32) == *number => {
             put_tagged(tag::FLOAT_32, (*number as f32).to_bits().into(), size_of::<f32>(), out);
         }
@@ -108,6 +117,7 @@ fn put_integer(number: i64, out: &mut Vec<u8>) {
         128.. => (tag::UINT_8, i64::BITS - number.leading_zeros()),
     };
     let bytes = bits.div_ceil(u8::BITS).next_power_of_two();
+    // The tags for 1, 2, 4 and 8 bytes are consecutive.
     put_tagged(tag_8 + bytes.ilog2() as u8, number.cast_unsigned(), bytes as usize, out);
 }
 
@@ -143,7 +153,8 @@ fn put_count(fixed_tag: u8, tag_16: u8, count: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// All values, or with a limit or an offset, the next offset and at most so many values.
+/// Decodes values from `text`. Without a limit and an offset, it returns all of them. Otherwise it returns the
+/// offset at which to continue, followed by at most `limit` values.
 fn unpack(lua: &Lua, (text, limit, offset): (LuaString, i64, Option<i64>)) -> Result<MultiValue> {
     let text = text.as_bytes();
     let offset = offset.unwrap_or(0);
@@ -158,16 +169,19 @@ fn unpack(lua: &Lua, (text, limit, offset): (LuaString, i64, Option<i64>)) -> Re
     };
     let mut reader = Reader { lua, rest };
     let mut values = MultiValue::new();
-    let takes_all = limit == 0 && offset == 0;
+    let takes_all = limit == NO_LIMIT && offset == 0;
     while !reader.rest.is_empty() && (takes_all || values.len() < limit as usize) {
         if values.len() > MAX_RESULTS {
             return Err(Limit::Arguments.into());
         }
-        values.push_back(convert(lua, reader.rest.len(), || reader.value(0))?);
+        values.push_back(without_limit_if_safe(lua, reader.rest.len(), || reader.value(0))?);
     }
     if !takes_all {
-        let next =
-            if reader.rest.is_empty() { -1 } else { (text.len() - reader.rest.len()) as i64 };
+        let next = if reader.rest.is_empty() {
+            END_OF_INPUT
+        } else {
+            (text.len() - reader.rest.len()) as i64
+        };
         values.push_front(Value::Integer(next));
     }
     Ok(values)
@@ -195,6 +209,7 @@ impl<'a> Reader<'a> {
             return Err(Limit::Nesting.into());
         }
         let tag = self.take(1)?[0];
+        // Within a family of tags, each tag doubles the bytes of the number after it. Hence the shifts below.
         Ok(match tag {
             ..tag::FIXMAP | tag::NEGATIVE_FIXINT.. => Value::Integer(tag.cast_signed().into()),
             tag::FIXMAP..tag::FIXARRAY => self.map((tag - tag::FIXMAP).into(), nesting)?,
@@ -233,7 +248,8 @@ impl<'a> Reader<'a> {
     }
 
     fn array(&mut self, count: u64, nesting: usize) -> Result<Value> {
-        // Without room in advance, so that `#` of an array with holes is what Redis has.
+        // The table isn't preallocated. Lua's `#` of an array with nils depends on the table's capacity, and
+        // must give the same result as in Redis.
         let table = self.lua.create_table()?;
         for index in 1..=count {
             table.raw_set(Value::Integer(index as i64), self.value(nesting + 1)?)?;

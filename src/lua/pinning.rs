@@ -6,12 +6,13 @@ use std::process::Child;
 use rustix::process::{Pid, getpid};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
-/// When this is dropped, the thread gets the processors that the main thread has then.
+/// A guard for the pinning. Dropping it gives this thread the same affinity as the main thread again.
 #[derive(Debug)]
 pub(super) struct Pinned(());
 
 impl Pinned {
-    /// Keeps this thread where it is, and brings the child there. Scripts also run if that fails.
+    /// Pins this thread and the child to the thread's current processor. `None` if that fails, which only makes
+    /// scripts slower.
     pub(super) fn with(child: &Child) -> Option<Pinned> {
         let processor = sched_getcpu();
         if processor >= CpuSet::MAX_CPU {
@@ -33,7 +34,8 @@ impl Drop for Pinned {
 }
 
 fn release() -> rustix::io::Result<()> {
-    // Linux remembers what a thread has asked for, and keeps it to that when its cpuset grows. So ask for all.
+    // Linux remembers the mask that a thread has asked for. With a copy of today's mask, the thread couldn't
+    // use processors that are added to its cpuset later. So ask for all of them.
     let mut all = CpuSet::new();
     (0..CpuSet::MAX_CPU).for_each(|processor| all.set(processor));
     sched_setaffinity(None, &all)?;

@@ -13,8 +13,8 @@ local max_results = 8000
 -- The globals of the script that runs.
 local environment
 
--- An argument as C sees it: 32 bits, which wrap around. It is nil if C refuses the argument. What is
--- checked must be given to C in place of the argument, since processors differ in the extreme cases.
+-- Converts an argument to the 32-bit int that a C function would see; nil if it isn't a number. Callers
+-- pass on this result, not the original: C's conversion of a huge number depends on the processor.
 local function int(value, default)
   if value == nil then
     return default
@@ -60,7 +60,7 @@ local function unwrap(is_done, ...)
   error(native.caught((...)), 3)
 end
 
--- Lua's own puts the line before an error, so that a lack of memory would look like any other.
+-- Lua's own `wrap` prefixes an error with its line, which would hide that it is a lack of memory.
 function coroutine.wrap(body)
   local thread = create(body)
   return function(...)
@@ -74,7 +74,7 @@ function redis.error_reply(text)
   if type(text) ~= 'string' then
     return { err = 'ERR wrong number or type of arguments' }
   end
-  text = byte(text) == 45 and sub(text, 2) or text
+  text = byte(text) == 45 and sub(text, 2) or text -- 45 is a leading '-', which Redis strips.
   return { err = find(text, ' ', 1, true) and text or 'ERR ' .. text }
 end
 
@@ -89,7 +89,7 @@ function redis.replicate_commands()
   return true
 end
 
--- All nodes have what a script changes, whatever it chooses here.
+-- These exist for compatibility only: every write of a script is always replicated.
 redis.REPL_NONE, redis.REPL_AOF, redis.REPL_ALL = 0, 1, 3
 redis.REPL_SLAVE, redis.REPL_REPLICA = 2, 2
 function redis.set_repl() end
@@ -101,7 +101,7 @@ end
 -- For each library, a function that makes a script's own table of it.
 local libraries = {}
 
--- Those of Redis are empty tables with a metatable.
+-- Redis' libraries are read-only: a script gets an empty table whose metatable finds the functions.
 for _, name in ipairs({ 'bit', 'cjson', 'cmsgpack', 'redis', 'struct' }) do
   local guard = { __index = native[name], __newindex = refuse, __metatable = false }
   libraries[name] = function()
@@ -109,7 +109,7 @@ for _, name in ipairs({ 'bit', 'cjson', 'cmsgpack', 'redis', 'struct' }) do
   end
 end
 
--- Those of Lua are copies. A constructor makes one at its full size, several times as fast as a loop.
+-- Lua's libraries are copied. A generated table constructor does that several times as fast as a loop.
 os = { clock = native.clock }
 for _, name in ipairs({ 'coroutine', 'math', 'os', 'string', 'table' }) do
   local fields = {}
@@ -139,7 +139,7 @@ local globals = {
   type = type,
 }
 
--- Lua's own crashes if the number of results overflows (CVE-2025-46817).
+-- Lua's own `unpack` crashes if the number of results overflows (CVE-2025-46817).
 function globals.unpack(list, first, last)
   if first == nil and last == nil or type(list) ~= 'table' then
     return unpack(list)
@@ -166,7 +166,7 @@ function globals.pcall(...)
   if is_done then
     return true, unpack(result, 1, result.count)
   end
-  -- The error of a command is a table for the function that `xpcall` gives it to, but a text here.
+  -- `pcall` returns the error of a command as a string, while a handler of `xpcall` gets a table.
   result = native.caught(result)
   if type(result) == 'table' and type(result.err) == 'string' then
     result = result.err
@@ -178,7 +178,7 @@ function globals.xpcall(called, handle)
   local is_done, result = xpcall(function()
     return collect(called)
   end, function(problem)
-    -- After a failed check of the time, nothing would check it in this function.
+    -- Skip the script's handler after an abort: if the time check has raised the error, none would run in it.
     if not native.has_ended() then
       return (handle(native.caught(problem)))
     end
@@ -232,7 +232,7 @@ function globals.load(read, name)
   return globals.loadstring(concat(parts), name or '=(load)')
 end
 
--- The other options would last beyond the script.
+-- Other options, such as 'stop', are ignored, because they would affect later scripts.
 function globals.collectgarbage(option)
   return (option == nil or option == 'collect' or option == 'count') and collectgarbage(option) or 0
 end

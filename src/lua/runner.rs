@@ -1,4 +1,4 @@
-//! The node's side: starts the interpreter, gives it scripts, and kills it. Nothing that it sends is trusted.
+//! The node's side: starts the interpreter, gives it scripts, and kills it. Its messages aren't trusted.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -19,7 +19,7 @@ use super::timed::Timed;
 use crate::model::ByteReader;
 use crate::redis::{Halt, Invocation, Reply, Scripts};
 
-/// After so much time of scripts, other work has its turn.
+/// Once scripts have run for so long, the executor ends its batch, so that other work gets a turn.
 const TURN: Duration = Duration::from_millis(15);
 
 /// How long an interpreter may compute to start.
@@ -28,11 +28,11 @@ const MAX_START: Duration = Duration::from_secs(2);
 /// The most lines of `redis.log` that are kept for a batch.
 const MAX_LOG_LINES: usize = 64;
 
-/// What the table of texts needs for a script beside its bytes.
+/// The memory that an entry of `Peer::texts` needs in addition to its digest and text.
 const TEXT_OVERHEAD_BYTES: usize = 128;
 
-/// Runs scripts in a child process, which is started for the first one. It ends with the thread that has
-/// started it. In a program that doesn't call [`serve_if_child`](super::serve_if_child), a thread stands in.
+/// Runs scripts in a child process. The child is started for the first script, and dies with the thread that
+/// has started it. A program that doesn't call [`serve_if_child`](super::serve_if_child) gets a thread instead.
 pub type Process = Runner<true>;
 
 /// Runs scripts in a thread, for tests. It can't be killed, and never cuts a batch short.
@@ -42,8 +42,8 @@ pub type Interpreter = Runner<false>;
 #[derive(Debug, Default)]
 pub struct Runner<const IS_PROCESS: bool> {
     peer: Option<Peer>,
-    /// The time of scripts in this turn, with their commands.
-    turn: Duration,
+    /// How long scripts and their commands have run since the last [`Scripts::end_turn`].
+    time_in_turn: Duration,
     pinned: Option<Pinned>,
     /// How long the scripts of this call have made the node wait; `None` before the first.
     waited: Option<Duration>,
@@ -59,11 +59,12 @@ impl Interpreter {
     }
 }
 
+/// Executes a command for a script, as `redis.call` asks.
 type Commands<'a> = &'a mut dyn FnMut(&[Bytes]) -> Result<Reply, Halt>;
 
 impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
     fn end_turn(&mut self) {
-        self.turn = Duration::ZERO;
+        self.time_in_turn = Duration::ZERO;
         self.pinned = None;
     }
 
@@ -76,64 +77,74 @@ impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
     }
 
     fn has_had_its_turn(&self) -> bool {
-        IS_PROCESS && self.turn > TURN
+        IS_PROCESS && self.time_in_turn > TURN
     }
 
     fn begin_call(&mut self) {
         self.waited = None;
     }
 
-    fn run(&mut self, invocation: &Invocation<'_>, call: Commands<'_>) -> Result<Reply, Halt> {
+    fn run(&mut self, invocation: &Invocation<'_>, execute: Commands<'_>) -> Result<Reply, Halt> {
         if invocation.text.len() > MAX_SCRIPT_BYTES {
             return Err(Halt::Limit(Limit::Script.into()));
         }
         let began = Instant::now();
-        let ran = self.try_run(invocation, call);
+        let ran = self.try_run(invocation, execute);
         let took = began.elapsed();
-        self.turn += took;
+        self.time_in_turn += took;
+        // A script that is shorter than a turn isn't worth reporting as slow.
         let longest = self.slowest.as_ref().map_or(TURN, |(_, longest)| *longest);
         if took > longest {
             self.slowest = Some((String::from_utf8_lossy(invocation.digest).into_owned(), took));
         }
-        ran.unwrap_or_else(|error| Err(Halt::Limit(self.end_interpreter(error))))
+        match ran {
+            Ok(result) => result,
+            Err(error) => {
+                let reply = self.kill_interpreter(error);
+                Err(Halt::Limit(reply))
+            }
+        }
     }
 }
 
 impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
-    /// Runs a script. After an outer error, the interpreter can't be used again.
+    /// Runs a script. The inner result is the script's. An I/O error means that the interpreter has crashed,
+    /// timed out or sent nonsense, and must be replaced.
     fn try_run(
         &mut self,
         invocation: &Invocation<'_>,
-        call: Commands<'_>,
+        execute: Commands<'_>,
     ) -> io::Result<Result<Reply, Halt>> {
-        // An interpreter that has died since the last script is no reason for this one to fail.
+        // If the interpreter has died since the last script, sending fails. This script hasn't run yet, so a
+        // new interpreter gets it below.
         if let Some(peer) = &mut self.peer {
-            let begun = peer.begin(invocation, self.waited);
-            if begun.is_err() {
+            let sent = peer.send_script(invocation, self.waited);
+            if sent.is_err() {
                 self.peer = None;
             }
         }
         let peer = match &mut self.peer {
             Some(peer) => peer,
             absent => {
-                // A new watchdog would inherit the single processor.
+                // Unpin this thread first. Otherwise the watchdog thread that `Peer::start` spawns would
+                // inherit the affinity, and share one processor with a script that it may have to kill.
                 self.pinned = None;
                 let is_process = IS_PROCESS && CAN_BE_CHILD.load(Ordering::Relaxed);
                 let peer = absent.insert(Peer::start(is_process)?);
-                peer.begin(invocation, self.waited)?;
+                peer.send_script(invocation, self.waited)?;
                 peer
             }
         };
         if self.pinned.is_none() {
             self.pinned = peer.child.as_ref().and_then(Pinned::with);
         }
-        let ran = peer.finish(invocation, call, &mut self.log);
+        let ran = peer.serve_script(invocation, execute, &mut self.log);
         self.waited = Some(peer.link.stream().waited);
         ran
     }
 
     /// Kills the interpreter after this error, and returns the reply to its script.
-    fn end_interpreter(&mut self, error: io::Error) -> Reply {
+    fn kill_interpreter(&mut self, error: io::Error) -> Reply {
         let status = self.peer.take().and_then(|mut peer| peer.kill());
         let cause = match status {
             // After a timeout, the status would show only the node's own signal.
@@ -150,13 +161,14 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
     }
 }
 
-/// An interpreter that runs.
+/// The node's handle on a running interpreter.
 #[derive(Debug)]
 struct Peer {
     /// `None` for a thread.
     child: Option<Child>,
     link: Link<Timed>,
-    /// The text that was last sent with each digest. Any user can choose both.
+    /// The text that was last sent with each digest. Nodes don't verify digests, so a user could send another
+    /// text under a known digest. Therefore a compiled script is reused only if the texts are equal.
     texts: HashMap<Box<[u8]>, Box<[u8]>>,
     text_bytes: usize,
 }
@@ -173,15 +185,20 @@ impl Peer {
         };
         let mut peer = Peer { child, link: Link::new(timed), texts: HashMap::new(), text_bytes: 0 };
         if let Some(child) = &peer.child {
-            peer.link.stream().watch(child)?;
+            peer.link.stream().start_watchdog(child)?;
         }
-        // Its first message is `READY`, which is empty.
-        peer.link.receive(0)?;
+        // Wait for the interpreter's first message, `READY`, which has no payload.
+        let max_payload_bytes = 0;
+        peer.link.receive(max_payload_bytes)?;
         Ok(peer)
     }
 
     /// Starts a script. `waited` is the time of the earlier scripts of its call, if there were any.
-    fn begin(&mut self, invocation: &Invocation<'_>, waited: Option<Duration>) -> io::Result<()> {
+    fn send_script(
+        &mut self,
+        invocation: &Invocation<'_>,
+        waited: Option<Duration>,
+    ) -> io::Result<()> {
         let stream = self.link.stream();
         stream.max_time = invocation.max_time;
         stream.waited = waited.unwrap_or_default();
@@ -203,6 +220,7 @@ impl Peer {
         Job { begins_call: false, only_compiles, seed, max_time, digest, text, keys, arguments }
     }
 
+    /// Notes the text of a digest. A full table is cleared, which only means that texts are sent again.
     fn remember(&mut self, digest: &[u8], text: &[u8]) {
         if self.text_bytes > MAX_MEMORY_KEPT {
             self.texts = HashMap::new();
@@ -213,10 +231,10 @@ impl Peer {
     }
 
     /// Carries out the commands of the script until it has ended.
-    fn finish(
+    fn serve_script(
         &mut self,
         invocation: &Invocation<'_>,
-        call: Commands<'_>,
+        execute: Commands<'_>,
         log: &mut Vec<Bytes>,
     ) -> io::Result<Result<Reply, Halt>> {
         loop {
@@ -224,17 +242,19 @@ impl Peer {
             match kind {
                 CALL => {
                     let words = read_words(&mut ByteReader::new(&message), &message);
-                    match call(&words.map_err(io::Error::other)?) {
+                    let words = words.map_err(io::Error::other)?;
+                    match execute(&words) {
                         Ok(reply) => self.link.send(REPLY, |out| reply.write(out)),
                         Err(halt) => {
-                            self.halt()?;
+                            self.abort_script()?;
                             return Ok(Err(halt));
                         }
                     }
                 }
                 REPLY => return read_reply(&message).map(Ok),
                 HALT => return Ok(Err(Halt::Limit(read_reply(&message)?))),
-                // Lua has begun anew to free its memory, or the text couldn't be compiled.
+                // The job came without its text, but the interpreter lacks the compiled script: it has reset
+                // Lua to free memory, or the text didn't compile the last time.
                 UNKNOWN => {
                     self.texts.remove(invocation.digest);
                     let job = self.job_for(invocation);
@@ -246,8 +266,8 @@ impl Peer {
         }
     }
 
-    /// Ends a script that waits for the reply to a command, and discards what it still sends.
-    fn halt(&mut self) -> io::Result<()> {
+    /// Aborts a script that waits for the reply to a command, and discards what it still sends.
+    fn abort_script(&mut self) -> io::Result<()> {
         self.link.send(HALT, |_| {});
         loop {
             let (kind, _) = self.link.receive(MAX_MESSAGE_BYTES)?;
@@ -281,16 +301,16 @@ fn keep_line(line: Bytes, kept: &mut Vec<Bytes>) {
     }
 }
 
-fn spawn(Pipes(input, output): Pipes) -> io::Result<Child> {
+fn spawn(Pipes { input, output }: Pipes) -> io::Result<Child> {
     // This path names the node's own program, also after an upgrade has replaced its file.
     Command::new("/proc/self/exe")
         .arg0(NAME)
         .arg(ARGUMENT)
         .env_clear()
-        // Otherwise the allocator reserves a gigabyte, which the kernel's limit would have to allow.
+        // By default mimalloc reserves a gigabyte, which is more than the child's memory limit.
         .env("MIMALLOC_ARENA_RESERVE", "32MiB")
         .current_dir("/")
-        // Out of the reach of Ctrl-C.
+        // In its own process group, the child doesn't get the terminal's Ctrl-C.
         .process_group(0)
         .stdin(input)
         .stdout(output)

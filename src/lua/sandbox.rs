@@ -36,11 +36,13 @@ const ALLOWED: &[libc::c_long] = &[
     libc::SYS_exit_group,
 ];
 
-/// Those that are allowed unless they make memory executable, and the position of the argument that says so.
+/// The system calls that are allowed unless they make memory executable.
 const MAPPING: [libc::c_long; 2] = [libc::SYS_mmap, libc::SYS_mprotect];
+
+/// The position of `prot` among their arguments, counted from 0.
 const PROTECTION_ARGUMENT: u8 = 2;
 
-/// Confines the calling thread for good. The process must have no other.
+/// Confines the calling thread permanently. It must be the only thread, since others would stay unconfined.
 pub(super) fn enter() -> io::Result<()> {
     drop_capabilities()?;
     // Scripts also run on a processor or a kernel for which there is no filter.
@@ -54,7 +56,8 @@ pub(super) fn enter() -> io::Result<()> {
 }
 
 fn drop_capabilities() -> io::Result<()> {
-    // The `SystemCallFilter` of raft@.service kills a process for `capset`. It has no capabilities there.
+    // Skip `capset` if there is nothing to drop. Under raft@.service the process has no capabilities, and the
+    // unit's `SystemCallFilter` would kill it for that call.
     if capabilities(None)?.permitted.is_empty() {
         return Ok(());
     }
@@ -65,12 +68,15 @@ fn drop_capabilities() -> io::Result<()> {
     )?)
 }
 
-/// Other calls fail and don't kill: the allocator and libc try some that they can do without.
+/// Builds the seccomp filter. A forbidden system call fails with `EPERM` instead of killing the process,
+/// because the allocator and libc try some that they can do without.
 fn filter(architecture: TargetArch) -> Result<BpfProgram, BackendError> {
+    // The condition is `prot & PROT_EXEC == 0`.
     let executable = SeccompCmpOp::MaskedEq(libc::PROT_EXEC as u64);
     let is_data =
         SeccompCondition::new(PROTECTION_ARGUMENT, SeccompCmpArgLen::Dword, executable, 0)?;
     let only_data = SeccompRule::new(vec![is_data])?;
+    // An empty list of rules allows a call with any arguments.
     let mut rules: BTreeMap<_, _> = ALLOWED.iter().map(|call| (*call, Vec::new())).collect();
     rules.extend(MAPPING.map(|call| (call, vec![only_data.clone()])));
     let otherwise = SeccompAction::Errno(libc::EPERM as u32);
@@ -89,6 +95,7 @@ mod tests {
         let node = rustix::process::getpid();
         let confined = std::thread::spawn(move || {
             enter().unwrap();
+            // The large vector makes the allocator ask the kernel for memory.
             writer.write_all(&vec![7; 64 << 20][..1]).unwrap();
             [
                 std::fs::metadata("/").map(drop),

@@ -1,4 +1,4 @@
-//! What belongs to the script that runs: its time, its end, and what it has set.
+//! The state of the running script: the time that it has used, why it was aborted, and its settings.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -25,6 +25,14 @@ struct Clocks {
     real: Instant,
 }
 
+/// An error that the script hasn't caught.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub(super) text: String,
+    /// Where it was raised, as `source:line`, if that is known.
+    pub(super) place: Option<String>,
+}
+
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) link: RefCell<Link<Pipes>>,
@@ -35,16 +43,16 @@ pub(super) struct State {
     /// When the last pause ended.
     resumed: Cell<Instant>,
     max_time: Cell<Duration>,
-    /// Why the script was ended, if it was.
-    pub(super) end: Cell<Option<Limit>>,
+    /// The limit that has aborted the script, if any.
+    pub(super) aborted_by: Cell<Option<Limit>>,
     /// The settings of the library `cjson`.
     pub(super) json: Rc<Cell<Settings>>,
     /// The version of the protocol whose types the script uses.
     pub(super) version: Cell<Version>,
-    /// What the next random number is made from.
+    /// The state of the random number generator.
     random: Cell<u64>,
-    /// The error that has ended the script, and its line.
-    pub(super) failure: RefCell<Option<(String, Option<String>)>>,
+    /// The uncaught error that has ended the script, if any.
+    pub(super) failure: RefCell<Option<Failure>>,
 }
 
 impl State {
@@ -55,7 +63,7 @@ impl State {
             ran: Cell::default(),
             resumed: Cell::new(Instant::now()),
             max_time: Cell::new(Duration::MAX),
-            end: Cell::new(None),
+            aborted_by: Cell::new(None),
             json: Rc::default(),
             version: Cell::new(Version::Two),
             random: Cell::new(0),
@@ -73,19 +81,19 @@ impl State {
         lua.create_function(move |lua, arguments| function(lua, &state, arguments))
     }
 
-    /// Lets Lua end scripts that have computed for too long.
-    pub(super) fn watch(self: &Rc<State>, lua: &Lua) -> Result<()> {
+    /// Installs the hook that aborts a script which has computed for too long.
+    pub(super) fn install_time_check(self: &Rc<State>, lua: &Lua) -> Result<()> {
         let state = Rc::clone(self);
         let often = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
-        lua.set_global_hook(often, move |lua, _| match state.is_late() {
-            true => Err(state.end(lua, state.time_limit())),
+        lua.set_global_hook(often, move |lua, _| match state.is_out_of_time() {
+            true => Err(state.abort(lua, state.time_limit())),
             false => Ok(VmState::Continue),
         })
     }
 
     /// Begins a script.
     pub(super) fn begin(self: &Rc<State>, lua: &Lua, job: &Job<'_>) -> Result<()> {
-        /// Short calls share a reading of the processor time, which is a system call.
+        /// Reading the processor time costs a system call. A reading that is at most this old is reused.
         const PRECISION: Duration = Duration::from_micros(200);
         let now = Instant::now();
         if job.begins_call {
@@ -99,17 +107,17 @@ impl State {
         self.version.set(Version::default());
         self.json.set(Settings::default());
         self.failure.replace(None);
-        let was_ended = self.end.take().is_some();
-        // Ending a script has replaced the hook with one that always fails.
-        if was_ended { self.watch(lua) } else { Ok(()) }
+        let previous_abort = self.aborted_by.take();
+        // Aborting the previous script has replaced the hook with one that always fails.
+        if previous_abort.is_some() { self.install_time_check(lua) } else { Ok(()) }
     }
 
-    /// The time until the next script begins isn't counted.
+    /// Stops the script's stopwatch. Setting `resumed` starts it again.
     pub(super) fn pause(&self) {
         self.ran.set(self.ran.get() + self.resumed.get().elapsed());
     }
 
-    /// Does work for which only the node's deadline counts.
+    /// Does work that doesn't count as the script's time, such as a command. Only the node's watchdog limits it.
     pub(super) fn untimed<T>(&self, work: impl FnOnce() -> T) -> T {
         self.pause();
         let result = work();
@@ -121,24 +129,28 @@ impl State {
     ///
     /// Each clock overestimates it: real time includes other processes, and processor time includes the work
     /// of sending commands. So both must be over the limit. The second costs a system call, and comes last.
-    pub(super) fn is_late(&self) -> bool {
+    pub(super) fn is_out_of_time(&self) -> bool {
         let max_time = self.max_time.get();
-        self.ran.get() + self.resumed.get().elapsed() > max_time && self.clock() > max_time
+        let real_time = self.ran.get() + self.resumed.get().elapsed();
+        real_time > max_time && self.processor_time_of_call() > max_time
     }
 
-    /// The limit that a late script has passed.
+    /// The limit to report for a script that is out of time.
     pub(super) fn time_limit(&self) -> Limit {
         Limit::Time(self.max_time.get())
     }
 
-    /// Ends the script. The first reason counts: others may follow from it.
-    pub(super) fn end(&self, lua: &Lua, limit: Limit) -> Error {
-        self.end.set(self.end.get().or(Some(limit)));
+    /// Aborts the script, and returns the error to raise. Only the first limit is recorded, since later ones
+    /// may be mere consequences of it.
+    pub(super) fn abort(&self, lua: &Lua, limit: Limit) -> Error {
+        if self.aborted_by.get().is_none() {
+            self.aborted_by.set(Some(limit));
+        }
         fail_always(lua)
     }
 
     /// The processor time since the call began.
-    pub(super) fn clock(&self) -> Duration {
+    pub(super) fn processor_time_of_call(&self) -> Duration {
         processor_time().saturating_sub(self.call_start.get().processor)
     }
 
@@ -158,8 +170,8 @@ impl State {
     }
 }
 
-/// Lets each further instruction fail, so that the script can't go on by catching the error. Lua counts
-/// the instructions of each coroutine, so this begins anew in each that the script goes on with.
+/// Makes each further instruction fail, so that the script can't continue by catching the error. Each
+/// coroutine has its own instruction counter, so the hook installs itself again wherever it fires.
 fn fail_always(lua: &Lua) -> Error {
     let always = HookTriggers::new().every_nth_instruction(1);
     match lua.set_global_hook(always, |lua, _| Err(fail_always(lua))) {

@@ -28,12 +28,12 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
     Ok(library)
 }
 
-/// What is left of a format, and what it has set.
+/// A parser of a format string: the unread part, and the options that the part before has set.
 struct Format<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
     alignment: usize,
-    /// The function that reads it.
+    /// The name of the Lua function, for errors.
     name: &'static str,
 }
 
@@ -59,15 +59,15 @@ impl<'a> Format<'a> {
     fn next(&mut self, end: usize) -> Result<Option<Field>> {
         while let Some(&letter) = self.rest.split_off_first() {
             let size = match letter {
-                b'c' => return Ok(Some(Field { letter, start: end, size: self.count(1)? })),
+                b'c' => return Ok(Some(Field { letter, start: end, size: self.number_or(1)? })),
                 b's' => return Ok(Some(Field { letter, start: end, size: 0 })),
                 b'b' | b'B' | b'x' => 1,
                 b'h' | b'H' => 2,
                 b'f' => 4,
                 b'l' | b'L' | b'T' | b'd' => 8,
-                b'i' | b'I' => self.count(4)?,
+                b'i' | b'I' => self.number_or(4)?,
                 _ => {
-                    self.set(letter)?;
+                    self.set_option(letter)?;
                     continue;
                 }
             };
@@ -85,12 +85,12 @@ impl<'a> Format<'a> {
         Ok(None)
     }
 
-    /// Applies a letter that is no field.
-    fn set(&mut self, letter: u8) -> Result<()> {
+    /// Applies a letter that sets an option instead of describing a field.
+    fn set_option(&mut self, letter: u8) -> Result<()> {
         match letter {
             b' ' => {}
             b'<' | b'>' => self.is_big_endian = letter == b'>',
-            b'!' => match self.count(8)? {
+            b'!' => match self.number_or(8)? {
                 bytes if bytes.is_power_of_two() => self.alignment = bytes,
                 bytes => {
                     return Err(Error::runtime(format!("alignment {bytes} is not a power of 2")));
@@ -103,8 +103,8 @@ impl<'a> Format<'a> {
         Ok(())
     }
 
-    /// The number after a letter.
-    fn count(&mut self, default: usize) -> Result<usize> {
+    /// Reads the number after a letter, as in `i2`; `default` if there is none.
+    fn number_or(&mut self, default: usize) -> Result<usize> {
         let length = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let (digits, rest) = self.rest.split_at(length);
         self.rest = rest;
@@ -156,7 +156,7 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaS
     lua.create_string(out)
 }
 
-/// A number as the field with this letter has it.
+/// The bits that represent a number in a field with this letter.
 fn bits_of(letter: u8, number: f64) -> u64 {
     match letter {
         b'f' => (number as f32).to_bits().into(),
@@ -166,7 +166,7 @@ fn bits_of(letter: u8, number: f64) -> u64 {
     }
 }
 
-/// The values, and the position after them.
+/// `struct.unpack`: returns the values of the fields, followed by the position of the first unread byte.
 fn unpack(
     lua: &Lua,
     (format, data, first): (LuaString, LuaString, Option<i64>),
@@ -186,6 +186,7 @@ fn unpack(
             let length = rest.and_then(|rest| rest.iter().position(|byte| *byte == 0));
             size = length.ok_or_else(|| Error::runtime("unfinished string in data"))? + 1;
         } else if letter == b'c' && size == 0 {
+            // `c0` takes its length from the previous field, which then isn't returned.
             let length = values.pop_back().as_ref().and_then(number);
             size =
                 length.ok_or_else(|| Error::runtime("format 'c0' needs a previous size"))? as usize;

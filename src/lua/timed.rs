@@ -1,7 +1,7 @@
-//! The node's ends of the pipes, which fail once they have been waited for too long in all.
+//! The node's ends of the pipes to the interpreter, with a limit on the total time for which they block.
 //!
 //! A timeout would cost a system call and two readings of the clock for each message. So reads and writes
-//! block, and a watchdog thread samples them. It ends a wait by killing the interpreter.
+//! block, and a watchdog thread samples them. At a limit it kills the interpreter, which unblocks them.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::process::Child;
@@ -14,7 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::limits::{Limit, max_wait};
 use super::link::Pipes;
 
-/// The time between two samples. None counts for more, since the node itself may have been paused.
+/// The time between two samples. Each sample adds exactly this to the waiting time, even if it comes late.
+/// So a pause of the node itself isn't blamed on the script.
 const TICK: Duration = Duration::from_millis(100);
 
 /// Pipes with a limit on the time for which they block.
@@ -23,10 +24,10 @@ pub(super) struct Timed {
     pipes: Pipes,
     /// How long they have blocked so far.
     pub(super) waited: Duration,
-    /// How long the interpreter may compute. How long it is waited for follows from that.
+    /// How long the interpreter may compute. [`max_wait`] derives the limit for `waited` from it.
     pub(super) max_time: Duration,
-    /// What the watchdog samples; `None` between two calls.
-    wait: Arc<Mutex<Option<Wait>>>,
+    /// The read or write in progress, if any. It is shared with the watchdog.
+    current_wait: Arc<Mutex<Option<Wait>>>,
 }
 
 /// A read or a write that hasn't returned.
@@ -37,22 +38,22 @@ struct Wait {
     /// The interpreter's processor time at the first sample.
     first_processor_time: Option<Duration>,
     /// Why the interpreter was killed, if it was.
-    passed: Option<Limit>,
+    exceeded: Option<Limit>,
 }
 
 impl Timed {
-    /// Also returns the other ends.
+    /// Creates both pipes. Returns the node's ends and the interpreter's ends.
     pub(super) fn new(max_time: Duration) -> io::Result<(Timed, Pipes)> {
         let (input, other_output) = io::pipe()?;
         let (other_input, output) = io::pipe()?;
-        let pipes = Pipes(input, output);
-        let timed = Timed { pipes, waited: Duration::ZERO, max_time, wait: Arc::default() };
-        Ok((timed, Pipes(other_input, other_output)))
+        let pipes = Pipes { input, output };
+        let timed = Timed { pipes, waited: Duration::ZERO, max_time, current_wait: Arc::default() };
+        Ok((timed, Pipes { input: other_input, output: other_output }))
     }
 
-    /// Starts the watchdog for the process at the other ends. The thread exits when this is dropped.
-    pub(super) fn watch(&self, child: &Child) -> io::Result<()> {
-        let shared = Arc::downgrade(&self.wait);
+    /// Starts the watchdog for the process at the other ends. The thread exits when `self` is dropped.
+    pub(super) fn start_watchdog(&self, child: &Child) -> io::Result<()> {
+        let shared = Arc::downgrade(&self.current_wait);
         let child = Pid::from_child(child);
         let watchdog = move || {
             while let Some(current) = shared.upgrade() {
@@ -65,14 +66,17 @@ impl Timed {
         thread::Builder::new().name("raft-watchdog".into()).spawn(watchdog).map(drop)
     }
 
-    /// Makes a blocking call while the watchdog looks on.
-    fn wait<T>(&mut self, call: impl FnOnce(&mut Pipes) -> io::Result<T>) -> io::Result<T> {
-        *lock(&self.wait) =
+    /// Runs a blocking read or write. Fails with `TimedOut` if the watchdog has killed the interpreter meanwhile.
+    fn with_watchdog<T>(
+        &mut self,
+        call: impl FnOnce(&mut Pipes) -> io::Result<T>,
+    ) -> io::Result<T> {
+        *lock(&self.current_wait) =
             Some(Wait { waited: self.waited, max_time: self.max_time, ..Wait::default() });
         let result = call(&mut self.pipes);
-        let Wait { waited, passed, .. } = lock(&self.wait).take().unwrap_or_default();
+        let Wait { waited, exceeded, .. } = lock(&self.current_wait).take().unwrap_or_default();
         self.waited = waited;
-        match passed {
+        match exceeded {
             Some(limit) => Err(io::Error::new(ErrorKind::TimedOut, limit)),
             None => result,
         }
@@ -85,7 +89,7 @@ impl Wait {
         self.waited += TICK;
         let computed = self.measure_processor_time(child);
         let max_wait = max_wait(self.max_time);
-        // Lua ends a late script itself, but can't check the time within a function of C.
+        // Lua normally aborts a slow script itself, but can't check the time inside a C function.
         let limit = if computed > self.max_time {
             Limit::Time(self.max_time)
         } else if self.waited > max_wait {
@@ -93,8 +97,8 @@ impl Wait {
         } else {
             return;
         };
-        self.passed.get_or_insert(limit);
-        // Nothing reaps the child during a wait, so the number is still its own.
+        self.exceeded.get_or_insert(limit);
+        // The child isn't reaped during a wait, so its process id can't have been reused.
         let _ = kill_process(child, Signal::KILL);
     }
 
@@ -112,7 +116,7 @@ fn lock(wait: &Mutex<Option<Wait>>) -> MutexGuard<'_, Option<Wait>> {
 
 /// The processor time of all threads of a process.
 fn processor_time(process: Pid) -> Option<Duration> {
-    /// Between the program's name and the fields `utime` and `stime`; see proc_pid_stat(5).
+    /// The number of fields between the program's name and `utime` and `stime`; see proc_pid_stat(5).
     const SKIPPED_FIELDS: usize = 11;
     const MILLISECONDS_PER_TICK: u64 = 10;
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
@@ -126,13 +130,13 @@ fn processor_time(process: Pid) -> Option<Duration> {
 
 impl Read for Timed {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.wait(|pipes| pipes.read(bytes))
+        self.with_watchdog(|pipes| pipes.read(bytes))
     }
 }
 
 impl Write for Timed {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.wait(|pipes| pipes.write(bytes))
+        self.with_watchdog(|pipes| pipes.write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -25,19 +25,19 @@ impl Room {
 
 /// The reply to a command as a value of Lua, in the types of this version of the protocol.
 pub(super) fn to_lua(lua: &Lua, reply: &Reply, version: Version) -> Result<Value> {
-    Builder { lua, is_resp3: version == Version::Three, room: Room::new() }.value(reply)
+    ToLua { lua, is_resp3: version == Version::Three, room: Room::new() }.value(reply)
 }
 
 /// Makes values of Lua from replies.
-struct Builder<'a> {
+struct ToLua<'a> {
     lua: &'a Lua,
     is_resp3: bool,
     room: Room,
 }
 
-impl Builder<'_> {
+impl ToLua<'_> {
     fn value(&mut self, reply: &Reply) -> Result<Value> {
-        let Builder { lua, is_resp3, .. } = *self;
+        let ToLua { lua, is_resp3, .. } = *self;
         // Lua has no type for most replies. They become a table with one field, whose name tells the type.
         let field = |name: &str, value| lua.create_table_from([(name, value)]).map(Value::Table);
         match reply {
@@ -107,7 +107,8 @@ impl Builder<'_> {
     }
 }
 
-/// A number of Lua. `mlua` has another kind of value for whole ones, which its `as_f64` doesn't take.
+/// The value as a number, if it is one. `Value::as_f64` won't do: it rejects `Value::Integer`, which `mlua`
+/// uses for whole numbers.
 pub(super) const fn number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
@@ -116,24 +117,25 @@ pub(super) const fn number(value: &Value) -> Option<f64> {
     }
 }
 
-/// The signed number in the lowest `bytes` of these bits, which are 1 to 8.
+/// Reads the lowest `bytes` bytes of `bits` as a signed number in two's complement. `bytes` is 1 to 8.
 pub(super) const fn extend_sign(bits: u64, bytes: usize) -> i64 {
     let unused_bits = u64::BITS - u8::BITS * bytes as u32;
+    // The arithmetic shift to the right fills the unused bits with the sign.
     bits.cast_signed() << unused_bits >> unused_bits
 }
 
 /// What a script returns, as the reply to its client.
 pub(super) fn to_reply(value: &Value, version: Version) -> Result<Reply> {
-    Converter { version, room: Room::new() }.reply(value, 0)
+    ToReply { version, room: Room::new() }.reply(value, 0)
 }
 
 /// Makes replies from values of Lua.
-struct Converter {
+struct ToReply {
     version: Version,
     room: Room,
 }
 
-impl Converter {
+impl ToReply {
     fn reply(&mut self, value: &Value, nesting: usize) -> Result<Reply> {
         // Even a value without a text takes room.
         self.room.take(0)?;

@@ -1,4 +1,5 @@
-//! The settings of `cjson`. Each has a function, which changes what it is given and returns the result.
+//! The settings of `cjson`. Each has a Lua function, which sets the values that it is given, and returns
+//! the current ones.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -18,14 +19,15 @@ const MAX_INT: usize = i32::MAX as usize;
 pub(in crate::lua) struct Settings {
     /// Whether an array with too many holes becomes an object, and not an error.
     pub(super) converts_sparse: Switch,
-    /// An array may be so many times as long as it has values. 0: any times.
+    /// An array is too sparse if its highest index exceeds this ratio times its number of values. 0 turns the
+    /// check off, as in `cjson`.
     pub(super) sparse_ratio: usize,
-    /// Up to this length, it may have any holes.
+    /// An array of at most this length is never too sparse.
     pub(super) sparse_safe: usize,
     pub(super) encode_depth: usize,
     pub(super) decode_depth: usize,
     pub(super) precision: usize,
-    /// It has no effect here.
+    /// Scripts can set and read this for compatibility, but it has no effect.
     keeps_buffer: Switch,
     /// Whether numbers that JSON doesn't have, such as NaN, are written.
     pub(super) encodes_invalid: Switch,
