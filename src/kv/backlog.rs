@@ -1,8 +1,9 @@
 //! Which entries delete the keys that have expired.
 //!
-//! An entry deletes all of them, unless they are too many. If every entry then deleted its limit, a
-//! thousand writes in flight would wait for a million deletions. So checkpoints work off such a backlog,
-//! and its keys are [hidden](super::living) meanwhile.
+//! Normally an entry begins by deleting all expired keys. If there are more than [`MAX_REMOVED`], they are a
+//! *backlog*, and the entry leaves them: if every entry deleted that many, a thousand writes in flight would
+//! wait for a million deletions. Checkpoints work off the backlog, and each command deletes a few of its keys.
+//! Until then the keys are [hidden](super::living).
 
 use super::action::Action;
 use super::changes::ChangeKind;
@@ -17,15 +18,19 @@ use crate::machine::fields::MAX_REMOVED;
 /// The most keys of a backlog that a command deletes after its own work.
 const MAX_REMOVED_AFTER: usize = 4 * MAX_REMOVED;
 
-/// The most hidden keys that the ranges of a transaction may have together. Every node passes them in
-/// one turn.
-const MAX_PASSED: usize = 1 << 21;
+/// The most hidden keys that the ranges of a transaction may have together. Every node has to
+/// skip them within one turn of its event loop.
+const MAX_HIDDEN_IN_RANGES: usize = 1 << 21;
+
+/// Skipping this many hidden keys counts as one step of work.
+const HIDDEN_KEYS_PER_STEP: usize = 64;
 
 impl Store {
-    /// Deletes keys before the own work of an entry.
+    /// Deletes the expired keys at the beginning of an entry, unless they are a backlog.
     pub(super) fn expire_before(&mut self, context: &Context<'_>) {
         let living = self.living(context.common);
-        if !living.hides_any() || living.hidden() <= MAX_REMOVED {
+        let has_backlog = living.hides_any() && living.hidden() > MAX_REMOVED;
+        if !has_backlog {
             self.expire_first(MAX_REMOVED, context);
         }
         self.has_begun_work = true;
@@ -44,6 +49,7 @@ impl Store {
         }
     }
 
+    /// Deletes up to `most` expired keys, in the order of their expiry.
     fn expire_first(&mut self, most: usize, context: &Context<'_>) {
         for _ in 0..most {
             let Some(key) = self.expirations.first_due(context.time()) else { break };
@@ -72,11 +78,11 @@ impl Store {
             Command::Transact { transaction, .. } => named.add(transaction),
             Command::OpenSession { .. } | Command::CloseSession(_) => {}
         }
-        let passed: usize = named.ranges.iter().map(|range| living.most_hidden(range)).sum();
-        if passed > MAX_PASSED {
+        let hidden: usize = named.ranges.iter().map(|range| living.most_hidden(range)).sum();
+        if hidden > MAX_HIDDEN_IN_RANGES {
             return Err(CommandRefusal::TooManyKeys);
         }
-        context.count_steps(passed / 64);
+        context.count_steps(hidden / HIDDEN_KEYS_PER_STEP);
         for key in named.keys {
             if self.living(context.common).hides(key) {
                 self.expire_key(key, ChangeKind::ExpiredBefore, context);
@@ -86,7 +92,7 @@ impl Store {
     }
 }
 
-/// What a command names.
+/// The single keys and the ranges that a command refers to.
 #[derive(Default)]
 struct Named<'a> {
     keys: Vec<&'a [u8]>,
@@ -94,7 +100,7 @@ struct Named<'a> {
 }
 
 impl<'a> Named<'a> {
-    /// Adds what the conditions name, and the steps of both lists.
+    /// Adds the keys and ranges of a transaction's conditions, and of the actions in both its branches.
     fn add(&mut self, transaction: &Transaction<'a>) {
         for condition in transaction.conditions() {
             match condition.operand {

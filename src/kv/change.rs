@@ -181,7 +181,8 @@ impl Store {
                 }
                 Action::Attempt(operation) => {
                     if let Err(refusal) = self.carry_out(&operation, context, value_budget, out) {
-                        // A map is no number either, but the gate must tell its clients another error.
+                        // Redis has different errors for incrementing a map and a string that is no number.
+                        // For a map, answer with what was found, so that the gate can tell the two apart.
                         let key = operation.key();
                         match (refusal, self.typed(key)) {
                             (CommandRefusal::NotANumber, Some((Typed::Map(_), _))) => {
@@ -270,7 +271,7 @@ impl Store {
         Ok((sum, version))
     }
 
-    /// When a key expires that gets this lifetime now.
+    /// The expiry of a key that gets this lifetime now.
     fn end_of_lifetime<'c>(
         &self,
         key: &[u8],

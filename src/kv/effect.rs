@@ -16,10 +16,11 @@ pub(crate) const EXECUTE: u8 = 12;
 /// The same for a request of etcd's API. As the query of a scan, it begins a poll for changes.
 pub(crate) const EXECUTE_ETCD: u8 = 14;
 
-/// The first byte of the command, and that of its answer.
+/// The first byte of an [`Executed`] command, and that of its answer.
 const EXECUTED: u8 = 11;
 pub(crate) const EXECUTED_ANSWER: u8 = 20;
 
+// The tags of the encoded effects. `KEY` is no effect: it names the key of the effects that follow.
 const KEY: u8 = 1;
 const PUT: u8 = 2;
 const DELETE: u8 = 3;
@@ -45,13 +46,13 @@ pub(crate) const MAX_EFFECT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Effect<'a> {
-    /// Sets its value to these bytes. When it expires stays as it is.
+    /// Sets the key's value to these bytes, and keeps its expiry.
     Put(&'a [u8]),
-    /// Deletes it.
+    /// Deletes the key.
     Delete,
-    /// Deletes it, because its time to live has ended.
+    /// Deletes the key, because its time to live has ended.
     Expire,
-    /// Sets when it expires, if it exists. `None` is never.
+    /// Sets the key's expiry, if the key exists. `None` is never.
     SetEnd(Option<LogTime>),
     /// Sets a field of its map. A value of another kind is replaced.
     SetField {
@@ -69,22 +70,23 @@ pub enum Effect<'a> {
         /// The last one, included.
         last: &'a [u8],
     },
-    /// Sets its value to the map of this other key, if that has one.
+    /// Copies the map of the given key to this key. Does nothing if the given key holds no map.
     CopyMap(&'a [u8]),
-    /// Changes nothing. In place of a key it has a channel, whose subscribers get this message.
+    /// Sends this message to the subscribers of a channel. The channel takes the place of the key; no key changes.
     Publish(&'a [u8]),
-    /// Sets its value and when it expires. Nodes keep what it was before, as long as their history reaches.
+    /// Sets the key's value and expiry. Nodes keep the old version in their journal, for clients of etcd.
     JournaledPut {
         /// The value.
         value: &'a [u8],
-        /// A session that it names is open.
+        /// The expiry. If it names a session, the leader has checked that the session is open.
         end: KeyEnd<'a>,
     },
-    /// Deletes it, and nodes keep what it was before.
+    /// Deletes the key. Nodes keep the old version in their journal, for clients of etcd.
     JournaledDelete,
-    /// Changes no key, and has an empty one. The history before this entry is no longer wanted.
+    /// A compaction of etcd: nodes may drop the history before this index. The effect's key is empty.
     Compact(Index),
-    /// Writes over a part of its value, which zero bytes lengthen as needed. When it expires stays as it is.
+    /// Overwrites a part of the key's value, and keeps its expiry. A value that is too short is first padded
+    /// with zero bytes.
     Patch {
         /// Where the part begins.
         offset: u32,
@@ -141,7 +143,9 @@ impl<'a> Executed<'a> {
         if answer.first().is_some_and(|first| *first != EXECUTED_ANSWER) {
             return Err(reader.invalid("answer", answer.len(), answer[0].into()));
         }
-        let (effects, mut key, mut count) = (&bytes[reader.offset()..], &[][..], 0);
+        let effects = &bytes[reader.offset()..];
+        let mut key: &[u8] = &[];
+        let mut count = 0;
         while reader.left() > 0 {
             read_effect(&mut reader, &mut key)?;
             count += 1;
@@ -164,6 +168,7 @@ impl<'a> Executed<'a> {
 /// Appends what the state machine answers to an executed command with this session and answer.
 pub(crate) fn put_answer(session: Option<&SessionPart<'_>>, answer: &[u8], out: &mut BytesMut) {
     match session {
+        // The answer was too long to remember, so a retry learns only that its number is forgotten.
         Some(part) if answer.is_empty() => {
             CommandRefusal::NumberForgotten { lowest: part.number + 1 }.encode(out);
         }
@@ -172,13 +177,15 @@ pub(crate) fn put_answer(session: Option<&SessionPart<'_>>, answer: &[u8], out: 
 }
 
 fn effects(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
-    let (mut reader, mut key) = (ByteReader::new(bytes), &[][..]);
+    let mut reader = ByteReader::new(bytes);
+    let mut key = &[][..];
     std::iter::from_fn(move || {
         (reader.left() > 0).then(|| read_effect(&mut reader, &mut key).expect("they were checked"))
     })
 }
 
-/// Reads an effect. `key` is that of the effects before it, unless another is named.
+/// Reads an effect, and returns it with its key. `key` is the key of the previous effect. It also applies to this
+/// one, unless a [`KEY`] tag comes first and replaces it.
 fn read_effect<'a>(
     reader: &mut ByteReader<'a>,
     key: &mut &'a [u8],
@@ -194,6 +201,7 @@ fn read_effect<'a>(
             return Ok((channel, Effect::Publish(reader.long_bytes("message", VALUE_BOUND)?)));
         }
         COMPACT => return Ok((b"", Effect::Compact(Index(reader.u64("revision")?)))),
+        // All other effects need a key.
         _ if key.is_empty() => return Err(reader.invalid("effect", 1, tag.into())),
         PUT => Effect::Put(reader.long_bytes("value", VALUE_BOUND)?),
         DELETE => Effect::Delete,
@@ -201,7 +209,11 @@ fn read_effect<'a>(
         SET_END => Effect::SetEnd(match KeyEnd::decode(reader)? {
             KeyEnd::Never => None,
             KeyEnd::At(time) => Some(time),
-            KeyEnd::WithSession(_) => return Err(reader.invalid("end of the key", 1, 2)),
+            KeyEnd::WithSession(_) => {
+                // The error reports the byte with which such an expiry is encoded.
+                let session_tag = 2;
+                return Err(reader.invalid("end of the key", 1, session_tag));
+            }
         }),
         SET_FIELD => Effect::SetField {
             kind: MapKind::decode(reader)?,
@@ -211,6 +223,7 @@ fn read_effect<'a>(
         REMOVE_FIELDS => {
             let first = reader.long_bytes("first field", VALUE_BOUND)?;
             let last = reader.long_bytes("last field", VALUE_BOUND)?;
+            // A range of one field is encoded with an empty last field.
             Effect::RemoveFields { first, last: if last.is_empty() { first } else { last } }
         }
         COPY_MAP => Effect::CopyMap(read_key(reader)?),
@@ -231,7 +244,7 @@ fn read_effect<'a>(
     Ok((key, effect))
 }
 
-/// Effects as they are made, encoded.
+/// Collects and encodes the effects of a request while it is executed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EffectLog {
     bytes: Vec<u8>,
@@ -252,15 +265,20 @@ impl EffectLog {
     }
 
     pub(crate) fn push(&mut self, key: &[u8], effect: Effect<'_>) {
-        let (out, last_put) = (&mut self.bytes, self.last_put.take());
-        if self.key != key && !matches!(effect, Effect::Publish(_) | Effect::Compact(_)) {
+        let out = &mut self.bytes;
+        let last_put = self.last_put.take();
+        let needs_key = !matches!(effect, Effect::Publish(_) | Effect::Compact(_));
+        if self.key != key && needs_key {
             key.clone_into(&mut self.key);
             out.put_u8(KEY);
             out.put_long_bytes(key);
         } else if let (Effect::Put(_), Some(start)) = (effect, last_put) {
-            // A loop of `APPEND` or `INCR` logs only the value that it ends with.
+            // This put replaces the previous put of the same key. So a loop of `APPEND` or `INCR` logs only
+            // its last value.
             out.truncate(start);
         }
+        // Most effects are one byte followed by byte strings, which the last two lines write. The arms of the
+        // other effects write everything themselves, and return.
         let (tag, parts): (u8, &[&[u8]]) = match effect {
             Effect::Put(value) => {
                 self.last_put = Some(out.len());
@@ -301,8 +319,9 @@ impl EffectLog {
         parts.iter().for_each(|part| out.put_long_bytes(part));
     }
 
-    /// A position to which the log can be cut.
+    /// Returns the present position, to which [`EffectLog::cut`] can roll the log back.
     pub(crate) fn mark(&mut self) -> usize {
+        // A later put must not replace one before the mark.
         self.last_put = None;
         self.bytes.len()
     }
@@ -310,7 +329,7 @@ impl EffectLog {
     /// The effects after a [mark](EffectLog::mark).
     #[cfg(feature = "redis")]
     pub(crate) fn since(&self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
-        // The first one may have the key of an earlier one.
+        // Decode from the start, because the key of the first effect may be named before the mark.
         effects(&self.bytes).skip(effects(&self.bytes[..mark]).count())
     }
 

@@ -9,24 +9,34 @@ use crate::machine::command::Envelope;
 use crate::machine::fields::MAX_REMEMBERED_BYTES;
 use crate::model::{LogId, LogTime};
 
-/// What has become of a request.
+/// The result of executing a request.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Execution {
     /// The command for the entry.
     pub command: Vec<u8>,
     /// The answer, once the entry is committed. `None` if nothing was executed, since the request is
-    /// repeated or its session refuses it. Then the state machine's answer counts.
+    /// repeated or its session refuses it. Then the client gets the answer from applying the entry.
     pub answer: Option<Vec<u8>>,
-    /// Whether it was so much work that other entries should have their turn.
+    /// Whether the request was so much work that the job should end after it, to let other writes in.
     pub is_enough: bool,
+    /// The store after this entry, which the leader can adopt instead of applying the effects again.
     pub(crate) prepared: Option<Prepared>,
 }
 
-/// Whether an answer fits into the `room` of its session, and beside the effects into the entry.
+/// Whether a session can remember an answer for retries. A short answer always fits. A long one must fit into
+/// `room`, the sessions' spare memory, and together with the effects into the entry.
 pub(crate) const fn can_remember(answer_bytes: usize, effect_bytes: usize, room: usize) -> bool {
     answer_bytes as u64 <= MAX_REMEMBERED_BYTES
-        || answer_bytes <= room && answer_bytes + effect_bytes <= MAX_EFFECT_BYTES
+        || (answer_bytes <= room && answer_bytes + effect_bytes <= MAX_EFFECT_BYTES)
+}
+
+/// The longest answer that a session may remember now. Long answers may fill only half of the memory for
+/// answers, so that the other half stays free for short ones.
+fn room_for_answer(context: &Context<'_>) -> usize {
+    let half = context.common.settings().max_answer_bytes / 2;
+    let free = half.saturating_sub(context.common.answer_bytes());
+    free.max(MAX_REMEMBERED_BYTES) as usize
 }
 
 impl State {
@@ -42,16 +52,22 @@ impl State {
         (session, sent): (Option<SessionPart<'_>>, Option<UserCommand<'_>>),
         run: impl FnOnce(&mut Store, &Context<'_>, &mut EffectLog, usize) -> (Vec<u8>, bool),
     ) -> Execution {
-        let (mut log, mut prepared) = (EffectLog::default(), None);
-        let (mut answer, mut is_remembered, mut is_enough) = (None, false, false);
+        let mut log = EffectLog::default();
+        // The closure below sets these four. It isn't called if the request is repeated, or its session refuses it.
+        let mut prepared = None;
+        let mut answer = None;
+        let mut is_remembered = false;
+        let mut is_enough = false;
+
         self.0.machine.begin_entry(id.index, &[]);
         self.0.begin(id, time);
         let envelope = Envelope::Command(session);
-        self.0.answer(envelope, sent, false, &mut BytesMut::new(), |store, context, out| {
-            // A long answer is remembered only if it leaves the sessions room for the short ones.
-            let half = context.common.settings().max_answer_bytes / 2;
-            let room = half.saturating_sub(context.common.answer_bytes()).max(MAX_REMEMBERED_BYTES);
-            let room = if session.is_some() { room as usize } else { usize::MAX };
+        // Only a transaction of the store can attach a key to another user's session this way.
+        let gives_to_foreign = false;
+        let mut unused_out = BytesMut::new();
+        self.0.answer(envelope, sent, gives_to_foreign, &mut unused_out, |store, context, out| {
+            // Without a session, the answer isn't stored, so it may have any length.
+            let room = if session.is_some() { room_for_answer(context) } else { usize::MAX };
             let mut made = Vec::new();
             prepared = store.prepare(|store| {
                 (made, is_enough) = run(store, context, &mut log, room);

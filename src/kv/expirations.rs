@@ -26,7 +26,7 @@ pub(super) struct Expirations {
     sum: u128,
 }
 
-/// When a key expires that isn't permanent. Unlike a [`KeyEnd`], it borrows nothing.
+/// The expiry of a key that isn't permanent. Unlike a [`KeyEnd`], it borrows nothing.
 #[derive(Clone, Debug)]
 pub(crate) enum Expiration {
     Time(LogTime),
@@ -40,7 +40,7 @@ impl Value for () {}
 impl Value for Tree<Key, ()> {}
 
 impl Expirations {
-    /// When `key`, which exists, expires.
+    /// The expiry of a key. The caller must know that the key exists: an absent one counts as permanent.
     pub(super) fn get(&self, key: &[u8]) -> KeyEnd<'_> {
         self.by_key.get(key).map_or(KeyEnd::Never, Expiration::key_end)
     }
@@ -137,7 +137,7 @@ impl Expirations {
         self.by_key.rank(key)
     }
 
-    /// The key that has so many before it.
+    /// The key at this position in the order of the expiring keys, counted from 0.
     pub(super) fn nth(&self, rank: usize) -> Option<&[u8]> {
         self.by_key.nth(rank).map(|((key, _), _)| key.bytes())
     }

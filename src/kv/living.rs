@@ -1,5 +1,6 @@
-//! The store without its hidden keys: those that have expired by the log time of the last entry, and
-//! that no entry has deleted yet. Log time never goes back behind a committed entry, so they never return.
+//! A view of the store without its *hidden* keys. A key is hidden if it has expired by the log time of the last
+//! applied entry, but is still stored, because it is part of a [backlog](super::backlog). Log time never
+//! decreases, so a hidden key never becomes visible again.
 
 use std::ops::Bound;
 
@@ -10,19 +11,28 @@ use super::store::Store;
 use crate::machine::state::Common;
 use crate::model::LogTime;
 
-/// The feature level from which no command finds a hidden key. Before it, reads can't hide any.
+/// The feature level from which keys are hidden. Below it, commands still find expired keys that are stored, so
+/// reads must show them, too.
 pub(super) const HIDING_LEVEL: u32 = 9;
 
-/// So many hidden keys can be passed in less than a millisecond.
+/// An iterator can step over this many hidden keys in less than a millisecond.
 pub(crate) const FEW_HIDDEN: usize = 16_384;
 
 /// After so many hidden keys in a row, it is worth looking for the end of their run.
 const LONG_RUN: usize = 4096;
 
+/// The order in which an iterator visits keys.
+#[derive(Clone, Copy)]
+enum Direction {
+    Ascending,
+    Descending,
+}
+
+/// The store as clients see it: without hidden keys.
 #[derive(Clone, Copy)]
 pub(crate) struct Living<'a> {
     pub(crate) store: &'a Store,
-    /// Keys whose end isn't after this time are hidden.
+    /// Keys that expire at this time or earlier are hidden.
     pub(crate) time: LogTime,
 }
 
@@ -40,10 +50,10 @@ impl<'a> Living<'a> {
     }
 
     pub(crate) fn hides(self, key: &[u8]) -> bool {
-        self.hides_any() && self.is_over(self.store.end_of(key))
+        self.hides_any() && self.has_expired(self.store.end_of(key))
     }
 
-    fn is_over(self, end: KeyEnd<'_>) -> bool {
+    fn has_expired(self, end: KeyEnd<'_>) -> bool {
         matches!(end, KeyEnd::At(end) if end <= self.time)
     }
 
@@ -51,7 +61,7 @@ impl<'a> Living<'a> {
         self.store.get(key).filter(|_| !self.hides(key))
     }
 
-    /// The earliest end of a key that isn't hidden.
+    /// The time at which the next visible key expires.
     pub(crate) fn next_expiry(self) -> Option<LogTime> {
         self.store.expirations.after(self.time).next().map(|(end, _)| end)
     }
@@ -62,44 +72,45 @@ impl<'a> Living<'a> {
         later.take_while(move |(end, _)| *end <= now).map(|(_, key)| key)
     }
 
-    /// The keys from `from` on, in order, with `None` for those that are hidden. It leaves out what it can of
-    /// the hidden ones. Callers see the others, so that they can limit their work.
+    /// The keys from `from` on, in order. A hidden key comes with `None`, so that the caller can count such keys
+    /// and limit its work. Of a long run of hidden keys, most may be skipped.
     pub(super) fn stored(
         self,
         from: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], Option<Stored<'a>>)> + use<'a> {
         let walk = move |from: &[u8]| {
             let ends = self.hides_any().then(|| self.store.expirations.from(from));
-            self.merged(self.store.stored(Bound::Included(from)), ends)
+            self.mark_hidden(self.store.stored(Bound::Included(from)), ends)
         };
-        self.leaping(walk(from), 1, walk)
+        self.skipping_long_runs(walk(from), Direction::Ascending, walk)
     }
 
-    /// The same without creation indexes.
+    /// Like [`Living::stored`], but without creation indexes.
     pub(crate) fn from(
         self,
         from: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> + use<'a> {
-        self.stored(from).map(|(key, stored)| (key, stored.map(|it| it.item)))
+        self.stored(from).map(|(key, stored)| (key, stored.map(|stored| stored.item)))
     }
 
-    /// The same for the keys before `to`, the last one first.
+    /// Like [`Living::from`], but for the keys before `to`, in descending order.
     pub(super) fn before(
         self,
         to: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> + use<'a> {
         let walk = move |to: Option<&[u8]>| {
             let ends = self.hides_any().then(|| self.store.expirations.before(to));
-            self.merged(self.store.before(to), ends)
+            self.mark_hidden(self.store.before(to), ends)
         };
-        self.leaping(walk(to), -1, move |to| walk(Some(to)))
+        self.skipping_long_runs(walk(to), Direction::Descending, move |to| walk(Some(to)))
     }
 
-    /// Goes on at the end of each long run of hidden keys, with `walk`. `direction` is 1 or -1.
-    fn leaping<T, I: Iterator<Item = (&'a [u8], Option<T>)>>(
+    /// Yields the items of `keys`. After [`LONG_RUN`] hidden keys in a row, it jumps to the end of the run.
+    /// `walk` makes a new iterator that continues at a given key.
+    fn skipping_long_runs<T, I: Iterator<Item = (&'a [u8], Option<T>)>>(
         self,
         mut keys: I,
-        direction: isize,
+        direction: Direction,
         walk: impl Fn(&[u8]) -> I,
     ) -> impl Iterator<Item = I::Item> {
         let mut run = 0;
@@ -115,35 +126,63 @@ impl<'a> Living<'a> {
         })
     }
 
-    /// The last of the hidden keys that directly follow this hidden one. `None` if there are none, or if too
-    /// many keys expire later: only a walk can tell those from hidden ones.
-    fn last_of_run(self, key: &[u8], direction: isize) -> Option<&'a [u8]> {
-        let (ends, hidden) = (&self.store.expirations, self.hidden());
-        if ends.len() as usize - hidden > LONG_RUN {
+    /// Finds, by binary search, the last key in the run of hidden keys that follows the hidden key `key`.
+    /// Returns `None` if no hidden key follows, or if the search isn't worth it.
+    ///
+    /// A run ends at a visible key, which either expires later or is permanent.
+    fn last_of_run(self, key: &[u8], direction: Direction) -> Option<&'a [u8]> {
+        let expirations = &self.store.expirations;
+        let expiring_count = expirations.len() as usize;
+        // The next step looks at every key that expires later. If those are many, walking the run is cheaper.
+        if expiring_count - self.hidden() > LONG_RUN {
             return None;
         }
-        let later = ends.after(self.time).map(|(_, key)| key).chain(ends.of_sessions());
-        let (rank, rank_of_end) = (self.store.rank(key), ends.rank(key));
-        let limit = match direction {
-            1 => later.filter(|it| *it > key).min().map_or(ends.len() as usize, |it| ends.rank(it)),
-            _ => later.filter(|it| *it < key).max().map_or(0, |it| ends.rank(it)),
+
+        // The nearest key that expires later bounds the run.
+        let with_later_time = expirations.after(self.time).map(|(_, key)| key);
+        let expiring_later = with_later_time.chain(expirations.of_sessions());
+        let rank_in_store = self.store.rank(key);
+        let rank_in_expirations = expirations.rank(key);
+        let bound = match direction {
+            Direction::Ascending => {
+                let nearest = expiring_later.filter(|other| *other > key).min();
+                nearest.map_or(expiring_count, |nearest| expirations.rank(nearest))
+            }
+            Direction::Descending => {
+                let nearest = expiring_later.filter(|other| *other < key).max();
+                nearest.map_or(0, |nearest| expirations.rank(nearest))
+            }
         };
-        // Until a permanent key comes, a step leads to the same key in both trees.
-        let after = |steps: usize| {
-            let steps = direction * steps.cast_signed();
-            let key = self.store.nth(rank.checked_add_signed(steps)?)?;
-            (ends.nth(rank_of_end.checked_add_signed(steps)?)? == key).then_some(key)
+
+        // A permanent key is in the store, but not among the expirations. So the same distance from `key` leads
+        // to the same key in both trees only if no permanent key lies in between.
+        let key_of_run_at = |distance: usize| {
+            let offset = match direction {
+                Direction::Ascending => distance.cast_signed(),
+                Direction::Descending => -distance.cast_signed(),
+            };
+            let stored_key = self.store.nth(rank_in_store.checked_add_signed(offset)?)?;
+            let expiring_key = expirations.nth(rank_in_expirations.checked_add_signed(offset)?)?;
+            (expiring_key == stored_key).then_some(stored_key)
         };
-        let (mut within, mut beyond) = (0, limit.abs_diff(rank_of_end));
+        // Two distances from `key`: one is known to be within the run, and the other is taken to be beyond it.
+        let mut within: usize = 0;
+        let mut beyond = bound.abs_diff(rank_in_expirations);
         while within + 1 < beyond {
             let middle = within.midpoint(beyond);
-            *if after(middle).is_some() { &mut within } else { &mut beyond } = middle;
+            if key_of_run_at(middle).is_some() {
+                within = middle;
+            } else {
+                beyond = middle;
+            }
         }
-        after(within).filter(|_| within > 0)
+        key_of_run_at(within).filter(|_| within > 0)
     }
 
-    /// Both go through the keys in the same order, which is ten times quicker than a lookup for each.
-    fn merged<T>(
+    /// Replaces the value of each hidden key in `all` with `None`. `ends` has the keys that expire, in the same
+    /// order, or is `None` if no key is hidden. Advancing both iterators together is ten times quicker than a
+    /// look-up for each key.
+    fn mark_hidden<T>(
         self,
         all: impl Iterator<Item = (&'a [u8], T)>,
         ends: Option<impl Iterator<Item = (&'a [u8], KeyEnd<'a>)>>,
@@ -151,7 +190,8 @@ impl<'a> Living<'a> {
         let mut ends = ends.map(Iterator::peekable);
         all.map(move |(key, value)| {
             let end = ends.as_mut().and_then(|ends| ends.next_if(|(next, _)| *next == key));
-            (key, end.is_none_or(|(_, end)| !self.is_over(end)).then_some(value))
+            let is_visible = end.is_none_or(|(_, end)| !self.has_expired(end));
+            (key, is_visible.then_some(value))
         })
     }
 
@@ -165,8 +205,8 @@ impl<'a> Living<'a> {
         if self.hides_any() { self.hidden().min(self.store.expirations.count_in(range)) } else { 0 }
     }
 
-    /// How many keys of a range are hidden. `spend` is first told how many keys that looks at: the hidden
-    /// ones, or those that expire inside or outside the range, whichever are fewest.
+    /// Counts the hidden keys of a range, in the cheapest of three ways. Before it counts, it calls `spend` with
+    /// the number of keys that it will look at, so that the caller can refuse the work.
     pub(crate) fn count_hidden<E>(
         self,
         range: &KeyRange,
@@ -176,16 +216,22 @@ impl<'a> Living<'a> {
             return Ok(0);
         }
         let ends = &self.store.expirations;
-        let (hidden, inside) = (self.hidden(), ends.count_in(range));
+        let hidden = self.hidden();
+        // How many keys with an expiry lie inside and outside the range.
+        let inside = ends.count_in(range);
         let outside = ends.len() as usize - inside;
         spend(hidden.min(inside).min(outside))?;
-        let is_over = |(_, end): &(&[u8], KeyEnd<'_>)| self.is_over(*end);
+        let has_expired = |(_, end): &(&[u8], KeyEnd<'_>)| self.has_expired(*end);
         Ok(if inside <= hidden.min(outside) {
-            ends.from(range.from()).take(inside).filter(is_over).count()
+            // Check each expiring key inside the range.
+            ends.from(range.from()).take(inside).filter(has_expired).count()
         } else if outside <= hidden {
+            // Check each expiring key outside the range, and subtract the hidden ones from the total.
             let above = range.to().into_iter().flat_map(|to| ends.from(to));
-            hidden - ends.before(Some(range.from())).chain(above).filter(is_over).count()
+            let below = ends.before(Some(range.from()));
+            hidden - below.chain(above).filter(has_expired).count()
         } else {
+            // Check for each hidden key whether it lies in the range. Hidden keys come first by time.
             ends.after(LogTime(0)).take(hidden).filter(|(_, key)| range.contains(key)).count()
         })
     }

@@ -21,8 +21,9 @@ use crate::model::{LogTime, Malformed};
 /// A command of an entry.
 #[derive(Debug)]
 pub enum Decoded<'a> {
-    /// The store carries it out itself.
+    /// A command as the client has sent it. Each node carries it out.
     Plain(Command<'a>, Requirements),
+    /// The effects of a request that the leader has executed.
     Executed(Executed<'a>),
 }
 
@@ -58,8 +59,9 @@ impl StateMachine for Store {
             }
             Decoded::Executed(executed) => {
                 put_answer(executed.session.as_ref(), executed.answer, out);
-                // What follows is part of a prepared store, too.
-                if self.adopt() {
+                // A prepared store already includes the effects, and also the `expire_after` below.
+                let has_adopted = self.adopt();
+                if has_adopted {
                     return;
                 }
                 self.apply_effects(executed, context);
@@ -78,7 +80,9 @@ impl StateMachine for Store {
     }
 
     fn restore(&mut self, context: &Context<'_>, part: &[u8]) -> Result<(), Error> {
-        Ok(self.restoring.get_or_insert_default().take(Part::decode(part)?.0, context.common)?)
+        let restoring = self.restoring.get_or_insert_default();
+        let (part, _length) = Part::decode(part)?;
+        Ok(restoring.take(part, context.common)?)
     }
 
     fn hash(&self) -> u128 {
@@ -139,9 +143,9 @@ impl Native for Store {
         answer.first() == Some(&EXECUTED_ANSWER)
     }
 
-    fn gives_to(command: &Self::Command<'_>, is_one: &dyn Fn(&[u8]) -> bool) -> bool {
+    fn gives_to(command: &Self::Command<'_>, is_foreign: &dyn Fn(&[u8]) -> bool) -> bool {
         matches!(command, Decoded::Plain(Command::Transact { transaction, .. }, required)
-            if required.puts_with_session && puts_with(transaction, is_one))
+            if required.puts_with_session && puts_with(transaction, is_foreign))
     }
 
     fn take_changed_session(&mut self) -> Option<(Key, bool)> {
@@ -151,17 +155,18 @@ impl Native for Store {
     }
 }
 
-/// A gate sends the simplest puts of etcd as plain commands, so only their session tells whose they are.
+/// A gate sends the simplest puts of etcd as plain commands, so only the name of the session shows
+/// that a put comes from a client of etcd.
 fn is_put_of_etcd(operation: &Operation<'_>, context: &Context<'_>) -> bool {
     let is_of_gate = |session: &[u8]| session.starts_with(GATE_SESSION_PREFIX.as_bytes());
     matches!(operation, Operation::Put { .. }) && context.session().is_some_and(is_of_gate)
 }
 
-/// Whether a step of either list puts a key with one of these sessions.
-fn puts_with(transaction: &Transaction<'_>, is_one: &dyn Fn(&[u8]) -> bool) -> bool {
+/// Whether an action in either branch attaches a key to a session for which `is_foreign` holds.
+fn puts_with(transaction: &Transaction<'_>, is_foreign: &dyn Fn(&[u8]) -> bool) -> bool {
     transaction.actions(true).chain(transaction.actions(false)).any(|action| match action {
-        Action::PutWithSession { session, .. } => is_one(session),
-        Action::Nested(nested) => puts_with(&nested, is_one),
+        Action::PutWithSession { session, .. } => is_foreign(session),
+        Action::Nested(nested) => puts_with(&nested, is_foreign),
         _ => false,
     })
 }

@@ -1,5 +1,5 @@
-//! Looks up the keys of many entries together, before they are applied one by one. That changes nothing but the
-//! processor's cache.
+//! Looks up the keys of many entries together, before they are applied one by one. The look-ups only load the
+//! keys' records into the processor's cache. Done together, their waits for memory overlap.
 
 use arrayvec::ArrayVec;
 
@@ -9,24 +9,31 @@ use crate::machine::StateMachine;
 use crate::model::{EntryKind, EntryRef};
 
 /// So many records stay in the cache until their entries are applied.
-const KEYS: usize = 256;
+const MAX_KEYS: usize = 256;
 
 impl Store {
-    /// Prepares for some of these entries, and returns for how many; `usize::MAX` if none needs it.
+    /// Prefetches the keys of the first entries, and returns how many entries that were. The caller calls again
+    /// once it has applied them. Returns `usize::MAX` if the store is so small that it stays in the cache anyway.
     pub(crate) fn prefetch(&self, entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
         if !self.map.exceed_cache() {
             return usize::MAX;
         }
-        let mut keys = ArrayVec::<&[u8], KEYS>::new();
+        let mut keys = ArrayVec::<&[u8], MAX_KEYS>::new();
         let mut count = 0;
         // Half of the room is left for the last entry, which may have many keys.
-        while count < KEYS
-            && keys.len() < KEYS / 2
+        while count < MAX_KEYS
+            && keys.len() < MAX_KEYS / 2
             && let Some(entry) = entries.next()
         {
             count += 1;
-            // It returns false once there is no room, which ends the walk through the entry.
-            let mut add = |key| keys.last() == Some(&key) || keys.try_push(key).is_ok();
+            // Adds a key, unless it repeats the previous one. Returns false once `keys` is full, which makes
+            // `all` below skip the rest of the entry.
+            let mut add = |key| {
+                if keys.last() == Some(&key) {
+                    return true;
+                }
+                keys.try_push(key).is_ok()
+            };
             match command_of(entry) {
                 Some(Decoded::Plain(Command::Change { operation, .. }, _)) => add(operation.key()),
                 Some(Decoded::Plain(Command::Transact { transaction, .. }, _)) => {
@@ -36,7 +43,7 @@ impl Store {
                 _ => true,
             };
         }
-        // A single look-up has no other to wait with.
+        // A single look-up has no other to overlap with, so prefetching it would gain nothing.
         if keys.len() > 1 {
             self.map.prefetch(&keys);
         }

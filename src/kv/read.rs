@@ -28,7 +28,10 @@ impl<'a> Living<'a> {
         }
         match Query::decode(query)? {
             Query::Get { keys } => self.answer_get(&keys, out),
-            Query::Scan(scan) => drop(self.scan(&scan, false, out)),
+            Query::Scan(scan) => {
+                let may_be_empty = false;
+                self.scan(&scan, may_be_empty, out);
+            }
             Query::Lifetime { key } => Answer::KeyEnd(self.key_end(key)).encode(out),
             other => unreachable!("{other:?} isn't for the machine"),
         }
@@ -41,6 +44,7 @@ impl<'a> Living<'a> {
 
     fn answer_get(self, keys: &[&[u8]], out: &mut BytesMut) {
         out.put_u8(VALUES);
+        // A placeholder for the number of values, which is known only at the end.
         let count_at = out.len();
         out.put_u32_le(0);
         let mut count: u32 = 0;
@@ -48,6 +52,7 @@ impl<'a> Living<'a> {
         for key in keys {
             let item = self.get(key);
             bytes += item::value_bytes(item);
+            // The first value is always included, so that the client makes progress.
             if count > 0 && bytes > MAX_ANSWER_BYTES as usize {
                 break;
             }
@@ -77,7 +82,8 @@ impl<'a> Living<'a> {
         KeyState::encode_all(&states, out);
     }
 
-    /// Appends a page. It ends after [`FEW_HIDDEN`] hidden keys if it has a key, or `may_be_empty`.
+    /// Appends one page of a scan. To bound the work, the page ends early after [`FEW_HIDDEN`] hidden keys. If
+    /// the page has no key by then, it ends only if `may_be_empty`.
     pub(crate) fn scan(
         self,
         scan: &Scan<'_>,
@@ -113,7 +119,9 @@ fn put_page<'a>(
 ) -> PageEnd<'a> {
     out.put_u8(PAGE);
     let budget = scan.max_bytes.min(MAX_ANSWER_BYTES) as usize;
-    let (mut keys, mut bytes, mut hidden) = (0, 0, 0);
+    let mut keys = 0;
+    let mut bytes = 0;
+    let mut hidden = 0;
     let mut last = None;
     for (key, item) in all.take_while(|(key, _)| scan.covers(key)) {
         let item = item.map(|Item { value, version, mod_index }| PageItem {
@@ -128,6 +136,7 @@ fn put_page<'a>(
             None => hidden >= FEW_HIDDEN && (keys > 0 || may_be_empty),
         };
         if is_full {
+            // A forward scan continues at its cursor, and a backward scan before it.
             let cursor = if scan.backward { last } else { Some(key) };
             item::put_page_end(cursor, out);
             return PageEnd { keys, cursor };

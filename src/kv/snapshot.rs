@@ -37,7 +37,8 @@ impl<'a> Part<'a> {
     fn encode(&self, out: &mut impl PutBytes) {
         match self {
             Part::Key(key, stored) => {
-                let (item, told) = (stored.item, stored.told_creation());
+                let item = stored.item;
+                let told = stored.told_creation();
                 out.put_u8(if told.is_some() { REWRITTEN_KEY } else { KEY });
                 out.put_u64_le(item.version);
                 out.put_u64_le(item.mod_index.0);
@@ -102,11 +103,13 @@ fn read_key_and_value<'a>(reader: &mut ByteReader<'a>) -> Result<(&'a [u8], &'a 
 /// The parts of all keys. In the end, their hashes must add up to the sum that was updated with each
 /// change; otherwise memory was damaged.
 pub(super) fn chunks(mut store: Store) -> Chunks {
-    let (mut position, mut sum) = (Some(Position::default()), 0);
+    let mut position = Some(Position::default());
+    let mut sum = 0;
     Box::new(iter::from_fn(move || {
         let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
         position = put_keys(&store, position.take()?, &mut chunk, &mut sum);
-        // Otherwise a write to a key that is done would still copy its page, and the old one would stay.
+        // Release the pages that are written. While this clone shares a page with the node's store, a write to
+        // that page must copy it, and both copies take memory.
         if let Some(position) = &position {
             store.map.release_before(&position.key);
         }
@@ -120,11 +123,12 @@ pub(super) fn chunks(mut store: Store) -> Chunks {
 struct Position {
     /// The last key that was written.
     key: Vec<u8>,
-    /// How many fields of its map were, if some are left.
+    /// If that key holds a map that was written only in part, the rank of the next field.
     fields: Option<usize>,
 }
 
-/// Appends the next parts, and adds their hashes to `sum`. Returns `None` if there was none.
+/// Appends the next parts, and adds their hashes to `sum`. Returns where the next chunk begins, or `None` if
+/// nothing was left to append.
 fn put_keys(
     store: &Store,
     from: Position,
@@ -132,9 +136,13 @@ fn put_keys(
     sum: &mut u128,
 ) -> Option<Position> {
     if let (Some(rank), Some((Typed::Map(map), _))) = (from.fields, store.typed(&from.key)) {
-        return Some(Position { fields: put_fields(map, rank, chunk, sum), ..from });
+        // The previous chunk has ended within this map.
+        let fields = put_fields(map, rank, chunk, sum);
+        return Some(Position { fields, ..from });
     }
-    let (mut last, mut count, mut fields) = (None, 0, None);
+    let mut last = None;
+    let mut count = 0;
+    let mut fields = None;
     for (key, stored, map) in store.with_maps(Bound::Excluded(&from.key)) {
         Part::Key(key, stored).encode(chunk);
         let end = store.expirations.get(key);
@@ -143,11 +151,13 @@ fn put_keys(
             Part::KeyEnd(end).encode(chunk);
         }
         if let Some(map) = map {
-            // The hashes of its fields cancel this out, unless one is damaged.
+            // The upper 64 bits of `sum` also check the map: subtract its stored sum here, and `put_fields` adds
+            // the hash of each field. The two cancel out, unless a field is damaged.
             *sum = sum.wrapping_sub(u128::from(map.sum()) << 64);
             fields = put_fields(map, 0, chunk, sum);
         }
-        (last, count) = (Some(key), count + 1);
+        last = Some(key);
+        count += 1;
         if chunk.len() >= CHUNK_BYTES {
             break;
         }
@@ -190,24 +200,28 @@ impl Restoring {
                 let level = common.feature_level;
                 require(level >= MAPS_LEVEL, "feature level", level.into())?;
                 self.key.clear();
-                let follows = self.keys.push_field(kind, field, value);
-                follows.then_some(()).ok_or(BadPart::Misplaced("field"))
+                let is_in_order = self.keys.push_field(kind, field, value);
+                if is_in_order { Ok(()) } else { Err(BadPart::Misplaced("field")) }
             }
         }
     }
 
     fn take_key(&mut self, key: &[u8], stored: Stored<'_>, common: &Common) -> Result<(), BadPart> {
-        let (version, mod_index) = (stored.item.version, stored.item.mod_index);
-        let (created, level) = (stored.created, common.feature_level);
+        let Item { version, mod_index, .. } = stored.item;
+        let created = stored.created;
+        let level = common.feature_level;
         require(mod_index <= common.applied.index, "modification index", mod_index.0)?;
-        let is_told = stored.told_creation().is_some();
-        require(!is_told || level >= CREATION_LEVEL, "feature level", level.into())?;
-        require(!is_told || created <= mod_index, "creation index", created.0)?;
-        // An entry can write a key once in each step of a transaction.
+        if stored.told_creation().is_some() {
+            require(level >= CREATION_LEVEL, "feature level", level.into())?;
+            require(created <= mod_index, "creation index", created.0)?;
+        }
+        // The version counts the writes since the key was created. Each entry from `created` through `mod_index`
+        // can have written the key at most once in each step of a transaction.
         let entries = mod_index.0.saturating_add(1).saturating_sub(created.0.max(1));
         let most = entries.saturating_mul(MAX_STEPS as u64);
         require((1..=most).contains(&version), "version", version)?;
-        if !self.keys.push(key, stored) {
+        let is_in_order = self.keys.push(key, stored);
+        if !is_in_order {
             return Err(BadPart::Misplaced("key"));
         }
         self.key.clear();
@@ -258,8 +272,13 @@ impl Loader {
     /// The bytes so far can't be the content of a snapshot. Every later call returns the same
     /// error.
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
-        self.failed = self.failed.or_else(|| self.loader.take(bytes).err().map(load_error));
-        self.failed.map_or(Ok(()), Err)
+        if self.failed.is_none() {
+            self.failed = self.loader.take(bytes).err().map(load_error);
+        }
+        match self.failed {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// The machine, once all bytes have been read.
@@ -268,11 +287,16 @@ impl Loader {
     ///
     /// The content isn't complete, or an earlier call has returned an error.
     pub fn finish(self) -> Result<Machine, LoadError> {
-        self.failed.map_or_else(|| self.loader.finish(), Err).map(|state| Machine::of(State(state)))
+        if let Some(error) = self.failed {
+            return Err(error);
+        }
+        let state = self.loader.finish()?;
+        Ok(Machine::of(State(state)))
     }
 }
 
-/// The store's only error that is no [`LoadError`] is that the content is of another machine.
+/// Converts an error of the generic loader. Each is a [`LoadError`] already, except the one which says that the
+/// snapshot belongs to another state machine.
 fn load_error(error: Error) -> LoadError {
     error.downcast().map_or(LoadError::UnknownLayout { layout: own::OWN }, |error| *error)
 }

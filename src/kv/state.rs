@@ -72,7 +72,7 @@ impl State {
         self.0.common.sessions()
     }
 
-    /// What the answers that sessions remember count for.
+    /// The bytes of all answers that sessions remember, with an overhead for each.
     #[must_use]
     pub const fn answer_bytes(&self) -> u64 {
         self.0.common.answer_bytes()
@@ -103,7 +103,7 @@ impl State {
     }
 
     /// Appends the answer to a [`Query`](super::Query), a [`Lookup`](super::Lookup) or a query for
-    /// users to `out`. It doesn't know who asks.
+    /// users to `out`. The query is answered without a user.
     ///
     /// # Errors
     ///
@@ -115,7 +115,8 @@ impl State {
 
     /// Appends the answer to a scan to `out`, and returns where the page ends.
     pub fn scan(&self, scan: &Scan<'_>, out: &mut BytesMut) -> PageEnd<'_> {
-        self.living().scan(scan, false, out)
+        let may_be_empty = false;
+        self.living().scan(scan, may_be_empty, out)
     }
 
     /// The keys that queries show. [`State::get`] and the like also have those that have expired and
@@ -238,6 +239,7 @@ impl Machine {
         entry: EntryRef<'_>,
         out: &mut BytesMut,
     ) -> Result<Applied, ApplyError> {
+        // Drop what was cached for the previous entry.
         self.rewritten.take();
         self.store_mut().begin_entry(entry.id().index, entry.payload());
         self.state
@@ -277,12 +279,11 @@ impl Machine {
         self.state.0.steps
     }
 
-    /// Gives the values of the keys after `after` another place in memory, until that has taken about as
-    /// long as copying `most` bytes. Nothing else changes. The allocator puts them where there is room
-    /// among others, so memory that is used only here and there becomes free. Returns the last of these
-    /// keys, or `None` if no more follow.
+    /// Defragments memory: copies the values of the keys after `after` to new allocations, until that has taken
+    /// about as long as copying `most` bytes. The allocator fills gaps with them, so sparsely used memory becomes
+    /// free. The state doesn't change. Returns the last key that was moved, or `None` if no more follow.
     ///
-    /// Values that a view shares are copied, so there should be none.
+    /// Call it only while no view exists: a view would keep the old copies alive.
     pub fn relocate_values(&mut self, after: &[u8], most: usize) -> Option<Vec<u8>> {
         let store = self.store_mut();
         store.relocations += 1;

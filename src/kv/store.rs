@@ -48,17 +48,20 @@ pub struct Store {
     /// What the present entry has changed.
     pub(crate) changes: EntryChanges,
     unrecorded: Unrecorded,
-    /// Whether the present entry has deleted what had expired before it, and has come to its own work.
+    /// Whether the present entry has finished deleting expired keys, and has reached its command.
     pub(super) has_begun_work: bool,
     /// The large maps that the present entry has dropped. A node frees them on another thread.
     pub(crate) garbage: Vec<Value>,
-    /// The keys so far, while a snapshot is read.
+    /// While a snapshot is loaded, the keys that were read so far.
     pub(super) restoring: Option<Box<Restoring>>,
     /// The store after the next entry, if this node has executed that.
     pub(crate) prepared: Option<Prepared>,
-    /// How often values were moved in memory.
+    /// How often values were moved to defragment memory. A prepared store from before such a move is dropped.
     pub(super) relocations: u64,
+    /// The bytes of all keys and values.
     bytes: u64,
+    /// The keys' share of the state hash: the wrapping sum of the hashes of their *elements*. A change subtracts
+    /// the old hash and adds the new one.
     sum: u128,
 }
 
@@ -81,7 +84,7 @@ impl<'a> RecordRef<'a> {
         KeyVersion { key, value, version, mod_index, created, end }
     }
 
-    /// The hash of its element.
+    /// The record's share of the state hash, without the element for its creation index.
     fn element(self, key: &[u8]) -> u128 {
         element_of(key, self.item(), self.value.map())
     }
@@ -110,7 +113,7 @@ impl Store {
         self.map.from(bound).map(|(key, record)| (key, record.stored()))
     }
 
-    /// The same, with their maps.
+    /// Like [`Store::stored`], and with the map of each key that holds one.
     pub(super) fn with_maps<'a>(
         &'a self,
         bound: Bound<&[u8]>,
@@ -139,7 +142,7 @@ impl Store {
         version
     }
 
-    /// The same with the value that `decide` makes of the present one. An error changes nothing.
+    /// Like [`Store::put`], but `decide` computes the new value from the present one. If it fails, nothing changes.
     pub(super) fn put_with<V: AsRef<[u8]>, E>(
         &mut self,
         key: &[u8],
@@ -160,7 +163,8 @@ impl Store {
                 *bytes -= old.value.size();
                 record.version = old.version + 1;
                 record.created = old.created;
-                // Later writes leave the element with the creation index as it is.
+                // In version 1, the creation index equals `mod_index`. So it gets its own element in the state
+                // hash only with version 2, and later versions don't change that element.
                 if record.version == 2 {
                     if !*keeps_creation {
                         record.created = UNKNOWN_CREATION;
@@ -185,7 +189,7 @@ impl Store {
         Ok(written.version)
     }
 
-    /// Sets when a key that exists expires.
+    /// Sets the expiry of an existing key.
     pub(super) fn set_end(&mut self, key: &[u8], end: KeyEnd<'_>) {
         let before = self.before_change(key);
         self.expirations.set(key, end);
@@ -220,17 +224,18 @@ impl Store {
         keys.len()
     }
 
-    /// How a key is recorded that expires at this point of the entry.
+    /// The kind of change for a key that expires now: before or after the entry's command.
     pub(super) const fn expiry_kind(&self) -> ChangeKind {
         if self.has_begun_work { ChangeKind::ExpiredAfter } else { ChangeKind::ExpiredBefore }
     }
 
     /// Removes `key` and returns whether it existed. The caller records that.
     fn erase(&mut self, key: &[u8]) -> bool {
-        // If the key doesn't exist, nothing that a clone shares may be copied.
-        let Some(record) = self.map.get(key).is_some().then(|| self.map.take(key)).flatten() else {
+        // Look first, because `take` copies the nodes that a clone shares even if it finds no key.
+        if self.map.get(key).is_none() {
             return false;
-        };
+        }
+        let Some(record) = self.map.take(key) else { return false };
         self.subtract(key, record.as_ref());
         self.expirations.clear(key);
         record.value.discard(&mut self.garbage);
@@ -248,7 +253,7 @@ impl Store {
         self.map.len() as u64
     }
 
-    /// When a key that exists expires.
+    /// The expiry of an existing key.
     pub(crate) fn end_of(&self, key: &[u8]) -> KeyEnd<'_> {
         self.expirations.get(key)
     }
@@ -284,7 +289,8 @@ impl Store {
 pub(super) struct Builder {
     map: records::Builder,
     last_key: Vec<u8>,
-    /// The record of the last key, while fields may follow.
+    /// The record of the last key, if its value is empty. Fields may follow and make it a map, so it isn't in
+    /// `map` yet.
     open: Option<Record<Value>>,
     expirations: Expirations,
     bytes: u64,
@@ -300,6 +306,7 @@ impl Builder {
         self.close();
         key.clone_into(&mut self.last_key);
         match stored.item.value {
+            // A snapshot has a map as a key with an empty value, followed by its fields.
             [] => self.open = Some(Record::new(stored).with(Value::Empty)),
             _ => self.map.push(key, Record::new(stored)),
         }
@@ -312,18 +319,21 @@ impl Builder {
     /// Adds a field to the last key. Returns false unless that has an empty value, or a map of this kind
     /// whose fields are all less.
     pub(super) fn push_field(&mut self, kind: MapKind, field: &[u8], value: &[u8]) -> bool {
-        let (key, Some(record)) = (&self.last_key, &mut self.open) else { return false };
+        let key = &self.last_key;
+        let Some(record) = &mut self.open else { return false };
         let follows = |map: Map<'_>| map.kind() == kind && map.rank(field) == map.len();
         if !record.value.as_ref().map().is_none_or(follows) {
             return false;
         }
-        let before = (record.as_ref().element(key), record.value.as_ref().size());
+        let old_hash = record.as_ref().element(key);
+        let old_bytes = record.value.as_ref().size();
         record.value = std::mem::take(&mut record.value).with_field(kind, field, value);
-        self.sum = self.sum.wrapping_sub(before.0).wrapping_add(record.as_ref().element(key));
-        self.bytes = self.bytes - before.1 + record.value.as_ref().size();
+        self.sum = self.sum.wrapping_sub(old_hash).wrapping_add(record.as_ref().element(key));
+        self.bytes = self.bytes - old_bytes + record.value.as_ref().size();
         true
     }
 
+    /// Adds the last key to the map, if it was held back for its fields.
     fn close(&mut self) {
         if let Some(record) = self.open.take() {
             self.map.push(&self.last_key, record.as_ref());
@@ -359,6 +369,7 @@ pub(super) fn element_of(key: &[u8], item: Item<'_>, map: Option<Map<'_>>) -> u1
 
 /// The hash of the element of a key with a plain value.
 fn element(key: &[u8], item: Item<'_>) -> u128 {
+    // The tag (1 byte), the version (8), the modification index (8), and the length of the key (4).
     let mut head = [ELEMENT; 21];
     LittleEndian::write_u64(&mut head[1..9], item.version);
     LittleEndian::write_u64(&mut head[9..17], item.mod_index.0);

@@ -8,18 +8,18 @@ use triomphe::{Arc, ThinArc};
 
 use super::map::{Branch, Map, MapKind, Node, Packed};
 
-/// A value of its own. Clones share its bytes.
+/// An owned value: plain bytes, or a map of fields. Clones share its bytes.
 #[derive(Clone, Default)]
 pub(crate) enum Value {
     #[default]
     Empty,
     Plain(ThinArc<(), u8>),
-    // Two variants, since the kind wouldn't fit beside a `Node`.
+    // One variant `Map(MapKind, Node)` would be simpler, but would make a value larger than two words.
     SmallMap(MapKind, Packed),
     LargeMap(MapKind, Arc<Branch>),
 }
 
-/// A value that may lie inside a page of the store.
+/// A borrowed value. Short values lie as bytes inside a page of the store; others are borrowed as a [`Value`].
 #[derive(Clone, Copy)]
 pub(crate) enum ValueRef<'a> {
     Plain(&'a [u8]),
@@ -45,7 +45,7 @@ impl<'a> ValueRef<'a> {
         if let Some((None, bytes)) = self.flat() { bytes } else { &[] }
     }
 
-    /// The same bytes, without a copy of long ones.
+    /// Like [`ValueRef::bytes`], but owned. A value with its own allocation is shared instead of copied.
     pub(crate) fn shared(self) -> Bytes {
         match self {
             ValueRef::Owned(Value::Plain(bytes)) => Bytes::from_owner(Shared(bytes.clone())),
@@ -79,6 +79,7 @@ fn copy(bytes: &[u8]) -> ThinArc<(), u8> {
     ThinArc::from_header_and_slice((), bytes)
 }
 
+/// Lets a [`Bytes`] keep a value's allocation alive.
 struct Shared(ThinArc<(), u8>);
 
 impl AsRef<[u8]> for Shared {
@@ -96,7 +97,8 @@ impl Value {
         ValueRef::Owned(self)
     }
 
-    /// The value with these bytes at this offset. A map counts as an empty value.
+    /// A copy of the value, overwritten with these bytes at this offset. A value that is too short is first padded
+    /// with zero bytes. A map counts as an empty value.
     pub(super) fn patched(&self, offset: usize, bytes: &[u8]) -> Value {
         let mut whole = self.as_ref().bytes().to_vec();
         whole.resize(whole.len().max(offset + bytes.len()), 0);
@@ -144,9 +146,10 @@ impl Value {
         let is_set = match (&mut *self, value) {
             (Value::Plain(old), ValueRef::Plain(new)) if old.slice.len() == new.len() => old
                 .with_arc_mut(|old| {
-                    Arc::get_mut(old).map(|own| own.slice_mut().copy_from_slice(new))
-                })
-                .is_some(),
+                    let Some(unshared) = Arc::get_mut(old) else { return false };
+                    unshared.slice_mut().copy_from_slice(new);
+                    true
+                }),
             _ => false,
         };
         if !is_set {
@@ -163,7 +166,8 @@ impl Value {
         }
     }
 
-    /// Reads the reference count that a clone increments, if there is one.
+    /// Reads the reference count, if there is one. Callers do that only to load it into the processor's cache
+    /// before they clone the value.
     pub(super) fn count(&self) -> usize {
         match self {
             Value::Empty => 0,

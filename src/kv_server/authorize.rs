@@ -38,18 +38,22 @@ pub(super) fn request(
 }
 
 pub(super) fn command(requester: &Requester, command: &[u8], state: &State) -> Result<(), Denial> {
-    // The executor checks each key that it uses.
-    match &(!executor::is_request(command)).then(|| Command::decode(command)).transpose()? {
+    // The keys of a request that needs execution aren't known yet. The executor checks each one that it uses.
+    let plain_command =
+        if executor::is_request(command) { None } else { Some(Command::decode(command)?) };
+    match &plain_command {
         Some(Command::Change { operation, .. }) => authorize_operation(requester, operation)?,
         Some(Command::Transact { transaction, .. }) => {
             authorize_transaction(requester, transaction, state)?;
         }
         Some(Command::OpenSession { .. } | Command::CloseSession(_)) | None => {}
     }
-    // A transaction may have no keys.
+    // A command without keys has passed all checks so far, but it still needs a known user.
     requester.any_user("write")?;
-    let name = Envelope::of(command)?.session_name();
-    name.map_or(Ok(()), |name| authorize_session(requester, Right::Write, name, state))
+    if let Some(name) = Envelope::of(command)?.session_name() {
+        authorize_session(requester, Right::Write, name, state)?;
+    }
+    Ok(())
 }
 
 fn authorize_transaction(
@@ -102,7 +106,9 @@ pub(super) fn etcd_request(
         if prev_kv { keys(Right::Read, key, end) } else { Ok(()) }
     };
     for txn in request.txn.iter().flat_map(TxnRequest::with_nested) {
-        txn.compare.iter().try_for_each(|it| keys(Right::Read, &it.key, &it.range_end))?;
+        for compare in &txn.compare {
+            keys(Right::Read, &compare.key, &compare.range_end)?;
+        }
         for operation in txn.operations() {
             if let Some(range) = &operation.request_range {
                 keys(Right::Read, &range.key, &range.range_end)?;
@@ -118,13 +124,16 @@ pub(super) fn etcd_request(
             }
         }
     }
-    if let Some(lease) = request.lease.as_ref().filter(|it| it.keys) {
+    if let Some(lease) = request.lease.as_ref().filter(|query| query.keys) {
         authorize_session(requester, Right::Read, &session_name(lease.id), state)?;
     }
-    request.compaction.as_ref().map_or(Ok(()), |_| requester.key(Right::Write, COMPACTION_KEY))
+    if request.compaction.is_some() {
+        requester.key(Right::Write, COMPACTION_KEY)?;
+    }
+    Ok(())
 }
 
-/// Only its owner gives keys to a lease.
+/// Checks that the requester may attach a key to a lease. If the lease has an owner, only that user may.
 fn authorize_lease(requester: &Requester, name: &[u8], state: &State) -> Result<(), Denial> {
     if state.session_owner(name).is_some_and(|owner| requester.user() != Some(owner)) {
         return Err(Denial::Denied(FOREIGN_SESSION.to_owned()));
@@ -138,7 +147,7 @@ fn authorize_operation(requester: &Requester, operation: &Operation<'_>) -> Resu
         | Operation::PutFor { key, .. }
         | Operation::Delete { key }
         | Operation::SetLifetime { key, .. } => requester.key(Right::Write, key),
-        // The answers to these tell the value.
+        // The answers to these reveal the value, so they also need the right to read.
         Operation::CompareAndSwap { key, .. } | Operation::Increment { key, .. } => {
             requester.key(Right::Write, key)?;
             requester.key(Right::Read, key)
@@ -181,7 +190,8 @@ pub(super) fn reads_all_keys(query: &[u8]) -> bool {
     }
     if TypedScan::is_kind_of(query) {
         return TypedScan::decode(query).is_ok_and(|TypedScan { scan, detail, .. }| {
-            scans_all(&Scan { keys_only: scan.keys_only && detail != Detail::All, ..scan })
+            let keys_only = scan.keys_only && detail != Detail::All;
+            scans_all(&Scan { keys_only, ..scan })
         });
     }
     if Inspection::is_kind_of(query) {
@@ -194,7 +204,7 @@ pub(super) fn reads_all_keys(query: &[u8]) -> bool {
 }
 
 fn etcd_reads_all_keys(encoded: &[u8]) -> bool {
-    /// A range without bounds is shorter, so other calls needn't be decoded a second time.
+    /// A request for all keys is shorter than this. Longer calls are skipped, to save decoding them twice.
     const MAX_BYTES: usize = 64;
     if encoded.len() > MAX_BYTES {
         return false;
@@ -213,8 +223,9 @@ pub(super) fn is_everything(keys: &KeyRange) -> bool {
     keys.covers(&KeyRange::between(&[0], b""))
 }
 
-/// Any command of a session can bring about its end, and that deletes its keys. So it needs `write`
-/// for them.
+/// Checks that the requester may use a session's name, and has `right` for each key of the session.
+///
+/// A command needs [`Right::Write`] here, because any command of a session can end it, which deletes its keys.
 fn authorize_session(
     requester: &Requester,
     right: Right,
@@ -224,6 +235,7 @@ fn authorize_session(
     requester.session_name(name, state)?;
     let mut from = Some(Vec::new());
     while let Some(key) = from.and_then(|from| state.key_of_session(name, &from)) {
+        // The check returns a whole range that is permitted. Continue after it, and skip the keys within it.
         from = requester.session_key(right, key)?.to().map(<[u8]>::to_vec);
     }
     Ok(())

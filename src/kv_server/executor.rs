@@ -36,6 +36,7 @@ pub(super) fn scripts() -> SharedScripts {
     Arc::new(Mutex::new(()))
 }
 
+/// Whether a command or a query needs execution: it is a batch of Redis commands, or a call of etcd.
 pub(super) fn is_request(bytes: &[u8]) -> bool {
     bytes.first() == Some(&EXECUTE) || is_of_etcd(bytes)
 }
@@ -46,11 +47,8 @@ pub(super) fn is_of_etcd(bytes: &[u8]) -> bool {
 
 /// The session of a write, and where its batch begins.
 pub(super) fn session_of(command: &[u8]) -> Result<(Option<SessionPart<'_>>, usize), Malformed> {
-    let mut reader = reader_after(
-        if is_of_etcd(command) { EXECUTE_ETCD } else { EXECUTE },
-        "operation",
-        command,
-    )?;
+    let first_byte = if is_of_etcd(command) { EXECUTE_ETCD } else { EXECUTE };
+    let mut reader = reader_after(first_byte, "operation", command)?;
     Ok((SessionPart::decode(&mut reader)?, reader.offset()))
 }
 
@@ -90,7 +88,8 @@ impl Executor for StoreService {
     }
 
     fn read_job(&self, read: Read) -> Job {
-        let (state, environment) = (self.machine.view(), self.environment());
+        let state = self.machine.view();
+        let environment = self.environment();
         let scripts = Arc::clone(&self.scripts);
         Job(Box::new(move || {
             let mut scripts = scripts.lock().expect("a panic ends the process");
@@ -101,7 +100,7 @@ impl Executor for StoreService {
     }
 
     fn write_job(&self, writes: Writes) -> Job {
-        let size = self.machine.machine.size();
+        let size = self.store().size();
         let spare = Spare {
             max_bytes: size.saturating_add(writes.spare_bytes.for_all),
             max_bytes_for_locks: size.saturating_add(writes.spare_bytes.for_locks),
@@ -131,6 +130,8 @@ fn requester(asked: &Submitted, state: &State) -> Option<Requester> {
     Some(Requester::new(identity, state.permissions()))
 }
 
+/// Answers a read: a call of etcd, a batch of Redis commands, or a scan that was too slow for the event loop.
+/// `scripts` is `None` on the event loop, where a read may take only about a millisecond.
 fn answer(
     state: &State,
     read: &Read,
@@ -138,8 +139,12 @@ fn answer(
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Result<Answered, Unanswered> {
     let Read { request, log_time, heard_ago, max_script_time } = read;
-    let (index, mut frames) = (state.applied().index, BytesMut::new());
-    let (requester, query) = (requester(request, state), request.bytes.slice(1..));
+    let index = state.applied().index;
+    let mut frames = BytesMut::new();
+    let requester = requester(request, state);
+    // The first byte only tells the kind of the query.
+    let query = request.bytes.slice(1..);
+    let is_on_event_loop = scripts.is_none();
     let mut denial = None;
     let answer = if !is_request(&request.bytes) {
         let mut page = BytesMut::new();
@@ -147,18 +152,19 @@ fn answer(
         Ok(page.into())
     } else if is_of_etcd(&request.bytes) {
         let asked = etcd_request(query, requester.as_ref(), state);
-        match asked.and_then(|it| if it.is_read() { Ok(it) } else { Err(malformed_call()) }) {
+        match asked {
+            Ok(asked) if !asked.is_read() => Err(malformed_call()),
             Ok(asked) if asked.is_about_leases() => {
-                let owner =
-                    requester.as_ref().filter(|it| !it.is_admin()).and_then(Requester::user);
-                let answer =
-                    etcd::read_leases((state, *log_time), &asked, owner, scripts.is_none());
+                // An admin sees the leases of all users, and any other user only their own.
+                let restricted = requester.as_ref().filter(|requester| !requester.is_admin());
+                let owner = restricted.and_then(Requester::user);
+                let answer = etcd::read_leases((state, *log_time), &asked, owner, is_on_event_loop);
                 Ok(answer.ok_or(Unanswered::Slow)?)
             }
             Ok(asked) if etcd::might_show_expired(state, &asked, *log_time) => {
                 return Err(Unanswered::Expired);
             }
-            Ok(asked) => Ok(etcd::read(state, &asked, scripts.is_none()).ok_or(Unanswered::Slow)?),
+            Ok(asked) => Ok(etcd::read(state, &asked, is_on_event_loop).ok_or(Unanswered::Slow)?),
             Err(denied) => Err(denied),
         }
     } else {
@@ -189,7 +195,7 @@ fn answer(
     Ok(Answered { frames, denial })
 }
 
-/// Says so if a call of the last batch was denied.
+/// Returns the reason for the audit if a command of the last batch was denied, and resets that flag.
 fn take_denial(environment: &Environment) -> Option<String> {
     environment.has_denied.take().then(|| redis::DENIAL_REASON.to_owned())
 }
@@ -201,7 +207,7 @@ fn etcd_request(
     state: &State,
 ) -> Result<etcd::Request, Denied> {
     let request = etcd::Request::read(encoded).ok_or_else(malformed_call)?;
-    match requester.map(|it| authorize::etcd_request(it, &request, state)) {
+    match requester.map(|requester| authorize::etcd_request(requester, &request, state)) {
         Some(Err(Denial::Denied(text))) => Err((RefusalCode::Unsupported, text)),
         Some(Err(Denial::Malformed(_))) => Err(malformed_call()),
         Some(Ok(())) | None => Ok(request),
@@ -219,35 +225,48 @@ pub(super) fn put_parts<'a>(
     mut answer: &'a [u8],
     out: &mut BytesMut,
 ) -> &'a [u8] {
-    out.reserve(answer.len() + answer.len() / 1024 + 64);
+    // A generous estimate, so that the buffer needn't grow again.
+    let framing_bytes = answer.len() / 1024 + 64;
+    out.reserve(answer.len() + framing_bytes);
+    // The pattern demands a rest that isn't empty, so the last part stays for the caller.
     while let Some((part, rest @ [_, ..])) = answer.split_at_checked(PART_BYTES) {
         let frame = open_part(id, index, time, None, out);
         out.extend_from_slice(part);
-        frame.seal(false, out);
+        let is_last = false;
+        frame.seal(is_last, out);
         answer = rest;
     }
     answer
 }
 
+/// Runs a job of writes on a clone of the machine. Returns a result for each request that it has reached; it stops
+/// early after a request that was much work.
 fn execute_all(
     (mut machine, mut prepared): (Machine, PreparedStores),
     writes: &Writes,
     mut environment: Environment,
     scripts: &mut (dyn Scripts + 'static),
 ) -> Vec<Executed> {
-    let (mut answer, room) = (BytesMut::new(), prepared.room());
+    let room = prepared.room();
+    // The new entries will follow the uncommitted ones, so the clone must apply those first.
+    let mut answer = BytesMut::new();
     for entry in writes.uncommitted.iter().flat_map(crate::model::Batch::iter) {
         answer.clear();
         prepared.offer(entry.id(), &mut machine);
         machine.apply(entry, &mut answer).expect("this leader has made the entry");
     }
-    let (mut state, mut results) = (machine.state, Vec::new());
+    let mut state = machine.state;
+    let mut results = Vec::new();
     for asked in &writes.requests {
-        let at = (LogId::new(writes.first.term, state.applied().index.next()), writes.time);
+        let id = LogId::new(writes.first.term, state.applied().index.next());
+        let at = (id, writes.time);
         let (mut result, is_enough) = execute(&mut state, at, asked, &mut environment, scripts)
             .unwrap_or_else(|denied| (Executed::Refused(denied), false));
-        if let Executed::Entry { prepared, .. } = &mut result {
-            prepared.take_if(|_| results.len() >= room);
+        // The node keeps only a few prepared stores. It applies the effects of further entries again.
+        if results.len() >= room
+            && let Executed::Entry { prepared, .. } = &mut result
+        {
+            *prepared = None;
         }
         results.push(result);
         if is_enough {
@@ -257,7 +276,7 @@ fn execute_all(
     results
 }
 
-/// Executes a write as the next entry. Also returns whether other work should have its turn.
+/// Executes a write as the next entry. Also returns whether that was so much work that the job should end.
 fn execute(
     state: &mut State,
     at: (LogId, LogTime),
@@ -287,10 +306,11 @@ fn execute(
         let request = redis::Request { session, sent, batch: &batch };
         redis::execute(state, at, &request, environment, Some(scripts))
     };
+    let (entry, time) = at;
     let reply = done.answer.map(|answer| {
         let mut frames = BytesMut::new();
-        let last = put_parts(asked.id, (at.0.index, at.1), &answer, &mut frames);
-        encode_done(asked.id, at.0, last, &mut frames);
+        let last = put_parts(asked.id, (entry.index, time), &answer, &mut frames);
+        encode_done(asked.id, entry, last, &mut frames);
         frames
     });
     let (kind, payload) = match sent {
@@ -300,7 +320,7 @@ fn execute(
         None => (EntryKind::COMMAND, done.command),
     };
     let denial = take_denial(environment);
-    let prepared = done.prepared.map(|it| Box::new(it) as _);
+    let prepared = done.prepared.map(|store| Box::new(store) as _);
     Ok((
         Executed::Entry { kind, payload: Bytes::from(payload), reply, denial, prepared },
         done.is_enough,

@@ -1,4 +1,5 @@
-//! What a command may add to the store, which decides about it while memory is short.
+//! Classifies how a command may grow the store. While memory is short, the driver uses that to decide whether it
+//! accepts the command.
 
 use std::time::Duration;
 
@@ -11,22 +12,23 @@ use crate::node::driver::Growth;
 const LOCK_BYTES: usize = 4 << 10;
 const LOCK_TIME: Duration = Duration::from_secs(3600);
 
-/// How long such a command may make another value that exists. Clients that hold a lock often change a
-/// counter or a short record, too.
+/// A short command may also use the reserve for locks to change an existing value, if the value doesn't grow or
+/// stays within this length. Clients that hold a lock often change a counter or a short record, too.
 const RECORD_BYTES: usize = 128;
 
 /// How a command may make this state larger; `None` if it can't.
 pub(super) fn of(command: &[u8], state: &State) -> Option<Growth> {
     if let Ok(Envelope::Open { id, .. }) = Envelope::of(command) {
+        // Opening a session counts only if it grants a new lease of etcd.
         let is_grant =
             id.name.starts_with(LEASE_PREFIX) && state.sessions.opened_at(id.name).is_none();
         return is_grant.then_some(Growth { replaces: false, is_for_locks: true });
     }
     let actions = sets_values(command).then(|| actions(command))?;
     Some(Growth {
-        replaces: actions.iter().all(|it| replaces(it, state)),
+        replaces: actions.iter().all(|action| replaces(action, state)),
         is_for_locks: command.len() <= LOCK_BYTES
-            && actions.iter().all(|it| is_for_locks(it, state)),
+            && actions.iter().all(|action| is_for_locks(action, state)),
     })
 }
 
@@ -34,10 +36,10 @@ pub(super) fn of(command: &[u8], state: &State) -> Option<Growth> {
 fn is_for_locks(action: &Action<'_>, state: &State) -> bool {
     let Some((key, length)) = value_set_by(action) else { return true };
     let present = state.get(key);
-    let is_change = |present: Item<'_>| {
+    let stays_small = |present: Item<'_>| {
         length.is_none_or(|length| length <= present.value.len().max(RECORD_BYTES))
     };
-    is_temporary(action) || present.is_some_and(is_change)
+    is_temporary(action) || present.is_some_and(stays_small)
 }
 
 /// Whether an action sets no value, or replaces one of the same length. Then the data needs no more
@@ -55,6 +57,7 @@ fn actions(command: &[u8]) -> Vec<Action<'_>> {
         Ok(Command::Transact { transaction, .. }) => vec![Action::Nested(transaction)],
         _ => Vec::new(),
     };
+    // The list grows while the loop walks it, so transactions at any depth are reached.
     let mut place = 0;
     while let Some(action) = actions.get(place) {
         if let Action::Nested(transaction) = *action {
@@ -65,7 +68,8 @@ fn actions(command: &[u8]) -> Vec<Action<'_>> {
     actions
 }
 
-/// The key whose value an action sets, and how long that becomes. Of a number, the length isn't known.
+/// The key whose value an action sets, and the length of the new value. For an increment the length is `None`,
+/// since it depends on the old value.
 fn value_set_by<'a>(action: &Action<'a>) -> Option<(&'a [u8], Option<usize>)> {
     match action {
         Action::Get { .. } | Action::DeleteRange { .. } | Action::Nested(_) => None,

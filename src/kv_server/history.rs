@@ -134,7 +134,7 @@ impl AppliedBatch {
         self.entries_from(first).flat_map(|(_, changes)| changes)
     }
 
-    /// The same as a watch reports them.
+    /// The changes of the entries from `first` on, as the events that a watch reports.
     pub(crate) fn events(&self, first: Index) -> Vec<DetailedEvent<'_>> {
         let mut events = Vec::with_capacity(self.entries.len());
         let mut of_entry = Vec::new();
@@ -157,28 +157,32 @@ impl AppliedBatch {
     }
 }
 
-/// The changes of an executed command as docs/state-machine.md promises them to watches: in the order of the
-/// keys, and without a value that the entry has deleted again. The record has a transaction of etcd operation by
-/// operation, as etcd's own watches expect it.
+/// Rearranges the changes of an executed command as docs/state-machine.md promises them to watches: sorted by key,
+/// and without a write that the same entry has deleted again.
+///
+/// The record itself has the changes of an etcd transaction in the order of its operations, because etcd's own
+/// watches expect that.
 fn as_executed(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
     changes.sort_by_key(Place::of);
     let mut shown: Vec<Change<'_>> = Vec::with_capacity(changes.len());
     for change in changes {
-        let is_deleted_by_it = |earlier: &mut Change<'_>| {
+        let is_deleted_by_change = |earlier: &mut Change<'_>| {
             change.kind == ChangeKind::Deleted
                 && earlier.kind.is_write()
                 && earlier.key == change.key
         };
-        let deleted_write = shown.pop_if(is_deleted_by_it).and_then(|earlier| earlier.written);
-        // Nobody has seen a key that this entry created.
-        if deleted_write.is_none_or(|written| written.version > 1) {
+        // If this change deletes what the previous one has written, drop that write.
+        let deleted_write = shown.pop_if(is_deleted_by_change).and_then(|earlier| earlier.written);
+        // If that write has created the key, no client has seen the key, so drop the deletion, too.
+        let is_worth_showing = deleted_write.is_none_or(|written| written.version > 1);
+        if is_worth_showing {
             shown.push(change);
         }
     }
     shown
 }
 
-/// Where a change comes among those of an executed command.
+/// The sort key for the changes of an executed command: the derived order is the order of the events.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Place<'a> {
     ExpiredBefore,

@@ -44,7 +44,7 @@ impl Interests {
     pub(crate) fn settle(&mut self) {
         if !self.is_sorted {
             self.ranges.sort_unstable_by(|one, other| one.keys.from().cmp(other.keys.from()));
-            self.measure(0..self.ranges.len());
+            self.compute_furthest(0..self.ranges.len());
             self.is_sorted = true;
         }
     }
@@ -78,12 +78,12 @@ impl Interests {
     }
 
     /// Notes for each range which one ends last in its subtree. Returns the one for `subtree`.
-    fn measure(&mut self, subtree: Range<usize>) -> Option<usize> {
+    fn compute_furthest(&mut self, subtree: Range<usize>) -> Option<usize> {
         if subtree.is_empty() {
             return None;
         }
         let (before, root, after) = split(subtree);
-        let subtrees = [self.measure(before), self.measure(after)];
+        let subtrees = [self.compute_furthest(before), self.compute_furthest(after)];
         let furthest = subtrees.into_iter().flatten().fold(root, |furthest, other| {
             match self.ranges[furthest].keys.to() {
                 Some(to) if self.ends_after(other, to) => other,

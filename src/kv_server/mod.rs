@@ -66,8 +66,7 @@ struct StoreService {
     scans: Scans,
     watches: Watches,
     polls: Polls,
-    /// The last compaction of the journal, and when it was applied.
-    compaction: (Index, Time),
+    compaction: Compaction,
     hub: Hub,
     budget: Budget,
     scripts: executor::SharedScripts,
@@ -77,6 +76,20 @@ struct StoreService {
     prepared: PreparedStores,
 }
 
+/// The last compaction of the journal that the service has noticed.
+#[derive(Default)]
+struct Compaction {
+    revision: Index,
+    noticed_at: Time,
+}
+
+impl StoreService {
+    /// The keys and values, without the sessions, users and settings around them.
+    fn store(&self) -> &Store {
+        &self.machine.machine
+    }
+}
+
 impl Served for Store {
     fn serve(mut state: Replicated<Store>) -> Box<dyn Service> {
         let applied = state.applied().index;
@@ -84,7 +97,7 @@ impl Served for Store {
         Box::new(StoreService {
             history: History::after(applied),
             polls: Polls::after(applied),
-            compaction: Default::default(),
+            compaction: Compaction::default(),
             machine: Machine::of(State(state)),
             scans: Scans::default(),
             watches: Watches::default(),
@@ -93,7 +106,7 @@ impl Served for Store {
             scripts: executor::scripts(),
             cursors: Cursors::default(),
             garbage: Vec::new(),
-            prepared: Default::default(),
+            prepared: PreparedStores::default(),
         })
     }
 }
@@ -127,8 +140,8 @@ impl Service for StoreService {
         Usage {
             keys: self.machine.keys(),
             bytes: self.machine.bytes(),
-            overhead_bytes: self.machine.machine.size() - self.machine.bytes(),
-            history_bytes: (self.history.bytes() + self.machine.machine.journal.bytes()) as u64,
+            overhead_bytes: self.store().size() - self.machine.bytes(),
+            history_bytes: (self.history.bytes() + self.store().journal.bytes()) as u64,
             has_views: self.scans.are_open(),
         }
     }
@@ -140,17 +153,20 @@ impl Service for StoreService {
                 false => (MAPS_LEVEL, MAX_CALLS_BYTES),
             };
             bounded("the command", command.len(), max_bytes as u64).map_err(refusal_of)?;
-            return executor::session_of(command)
-                .map(|_| level)
-                .map_err(|it| refusal_of(it.into()));
+            return match executor::session_of(command) {
+                Ok(_) => Ok(level),
+                Err(malformed) => Err(refusal_of(malformed.into())),
+            };
         }
         level_of_command(command, limits.max_value_bytes).map_err(refusal_of)
     }
 
     fn growth(&self, command: &[u8]) -> Option<Growth> {
-        executor::is_request(command)
-            .then(Growth::default)
-            .or_else(|| growth::of(command, &self.machine))
+        if executor::is_request(command) {
+            // Only the execution shows how much it adds.
+            return Some(Growth::default());
+        }
+        growth::of(command, &self.machine)
     }
 
     fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial> {
@@ -182,7 +198,9 @@ impl Service for StoreService {
         mem::swap(&mut self.machine, &mut loaded.machine);
         mem::swap(&mut self.prepared, &mut loaded.prepared);
         mem::swap(&mut self.history, &mut loaded.history);
-        self.machine.store_mut().journal.succeed(&loaded.machine.machine.journal);
+        // After the swaps, `loaded` has the state that was replaced.
+        self.machine.store_mut().journal.inherit_from(&loaded.store().journal);
+        // The snapshot may have other users and roles.
         self.polls.rights = self.history.last();
     }
 
@@ -226,7 +244,8 @@ impl Service for StoreService {
     }
 
     fn prefetch(&self, entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
-        if self.prepared.is_empty() { self.machine.machine.prefetch(entries) } else { usize::MAX }
+        // An entry with a prepared store looks up no keys. `usize::MAX` says that no entry needs a prefetch.
+        if self.prepared.is_empty() { self.store().prefetch(entries) } else { usize::MAX }
     }
 
     fn relocate(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {

@@ -25,31 +25,37 @@ const MAX_POLLS_OF_CLIENT: usize = 256;
 /// How long a poll waits for an entry. After a second, its client would take the node for dead.
 const WAIT: Duration = Duration::from_millis(200);
 
-/// An answer ends with the entry that takes its work beyond this, in bytes of events.
+/// Once the work for an answer exceeds this, the answer ends after the present entry. Work is measured in bytes of
+/// encoded events.
 const ANSWER_BYTES: usize = 1 << 20;
 
 /// An entry whose events take more counts as compacted: encoding them would hold up the event loop.
 const MAX_ENTRY_EVENT_BYTES: usize = 64 << 20;
 
 /// Looking at a change takes as long as encoding this many bytes.
-const CHANGE_BYTES: usize = 128;
+const WORK_PER_CHANGE: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct Polls {
     waiting: VecDeque<Waiting>,
-    /// No later entry has changed users or roles.
+    /// Users and roles have been the same since this entry. Each answer reports it, so that the gate notices when
+    /// it must check the rights of its watches again.
     pub(super) rights: Index,
 }
 
+/// A [`Poll`] that isn't answered yet.
 #[derive(Debug)]
 struct Waiting {
     client: ClientId,
     request: u64,
+    /// When it is answered even without a new entry.
     until: Time,
+    /// The first entry that it asks for. [`Index::ZERO`] means as far back as the node knows the changes.
     from: Index,
     /// In order, and without overlap.
     ranges: Vec<KeyRange>,
     prev_kv: bool,
+    /// Whether the watches that it serves are up to date. Then compactions don't apply to it.
     is_in_step: bool,
 }
 
@@ -65,12 +71,13 @@ impl Polls {
             let text = "the poll is malformed";
             return host.clients.refuse(client, request, RefusalCode::BadRequest, text);
         };
-        let own = self.waiting.iter().filter(|poll| poll.client == client).count();
-        if own > 0 && self.waiting.len() >= MAX_POLLS || own >= MAX_POLLS_OF_CLIENT {
+        let polls_of_client = self.waiting.iter().filter(|poll| poll.client == client).count();
+        let exceeds_total = polls_of_client > 0 && self.waiting.len() >= MAX_POLLS;
+        if exceeds_total || polls_of_client >= MAX_POLLS_OF_CLIENT {
             return host.clients.refuse(client, request, RefusalCode::Busy, BUSY);
         }
         let ranges =
-            joined(spans.iter().map(|span| range_of(&span.key, &span.range_end)).collect());
+            merged(spans.iter().map(|span| range_of(&span.key, &span.range_end)).collect());
         self.waiting.push_back(Waiting {
             client,
             request,
@@ -82,7 +89,7 @@ impl Polls {
         });
     }
 
-    /// When a poll can be answered. `last` is the last applied entry.
+    /// The earliest time at which a poll can be answered. `last` is the last applied entry.
     pub(super) fn deadline(&self, clients: &Clients, last: Index, now: Time) -> Option<Time> {
         self.waiting.iter().filter_map(|poll| poll.due(clients, last, now)).min()
     }
@@ -119,7 +126,7 @@ impl Polls {
         let last = put_parts(poll.request, (id.index, time), &answer, &mut frames);
         encode_answer(poll.request, id.index, time, None, last, &mut frames);
         host.clients.reply_with(poll.client, frames);
-        Some(gathering.work_bytes + CHANGE_BYTES * (1 + poll.ranges.len()))
+        Some(gathering.work_bytes + WORK_PER_CHANGE * (1 + poll.ranges.len()))
     }
 
     pub(super) fn forget(&mut self, client: ClientId) {
@@ -143,21 +150,21 @@ impl Waiting {
     }
 }
 
-/// The same keys, in order and without overlap.
-fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+/// Sorts the ranges, drops the empty ones, and merges those that overlap.
+fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     ranges.retain(|range| range.to().is_none_or(|to| range.from() < to));
     ranges.sort_unstable_by(|one, other| one.from().cmp(other.from()));
-    let mut joined: Vec<KeyRange> = Vec::with_capacity(ranges.len());
+    let mut merged: Vec<KeyRange> = Vec::with_capacity(ranges.len());
     for range in ranges {
-        match joined.last_mut() {
+        match merged.last_mut() {
             Some(last) if last.covers(&range) => {}
             Some(last) if last.contains(range.from()) => {
                 *last = KeyRange::between(last.from(), range.to().unwrap_or_default());
             }
-            _ => joined.push(range),
+            _ => merged.push(range),
         }
     }
-    joined
+    merged
 }
 
 /// The events for a poll, as they are gathered.
@@ -167,8 +174,9 @@ struct Gathering<'a> {
     /// `None` if the client may read everything.
     requester: Option<Arc<Requester>>,
     events: Vec<Event>,
+    /// The work so far: the bytes of the events, and [`WORK_PER_CHANGE`] for each change that was looked at.
     work_bytes: usize,
-    /// The first entry of which an event had no room.
+    /// The entry whose events have taken the work beyond [`MAX_ENTRY_EVENT_BYTES`]. Later events are ignored.
     too_long: Option<Index>,
 }
 
@@ -179,10 +187,12 @@ impl Gathering<'_> {
         let journaled_from =
             self.poll.ranges.iter().map(|range| journal.complete_from(range)).max();
         let journaled_from = journaled_from.unwrap_or(last.next());
+        // The earliest entry from which this poll can be served, by the journal or by the history.
         let mut first = journaled_from.min(history.first()).max(self.compacted());
         let from = if self.poll.from == Index::ZERO { first } else { self.poll.from };
-        // Both have the same changes. The journal is quicker, as it has fewer of other keys.
+        // Prefer the journal to the history. It is quicker, because it has fewer changes of other keys.
         let mut through = if from < first || from > last {
+            // The entry is compacted, or not applied yet: the answer covers no entry.
             from.previous()
         } else if from >= journaled_from {
             self.add_from_journal(from, last)
@@ -190,8 +200,8 @@ impl Gathering<'_> {
             self.add_from_history(history, from)
         };
         if let Some(too_long) = self.too_long {
-            // The next poll begins with that entry, and then it has all the room. If even that is too little,
-            // the entry counts as compacted.
+            // End the answer before that entry. The next poll begins with it, and then it has all the room. If it
+            // is the first entry already, it can never be sent, and counts as compacted.
             through = too_long.previous();
             self.events.retain(|event| index_of(event) <= through);
             if too_long == from {
@@ -207,21 +217,22 @@ impl Gathering<'_> {
         }
     }
 
-    /// The poll gets nothing of the entries before this one, even if the node still has their changes.
+    /// The index below which entries count as compacted for this poll, even if the node still has their changes.
     fn compacted(&self) -> Index {
         let journal = &self.store.journal;
         if self.poll.is_in_step {
+            // A compaction between two polls must not cancel watches that are up to date.
             return Index::ZERO;
         }
         if !self.poll.prev_kv {
             return journal.compacted;
         }
         // The history may reach further back than the journal, but has no previous values.
-        let intact = self.poll.ranges.iter().map(|range| journal.intact_from(range));
-        intact.fold(journal.compacted, Index::max)
+        let retained = self.poll.ranges.iter().map(|range| journal.retained_from(range));
+        retained.fold(journal.compacted, Index::max)
     }
 
-    /// Returns the last entry whose changes were all added.
+    /// Adds events from the journal. Returns the last entry whose changes were all added.
     fn add_from_journal(&mut self, from: Index, last: Index) -> Index {
         let mut entry = from;
         for journaled in self.store.journaled_within(&self.poll.ranges, from) {
@@ -230,7 +241,7 @@ impl Gathering<'_> {
                 return index.previous();
             }
             entry = index;
-            self.work_bytes += CHANGE_BYTES;
+            self.work_bytes += WORK_PER_CHANGE;
             if self.wants(journaled.key()) {
                 self.add(&journaled.change());
             }
@@ -238,14 +249,14 @@ impl Gathering<'_> {
         last
     }
 
-    /// Returns the last entry whose changes were all added.
+    /// Adds events from the history. Returns the last entry whose changes were all added.
     fn add_from_history(&mut self, history: &History, mut from: Index) -> Index {
         while let Some(batch) = history.piece(from)
             && self.work_bytes < ANSWER_BYTES
         {
-            self.work_bytes += CHANGE_BYTES * batch.len();
+            self.work_bytes += WORK_PER_CHANGE * batch.len();
             for change in batch.changes(from) {
-                self.work_bytes += CHANGE_BYTES;
+                self.work_bytes += WORK_PER_CHANGE;
                 if self.wants(change.key) {
                     self.add(&change);
                 }
@@ -287,8 +298,8 @@ impl Gathering<'_> {
         // A new expiry alone is no event.
         let mut written = change.written?;
         if change.kind == ChangeKind::Replaced {
-            // The record lacks the lease that the key has kept. The old version has it, and so has the present
-            // one until the key's next write.
+            // The write has kept the key's lease, but its record doesn't say which one that is. Take it from the
+            // version before the write, or else from the store, if the key wasn't written again since.
             let present = self.store.version_of(change.key);
             let unchanged = present.filter(|present| present.mod_index == change.id.index);
             written.end = old.or(unchanged).map_or(KeyEnd::Never, |known| known.end);

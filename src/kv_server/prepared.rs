@@ -5,11 +5,15 @@ use std::collections::VecDeque;
 use crate::kv::{Machine, Prepared};
 use crate::model::LogId;
 
-/// Each store keeps its own copy of what its entry has changed. The effects of further entries are applied again.
+/// The most stores that are kept, since each holds its own copy of what its entry has changed. An entry without a
+/// prepared store has its effects applied as on a follower.
 const MAX_STORES: usize = 8;
 
-/// In the order of the log. Index and term identify an entry and all before it, so a store stays right for its
-/// entry when the leader changes. An entry of a later term ends them all.
+/// The prepared stores, each with the id of its entry, in the order of the log.
+///
+/// Index and term identify an entry and all entries before it. So a store stays valid for its entry even if the
+/// leader changes. But once an entry of a later term is applied, the remaining entries were replaced, and their
+/// stores are dropped.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PreparedStores(VecDeque<(LogId, Prepared)>);
 

@@ -23,14 +23,14 @@ const MAX_SCANS_OF_CLIENT: usize = 8;
 const PAGE_BYTES: u32 = 256 << 10;
 
 /// How long a state is kept for a scan.
-const KEPT: Duration = Duration::from_secs(60);
+const MAX_STATE_AGE: Duration = Duration::from_secs(60);
 
 /// The states that are kept for scans may take as much memory as the present state and this much
 /// more.
-const KEPT_BYTES: u64 = 256 << 20;
+const EXTRA_STATE_BYTES: u64 = 256 << 20;
 
 /// Counting a key takes as long as copying this many bytes of a page.
-const COUNTED_BYTES: usize = 16;
+const WORK_PER_COUNTED_KEY: usize = 16;
 
 /// What a key takes in memory in addition to its own bytes and those of its value.
 const KEY_BYTES: u64 = 128;
@@ -38,7 +38,7 @@ const KEY_BYTES: u64 = 128;
 /// The scans that are under way.
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
-    /// They take turns. The next one is the first.
+    /// The scans take turns: the front one gets the next page, and then moves to the back.
     begun: VecDeque<OpenScan>,
 }
 
@@ -60,16 +60,16 @@ struct OpenScan {
 /// Where the next page of a scan begins.
 #[derive(Debug)]
 pub(super) enum Cursor {
-    /// That of a [`Scan`].
+    /// The position in a [`Scan`].
     Keys {
         /// The cursor of the last page.
         next: Vec<u8>,
         /// How many more keys the client wants.
         left: u32,
     },
-    /// That of an [`Inspection`].
+    /// The position in an [`Inspection`].
     Inspection(InspectionPosition),
-    /// The query of a [`TypedScan`] says that itself: each page replaces it.
+    /// A [`TypedScan`] has its position in its query. After each page, the query is replaced by one for the rest.
     Typed,
 }
 
@@ -91,18 +91,19 @@ impl Scans {
         self.begun.remove(at)
     }
 
-    /// Whether scans keep states.
+    /// Whether any scan is under way, and so holds a view of an earlier state.
     pub(crate) fn are_open(&self) -> bool {
         !self.begun.is_empty()
     }
 
     /// When the state of a scan expires.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.begun.iter().map(|scan| scan.since + KEPT).min()
+        self.begun.iter().map(|scan| scan.since + MAX_STATE_AGE).min()
     }
 
-    /// An upper bound for the memory of the kept states. Between two of them there is one copy of
-    /// everything that was changed, and never more than a whole state.
+    /// An upper bound for the memory of the kept states. Two consecutive states differ by the bytes that writes
+    /// have copied in between, but at most by a whole state, which takes `present` bytes. `copied` is the present
+    /// value of [`Host::copied`].
     fn kept_bytes(&self, copied: u64, present: u64) -> u64 {
         let mut moments: Vec<u64> = self.begun.iter().map(|scan| scan.copied).collect();
         moments.push(copied);
@@ -116,27 +117,37 @@ impl OpenScan {
     fn put_page(&mut self, out: &mut BytesMut) -> InspectionPage {
         let read_index = self.state.applied().index;
         let frame = open_part(self.request, read_index, self.log_time, self.heard_ago, out);
+        // The page may step over hidden keys, which is work that its length doesn't show. Assume the worst.
         let counted = if self.state.living().hides_any() { FEW_HIDDEN } else { 0 };
         let page = match &mut self.cursor {
             Cursor::Keys { next, left } => {
                 let Ok(Query::Scan(asked)) = Query::decode(&self.query) else {
-                    unreachable!("{ASKED}")
+                    unreachable!("{CHECKED_ON_ARRIVAL}")
                 };
                 let max_bytes = asked.max_bytes.min(PAGE_BYTES);
                 let scan = Scan { limit: *left, max_bytes, ..asked.behind(next) };
-                let end = self.state.living().scan(&scan, true, out);
+                // The client waits for further pages anyway, so a page without keys does no harm.
+                let may_be_empty = true;
+                let end = self.state.living().scan(&scan, may_be_empty, out);
                 *left -= end.keys;
                 *next = end.cursor.unwrap_or_default().to_vec();
                 InspectionPage { is_last: end.cursor.is_none() || *left == 0, counted }
             }
             Cursor::Inspection(position) => {
-                let Ok(asked) = Inspection::decode(&self.query) else { unreachable!("{ASKED}") };
+                let Ok(asked) = Inspection::decode(&self.query) else {
+                    unreachable!("{CHECKED_ON_ARRIVAL}")
+                };
                 self.state.inspect(&asked, position, PAGE_BYTES as usize, out)
             }
             Cursor::Typed => {
-                let Ok(asked) = TypedScan::decode(&self.query) else { unreachable!("{ASKED}") };
+                let Ok(asked) = TypedScan::decode(&self.query) else {
+                    unreachable!("{CHECKED_ON_ARRIVAL}")
+                };
                 let rest = asked.put_page(&self.state, PAGE_BYTES, out);
-                let is_last = rest.map(|rest| self.query = rest).is_none();
+                let is_last = rest.is_none();
+                if let Some(rest) = rest {
+                    self.query = rest;
+                }
                 InspectionPage { is_last, counted }
             }
         };
@@ -146,7 +157,7 @@ impl OpenScan {
 }
 
 /// Why the query of a scan can be decoded.
-const ASKED: &str = "the query was checked when it came";
+const CHECKED_ON_ARRIVAL: &str = "the query was checked when it came";
 
 /// Where the first page of a scan begins. Fails if that can't be the query of a scan.
 pub(super) fn first_cursor(query: &[u8]) -> Result<Cursor, String> {
@@ -183,7 +194,7 @@ impl Scans {
             client: read.client,
             request: read.request,
             query: read.query.to_vec(),
-            cursor: first_cursor(&read.query).expect(ASKED),
+            cursor: first_cursor(&read.query).expect(CHECKED_ON_ARRIVAL),
             state,
             log_time: read.log_time.expect("the read is being answered"),
             heard_ago,
@@ -195,6 +206,8 @@ impl Scans {
         let length = host.clients.tell(read.client, |out| {
             let start = out.len();
             page = scan.put_page(out);
+            // A scan of one page keeps no state, so it needs no room. For a longer one, replace the page with
+            // a refusal.
             if !page.is_last && !has_room {
                 page.is_last = true;
                 out.truncate(start);
@@ -206,7 +219,7 @@ impl Scans {
             true => host.clients.answered(read.client),
             false => self.begun.push_back(scan),
         }
-        length + page.counted * COUNTED_BYTES
+        length + page.counted * WORK_PER_COUNTED_KEY
     }
 
     /// Produces the next page of the scan whose turn it is. Returns how much work it was, in bytes of
@@ -221,15 +234,16 @@ impl Scans {
         } else {
             self.begun.push_back(scan);
         }
-        Some(length + page.counted * COUNTED_BYTES)
+        Some(length + page.counted * WORK_PER_COUNTED_KEY)
     }
 
     /// Ends the oldest scans while their states have expired, or the kept states take too much memory.
     pub(super) fn expire(&mut self, host: &mut Host<'_>, present: &State, spare_memory: u64) {
         let present = present.bytes() + present.keys() * KEY_BYTES;
-        let max_bytes = spare_memory.min(present + KEPT_BYTES);
-        while let Some((at, oldest)) = self.begun.iter().enumerate().min_by_key(|(_, it)| it.since)
-            && (oldest.since + KEPT <= host.now
+        let max_bytes = spare_memory.min(present + EXTRA_STATE_BYTES);
+        while let Some((at, oldest)) =
+            self.begun.iter().enumerate().min_by_key(|(_, scan)| scan.since)
+            && (oldest.since + MAX_STATE_AGE <= host.now
                 || self.kept_bytes(host.copied, present) > max_bytes)
             && let Some(scan) = self.begun.remove(at)
         {
@@ -246,7 +260,7 @@ impl Scans {
         }
     }
 
-    /// Ends the scans for whose client and query `why` returns a refusal.
+    /// Calls `why` with the client and the query of each scan. If it returns a refusal, the scan ends with that.
     pub(super) fn end(
         &mut self,
         host: &mut Host<'_>,

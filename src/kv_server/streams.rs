@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::executor::is_of_etcd;
 use super::hub::{Context, Hub};
-use super::{StoreService, authorize, scans};
+use super::{Compaction, StoreService, authorize, scans};
 use crate::kv::{Right, WatchQuery};
 use crate::model::{Batch, Time};
 use crate::node::driver::{
@@ -21,16 +21,18 @@ const PAGES_BYTES: usize = 1 << 20;
 
 /// How many comparisons of a key with a range are done in one turn for watches that lag. That takes
 /// half a millisecond. A single batch of the history may exceed this.
-const CATCHING_UP: usize = 1 << 16;
+const CATCH_UP_COMPARISONS: usize = 1 << 16;
 
 /// The most bytes of events that are sent in one turn to watches that are up to date, and as many
-/// again to those that lag. Each reply counts with an overhead.
-const TOLD_BYTES: usize = 2 << 20;
+/// again to those that lag, and to polls. Each reply counts with an overhead.
+const EVENT_BYTES: usize = 2 << 20;
 
-/// How long the journal keeps what a compaction has ended, for watches that it has overtaken. After that,
-/// each turn drops so many of those changes.
+/// How long after a compaction the journal still keeps the compacted changes. A watch that is up to date may not
+/// have polled them yet.
 const COMPACTION_DELAY: Duration = Duration::from_secs(5);
-const TRIMMED: usize = 2048;
+
+/// After that delay, each turn drops this many of the compacted changes.
+const TRIMMED_PER_TURN: usize = 2048;
 
 const CUT_OFF: &str =
     "the node hears from no leader, so it may miss changes; watch at another node";
@@ -41,11 +43,11 @@ const NOT_LEADING: &str = "only a leader serves the link of a gate";
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Budget {
     pages_bytes: usize,
-    catching_up: usize,
+    catch_up_comparisons: usize,
     /// For watches that are up to date.
-    told_bytes: usize,
+    live_event_bytes: usize,
     /// For watches that lag.
-    past_bytes: usize,
+    catch_up_bytes: usize,
     polled_bytes: usize,
 }
 
@@ -62,7 +64,8 @@ impl Streams for StoreService {
             Ok(_) if !self.watches.has_room(client) => return refuse(RefusalCode::Busy, BUSY),
             Ok(query) => query,
         };
-        let (first, last) = (self.history.first(), self.history.last());
+        let first = self.history.first();
+        let last = self.history.last();
         let next = from.unwrap_or(last.next());
         let body = if next < first {
             ReplyBody::Gone { first }
@@ -74,8 +77,11 @@ impl Streams for StoreService {
     }
 
     fn check_scan(&self, query: &[u8]) -> Result<(), String> {
-        let is_other = Update::is_kind_of(query) || is_of_etcd(query);
-        if is_other { Ok(()) } else { scans::first_cursor(query).map(drop) }
+        // A gate's updates of its link and its polls also arrive as scans. They are checked when they begin.
+        if Update::is_kind_of(query) || is_of_etcd(query) {
+            return Ok(());
+        }
+        scans::first_cursor(query).map(drop)
     }
 
     fn scan(
@@ -108,11 +114,12 @@ impl Streams for StoreService {
             host.free(std::mem::take(&mut self.garbage));
         }
         self.history.extend(entries, host.limits.history_bytes);
-        self.watches.tell_latest(&self.history, host.clients, &mut self.budget.told_bytes);
+        self.watches.tell_latest(&self.history, host.clients, &mut self.budget.live_event_bytes);
         self.with_hub(host, Hub::applied);
     }
 
     fn review(&mut self, host: &mut Host<'_>) {
+        // Users or roles have changed: end each stream whose client has lost the right to its keys.
         self.polls.rights = self.machine.applied().index;
         self.hub.review(host.clients, &self.machine);
         let permissions = self.machine.permissions();
@@ -137,10 +144,10 @@ impl Streams for StoreService {
     fn tick(&mut self, host: &mut Host<'_>, is_cut_off: bool, spare_memory: u64) {
         self.budget = Budget {
             pages_bytes: PAGES_BYTES,
-            catching_up: CATCHING_UP,
-            told_bytes: TOLD_BYTES,
-            past_bytes: TOLD_BYTES,
-            polled_bytes: TOLD_BYTES,
+            catch_up_comparisons: CATCH_UP_COMPARISONS,
+            live_event_bytes: EVENT_BYTES,
+            catch_up_bytes: EVENT_BYTES,
+            polled_bytes: EVENT_BYTES,
         };
         self.with_hub(host, Hub::tick);
         self.trim_journal(host);
@@ -177,16 +184,16 @@ impl Streams for StoreService {
             budget.polled_bytes = budget.polled_bytes.saturating_sub(bytes);
             has_worked = true;
         }
-        while budget.catching_up > 0
-            && budget.past_bytes > 0
+        while budget.catch_up_comparisons > 0
+            && budget.catch_up_bytes > 0
             && let Some(took) = self.watches.catch_up(
                 &self.history,
                 host.clients,
-                &mut budget.past_bytes,
-                budget.catching_up,
+                &mut budget.catch_up_bytes,
+                budget.catch_up_comparisons,
             )
         {
-            budget.catching_up = budget.catching_up.saturating_sub(took);
+            budget.catch_up_comparisons = budget.catch_up_comparisons.saturating_sub(took);
             has_worked = true;
         }
         has_worked
@@ -209,7 +216,7 @@ impl Streams for StoreService {
     }
 
     fn forget(&mut self, host: &mut Host<'_>, gone: ClientId) {
-        // Nobody gets the refusal.
+        // The client has disconnected, so it doesn't matter which refusal ends its streams.
         self.scans.end(host, |_, client, _| (client == gone).then(stopping));
         self.watches.forget(gone);
         self.polls.forget(gone);
@@ -224,13 +231,14 @@ impl Streams for StoreService {
 }
 
 impl StoreService {
+    /// Updates the journal's memory limit, and drops compacted changes once [`COMPACTION_DELAY`] has passed.
     fn trim_journal(&mut self, host: &Host<'_>) {
         let journal = &mut self.machine.store_mut().journal;
         journal.max_bytes = host.limits.history_bytes;
-        if journal.compacted != self.compaction.0 {
-            self.compaction = (journal.compacted, host.now);
-        } else if host.now >= self.compaction.1 + COMPACTION_DELAY {
-            journal.trim(TRIMMED);
+        if journal.compacted != self.compaction.revision {
+            self.compaction = Compaction { revision: journal.compacted, noticed_at: host.now };
+        } else if host.now >= self.compaction.noticed_at + COMPACTION_DELAY {
+            journal.trim(TRIMMED_PER_TURN);
         }
     }
 
@@ -239,10 +247,14 @@ impl StoreService {
         host: &mut Host<'_>,
         act: impl FnOnce(&mut Hub, &mut Context<'_>) -> T,
     ) -> T {
-        let (now, election_timeout, clients) =
-            (host.now, host.election_timeout, &mut *host.clients);
-        let (state, history) = (&self.machine.state, &self.history);
-        act(&mut self.hub, &mut Context { now, clients, state, history, election_timeout })
+        let mut context = Context {
+            now: host.now,
+            clients: &mut *host.clients,
+            state: &self.machine.state,
+            history: &self.history,
+            election_timeout: host.election_timeout,
+        };
+        act(&mut self.hub, &mut context)
     }
 
     fn update_link(&mut self, host: &mut Host<'_>, read: &ClientRead) {
@@ -266,7 +278,9 @@ impl StoreService {
     }
 
     fn end_watches(&mut self, host: &mut Host<'_>, code: RefusalCode, text: &str) {
-        self.watches.take_all().into_iter().for_each(|it| end_watch(host.clients, it, code, text));
+        for watch in self.watches.take_all() {
+            end_watch(host.clients, watch, code, text);
+        }
     }
 }
 

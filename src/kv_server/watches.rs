@@ -30,14 +30,14 @@ const REPLY_BYTES: usize = 64 << 10;
 const WRITING_BYTES: usize = 8 << 10;
 
 /// How often watches get the current index, even if none of their keys has changed.
-const INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most pairs of a change and a watch that are sorted at once. With more, the watches read the
 /// changes from the history, a part at a time.
 const MAX_FOUND: usize = 1 << 16;
 
 /// Unpacking the changes of an entry takes as long as comparing a key with this many ranges.
-const UNPACKING: usize = 8;
+const COMPARISONS_PER_ENTRY: usize = 8;
 
 /// The id of a watch: its client, and a number that is never reused.
 pub(crate) type WatchId = (ClientId, u64);
@@ -51,9 +51,9 @@ pub(crate) struct Watches {
     /// The watches that have to catch up, but whose clients must read some replies first.
     held_up: BTreeSet<WatchId>,
     last_number: u64,
-    /// When all watches get the current index next.
+    /// When the next progress notification is due, which tells all watches the current index.
     tell_at: Time,
-    /// The bytes of entries that were applied since they last got it.
+    /// The bytes of the entries that were applied since the last progress notification.
     untold_bytes: usize,
 }
 
@@ -66,7 +66,7 @@ struct Watch {
     /// entry that didn't change its keys.
     next: Index,
     /// How many events of that entry were sent.
-    told: usize,
+    sent_of_next: usize,
     /// The index in its last reply: all changes up to there were sent.
     through: Index,
     has_caught_up: bool,
@@ -78,9 +78,9 @@ enum Told {
     /// All of them.
     All,
     /// Some. The client must read some replies first.
-    AsClientTakes,
+    UntilClientIsFull,
     /// Some. The budget of this turn is used up.
-    AsTurnAllows,
+    UntilBudgetIsSpent,
 }
 
 impl Watches {
@@ -111,8 +111,9 @@ impl Watches {
         if !has_caught_up {
             self.behind.insert((next, id));
         }
-        let (told, through) = (0, next.previous());
-        let watch = Watch { request, keys, is_detailed, next, told, through, has_caught_up };
+        let through = next.previous();
+        let watch =
+            Watch { request, keys, is_detailed, next, sent_of_next: 0, through, has_caught_up };
         self.open.insert(id, watch);
     }
 
@@ -124,38 +125,46 @@ impl Watches {
         clients: &mut Clients,
         bytes: &mut usize,
     ) {
-        let Some(piece) = history.latest().filter(|_| !self.is_empty()) else { return };
+        let Some(batch) = history.latest().filter(|_| !self.is_empty()) else { return };
         self.interests.settle();
-        let events = piece.events(Index::ZERO);
+        let events = batch.events(Index::ZERO);
+        // Each pair is a watch, and the position in `events` of an event for it.
         let mut found: Vec<(WatchId, usize)> = Vec::new();
         for (at, event) in events.iter().enumerate() {
             self.interests.find(event.event.key, &mut |id| found.push((id, at)));
             if found.len() > MAX_FOUND {
-                self.untold_bytes += piece.bytes();
-                return self.fall_behind(piece.first().previous());
+                // That is too much for one turn. Let all watches catch up from the history instead.
+                self.untold_bytes += batch.bytes();
+                return self.fall_behind(batch.first().previous());
             }
         }
         found.sort_unstable();
-        for found in found.chunk_by(|one, other| one.0 == other.0) {
-            let id = found[0].0;
+        for of_watch in found.chunk_by(|one, other| one.0 == other.0) {
+            let (id, _) = of_watch[0];
+            let (client, _) = id;
             let Some(watch) = self.open.get_mut(&id).filter(|watch| watch.has_caught_up) else {
                 continue;
             };
-            let events = found.iter().map(|(_, at)| &events[*at]);
-            let told = watch.tell(id.0, events, piece.last(), clients, bytes);
+            let events = of_watch.iter().map(|(_, at)| &events[*at]);
+            let told = watch.tell(client, events, batch.last(), clients, bytes);
             if told != Told::All {
                 watch.has_caught_up = false;
                 self.note_behind(id, told);
             }
         }
-        self.untold_bytes += piece.bytes();
+        self.untold_bytes += batch.bytes();
     }
 
+    /// Queues a watch that hasn't caught up: until its client has read some replies, or for the next batch.
     fn note_behind(&mut self, id: WatchId, told: Told) {
         match told {
-            Told::AsClientTakes => drop(self.held_up.insert(id)),
-            Told::All | Told::AsTurnAllows => {
-                self.behind.extend(self.open.get(&id).map(|watch| (watch.next, id)));
+            Told::UntilClientIsFull => {
+                self.held_up.insert(id);
+            }
+            Told::All | Told::UntilBudgetIsSpent => {
+                if let Some(watch) = self.open.get(&id) {
+                    self.behind.insert((watch.next, id));
+                }
             }
         }
     }
@@ -176,29 +185,30 @@ impl Watches {
         most: usize,
     ) -> Option<usize> {
         let (next, id) = *self.behind.first()?;
-        let Some(piece) = history.piece(next) else {
+        let Some(batch) = history.piece(next) else {
             self.behind.pop_first();
             return Some(self.leave_history(id, next, history, clients));
         };
-        let events = piece.events(next);
-        let mut took = piece.len() * UNPACKING;
+        let events = batch.events(next);
+        let mut comparisons = batch.len() * COMPARISONS_PER_ENTRY;
         while let Some(&(next, id)) = self.behind.first()
-            && next <= piece.last()
+            && next <= batch.last()
             && *bytes > 0
         {
             self.behind.pop_first();
-            took += events.len().max(1);
+            comparisons += events.len().max(1);
             let Some(watch) = self.open.get_mut(&id) else { continue };
             let keys = Arc::clone(&watch.keys);
-            let events = events.iter().filter(|it| keys.contains(it.event.key));
-            let told = watch.tell(id.0, events, piece.last(), clients, bytes);
+            let events = events.iter().filter(|detailed| keys.contains(detailed.event.key));
+            let (client, _) = id;
+            let told = watch.tell(client, events, batch.last(), clients, bytes);
             self.note_behind(id, told);
             // Checked last, so that each call makes progress with at least one watch.
-            if took >= most {
+            if comparisons >= most {
                 break;
             }
         }
-        Some(took)
+        Some(comparisons)
     }
 
     /// The entry `next`, which a watch needs, isn't in the history. Either it hasn't been applied yet,
@@ -218,9 +228,10 @@ impl Watches {
         }
         let reply = Reply { id: watch.request, body: ReplyBody::Gone { first: history.first() } };
         clients.tell(id.0, |out| reply.encode(out));
-        let others = self.open.len();
+        // Ending a watch looks at all open ones.
+        let comparisons = self.open.len();
         self.end(&[id].into());
-        others
+        comparisons
     }
 
     /// The client has read some replies, so its watches may continue.
@@ -232,28 +243,32 @@ impl Watches {
         let held_up: Vec<WatchId> = self.held_up.range(of_client).copied().collect();
         for id in held_up {
             self.held_up.remove(&id);
-            self.behind.extend(self.open.get(&id).map(|watch| (watch.next, id)));
+            if let Some(watch) = self.open.get(&id) {
+                self.behind.insert((watch.next, id));
+            }
         }
     }
 
     /// Whether all watches should get the current index now. That is after a second, or once entries of
-    /// half the history's limit, `most_bytes`, were applied.
+    /// half the history's limit, `most_bytes`, were applied. The latter keeps the index from which a client would
+    /// resume within the history.
     pub(crate) fn are_due(&self, now: Time, most_bytes: usize) -> bool {
         !self.is_empty() && (self.tell_at <= now || self.untold_bytes > most_bytes / 2)
     }
 
-    /// When the second is over.
+    /// When the next progress notification is due; `None` without watches.
     pub(crate) fn deadline(&self) -> Option<Time> {
         (!self.is_empty()).then_some(self.tell_at)
     }
 
     /// Tells the watches that have caught up that they have received all changes up to `last`.
     pub(crate) fn tell_progress(&mut self, now: Time, last: Index, clients: &mut Clients) {
-        self.tell_at = now + INTERVAL;
+        self.tell_at = now + PROGRESS_INTERVAL;
         self.untold_bytes = 0;
         for ((client, _), watch) in &mut self.open {
             if watch.has_caught_up && watch.through < last && clients.takes_more(*client) {
-                (watch.next, watch.through) = (last.next(), last);
+                watch.next = last.next();
+                watch.through = last;
                 let body = ReplyBody::Events { through: last, events: Bytes::new() };
                 clients.tell(*client, |out| Reply { id: watch.request, body }.encode(out));
             }
@@ -264,7 +279,8 @@ impl Watches {
     /// all changes up to `last`, and continue from there.
     pub(crate) fn fall_behind(&mut self, last: Index) {
         for (id, watch) in &mut self.open {
-            if std::mem::take(&mut watch.has_caught_up) {
+            if watch.has_caught_up {
+                watch.has_caught_up = false;
                 watch.next = watch.next.max(last.next());
                 self.behind.insert((watch.next, *id));
             }
@@ -315,23 +331,31 @@ impl Watch {
         clients: &mut Clients,
         bytes: &mut usize,
     ) -> Told {
-        let (next, told) = (self.next, self.told);
-        let mut events = events.filter(|it| it.event.index >= next).skip(told).peekable();
+        let next = self.next;
+        let from_next = events.filter(|detailed| detailed.event.index >= next);
+        let mut events = from_next.skip(self.sent_of_next).peekable();
         while let Some(DetailedEvent { event, .. }) = events.peek() {
             if event.index > self.next {
-                (self.next, self.told) = (event.index, 0);
+                self.move_to(event.index);
             }
             if !clients.takes_more(client) {
-                return Told::AsClientTakes;
+                return Told::UntilClientIsFull;
             }
             if *bytes == 0 {
-                return Told::AsTurnAllows;
+                return Told::UntilBudgetIsSpent;
             }
             let length = clients.tell(client, |out| self.put_reply(&mut events, last, out));
             *bytes = bytes.saturating_sub(length + WRITING_BYTES);
         }
-        (self.next, self.told) = (self.next.max(last.next()), 0);
+        let after_all = self.next.max(last.next());
+        self.move_to(after_all);
         Told::All
+    }
+
+    /// Continues with this entry, of which no event was sent yet.
+    fn move_to(&mut self, next: Index) {
+        self.next = next;
+        self.sent_of_next = 0;
     }
 
     /// Appends one reply with as many of the events as fit into it.
@@ -343,20 +367,22 @@ impl Watch {
     ) {
         let frame = open_events(self.request, out);
         let mut bytes = 0;
-        while let Some(it) =
-            events.next_if(|it| bytes == 0 || bytes + it.encoded_bytes() <= REPLY_BYTES)
+        // The first event is always included, however long it is.
+        while let Some(detailed) =
+            events.next_if(|detailed| bytes == 0 || bytes + detailed.encoded_bytes() <= REPLY_BYTES)
         {
-            bytes += it.encoded_bytes();
+            bytes += detailed.encoded_bytes();
             match self.is_detailed {
-                true => it.encode(out),
-                false => it.event.encode(out),
+                true => detailed.encode(out),
+                false => detailed.event.encode(out),
             }
-            if it.event.index > self.next {
-                (self.next, self.told) = (it.event.index, 0);
+            if detailed.event.index > self.next {
+                self.move_to(detailed.event.index);
             }
-            self.told += 1;
+            self.sent_of_next += 1;
         }
-        self.through = events.peek().map_or(last, |it| it.event.index.previous());
+        // An entry counts as reported only when all its events are sent.
+        self.through = events.peek().map_or(last, |unsent| unsent.event.index.previous());
         frame.seal(self.through, out);
     }
 }
@@ -371,7 +397,7 @@ mod tests {
         let query = WatchQuery { keys: KeyRange::all(), is_detailed: false };
         watches.open((ClientId(1), 1), query, Index(1), Index(0));
         let (id, ..) = watches.all()[0];
-        watches.note_behind(id, Told::AsClientTakes);
+        watches.note_behind(id, Told::UntilClientIsFull);
         watches.end(&[id].into());
         assert!(watches.is_empty() && watches.held_up.is_empty());
     }

@@ -1,7 +1,7 @@
 //! The record of changes. The store writes one [`Change`] for each change of a key, whoever makes it.
 //! Watches, polls and the [journal](super::store::journal) all read these.
 //!
-//! The record isn't replicated state, and no format: it exists only in memory.
+//! The record isn't replicated state, and is never stored or sent: it exists only in memory.
 
 mod packed;
 
@@ -47,9 +47,9 @@ pub(crate) enum ChangeKind {
     Deleted,
     /// A command deleted a range that had it.
     DeletedWithRange,
-    /// Its time to live or its session had ended, and the entry deleted it before its own work.
+    /// Its time to live or its session had ended, and the entry deleted it before running its command.
     ExpiredBefore,
-    /// The same after the entry's own work.
+    /// Like `ExpiredBefore`, but the entry deleted it after running its command.
     ExpiredAfter,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct KeyVersion<'a> {
 }
 
 impl ChangeId {
-    /// No change of this entry has a lower id.
+    /// The lowest id that a change of this entry can have.
     pub(crate) const fn first_of(index: Index) -> ChangeId {
         ChangeId { index, position: 0 }
     }

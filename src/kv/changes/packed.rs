@@ -1,6 +1,8 @@
-//! How changes lie in memory. Every write pays for this, also if nobody watches. So a change has a fixed size
-//! and no allocation of its own, and a write points into its entry for the key and the value. What can't be found there
-//! is copied: the key of a removal, the sum of an increment, and what the effects of Redis commands end with.
+//! The compact form of changes in memory.
+//!
+//! Every write pays for its record, even without watches. So a change has a fixed size and no allocation of its
+//! own, and a write points into its entry for the key and the value. Other bytes are copied into a buffer: the key
+//! of a removal, the result of an increment, and the last value that the effects of Redis commands give a key.
 
 use std::mem;
 use std::ops::Range;
@@ -11,10 +13,11 @@ use crate::kv::records::Record;
 use crate::kv::value::ValueRef;
 use crate::model::{EntryRef, Index, LogTime};
 
-/// A [`Span`] that starts here or later lies in the copied bytes. No entry is this long.
+/// A [`Span`] that starts below this offset points into the entry's payload, which is always shorter. Any other
+/// span points into the copied bytes, at `start - COPIES_START`.
 const COPIES_START: usize = 1 << 28;
 
-/// A buffer that is used again keeps room for at most so many elements, whatever an entry has needed once.
+/// A reused buffer shrinks to this many elements, so that one huge entry doesn't hold memory for ever.
 const KEPT_CAPACITY: usize = 1 << 14;
 
 /// A key, a value or the name of a session: a part of the entry's payload, or of the copied bytes.
@@ -33,12 +36,12 @@ enum Packed {
         created: Index,
         end: PackedEnd,
     },
-    /// Its key is always copied, so that it can be read without the entry.
+    /// A removal, or a change of the expiry alone. Its key is always copied, so that it can be read without the entry.
     Other {
         key: Span,
         kind: ChangeKind,
     },
-    /// No change, but the end of one deletion of a range. [`Machine::swept`](crate::kv::Machine::swept) shows it.
+    /// A marker after the keys of one deleted range, for [`Machine::swept`](crate::kv::Machine::swept).
     EndOfRange,
 }
 
@@ -68,7 +71,7 @@ pub(crate) struct EntryChanges {
 pub(crate) struct BatchChanges {
     packed: Vec<Packed>,
     copied: Vec<u8>,
-    /// How much of both each entry has.
+    /// For each entry, how many elements of `packed` and `copied` belong to it.
     shares: Vec<Share>,
 }
 
@@ -120,7 +123,7 @@ impl EntryChanges {
         self.push(Packed::Write { key, value, version, created, end })
     }
 
-    /// Records a change that is no write.
+    /// Records a removal, or a change of the expiry alone.
     pub(in crate::kv) fn push_other(&mut self, key: &[u8], kind: ChangeKind) -> ChangeId {
         let key = self.copy(key);
         self.push(Packed::Other { key, kind })
@@ -137,7 +140,8 @@ impl EntryChanges {
         ChangeId { index: self.index, position }
     }
 
-    /// Copies the bytes only if they aren't a part of the entry, as the sum of an increment isn't.
+    /// Makes a span for these bytes. If they are a slice of the entry's payload, the span points there. Otherwise
+    /// they are copied.
     #[inline]
     fn refer_to(&mut self, bytes: &[u8]) -> Span {
         let start = bytes.as_ptr().addr();
@@ -153,7 +157,7 @@ impl EntryChanges {
         Span { start, length: bytes.len() as u32 }
     }
 
-    /// The keys that have had a change of this kind, which is no write.
+    /// The keys that have had a change of this kind. Writes are never found.
     pub(in crate::kv) fn keys(&self, wanted: ChangeKind) -> impl Iterator<Item = &[u8]> + Clone {
         self.packed.iter().filter_map(move |packed| match *packed {
             Packed::Other { key, kind } if kind == wanted => Some(self.copied_bytes(key)),
@@ -161,7 +165,7 @@ impl EntryChanges {
         })
     }
 
-    /// The keys that were deleted with ranges, and an empty one after those of each range.
+    /// The keys that deletions of ranges have removed. An empty key marks the end of each range.
     pub(in crate::kv) fn ranges(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.packed.iter().filter_map(|packed| match *packed {
             Packed::Other { key, kind: ChangeKind::DeletedWithRange } => {
@@ -172,7 +176,7 @@ impl EntryChanges {
         })
     }
 
-    /// For each write of a plain command to a key that existed, the entry that has created that key.
+    /// The creation index of each existing key that a plain command has overwritten.
     pub(in crate::kv) fn creations(&self) -> impl Iterator<Item = Index> {
         self.packed.iter().filter_map(|packed| match *packed {
             Packed::Write { version: 2.., created, .. } if !self.is_executed => Some(created),
@@ -186,8 +190,8 @@ impl EntryChanges {
 }
 
 impl BatchChanges {
-    /// Takes over the changes of the next entry. The store then has none, and
-    /// [`Machine::expired`](crate::kv::Machine::expired) and the like tell nothing.
+    /// Moves the changes of the next entry out of the store. Afterwards
+    /// [`Machine::expired`](crate::kv::Machine::expired) and similar methods return no keys for that entry.
     #[inline]
     pub(crate) fn append(&mut self, entry: &mut EntryChanges) {
         let packed = narrow(entry.packed.len());
@@ -211,7 +215,7 @@ impl BatchChanges {
         size_of_val(&*self.packed) + self.copied.len() + size_of_val(&*self.shares)
     }
 
-    /// Each of the entries that have made these changes, with its own ones.
+    /// Pairs each entry with its changes. `entries` must be those whose changes were appended, in order.
     pub(crate) fn by_entry<'a>(
         &'a self,
         entries: impl Iterator<Item = EntryRef<'a>>,
@@ -280,7 +284,7 @@ fn move_all<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     }
 }
 
-/// The elements, without spare room. A small buffer stays, to be used again.
+/// Moves the elements into a vector without spare capacity. A small buffer keeps its allocation for reuse.
 fn take_all<T: Copy>(buffer: &mut Vec<T>) -> Vec<T> {
     if buffer.len() > KEPT_CAPACITY {
         buffer.shrink_to_fit();

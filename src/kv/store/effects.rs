@@ -67,7 +67,7 @@ impl Store {
         self.expirations.count(name)
     }
 
-    /// The key that has so many before it.
+    /// The key at this position in the order of all keys, counted from 0.
     pub(crate) fn nth(&self, rank: usize) -> Option<&[u8]> {
         self.map.nth(rank)
     }
@@ -77,14 +77,15 @@ impl Store {
         let mut effects = executed.effects().peekable();
         while let Some((key, effect)) = effects.next() {
             if let Effect::SetField { kind, field, value } = effect {
-                // Changes of one map mostly come together. Its key is found, hashed and written once.
+                // A command such as `HSET` has many consecutive effects on one map. Apply them in one rewrite,
+                // so that the key is looked up, hashed and written only once.
                 self.rewrite(key, context.index(), |old| {
                     let mut map = mem::take(old).with_field(kind, field, value);
                     while let Some(&(next_key, next_effect)) = effects.peek() {
                         if next_key != key {
                             break;
                         }
-                        let was_applied = change_map(&mut map, next_effect);
+                        let was_applied = try_change_map(&mut map, next_effect);
                         if !was_applied {
                             break;
                         }
@@ -95,9 +96,10 @@ impl Store {
                 continue;
             }
             self.apply_effect(key, effect, context.index());
-            // It is short, but the whole value is copied and hashed.
+            // A patch is short, but applying it copies and hashes the whole value. Count that as work.
             if let Effect::Patch { .. } = effect {
-                context.count_steps(self.get(key).map_or(0, |item| item.value.len() / STEP_BYTES));
+                let value_bytes = self.get(key).map_or(0, |item| item.value.len());
+                context.count_steps(value_bytes / STEP_BYTES);
             }
         }
         self.record_effects();
@@ -148,23 +150,24 @@ impl Store {
             Effect::Compact(revision) => {
                 self.journal.compacted = self.journal.compacted.max(revision.min(index));
             }
+            // The key of the first two doesn't exist, and a message changes no key.
             Effect::Expire | Effect::SetEnd(_) | Effect::Publish(_) => {}
         }
     }
 
-    /// A transaction of etcd may read the past between two changes, and its watches get them in the order of its
-    /// operations. So each one is recorded at once.
+    /// Applies a put of etcd. Unlike an effect of Redis, it is recorded at once: a later operation of the same
+    /// transaction may read an earlier revision, and etcd's watches get changes in the order of the operations.
     fn put_for_etcd(&mut self, key: &[u8], value: &[u8], end: KeyEnd<'_>, index: Index) {
         self.journal.cover(key);
         let before = self.before_change(key);
-        let (numbers, _) = self.set_value(key, index, |_| Value::new(value));
+        let (metadata, _) = self.set_value(key, index, |_| Value::new(value));
         self.expirations.set(key, end);
-        self.record_write(key, numbers.with(value), Some(end), before);
+        self.record_write(key, metadata.with(value), Some(end), before);
     }
 
     fn delete(&mut self, key: &[u8], index: Index) {
         let Some(record) = self.map.get(key) else { return };
-        // Nobody has seen a key that this entry created.
+        // If this entry has also created the key, no client has seen it, and watches get no deletion.
         let was_seen = record.created != index;
         self.remember_before(key);
         self.erase(key);
@@ -181,17 +184,20 @@ impl Store {
         }
     }
 
-    /// Sets the value of a key to what `change` makes of it; that of an absent key is empty. The version
-    /// rises once for each entry. Returns the key's numbers, and whether the version has risen.
+    /// Replaces a key's value with `change(old value)`. An absent key has an empty old value. The version
+    /// rises once for each entry. Returns the key's new record without the value, and whether the version has
+    /// risen.
     fn set_value(
         &mut self,
         key: &[u8],
         index: Index,
         change: impl FnOnce(&mut Value) -> Value,
     ) -> (Record<()>, bool) {
+        // `sum` is the store's share of the state hash, and `bytes` its size. Subtract the old record from both,
+        // and add the new one.
         let Store { map, sum, bytes, garbage, .. } = self;
         map.alter(key, |mut slot| {
-            let numbers = match slot.record() {
+            let metadata = match slot.record() {
                 Some(old) => {
                     *sum = sum.wrapping_sub(old.element(key));
                     *bytes -= old.value.size();
@@ -205,12 +211,13 @@ impl Store {
             let mut old = slot.take_value();
             let value = change(&mut old);
             old.discard(garbage);
-            let mut record = numbers.with(value.as_ref());
+            let mut record = metadata.with(value.as_ref());
             let is_first_write = record.mod_index != index;
             if is_first_write {
                 record.version += 1;
                 record.mod_index = index;
-                // Later writes leave the element with the creation index as it is.
+                // In version 1, the creation index equals `mod_index`. So it gets its own element in the state
+                // hash only with version 2, and later versions don't change that element.
                 if record.version == 2 {
                     *sum = sum.wrapping_add(creation_element(key, record.stored()));
                 }
@@ -223,8 +230,10 @@ impl Store {
     }
 }
 
-/// Applies an effect to a map, if that stays one of its kind. Returns whether it has.
-fn change_map(map: &mut Value, effect: Effect<'_>) -> bool {
+/// Applies an effect that sets or removes fields of this map, and returns true. Returns false, and changes
+/// nothing, for any effect that [`Store::apply_effect`] must handle: one that replaces the value, empties the map,
+/// or removes no field.
+fn try_change_map(map: &mut Value, effect: Effect<'_>) -> bool {
     let fields = map.as_ref().map().expect("a field was just set");
     *map = match effect {
         Effect::SetField { kind, field, value } if kind == fields.kind() => {

@@ -1,12 +1,14 @@
-//! The journal: what keys were before their latest [changes](crate::kv::changes). Undoing it gives
-//! [earlier revisions](super::past).
+//! The journal is an undo log: it has the old value of each recent [change](crate::kv::changes). Undoing
+//! changes gives [earlier revisions](super::past), which clients of etcd can read.
 //!
-//! Keeping an old value costs more than a write itself. So the journal *covers* only the keys that begin with the
-//! same byte as a key that a client of etcd has written. There it has every change, whoever has made it.
-//! The keys with one first byte are a *section*. When the journal is full, the largest section loses its oldest
-//! changes, so that a flood of writes in one leaves the history of the others alone.
+//! Keeping an old value costs more than the write itself, so the journal doesn't do it for all keys. The keys
+//! with the same first byte form a *section*. Once a client of etcd writes a key, its section is *covered*:
+//! from then on the journal gets every change in that section, from any client.
 //!
-//! It isn't replicated state: a snapshot has none, and nodes may keep different amounts.
+//! When the journal is full, the largest section loses its oldest changes. So a flood of writes in one section
+//! doesn't evict the history of the others.
+//!
+//! The journal isn't replicated state: it isn't in snapshots, and nodes may keep different amounts.
 
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
@@ -26,25 +28,31 @@ const CHANGE_BYTES: usize = 384;
 /// One for each first byte of a key.
 const SECTIONS: usize = 256;
 
-/// Cloning it takes no time.
+/// An index that no log reaches. It is below the maximum, so that [`Index::next`] doesn't overflow.
+const NEVER_REACHED: Index = Index(u64::MAX - 1);
+
+/// The recent changes of the covered keys. A clone shares the trees, so cloning takes constant time.
 #[derive(Clone, Debug)]
 pub(crate) struct Journal {
+    /// The changes in the order in which they were made.
     by_id: Tree<ChangeId, Arc<Undo>>,
     /// The same changes, so that those of one key are found without passing all others.
     by_key: Tree<(Key, ChangeId), Arc<Undo>>,
-    /// And once more, to find the oldest one of a section.
+    /// The ids of the same changes by section, to find the oldest change of a section.
     by_section: Tree<(u8, ChangeId), ()>,
     /// How many changes were ever added.
     pub(super) added: u64,
+    /// The estimated memory of all changes.
     bytes: usize,
+    /// Above this limit, old changes are evicted.
     pub(crate) max_bytes: usize,
-    /// The entry with which it has begun.
+    /// The first entry that was applied after the journal was created.
     first: Index,
     /// The revision of the last compaction that a client has asked for.
     pub(crate) compacted: Index,
     /// Shared between clones, since only the writes of covered keys change them.
     sections: Arc<[Section; SECTIONS]>,
-    /// For each section, whether it is covered. It then stays so.
+    /// For each section, whether it is covered. A covered section stays covered.
     is_covered: [bool; SECTIONS],
     /// For each section, the last entry that changed it before it was covered.
     pub(super) last_uncovered: [Index; SECTIONS],
@@ -53,7 +61,8 @@ pub(crate) struct Journal {
 #[derive(Clone, Copy, Debug, Default)]
 struct Section {
     bytes: usize,
-    /// The entry of the last change that was dropped. Other changes of that entry may be left.
+    /// The entry that made the most recently evicted change. The journal may still have other changes of that
+    /// entry, but no longer all.
     last_dropped: Index,
 }
 
@@ -70,7 +79,7 @@ pub(crate) struct Undo {
 /// A key as it was before a change, for [`Journal::add`].
 #[derive(Clone, Debug)]
 pub(in crate::kv) enum Before {
-    /// The journal doesn't cover the key, so nobody has looked.
+    /// The journal doesn't cover the key, so the old value wasn't looked up.
     Uncovered,
     Absent,
     Present(Box<OldVersion>),
@@ -85,14 +94,16 @@ pub(in crate::kv) struct OldVersion {
 impl tree::Value for Arc<Undo> {}
 
 impl Default for Journal {
-    /// Outside a node, it keeps nothing and tells nothing.
+    /// A disabled journal, for a store outside a node. It has no room for changes, and it begins so late that
+    /// every read of an earlier revision fails.
     fn default() -> Journal {
-        Journal::after(Index(u64::MAX - 1))
+        Journal::after(NEVER_REACHED)
     }
 }
 
 impl Journal {
-    /// An empty journal that begins after this entry. It needs [`Journal::max_bytes`].
+    /// An empty journal that begins after this entry. It keeps nothing until the caller sets
+    /// [`Journal::max_bytes`].
     pub(super) fn after(index: Index) -> Journal {
         Journal {
             by_id: Tree::default(),
@@ -109,15 +120,16 @@ impl Journal {
         }
     }
 
-    /// Takes over the limit of the journal that this one replaces, and also covers what that has covered.
-    pub(crate) fn succeed(&mut self, replaced: &Journal) {
+    /// Takes over the memory limit and the covered sections, but no changes, from the journal that this one
+    /// replaces when the node installs a snapshot.
+    pub(crate) fn inherit_from(&mut self, replaced: &Journal) {
         self.max_bytes = replaced.max_bytes;
         for (is_covered, was_covered) in self.is_covered.iter_mut().zip(replaced.is_covered) {
             *is_covered |= was_covered;
         }
     }
 
-    /// From now on, it has the changes of all keys that begin with the same byte as this one.
+    /// Covers the section of this key from now on.
     pub(in crate::kv) fn cover(&mut self, key: &[u8]) {
         self.is_covered[first_byte(key)] = true;
     }
@@ -126,7 +138,7 @@ impl Journal {
         self.is_covered[first_byte(key)]
     }
 
-    /// Every change of the store passes here.
+    /// The store calls this for every change. Of a change to an uncovered key, only the index is kept.
     #[inline]
     pub(super) fn add(&mut self, id: ChangeId, key: &[u8], kind: ChangeKind, before: Before) {
         match before {
@@ -148,7 +160,8 @@ impl Journal {
         self.by_key.insert((undo.key.clone(), id), Arc::clone(&undo));
         self.by_id.insert(id, undo);
         while self.bytes > self.max_bytes {
-            self.remove(self.oldest_of_largest_section());
+            let oldest = self.oldest_of_largest_section();
+            self.remove(oldest);
         }
     }
 
@@ -187,19 +200,21 @@ impl Journal {
         self.bytes
     }
 
-    /// The entry from which on it still has all that it has ever had of these keys.
-    pub(crate) fn intact_from(&self, range: &KeyRange) -> Index {
-        let dropped = sections_of(range).map(|section| self.sections[section].last_dropped);
-        dropped.map(Index::next).fold(self.first, Index::max)
+    /// The lowest index from which no change in this range was evicted. Changes in uncovered sections may be
+    /// missing all the same: see [`Journal::complete_from`].
+    pub(crate) fn retained_from(&self, range: &KeyRange) -> Index {
+        let last_dropped = sections_of(range).map(|section| self.sections[section].last_dropped);
+        last_dropped.map(Index::next).fold(self.first, Index::max)
     }
 
-    /// The entry from which on it has every change of these keys.
+    /// The lowest index from which the journal has every change in this range: none was evicted, and none was
+    /// made in an uncovered section.
     pub(crate) fn complete_from(&self, range: &KeyRange) -> Index {
-        let missed = sections_of(range).map(|section| self.last_uncovered[section]);
-        missed.map(Index::next).fold(self.intact_from(range), Index::max)
+        let last_missed = sections_of(range).map(|section| self.last_uncovered[section]);
+        last_missed.map(Index::next).fold(self.retained_from(range), Index::max)
     }
 
-    /// The change with this id, if it has that.
+    /// The change with this id; `None` if it was evicted, or its key wasn't covered.
     pub(crate) fn get(&self, id: ChangeId) -> Option<&Undo> {
         self.by_id.get(&id).map(Arc::as_ref)
     }
@@ -209,7 +224,7 @@ impl Journal {
         self.by_id.from(Bound::Included(&start)).map(|(id, undo)| (*id, undo.as_ref()))
     }
 
-    /// The same for one key.
+    /// The changes of one key with this id or a later one, in order.
     pub(super) fn of_key_from<'a>(
         &'a self,
         key: &'a [u8],
@@ -220,12 +235,13 @@ impl Journal {
         of_key.map(|((_, id), undo)| (*id, undo.as_ref()))
     }
 
-    /// How many changes it has after the entry `index`.
+    /// How many changes the journal has after the entry `index`.
     pub(crate) fn count_after(&self, index: Index) -> usize {
         self.by_id.len() - self.by_id.rank(&ChangeId::first_of(index.next()))
     }
 }
 
+/// The number of a key's section. The empty start of a range belongs to section 0.
 fn first_byte(key: &[u8]) -> usize {
     key.first().copied().unwrap_or(0).into()
 }
@@ -234,7 +250,8 @@ fn first_byte(key: &[u8]) -> usize {
 fn sections_of(range: &KeyRange) -> RangeInclusive<usize> {
     let last = match range.to() {
         None => u8::MAX,
-        // The end isn't in the range, and no other key with its byte comes before it.
+        // The end is exclusive. A range that ends at "b" has no key that begins with "b", whereas one that ends
+        // at "ba" may have.
         Some(&[byte]) => byte.saturating_sub(1),
         Some(to) => to[0],
     };
@@ -260,7 +277,7 @@ impl Undo {
 }
 
 impl Before {
-    /// A key that is covered, as it is now.
+    /// Copies the present version of a covered key, which is about to change.
     pub(super) fn of(present: Option<KeyVersion<'_>>) -> Before {
         let Some(KeyVersion { value, version, mod_index, created, end, .. }) = present else {
             return Before::Absent;

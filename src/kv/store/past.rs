@@ -13,13 +13,15 @@ use crate::model::Index;
 pub(crate) struct Revision<'a> {
     store: &'a Store,
     range: &'a KeyRange,
-    /// The first change of each key since then.
+    /// For each key that has changed since the revision, its first change. That has the key's value at the
+    /// revision.
     undone: BTreeMap<&'a [u8], &'a Undo>,
     /// How many keys the range had.
     pub(crate) count: usize,
 }
 
-/// A change in the journal. Finding its new value takes look-ups, so a reader sees its key first.
+/// A change in the journal. Finding its new value takes look-ups, so a reader first checks [`Journaled::key`],
+/// and calls [`Journaled::change`] only for the keys that it wants.
 #[derive(Clone, Copy)]
 pub(crate) struct Journaled<'a> {
     store: &'a Store,
@@ -35,7 +37,8 @@ impl Store {
         Revision { store: self, range, undone: BTreeMap::new(), count }
     }
 
-    /// The keys of a range after the entry `index`; `None` if the journal doesn't tell.
+    /// The keys of a range after the entry `index`; `None` if that revision is compacted, or the
+    /// journal lacks some of the changes since.
     pub(crate) fn past<'a>(&'a self, range: &'a KeyRange, index: Index) -> Option<Revision<'a>> {
         if index < self.journal.compacted || index.next() < self.journal.complete_from(range) {
             return None;
@@ -48,7 +51,7 @@ impl Store {
             }
             past.undone.entry(undo.key()).or_insert(undo);
             if only_key.is_some() {
-                // Its later changes tell nothing more.
+                // The key's first change has its old value, so the later ones don't matter.
                 past.count = usize::from(undo.before().is_some());
                 break;
             }
@@ -87,15 +90,17 @@ impl Store {
     }
 }
 
-/// The key of a range that can't contain any other.
+/// If the range is a single key, returns that key. Such a range ends at the key followed by a zero byte.
 fn only_key(range: &KeyRange) -> Option<&[u8]> {
     range.to()?.strip_suffix(b"\0").filter(|key| *key == range.from())
 }
 
 impl Undo {
-    /// What the change has added to the number of keys.
+    /// How the change has altered the number of keys: 1, 0 or -1.
     fn growth(&self) -> isize {
-        isize::from(!self.kind.is_removal()) - isize::from(self.before().is_some())
+        let exists_after = !self.kind.is_removal();
+        let existed_before = self.before().is_some();
+        isize::from(exists_after) - isize::from(existed_before)
     }
 }
 
@@ -111,8 +116,9 @@ impl<'a> Journaled<'a> {
         Change { id: self.id, key: self.key(), kind, written }
     }
 
-    /// A write's version lasts until the key's next change. The journal has that if there is one: it drops
-    /// a key's oldest changes first, and a key stays covered.
+    /// The version that this write has made. It is the old version in the key's next change, or, without a next
+    /// change, the version in the store. The journal can't lack that next change: it evicts a key's oldest
+    /// changes first, and a key stays covered.
     fn written(&self) -> KeyVersion<'a> {
         let after_this = ChangeId { position: self.id.position + 1, ..self.id };
         let written = match self.store.journal.of_key_from(self.key(), after_this).next() {
@@ -130,15 +136,17 @@ impl<'a> Revision<'a> {
         let all = store.map.from(Bound::Included(range.from()));
         let mut present = all.take_while(|(key, _)| range.contains(key)).peekable();
         let mut undone = undone.into_values().peekable();
-        // Merges both lists. A key that was changed replaces the present one.
+        // Merges the two sorted lists: the present keys, and the keys that have changed since the revision.
         std::iter::from_fn(move || {
             loop {
                 let next_present = present.peek().map(|(key, _)| *key);
                 let comes_first = |undo: &&Undo| next_present.is_none_or(|key| undo.key() <= key);
                 let Some(undo) = undone.next_if(comes_first) else {
+                    // The next key hasn't changed since the revision.
                     let (key, record) = present.next()?;
                     return Some(record.version_of(key, store.end_of(key)));
                 };
+                // The next key has changed. Skip its present version, and yield the old one if it had one.
                 present.next_if(|(key, _)| *key == undo.key());
                 if let Some(old) = undo.before() {
                     return Some(old);

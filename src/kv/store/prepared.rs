@@ -6,29 +6,36 @@ use std::sync::Arc;
 
 use super::Store;
 
-/// The store after the effects of an entry. It is right only for that entry, after the entries that its
-/// execution has seen.
+/// The store as it is after the effects of one entry. It is valid only if the log up to that entry is still the
+/// one on which the leader executed the commands.
 #[derive(Clone, Debug)]
 pub(crate) struct Prepared(Arc<Store>);
 
 impl Store {
-    /// Runs what makes the effects of an entry. Also returns the outcome, unless it is partly in the journal.
+    /// Calls `run`, which executes the commands of an entry, and returns a clone of the resulting store.
+    ///
+    /// Returns `None` if the commands have added to the journal: [`Store::adopt`] keeps the node's own journal,
+    /// which would lack those changes.
     pub(in crate::kv) fn prepare(&mut self, run: impl FnOnce(&mut Store)) -> Option<Prepared> {
         let added_before = self.journal.added;
         run(self);
-        (self.journal.added == added_before).then(|| Prepared(Arc::new(self.clone())))
+        if self.journal.added != added_before {
+            return None;
+        }
+        Some(Prepared(Arc::new(self.clone())))
     }
 
-    /// Takes what was prepared for the present entry, with its record of changes. Returns false if the entry's
-    /// effects must be applied.
+    /// Replaces this store with the one that was prepared for the present entry, including its record of changes.
+    /// Returns false if there is no usable one; then the caller must apply the entry's effects.
     pub(in crate::kv) fn adopt(&mut self) -> bool {
         let Some(Prepared(prepared)) = self.prepared.take() else { return false };
-        // Values that have moved since would return to their scattered places.
+        // The node has defragmented its memory since the clone was made. Adopting the clone would undo that.
         if prepared.relocations != self.relocations {
             return false;
         }
         let mut prepared = Arc::unwrap_or_clone(prepared);
-        // The own journal stays, since a node also trims that between entries.
+        // Keep this store's journal, because the node may have trimmed it since the clone was made. The entry has
+        // added no change to the journal, so only these two fields can be newer in the clone.
         self.journal.last_uncovered = prepared.journal.last_uncovered;
         self.journal.compacted = prepared.journal.compacted;
         mem::swap(&mut self.journal, &mut prepared.journal);

@@ -17,7 +17,7 @@ use crate::model::Index;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unrecorded {
     touches: Vec<(Key, Touch)>,
-    /// What those that the journal covers were before their first change.
+    /// For each changed key that the journal covers, its version before its first change in this entry.
     before: BTreeMap<Key, Before>,
 }
 
@@ -30,7 +30,8 @@ pub(super) enum Touch {
 }
 
 impl Store {
-    /// Forgets what the last entry has done. `payload` is that of the next one, if that is encoded already.
+    /// Clears the record of the previous entry, and begins that of the entry `index`. `payload` is empty while
+    /// a leader executes a request, because the entry isn't encoded yet.
     pub(crate) fn begin_entry(&mut self, index: Index, payload: &[u8]) {
         self.changes.begin(index, payload);
         self.has_begun_work = false;
@@ -68,13 +69,14 @@ impl Store {
         self.journal.add(id, key, kind, before);
     }
 
-    /// Records a change that is no write.
+    /// Records a removal, or a change of the expiry alone.
     pub(super) fn record(&mut self, key: &[u8], kind: ChangeKind, before: Before) {
         let id = self.changes.push_other(key, kind);
         self.journal.add(id, key, kind, before);
     }
 
-    /// An effect is about to change this key, and [`Store::record_effects`] will record that.
+    /// Saves the version of a covered key before an effect changes it for the first time in this entry.
+    /// [`Store::record_effects`] later gives that version to the journal.
     #[inline]
     pub(super) fn remember_before(&mut self, key: &[u8]) {
         if self.journal.covers(key) && !self.unrecorded.before.contains_key(&Key::new(key)) {
@@ -82,14 +84,16 @@ impl Store {
         }
     }
 
-    /// An effect has changed this key.
+    /// Notes that an effect has changed this key, for [`Store::record_effects`].
     #[inline]
     pub(super) fn touch(&mut self, key: &[u8], touch: Touch) {
         self.unrecorded.touches.push((Key::new(key), touch));
     }
 
-    /// What a [remembered](Store::remember_before) key was before the change that is recorded next. If it gets
-    /// a further one in this entry, then the first was a removal.
+    /// Takes the [saved](Store::remember_before) version of a key, for the change that is recorded next.
+    ///
+    /// Leaves [`Before::Absent`] in its place: an entry records two changes of a key only if the first one is
+    /// a removal.
     pub(super) fn take_before(&mut self, key: &[u8]) -> Before {
         if !self.journal.covers(key) {
             return Before::Uncovered;
@@ -105,6 +109,7 @@ impl Store {
         self.changes.is_executed = true;
         let mut touches = mem::take(&mut self.unrecorded.touches);
         touches.sort_unstable();
+        // For each key, keep at most one deletion, followed by either one write or one change of the expiry.
         touches.dedup_by(|(key, touch), (earlier_key, earlier_touch)| {
             // The record of a write has the expiry, too.
             let is_implied = touch == earlier_touch || *earlier_touch == Touch::Written;
