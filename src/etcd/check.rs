@@ -13,7 +13,7 @@ use super::problem::{
 use super::{TxnLimit, range_of};
 use crate::kv::MAX_KEY_BYTES;
 
-/// Checks the names of a key and of the end of a range.
+/// Checks that the key isn't empty, and that neither the key nor the end of the range is too long.
 fn check_range(key: &[u8], range_end: &[u8]) -> Result<(), Problem> {
     if key.is_empty() {
         return Err(NO_KEY);
@@ -36,13 +36,15 @@ fn check_put(put: &PutRequest) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Checks all that can be checked without the store: the number of operations, their form, and duplicate keys.
 pub(super) fn check_txn(txn: &TxnRequest, limit: TxnLimit) -> Result<(), Problem> {
     check_operations(txn, limit.operations() as usize)?;
     check_changes(&txn.success)?;
     check_changes(&txn.failure).map(drop)
 }
 
-/// Checks each operation. A transaction within another one may have as many as that one has left.
+/// Checks each operation. As in etcd, a transaction's longest list counts against the limit `most`, and each
+/// nested transaction gets the remainder as its limit.
 fn check_operations(txn: &TxnRequest, most: usize) -> Result<(), Problem> {
     let count = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let left = most.checked_sub(count).ok_or(TOO_MANY_OPS)?;
@@ -106,7 +108,8 @@ fn check_changes(operations: &[RequestOp]) -> Result<Changes<'_>, Problem> {
     Ok(changes)
 }
 
-/// The fields of a message up to the first malformed one, with the content of those that have a length.
+/// Splits an encoded protobuf message into its fields, without decoding them. Yields the number and the bytes of
+/// each field; the bytes of a varint are skipped. Stops at the first malformed field.
 pub(super) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         let (tag, kind) = decode_key(&mut message).ok()?;

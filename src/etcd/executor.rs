@@ -13,10 +13,12 @@ use crate::kv::{Execution, KeyRange, SessionPart, State, UserCommand};
 use crate::machine::state::Common;
 use crate::model::{LogId, LogTime};
 
-/// After so many bytes of effects, other work has its turn. A short request can have many.
+/// Once a request has logged this many bytes of effects, the job ends, to let other writes in. Even a short request
+/// can log that much, such as the deletion of a range.
 const ENOUGH_BYTES: usize = 1 << 20;
 
-/// A read is compared with at most so many keys that have expired. With more, it waits in any case.
+/// The most expired keys that are checked against the ranges of a read. If more have expired, the read is assumed
+/// to show one.
 const COMPARED_KEYS: usize = 64;
 
 /// An answer without its header, and what is left of the budget.
@@ -25,6 +27,7 @@ type Outcome = (Result<Answer, Problem>, Budget);
 /// What a write may add to the store.
 #[derive(Clone, Copy, Debug)]
 pub struct Environment {
+    /// The longest value of a put.
     pub max_value_bytes: u64,
     /// How large the store may become, without and with the reserve for locks.
     pub max_bytes: u64,
@@ -40,24 +43,25 @@ pub fn execute(
     environment: &Environment,
 ) -> Execution {
     state.execute(at, sender, |store, context, log, _| {
-        // If an operation fails, a clone undoes those before it. That clone makes each change copy what it
-        // touches, and a lone operation needs none.
+        // If an operation fails, the earlier ones are rolled back by restoring a clone of the store. While the
+        // clone exists, each change must copy what it touches, so a lone operation runs without one.
         let mut transactions = request.txn.iter().flat_map(TxnRequest::with_nested);
         let has_several = |txn: &TxnRequest| txn.success.len().max(txn.failure.len()) > 1;
-        let before = transactions.any(has_several).then(|| store.clone());
+        let may_need_rollback = transactions.any(has_several);
+        let before = may_need_rollback.then(|| store.clone());
         let target = Target::Write(store, log, environment);
         let (answer, budget) = run(target, context.common, request, Budget::WHOLE);
         if let Some(before) = before.filter(|_| answer.is_err()) {
             *store = before;
             *log = EffectLog::default();
         }
-        let is_enough = budget.is_much_spent() || log.len() > ENOUGH_BYTES;
+        let is_enough = budget.has_spent_more_than_quick() || log.len() > ENOUGH_BYTES;
         (encode(answer, context.common), is_enough)
     })
 }
 
-/// Answers a request that [changes nothing](Request::is_read). `None` if it `is_on_event_loop`, and too much
-/// work for that.
+/// Answers a request that [changes nothing](Request::is_read). Returns `None` if it runs on the event loop
+/// and is too much work for it; the caller then repeats it on the executor thread.
 #[must_use]
 pub fn read(state: &State, request: &Request, is_on_event_loop: bool) -> Option<Vec<u8>> {
     read_with(state, is_on_event_loop, |budget| {
@@ -65,8 +69,8 @@ pub fn read(state: &State, request: &Request, is_on_event_loop: bool) -> Option<
     })
 }
 
-/// Whether the answer to a read might show a key whose time to live had ended by `now`. Only other clients
-/// set one; a lease ends with an entry.
+/// Whether the answer to a read might show a key whose time to live had ended by `now`. Such keys come from
+/// clients other than etcd's. The keys of a lease don't count: they live until an entry ends the lease.
 #[must_use]
 pub fn might_show_expired(state: &State, request: &Request, now: LogTime) -> bool {
     let expired: Vec<_> = state.living().expired_by(now).take(COMPARED_KEYS + 1).collect();
@@ -93,7 +97,8 @@ pub(super) fn read_with(
     is_on_event_loop: bool,
     read: impl FnOnce(Budget) -> Outcome,
 ) -> Option<Vec<u8>> {
-    let (answer, budget) = read(if is_on_event_loop { Budget::QUICK } else { Budget::WHOLE });
+    let granted = if is_on_event_loop { Budget::QUICK } else { Budget::WHOLE };
+    let (answer, budget) = read(granted);
     if is_on_event_loop && budget.is_exhausted {
         return None;
     }
@@ -125,6 +130,7 @@ pub(crate) fn header_of(id: LogId) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, raft_term: id.term.0, ..ResponseHeader::default() })
 }
 
+/// Encodes an answer or a problem, with the header of the last applied entry.
 fn encode(answer: Result<Answer, Problem>, common: &Common) -> Vec<u8> {
     let answer =
         Answer { header: header_of(common.applied()), ..answer.unwrap_or_else(Answer::from) };

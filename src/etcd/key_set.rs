@@ -9,6 +9,7 @@ use crate::kv::KeyRange;
 #[derive(Default)]
 pub(super) struct KeySet(BTreeMap<Vec<u8>, End>);
 
+/// The exclusive end of a range. In the derived order, `Open` comes after every key.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Vec<u8>),
@@ -44,6 +45,7 @@ impl KeySet {
 
     /// Inserts a range that isn't empty, and merges it with those that it overlaps.
     fn insert(&mut self, start: Vec<u8>, mut end: End) {
+        // If the new range begins within an existing one, extend it to the left, so that the loop merges both.
         let start = self.start_of_range_with(&start).cloned().unwrap_or(start);
         while let Some((next, _)) = self.0.range::<Vec<u8>, _>(&start..).next()
             && end.is_after(next)

@@ -1,4 +1,5 @@
-//! What the gate reads about leases. It changes them with the commands of sessions.
+//! Queries about etcd's leases. A lease is a session with a special name, so the gate grants, renews and revokes
+//! it with the ordinary commands of sessions; only the reads are here.
 
 use bytes::Bytes;
 
@@ -38,8 +39,8 @@ impl Request {
     }
 }
 
-/// Answers a question about leases, as [`read`](super::read) does others. A list has only the leases of
-/// `owner`, if there is one.
+/// Answers a query for one lease, or for the ids of all. With an `owner`, the list has only that user's leases.
+/// Returns `None` in the same case as [`read`](super::read).
 #[must_use]
 pub fn read_leases(
     (state, now): (&State, LogTime),
@@ -70,12 +71,14 @@ fn lease(
     let mut lease =
         Lease { log_time: now.0, max_seconds: max_seconds.cast_signed(), ..Lease::default() };
     let Some(session) = state.session(&name).filter(|session| !session.is_closed()) else {
+        // The missing `opened_at` tells the gate that there is no such lease.
         return Ok(lease);
     };
     let timeout = state.timeout_of(&name, &session);
     lease.opened_at = Some(session.opened_at.0);
     lease.timeout_nanos = timeout.as_nanos() as u64;
-    lease.left_nanos = (session.active_at + timeout).0.saturating_sub(now.0);
+    let expires_at = session.active_at + timeout;
+    lease.left_nanos = expires_at.0.saturating_sub(now.0);
     if query.keys {
         for key in state.session_keys(&name) {
             budget.spend(1, key.len())?;
@@ -92,7 +95,9 @@ fn ids(state: &State, owner: Option<&str>, budget: &mut Budget) -> Result<Vec<i6
         budget.spend(1, 0)?;
         let id = lease_of(KeyEnd::WithSession(name));
         let is_shown = owner.is_none() || owner == state.session_owner(name);
-        if id != 0 && is_shown && !session.is_closed() {
+        // Another client may have opened a session with this prefix whose name is no lease id.
+        let is_lease = id != 0;
+        if is_lease && is_shown && !session.is_closed() {
             ids.push(id);
         }
     }

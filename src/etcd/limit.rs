@@ -6,18 +6,20 @@ use super::check::fields;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TxnLimit(u32);
 
-/// In JSON a comparison is one object, and an operation of either branch two. The sixth is a reserve for
-/// nested transactions.
+/// How many [parts](TxnLimit::parts) a request may have for each operation of the limit. In JSON, a comparison is
+/// one object, and an operation in each of the two branches is two: 1 + 2 + 2. One more is a reserve for nested
+/// transactions.
 const PARTS_PER_OPERATION: usize = 6;
 
-/// Nested transactions within the default limit can have so many parts.
+/// Every limit allows at least this many parts, because nested transactions can reach that number even within the
+/// default limit.
 const LEAST_PARTS: usize = 16_384;
 
 impl TxnLimit {
-    /// That of etcd.
+    /// The default limit of etcd.
     pub const DEFAULT: TxnLimit = TxnLimit(128);
 
-    /// The highest one, whatever a gate asks for. It bounds the memory of a decoded request.
+    /// The highest limit, whatever a gate asks for. It bounds the memory of a decoded request.
     pub const HIGHEST: TxnLimit = TxnLimit(16_384);
 
     /// The nearest limit that nodes grant.
@@ -32,7 +34,8 @@ impl TxnLimit {
         self.0
     }
 
-    /// The most messages within a request. An empty one takes two bytes, and hundreds once it is decoded.
+    /// The most *parts*, that is nested messages, that a request may have. The request's length doesn't bound its
+    /// memory well enough: an empty message takes two bytes on the wire, but hundreds once it is decoded.
     #[must_use]
     pub fn parts(self) -> usize {
         LEAST_PARTS.max(self.0 as usize * PARTS_PER_OPERATION)
@@ -42,6 +45,7 @@ impl TxnLimit {
     /// well-formed isn't checked.
     #[must_use]
     pub fn admits(self, txn: &[u8]) -> bool {
+        // The field numbers of the two branches in a `TxnRequest`, and of a nested transaction in a `RequestOp`.
         const SUCCESS: u32 = 2;
         const FAILURE: u32 = 3;
         const REQUEST_TXN: u32 = 4;

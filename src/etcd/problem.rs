@@ -63,6 +63,7 @@ impl Problem {
         Problem { code, text: text.into() }
     }
 
+    /// The problem with this number of a gRPC code. An unknown number becomes [`Code::Internal`].
     pub(super) fn numbered(code: u32, text: String) -> Problem {
         Problem::new(Code::try_from(code.cast_signed()).unwrap_or(Code::Internal), text)
     }

@@ -16,29 +16,29 @@ const KEY_BYTES: usize = 160;
 pub(super) const STEP_BYTES: usize = 4096;
 
 /// Passing so many hidden keys takes as long as looking at a key.
-const STEP_HIDDEN: usize = 16;
+const HIDDEN_KEYS_PER_STEP: usize = 16;
 
 /// Sorting compares each value about so often.
 const COMPARISONS_IN_SORT: usize = 12;
 
 /// Undoing so many changes takes as long as looking at a key.
-const STEP_CHANGES: usize = 4;
+const CHANGES_PER_STEP: usize = 4;
 
-/// How many keys a range has, and these in order.
+/// The number of keys in a range, and an iterator over them in order.
 type Keys<'a> = (usize, Box<dyn Iterator<Item = KeyVersion<'a>> + 'a>);
 
-/// What is left of the work that a request may be.
+/// How much more work a request may do, and how much more its answer may grow.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
-    /// Keys and changes that are looked at.
+    /// One step is the work of looking at one key.
     steps: usize,
     answer_bytes: usize,
-    /// Whether it wasn't enough.
+    /// Whether the request has asked for more than was left.
     pub(super) is_exhausted: bool,
 }
 
 impl Budget {
-    /// About a second.
+    /// The full budget of a request, on the executor thread: about a second.
     pub(super) const WHOLE: Budget =
         Budget { steps: 2_000_000, answer_bytes: 256 << 20, is_exhausted: false };
 
@@ -46,9 +46,11 @@ impl Budget {
     pub(super) const QUICK: Budget =
         Budget { steps: 2000, answer_bytes: 2 << 20, is_exhausted: false };
 
+    /// Deducts work and bytes of the answer. Once the budget is exceeded, this call and all later ones fail.
     pub(super) fn spend(&mut self, steps: usize, answer_bytes: usize) -> Result<(), Problem> {
         self.is_exhausted |= steps > self.steps || answer_bytes > self.answer_bytes;
         if self.is_exhausted {
+            // A client sees this only for the whole budget: a read that exceeds the quick one is repeated.
             let steps = Budget::WHOLE.steps;
             let mebibytes = Budget::WHOLE.answer_bytes >> 20;
             let text = format!(
@@ -62,13 +64,13 @@ impl Budget {
         Ok(())
     }
 
-    /// Whether more is spent than a read may take on the event loop.
-    pub(super) const fn is_much_spent(&self) -> bool {
+    /// Whether a budget that began as [`Budget::WHOLE`] has spent more than [`Budget::QUICK`] allows.
+    pub(super) const fn has_spent_more_than_quick(&self) -> bool {
         Budget::WHOLE.steps - self.steps > Budget::QUICK.steps
             || Budget::WHOLE.answer_bytes - self.answer_bytes > Budget::QUICK.answer_bytes
     }
 
-    /// A key for the answer.
+    /// Converts a key for the answer, and deducts its bytes.
     pub(super) fn show(&mut self, key: KeyVersion<'_>, shown: Shown) -> Result<KeyValue, Problem> {
         self.spend(0, KEY_BYTES + key.key.len())?;
         match shown {
@@ -81,7 +83,7 @@ impl Budget {
     }
 }
 
-/// What an answer has of a key, beside its numbers.
+/// Whether an answer includes a key's value. It always includes its revisions, version and lease.
 #[derive(Clone, Copy)]
 pub(super) enum Shown {
     KeyOnly,
@@ -116,8 +118,8 @@ pub(super) fn present<'a>(
         return Ok((count, Box::new(all.keys())));
     }
     if count > 0 {
-        // Finding the others means passing the hidden ones.
-        budget.spend(hidden / STEP_HIDDEN, 0)?;
+        // The iterator must step over the hidden keys to find the visible ones.
+        budget.spend(hidden / HIDDEN_KEYS_PER_STEP, 0)?;
     }
     let keys = living.from(range.from());
     let keys = keys.filter_map(move |(key, item)| item.and_then(|_| living.store.version_of(key)));
@@ -131,11 +133,11 @@ fn past<'a>(
     index: Index,
     budget: &mut Budget,
 ) -> Result<Keys<'a>, Problem> {
-    // The journal doesn't tell since when a key is hidden, as it doesn't tell when one was deleted.
+    // A hidden key has no deletion in the journal yet, so it is unknown whether it was still visible at `index`.
     if count_hidden(living, range, budget)? > 0 {
         return Err(COMPACTED);
     }
-    budget.spend(living.store.changes_to_undo(range, index) / STEP_CHANGES, 0)?;
+    budget.spend(living.store.changes_to_undo(range, index) / CHANGES_PER_STEP, 0)?;
     let revision = living.store.past(range, index).ok_or(COMPACTED)?;
     Ok((revision.count, Box::new(revision.keys())))
 }
@@ -145,10 +147,10 @@ fn count_hidden(
     range: &KeyRange,
     budget: &mut Budget,
 ) -> Result<usize, Problem> {
-    living.count_hidden(range, |keys| budget.spend(keys / STEP_HIDDEN, 0))
+    living.count_hidden(range, |keys| budget.spend(keys / HIDDEN_KEYS_PER_STEP, 0))
 }
 
-/// The answer, without a header. The request's revision isn't in the future.
+/// Answers a range request, without a header. The caller has checked that its revision isn't in the future.
 pub(super) fn range(
     living: Living<'_>,
     request: &RangeRequest,
@@ -156,6 +158,7 @@ pub(super) fn range(
 ) -> Result<RangeResponse, Problem> {
     let range = range_of(&request.key, &request.range_end);
     let (count, keys) = match request.revision {
+        // In etcd's API, a revision of 0 or less means the present one.
         ..=0 => present(living, &range, budget)?,
         revision => past(living, &range, Index(revision.cast_unsigned()), budget)?,
     };
@@ -164,13 +167,15 @@ pub(super) fn range(
         return Ok(response);
     }
     let limit = match usize::try_from(request.limit) {
+        // A limit of 0 or less means no limit.
         Ok(0) | Err(_) => usize::MAX,
         Ok(limit) => limit,
     };
     // One key beyond the limit tells whether there are more.
     let needed = if needs_only_first(request) { limit.saturating_add(1) } else { usize::MAX };
     budget.spend(needed.min(count), 0)?;
-    let mut found: Vec<_> = keys.take(needed).filter(|key| passes(request, key)).collect();
+    let mut found: Vec<_> =
+        keys.take(needed).filter(|key| is_within_revision_bounds(request, key)).collect();
     if request.sort_target() == SortTarget::Value {
         let bytes: usize = found.iter().map(|key| key.value.bytes().len()).sum();
         budget.spend(COMPARISONS_IN_SORT * bytes / STEP_BYTES, 0)?;
@@ -183,7 +188,7 @@ pub(super) fn range(
     Ok(response)
 }
 
-/// Whether the answer consists of the first keys of the range, as they are in the store.
+/// Whether the request neither sorts nor filters. Then only the first keys, up to its limit, need to be read.
 fn needs_only_first(request: &RangeRequest) -> bool {
     let filters = [
         request.min_mod_revision,
@@ -191,15 +196,15 @@ fn needs_only_first(request: &RangeRequest) -> bool {
         request.min_create_revision,
         request.max_create_revision,
     ];
-    is_by_key(request) && filters == [0; 4]
+    is_sorted_by_ascending_key(request) && filters.iter().all(|bound| *bound == 0)
 }
 
-fn is_by_key(request: &RangeRequest) -> bool {
+fn is_sorted_by_ascending_key(request: &RangeRequest) -> bool {
     request.sort_order() != SortOrder::Descend && request.sort_target() == SortTarget::Key
 }
 
-/// Whether a key is within the request's bounds for revisions. A bound of 0 is none.
-fn passes(request: &RangeRequest, key: &KeyVersion<'_>) -> bool {
+/// Whether a key is within the request's bounds for revisions. A bound of 0 means no bound.
+fn is_within_revision_bounds(request: &RangeRequest, key: &KeyVersion<'_>) -> bool {
     let is_within = |index: Index, least: i64, most: i64| {
         index.0.cast_signed() >= least && (most == 0 || index.0.cast_signed() <= most)
     };
@@ -207,9 +212,9 @@ fn passes(request: &RangeRequest, key: &KeyVersion<'_>) -> bool {
         && is_within(key.mod_index, request.min_mod_revision, request.max_mod_revision)
 }
 
-/// Equal ones stay in the order of their keys.
+/// Sorts as the request asks. The sort is stable, so ties stay in ascending order of their keys.
 fn sort(request: &RangeRequest, found: &mut [KeyVersion<'_>]) {
-    if is_by_key(request) {
+    if is_sorted_by_ascending_key(request) {
         return;
     }
     let target = request.sort_target();

@@ -19,12 +19,16 @@ pub const MAX_REQUEST_BYTES: usize = 1536 << 10;
 /// A longer request isn't decoded on the event loop, since it may have tens of thousands of operations.
 pub const QUICK_REQUEST_BYTES: usize = 32 << 10;
 
-/// The number of `txn` in a [`Request`], and the most fields of one, with room for those of later gates.
+/// The field number of `txn` in a [`Request`].
 const TXN_TAG: u32 = 1;
+
+/// The most fields of an encoded [`Request`]. It has six; the rest is room for those of later gates.
 const MAX_REQUEST_FIELDS: usize = 8;
 
-/// The most ranges of a [`Poll`], and its most bytes.
+/// The most ranges of a [`Poll`].
 pub const MAX_SPANS: usize = 256;
+
+/// The longest encoded [`Poll`].
 const MAX_POLL_BYTES: usize = 16 << 10;
 
 /// Each span is a field of a [`Poll`], and it has three others.
@@ -47,8 +51,9 @@ crate::messages! {
         2 compaction: Option<CompactionRequest> [message, optional],
         /// Whether it is a lone operation. Such a deletion, if too large for one entry, deletes only its first keys.
         3 is_lone: bool [bool],
-        /// In place of the above, a question about one lease, or for the ids of all.
+        /// A query about one lease, in place of a transaction or a compaction.
         10 lease: Option<LeaseQuery> [message, optional],
+        /// A query for the ids of all leases, in place of a transaction or a compaction.
         11 lists_leases: bool [bool],
         /// The gate's [`TxnLimit`], or 0 for the default. Earlier nodes ignore it.
         12 max_txn_ops: u32 [uint32],
@@ -68,15 +73,16 @@ crate::messages! {
         11 leases: Vec<i64> [int64, repeated],
     }
 
-    /// A request for the changes of the entries from one on. The node answers as soon as it has applied that
+    /// A request for the changes from the entry `from` on. The node answers as soon as it has applied that
     /// entry, whatever the entry has changed, or else after 200 ms.
     Poll {
-        /// The first entry. 0 is the earliest one whose changes of these keys the node knows.
+        /// The first entry. 0 means as far back as the node knows the changes of these keys.
         1 from: u64 [uint64],
         /// The keys, of which the node leaves out those that the user may not read.
         2 spans: Vec<Span> [message, repeated],
         3 prev_kv: bool [bool],
-        /// Whether its watches are up to date. A compaction that overtakes those doesn't end them.
+        /// Whether the watches that the poll serves are up to date. Then the node ignores compactions, since
+        /// one may have happened between two polls, and must not cancel such watches.
         4 is_in_step: bool [bool],
     }
 
@@ -97,7 +103,8 @@ crate::messages! {
         4 through: u64 [uint64],
         /// If it isn't 0, the node doesn't know the changes that were asked for, only those from this entry on.
         5 compact_revision: u64 [uint64],
-        /// No later entry has changed users or roles.
+        /// Users and roles have been the same since this entry. When this index rises, the gate
+        /// checks the rights of its watches again.
         6 rights: u64 [uint64],
     }
 }
@@ -110,12 +117,12 @@ impl Poll {
             return None;
         }
         let poll = Poll::decode(encoded).ok()?;
-        // A span that ends with the longest key has an end of one more byte.
-        let most = MAX_KEY_BYTES as usize;
-        poll.spans
-            .iter()
-            .all(|span| span.key.len() <= most && span.range_end.len() <= most + 1)
-            .then_some(poll)
+        let max_key_bytes = MAX_KEY_BYTES as usize;
+        // The end is exclusive, so a span that includes a longest key ends at that key plus a zero byte.
+        let is_valid = |span: &Span| {
+            span.key.len() <= max_key_bytes && span.range_end.len() <= max_key_bytes + 1
+        };
+        poll.spans.iter().all(is_valid).then_some(poll)
     }
 }
 
@@ -123,11 +130,13 @@ impl Request {
     /// Reads a request from outside. `None` if it is malformed, or far beyond the limits.
     #[must_use]
     pub fn read(encoded: Bytes) -> Option<Request> {
+        // Check the size before decoding, because decoding can take a hundred times the encoded length.
         for (place, (tag, field)) in fields(&encoded).enumerate() {
             if place >= MAX_REQUEST_FIELDS {
                 return None;
             }
-            // Several transactions would be merged, so only the first field may be one.
+            // Protobuf merges repeated occurrences of a message field, so several transactions could exceed the
+            // limit together. Hence a transaction is accepted only as the first field.
             if tag == TXN_TAG && (place > 0 || !TxnLimit::HIGHEST.admits(field)) {
                 return None;
             }
@@ -142,7 +151,7 @@ impl Request {
         Request { txn: Some(txn), is_lone: true, ..Request::default() }
     }
 
-    /// Whether it can't change anything.
+    /// Whether the request is read-only, whichever branches it takes.
     #[must_use]
     pub fn is_read(&self) -> bool {
         let reads = |operation: &RequestOp| {
@@ -175,8 +184,8 @@ impl Answer {
         Answer::decode(answer.slice_ref(encoded)).ok()
     }
 
-    /// The same for a lone range. Its response comes apart, still encoded and without its header, so
-    /// that the gate can pass a long one on as it is.
+    /// Like [`Answer::read`], for the answer to a lone range. Returns the `RangeResponse` separately, still encoded
+    /// and without its header, so that the gate can forward a long one without decoding it.
     #[must_use]
     pub fn read_range(answer: Bytes) -> Option<(Answer, Bytes)> {
         let all = answer.strip_prefix(&[EXECUTED_ANSWER])?;
@@ -186,14 +195,14 @@ impl Answer {
             let problem = Answer::read(answer).filter(|answer| answer.code != 0)?;
             return Some((problem, Bytes::new()));
         };
-        // The header is the first field, after one byte for its number.
+        // Skip the response's header. It is the first field: one byte for the tag, then a length and the content.
         let mut rest = range.get(1..)?;
         ResponseHeader::decode_length_delimited(&mut rest).ok()?;
         let header = ResponseHeader::decode(field(all, ANSWER_HEADER_TAG)?).ok();
         Some((Answer { header, ..Answer::default() }, answer.slice_ref(rest)))
     }
 
-    /// The answer, unless it tells a problem.
+    /// Turns an answer that reports a problem into an error.
     pub fn checked(self) -> Result<Answer, Problem> {
         if self.code == 0 { Ok(self) } else { Err(Problem::numbered(self.code, self.text)) }
     }
@@ -214,6 +223,7 @@ impl From<Problem> for Answer {
 #[must_use]
 pub fn range_of(key: &[u8], range_end: &[u8]) -> KeyRange {
     match range_end {
+        // As in etcd, an empty end means the one key, and a zero byte means all keys from it on.
         [] => KeyRange::key(key),
         [0] => KeyRange::between(key, b""),
         end => KeyRange::between(key, end),
@@ -226,7 +236,7 @@ pub fn session_name(lease: i64) -> Vec<u8> {
     [LEASE_PREFIX, format!("{lease:0LEASE_DIGITS$x}").as_bytes()].concat()
 }
 
-/// The lease to which a key with this end belongs; 0 if there is none.
+/// The id of the lease to which a key with this expiry is attached. As in etcd, 0 means no lease.
 #[must_use]
 pub fn lease_of(end: KeyEnd<'_>) -> i64 {
     let KeyEnd::WithSession(name) = end else { return 0 };

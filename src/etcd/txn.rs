@@ -22,7 +22,7 @@ const MAX_DELETED: usize = 100_000;
 /// What an effect takes in an entry beside its key and value.
 const EFFECT_BYTES: usize = 64;
 
-/// The same for a deletion.
+/// What the effect of a deletion takes in an entry beside its key.
 const DELETE_EFFECT_BYTES: usize = 8;
 
 /// The most bytes of a put that may use the memory that is reserved for locks and leases.
@@ -37,7 +37,7 @@ pub(super) enum Target<'a> {
 /// A transaction under way. An operation that fails has changed nothing; those before it may have.
 pub(super) struct Run<'a> {
     pub(super) target: Target<'a>,
-    /// Its last entry is that of a write itself.
+    /// The sessions and settings. For a write, `common.applied()` is already the entry that is being made.
     pub(super) common: &'a Common,
     pub(super) budget: Budget,
     /// See [`Request::is_lone`](super::Request::is_lone).
@@ -48,8 +48,10 @@ pub(super) struct Run<'a> {
     pub(super) deleted: usize,
 }
 
-/// Which operations a transaction carries out.
+/// The branch that a transaction's comparisons have chosen. As in etcd, all branches, also those of nested
+/// transactions, are chosen before the first operation runs.
 struct Plan<'a> {
+    /// Whether all comparisons hold.
     succeeded: bool,
     operations: &'a [RequestOp],
     /// The plans of the transactions among the operations, in order.
@@ -99,12 +101,16 @@ impl Run<'_> {
         self.carry_out(&plan)
     }
 
-    /// The revision of what the transaction sees at this moment. Keys that expire with its entry, also
-    /// those of a lease, are gone before it begins.
+    /// The revision that the transaction sees at this moment.
+    ///
+    /// A write sees the previous revision until its entry has changed something, and then that of its entry. An
+    /// expiry counts as such a change: keys that expire with the entry are deleted before the transaction begins.
     pub(super) fn revision(&self) -> i64 {
-        let is_unwritten = matches!(&self.target, Target::Write(store, log, _)
-            if log.len() == 0 && !store.has_changes());
-        self.common.applied().index.0.cast_signed() - i64::from(is_unwritten)
+        let applied = self.common.applied().index.0.cast_signed();
+        match &self.target {
+            Target::Write(store, log, _) if log.len() == 0 && !store.has_changes() => applied - 1,
+            Target::Write(..) | Target::Read(_) => applied,
+        }
     }
 
     fn header(&self) -> Option<ResponseHeader> {
@@ -129,10 +135,11 @@ impl Run<'_> {
         let range = range_of(&compare.key, &compare.range_end);
         let living = self.target.store().living(self.common);
         let (count, mut keys) = present(living, &range, &mut self.budget)?;
-        self.budget.spend(count * (1 + compare.value.len() / STEP_BYTES), 0)?;
+        let steps_per_key = 1 + compare.value.len() / STEP_BYTES;
+        self.budget.spend(count * steps_per_key, 0)?;
         Ok(match count {
-            0 => relates(compare, None),
-            _ => keys.all(|key| relates(compare, Some(key))),
+            0 => holds_for_key(compare, None),
+            _ => keys.all(|key| holds_for_key(compare, Some(key))),
         })
     }
 
@@ -140,8 +147,10 @@ impl Run<'_> {
         self.target.store().living(self.common).hides(key)
     }
 
+    /// Checks that a put's lease exists, and also its key if the put is to keep the old value or lease.
     fn check_put(&self, put: &PutRequest) -> Result<(), Problem> {
-        let lacks_key = (put.ignore_value || put.ignore_lease)
+        let needs_key = put.ignore_value || put.ignore_lease;
+        let lacks_key = needs_key
             && (self.target.store().version_of(&put.key).is_none() || self.is_hidden(&put.key));
         let lacks_lease =
             put.lease != 0 && self.common.sessions.opened_at(&session_name(put.lease)).is_none();
@@ -166,8 +175,8 @@ impl Run<'_> {
             } else if let Some(delete) = &operation.request_delete_range {
                 response.response_delete_range = Some(self.delete(delete)?);
             } else {
-                let done =
-                    self.carry_out(nested.next().expect("every other one is a transaction"))?;
+                let nested_plan = nested.next().expect("every other one is a transaction");
+                let done = self.carry_out(nested_plan)?;
                 let header = Some(ResponseHeader::default());
                 response.response_txn = Some(TxnResponse { header, ..done });
             }
@@ -196,6 +205,7 @@ impl Run<'_> {
             _ => None,
         };
         let end = expiration.as_ref().map_or(KeyEnd::Never, Expiration::key_end);
+        // A lease holds a limited number of keys. A key that is attached to it already adds none.
         if let KeyEnd::WithSession(name) = end
             && previous.is_none_or(|previous| previous.end != end)
             && store.keys_of_session(name) >= self.common.max_keys_of(name)
@@ -210,6 +220,7 @@ impl Run<'_> {
         };
         // Nothing can fail from here on.
         if is_hidden {
+            // Delete the expired key first, so that the put creates a new one.
             self.apply(&put.key, Effect::Expire);
         }
         self.apply(&put.key, Effect::JournaledPut { value: &value, end });
@@ -238,6 +249,8 @@ impl Run<'_> {
             self.deleted += 1;
             logged_bytes += key.key.len() + DELETE_EFFECT_BYTES;
             if self.deleted > MAX_DELETED || logged_bytes > MAX_EFFECT_BYTES {
+                // The gate repeats a lone deletion until all keys are gone. That won't do for a transaction,
+                // which must be atomic, or with `prev_kv`, whose answer must have all keys.
                 self.is_partial = self.is_lone && !request.prev_kv;
                 if self.is_partial {
                     break;
@@ -267,6 +280,7 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Logs an effect for the entry, and applies it to the store, so that later operations see it.
     fn apply(&mut self, key: &[u8], effect: Effect<'_>) {
         let Target::Write(store, log, _) = &mut self.target else {
             unreachable!("a read changes nothing");
@@ -289,15 +303,16 @@ impl Environment {
             Some(previous) => value.len().saturating_sub(previous.value.bytes().len()) as u64,
             None => (key.len() + value.len()) as u64 + KEY_BYTES,
         };
-        // The holder of a lock often changes a short record, too.
-        let is_lock = (has_lease || previous.is_some()) && value.len() as u64 <= LOCK_BYTES;
-        let most = if is_lock { self.max_bytes_for_locks } else { self.max_bytes };
+        // Locks must keep working when memory is short, so short values with a lease may use a reserve. So may
+        // short values of existing keys, because the holder of a lock often updates such a record.
+        let may_use_reserve = (has_lease || previous.is_some()) && value.len() as u64 <= LOCK_BYTES;
+        let most = if may_use_reserve { self.max_bytes_for_locks } else { self.max_bytes };
         if growth == 0 || store.size() + growth <= most { Ok(()) } else { Err(NO_SPACE) }
     }
 }
 
-/// Whether a comparison holds for a key. All numbers of an absent key are 0.
-fn relates(compare: &Compare, key: Option<KeyVersion<'_>>) -> bool {
+/// Whether a comparison holds for a key. An absent key has 0 as its version, revisions and lease.
+fn holds_for_key(compare: &Compare, key: Option<KeyVersion<'_>>) -> bool {
     let number = |field: fn(KeyVersion<'_>) -> u64| key.map_or(0, field).cast_signed();
     let order = match compare.target() {
         CompareTarget::Version => number(|key| key.version).cmp(&compare.version),
