@@ -98,7 +98,8 @@ enum Work<'a, M: Native> {
     FeatureLevel(u32),
 }
 
-/// A command's envelope, and what it has for the machine.
+/// A command's envelope, and the machine's own command. The latter is `None` if the command only opens or closes a
+/// session.
 type Decoded<'a, M> = (Envelope<'a>, Option<<M as super::StateMachine>::Command<'a>>);
 
 impl<'a, M: Native> Work<'a, M> {
@@ -108,7 +109,9 @@ impl<'a, M: Native> Work<'a, M> {
         Ok(match kind {
             EntryKind::NOOP | EntryKind::CONFIGURATION => Work::Nothing,
             EntryKind::BOOTSTRAP => {
-                Work::Bootstrap(Settings::decode_first(&Bootstrap::decode(payload)?.settings)?.0)
+                let bootstrap = Bootstrap::decode(payload)?;
+                let (settings, _) = Settings::decode_first(&bootstrap.settings)?;
+                Work::Bootstrap(settings)
             }
             EntryKind::COMMAND => Work::Command(Replicated::<M>::decode(payload)?, None),
             EntryKind::USER_COMMAND => {
@@ -164,15 +167,16 @@ impl<M: Native> Replicated<M> {
         Ok(match work {
             Work::Nothing => Applied::Nothing,
             Work::Bootstrap(settings) => {
-                self.set(settings);
+                self.change_settings(settings);
                 Applied::Nothing
             }
             Work::Settings(settings) => {
-                self.set(settings);
+                self.change_settings(settings);
                 Applied::Settings
             }
             Work::Command((envelope, command), sent) => {
                 self.steps += command.as_ref().map_or(0, M::steps);
+                // A user must not attach a key to another user's session.
                 let gives_to_foreign = sent.zip(command.as_ref()).is_some_and(|(sent, command)| {
                     M::gives_to(command, &|name| self.is_foreign(name, sent.user))
                 });
@@ -184,9 +188,14 @@ impl<M: Native> Replicated<M> {
             }
             Work::Permissions(change) => {
                 self.steps += self.permissions.size();
-                let changed = self.permissions.changed(&change);
-                let changed = changed.map(|changed| self.common.permissions = Arc::new(changed));
-                PermissionChange::encode_answer(changed, out);
+                let outcome = match self.permissions.changed(&change) {
+                    Ok(permissions) => {
+                        self.common.permissions = Arc::new(permissions);
+                        Ok(())
+                    }
+                    Err(refusal) => Err(refusal),
+                };
+                PermissionChange::encode_answer(outcome, out);
                 Applied::Answered { id }
             }
             Work::Checkpoint(Checkpoint { snapshot }) => {
@@ -202,7 +211,7 @@ impl<M: Native> Replicated<M> {
         })
     }
 
-    /// Does what comes before the own work of an entry.
+    /// Begins an entry of any kind: advances the log time, and removes the sessions and keys that have expired.
     #[inline(always)]
     pub(crate) fn begin(&mut self, id: LogId, time: LogTime) {
         self.steps = 1;
@@ -223,18 +232,20 @@ impl<M: Native> Replicated<M> {
         out: &mut BytesMut,
         run: impl FnOnce(&mut M, &Context<'_>, &mut BytesMut),
     ) -> LogId {
-        let id =
-            self.command(envelope, sent, gives_to_foreign, out, run).unwrap_or_else(|refusal| {
+        let id = match self.command(envelope, sent, gives_to_foreign, out, run) {
+            Ok(id) => id,
+            Err(refusal) => {
                 refusal.encode(out);
                 self.applied
-            });
+            }
+        };
         self.settle();
         id
     }
 
     /// Whether a session belongs to another user.
     fn is_foreign(&self, session: &[u8], user: &str) -> bool {
-        self.sessions.owner(session).is_some_and(|it| it != user)
+        self.sessions.owner(session).is_some_and(|owner| owner != user)
     }
 
     /// Calls a method of the machine, and counts its steps.
@@ -250,7 +261,8 @@ impl<M: Native> Replicated<M> {
         self.steps += context.steps.get().min(u32::MAX as usize);
     }
 
-    fn set(&mut self, settings: Settings) {
+    /// Sets the settings, and evicts the sessions that the new limits no longer allow.
+    fn change_settings(&mut self, settings: Settings) {
         self.common.settings = settings;
         self.expire_sessions();
         self.settle();
@@ -267,7 +279,9 @@ impl<M: Native> Replicated<M> {
         run: impl FnOnce(&mut M, &Context<'_>, &mut BytesMut),
     ) -> Result<LogId, CommandRefusal> {
         let now = Moment { id: self.applied, time: self.log_time };
-        let (user, owner) = (sent.map(|it| it.user), sent.and_then(|it| it.owner()));
+        let user = sent.map(|sent| sent.user);
+        // The owner of the session, if this command opens one.
+        let owner = sent.and_then(|sent| sent.owner());
         if let Some(user) = user {
             let is_foreign = |name: &[u8]| self.is_foreign(name, user);
             if envelope.session_name().is_some_and(is_foreign) || gives_to_foreign {
@@ -275,7 +289,9 @@ impl<M: Native> Replicated<M> {
                 return Ok(now.id);
             }
         }
-        self.refuse_lease(&envelope, now).map_or(Ok(()), Err)?;
+        if let Some(refusal) = self.refuse_lease(&envelope, now) {
+            return Err(refusal);
+        }
         match envelope {
             Envelope::Open { id, timeout } => {
                 let timeout = self.renewed_timeout(id.name, timeout);
@@ -291,15 +307,19 @@ impl<M: Native> Replicated<M> {
                     && let Admission::Repeated { id, answer } =
                         self.common.sessions.admit(part, owner, now)?
                 {
+                    // This is a retry: repeat the remembered answer, and don't run the command again.
                     out.extend_from_slice(&answer);
                     return Ok(id);
                 }
-                let (start, session) = (out.len(), envelope.session_name());
+                let start = out.len();
+                let session = envelope.session_name();
                 self.call(session, user, |machine, context| run(machine, context, out));
                 if let Some(part) = &part {
                     let max_bytes = self.settings.max_answer_bytes;
-                    let (answer, mut forgotten) = (&out[start..], Vec::new());
+                    let answer = &out[start..];
+                    let mut forgotten = Vec::new();
                     if answer.len() as u64 > MAX_REMEMBERED_BYTES && !M::remembers_long(answer) {
+                        // The answer is too long to keep, so the session remembers a refusal in its place.
                         // A retry still has no effect, but its client learns only that the outcome is unknown.
                         let lowest = part.number + 1;
                         CommandRefusal::NumberForgotten { lowest }.encode(&mut forgotten);
@@ -312,13 +332,17 @@ impl<M: Native> Replicated<M> {
         Ok(now.id)
     }
 
-    /// Evicts the sessions that have expired.
+    /// Evicts the sessions that have expired. The work is bounded; later entries evict the rest.
     fn expire_sessions(&mut self) {
         let most = self.steps + MAX_REMOVED;
-        let (has_lease_limits, now) = (self.has_lease_limits(), self.log_time);
-        while self.steps < most
-            && self.common.sessions.expire_next(&self.common.settings, has_lease_limits, now)
-        {
+        let has_lease_limits = self.has_lease_limits();
+        let now = self.log_time;
+        while self.steps < most {
+            let has_expired_one =
+                self.common.sessions.expire_next(&self.common.settings, has_lease_limits, now);
+            if !has_expired_one {
+                break;
+            }
             self.end_sessions();
         }
     }
@@ -331,7 +355,8 @@ impl<M: Native> Replicated<M> {
         let most = self.steps + MAX_REMOVED;
         while self.steps < most && self.evictable_sessions() > u64::from(self.settings.max_sessions)
         {
-            let (now, keeps_leases) = (self.applied.index, self.keeps_leases());
+            let now = self.applied.index;
+            let keeps_leases = self.keeps_leases();
             self.common.sessions.evict_one(now, keeps_leases);
             self.end_sessions();
         }

@@ -8,16 +8,18 @@ use super::sessions::{level_of_timeout, max_timeout_of};
 use super::users::read_name;
 use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
 
+/// The two values of the flags, which follow a command's first byte.
+const NO_FLAGS: u8 = 0;
 const IN_SESSION: u8 = 1;
 
 /// The first byte of each of these commands, and of the answer if it succeeds.
 pub(crate) const OPEN_SESSION: u8 = 16;
 pub(crate) const CLOSE_SESSION: u8 = 17;
 
-/// What a command is to the sessions.
+/// The beginning of a command, which says how the command relates to a session.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Envelope<'a> {
-    /// It is for the machine, whose own bytes follow.
+    /// A command for the machine, with or without a session. The machine's own bytes follow.
     Command(Option<SessionPart<'a>>),
     /// It opens a session, or keeps it alive.
     Open { id: SessionId<'a>, timeout: Option<Duration> },
@@ -74,6 +76,7 @@ impl Rejected {
     }
 }
 
+/// Rejects something of `length` bytes if that exceeds `bound`. `what` names it in the error.
 pub(crate) fn bounded(what: &'static str, length: usize, bound: u64) -> Result<(), Rejected> {
     let found = length as u64;
     if found > bound {
@@ -91,8 +94,9 @@ impl<'a> Envelope<'a> {
     #[inline(always)]
     pub(crate) fn of(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
         match command {
-            // Most commands are the store's and have no session.
-            [0..OPEN_SESSION, 0, ..] => Ok(Envelope::Command(None)),
+            // A fast path for most commands: those of the store, whose first byte is below `OPEN_SESSION`,
+            // without a session.
+            [0..OPEN_SESSION, NO_FLAGS, ..] => Ok(Envelope::Command(None)),
             _ => Envelope::read(command),
         }
     }
@@ -101,13 +105,14 @@ impl<'a> Envelope<'a> {
         let mut reader = ByteReader::new(command);
         let kind = reader.u8("operation")?;
         if kind == OWN {
+            // Skip the machine's name.
             read_name(&mut reader)?;
         }
         if !Envelope::is_whole(command) {
             return SessionPart::decode(&mut reader).map(Envelope::Command);
         }
         let id = match reader.u8("flags")? {
-            0 => SessionId::decode(&mut reader)?,
+            NO_FLAGS => SessionId::decode(&mut reader)?,
             flags => return Err(reader.invalid("flags", 1, u64::from(flags))),
         };
         let envelope = match kind {
@@ -141,13 +146,13 @@ impl<'a> Envelope<'a> {
 impl<'a> SessionId<'a> {
     /// Appends the command that opens this session.
     pub(crate) fn encode_opening(&self, timeout: Option<Duration>, out: &mut impl PutBytes) {
-        out.put_slice(&[OPEN_SESSION, 0]);
+        out.put_slice(&[OPEN_SESSION, NO_FLAGS]);
         self.encode(out);
         put_timeout(timeout, out);
     }
 
     pub(crate) fn encode_closing(&self, out: &mut impl PutBytes) {
-        out.put_slice(&[CLOSE_SESSION, 0]);
+        out.put_slice(&[CLOSE_SESSION, NO_FLAGS]);
         self.encode(out);
     }
 
@@ -165,7 +170,7 @@ impl<'a> SessionId<'a> {
 impl<'a> SessionPart<'a> {
     /// Appends the flags, and the session part if there is one.
     pub(crate) fn encode(part: Option<&SessionPart<'_>>, out: &mut impl PutBytes) {
-        out.put_u8(if part.is_some() { IN_SESSION } else { 0 });
+        out.put_u8(if part.is_some() { IN_SESSION } else { NO_FLAGS });
         if let Some(part) = part {
             part.id.encode(out);
             out.put_u64_le(part.number);
@@ -176,7 +181,7 @@ impl<'a> SessionPart<'a> {
     #[inline(always)]
     pub(crate) fn decode(reader: &mut ByteReader<'a>) -> Result<Option<Self>, Malformed> {
         let id = match reader.u8("flags")? {
-            0 => return Ok(None),
+            NO_FLAGS => return Ok(None),
             IN_SESSION => SessionId::decode(reader)?,
             flags => return Err(reader.invalid("flags", 1, u64::from(flags))),
         };

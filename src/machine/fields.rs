@@ -26,7 +26,7 @@ pub(crate) const MAX_REMOVED: usize = 1024;
 /// The longest answer that a session always remembers.
 pub(crate) const MAX_REMEMBERED_BYTES: u64 = 7360;
 
-/// A reader after the first byte, which must be `kind`.
+/// Checks that the first byte is `kind`, and returns a reader for the rest. `field` names that byte in an error.
 pub(crate) fn reader_after<'a>(
     kind: u8,
     field: &'static str,
@@ -74,7 +74,8 @@ pub(crate) fn put_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     out.put_u64_le(u64::try_from(nanoseconds).unwrap_or(u64::MAX));
 }
 
-/// The same for an answer. Clients of earlier versions can't read the timeout of a very long lease.
+/// Like [`put_timeout`], for an answer to a client. The timeout is capped at [`MAX_SESSION_TIMEOUT`], because
+/// clients of earlier versions reject a longer one, which a lease may have.
 pub(crate) fn put_told_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     put_timeout(timeout.min(Some(MAX_SESSION_TIMEOUT)), out);
 }

@@ -4,11 +4,11 @@ use super::StateMachine;
 use super::key::Key;
 use crate::model::Malformed;
 
-/// A machine that speaks the node's formats itself: it decodes whole commands with their
-/// [envelope](super::command::Envelope), and its chunks are parts of a snapshot's content. The key-value
-/// store does, and [`Own`](super::own::Own) does it for every other machine.
+/// A machine that handles the node's formats itself: it decodes whole commands, including their
+/// [envelope](super::command::Envelope), and the chunks of its snapshots go into the file unwrapped. The key-value
+/// store implements this directly. Every other machine is wrapped in [`Own`](super::own::Own), which does.
 pub trait Native: StateMachine {
-    /// The name that those formats begin with. The store's have none.
+    /// The machine's name, which prefixes its commands, queries and snapshots. The key-value store has no prefix.
     const OWN_NAME: Option<&'static str>;
 
     /// The length of the part at the beginning of `bytes`; [`Malformed::Short`] if it is incomplete.
@@ -19,10 +19,11 @@ pub trait Native: StateMachine {
         Self::decode(command).is_ok_and(|command| Self::grows(&command))
     }
 
-    /// All parts of a snapshot were restored.
+    /// Called once all parts of a snapshot were restored.
     fn restored(&mut self) {}
 
-    /// A checkpoint is being applied. No client waits for it, so it can do what other entries have left.
+    /// Called when a checkpoint is applied. No client waits for that entry, so it suits deferred work, such as
+    /// deleting many expired keys.
     fn clean_up(&mut self, _context: &super::Context<'_>) {}
 
     /// How many keys there are.
@@ -41,8 +42,8 @@ pub trait Native: StateMachine {
         false
     }
 
-    /// Whether a command gives a key to one of these sessions.
-    fn gives_to(_command: &Self::Command<'_>, _is_one: &dyn Fn(&[u8]) -> bool) -> bool {
+    /// Whether a command attaches a key to a session whose name satisfies the predicate.
+    fn gives_to(_command: &Self::Command<'_>, _is_foreign: &dyn Fn(&[u8]) -> bool) -> bool {
         false
     }
 

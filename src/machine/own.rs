@@ -1,7 +1,7 @@
-//! A program's own machine: how its commands, queries, replies and snapshots stand in the node's formats.
+//! Wraps the state machine of an embedding program, and encodes its commands, queries, replies and snapshots.
 //!
-//! Each begins with the byte 48, with which none of the key-value store's does. Except in a reply,
-//! the machine's name follows. Public only for the programs of this project.
+//! Each of these begins with the byte 48, which the key-value store never uses as a first byte. Except in a
+//! reply, the machine's name follows. The module is public only for the programs of this project.
 
 use bytes::{BufMut, BytesMut};
 
@@ -12,7 +12,7 @@ use super::users::read_name;
 use super::{Chunks, Context, Error, Native, StateMachine};
 use crate::model::{ByteReader, EntryRef, LogTime, Malformed, PutBytes};
 
-/// The first byte.
+/// The first byte of everything that belongs to such a machine.
 pub(crate) const OWN: u8 = 48;
 
 /// The most bytes of a chunk in one part of a snapshot.
@@ -73,7 +73,7 @@ pub fn split_name(bytes: &[u8]) -> Result<(Option<&str>, &[u8]), Malformed> {
     Ok((Some(name), reader.rest()))
 }
 
-/// A machine in a sentence.
+/// Names a machine for use in a message. `None` is the key-value store.
 #[must_use]
 pub fn describe(machine: Option<&str>) -> String {
     machine.map_or("the key-value store".to_owned(), |name| format!("the state machine {name:?}"))
@@ -100,7 +100,8 @@ pub fn from_cbor<T: serde::de::DeserializeOwned>(mut bytes: &[u8]) -> Result<T, 
     }
 }
 
-/// A chunk of a snapshot. A node that can't take snapshots could never remove its log.
+/// Unwraps a chunk of a snapshot. An error is fatal, because a node that can't take snapshots could never compact
+/// its log.
 pub(super) fn encoded(chunk: Result<Vec<u8>, Error>) -> Vec<u8> {
     chunk.unwrap_or_else(|error| panic!("the state machine can't encode its state: {error}"))
 }
@@ -109,7 +110,7 @@ pub(super) fn encoded(chunk: Result<Vec<u8>, Error>) -> Vec<u8> {
 #[derive(Default)]
 pub struct Own<M> {
     pub(crate) machine: M,
-    /// The parts so far of the chunk that is being restored.
+    /// A long chunk of a snapshot is stored as several parts. This collects them during a restore.
     chunk: Vec<u8>,
 }
 
@@ -118,7 +119,9 @@ impl<M: StateMachine> StateMachine for Own<M> {
     type Command<'a> = M::Command<'a>;
 
     fn decode(command: &[u8]) -> Result<M::Command<'_>, Error> {
-        M::decode(split_command(Own::<M>::addressed(command)?)?.1)
+        let after_name = Own::<M>::strip_name(command)?;
+        let (_session, own_command) = split_command(after_name)?;
+        M::decode(own_command)
     }
 
     fn apply(&mut self, context: &Context<'_>, command: M::Command<'_>, out: &mut BytesMut) {
@@ -131,7 +134,7 @@ impl<M: StateMachine> StateMachine for Own<M> {
 
     fn query(&self, context: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
         let mut reply = BytesMut::new();
-        self.machine.query(context, Own::<M>::addressed(query)?, &mut reply)?;
+        self.machine.query(context, Own::<M>::strip_name(query)?, &mut reply)?;
         if reply.len() > MAX_COMMAND_BYTES {
             let bytes = reply.len();
             return Err(
@@ -153,8 +156,8 @@ impl<M: StateMachine> StateMachine for Own<M> {
         if !is_last {
             return Ok(());
         }
-        // As text, so that nobody takes the machine's error for damage.
         let restored = self.machine.restore(context, &std::mem::take(&mut self.chunk));
+        // Turn the error into text. If it kept its type, the loader might mistake it for damage to the file.
         restored
             .map_err(|error| format!("{} can't read it: {error}", describe(Some(M::NAME))).into())
     }
@@ -195,7 +198,7 @@ impl<M: StateMachine> Native for Own<M> {
 
 impl<M: StateMachine> Own<M> {
     /// The bytes after the name, which must be this machine's.
-    fn addressed(bytes: &[u8]) -> Result<&[u8], Error> {
+    fn strip_name(bytes: &[u8]) -> Result<&[u8], Error> {
         match split_name(bytes)? {
             (Some(name), rest) if name == M::NAME => Ok(rest),
             (other, _) => Err(format!("it is for {}", describe(other)).into()),
@@ -203,7 +206,7 @@ impl<M: StateMachine> Own<M> {
     }
 }
 
-/// A machine with its sessions, and without a node. The simulator compares the nodes' answers with its.
+/// A machine with its sessions, and without a node. The simulator uses it as the reference for the nodes' answers.
 #[derive(Default)]
 pub struct Model<M>(Replicated<Own<M>>);
 
@@ -216,13 +219,14 @@ impl<M: StateMachine> Model<M> {
 
     /// The answer that a node sends for a query of the machine.
     pub fn query(&self, query: &[u8]) -> Result<BytesMut, Error> {
-        let (mut named, mut answer) = (Vec::new(), BytesMut::new());
+        let mut named = Vec::new();
+        let mut answer = BytesMut::new();
         encode_query(M::NAME, query, &mut named);
         self.0.query_as(None, &named, &mut answer).map(|()| answer)
     }
 }
 
-/// The parts of a chunk: each has [`OWN`], whether it is the last, and its bytes.
+/// Splits a chunk into encoded parts. Each consists of [`OWN`], a flag that marks the last part, and its bytes.
 fn parts_of(mut chunk: &[u8]) -> Vec<u8> {
     let mut parts = Vec::new();
     loop {
@@ -237,6 +241,7 @@ fn parts_of(mut chunk: &[u8]) -> Vec<u8> {
     }
 }
 
+/// Reads one part that [`parts_of`] wrote: whether it is the last of its chunk, and its bytes.
 fn read_part<'a>(reader: &mut ByteReader<'a>) -> Result<(bool, &'a [u8]), Malformed> {
     match reader.u8("part")? {
         OWN => Ok((reader.bool("last")?, reader.long_bytes("chunk", MAX_PART_BYTES as u32)?)),

@@ -74,7 +74,8 @@ impl<M: SerdeMachine> StateMachine for M {
         query: &[u8],
         reply: &mut BytesMut,
     ) -> Result<(), Error> {
-        reply.extend_from_slice(&to_cbor(&SerdeMachine::query(self, context, from_cbor(query)?))?);
+        let answer = SerdeMachine::query(self, context, from_cbor(query)?);
+        reply.extend_from_slice(&to_cbor(&answer)?);
         Ok(())
     }
 

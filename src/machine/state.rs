@@ -33,7 +33,7 @@ pub struct Common {
 pub struct Replicated<M> {
     pub(crate) common: Common,
     pub(crate) machine: M,
-    /// How much work that entry was.
+    /// How much work applying that entry was, in the steps of [`Context::count_steps`].
     pub(crate) steps: usize,
 }
 
@@ -133,7 +133,7 @@ impl Common {
         self.sessions.answer_bytes()
     }
 
-    /// The sum of the hashes of the elements that always exist.
+    /// The share in the state hash of the three elements that every state has.
     pub(super) fn head_sum(&self) -> u128 {
         let settings = Hash128::element(SETTINGS_ELEMENT).bytes(&self.settings.encode()).finish();
         let mark = Hash128::element(FORGOTTEN_ELEMENT).u64(self.sessions.forgotten().0).finish();
@@ -141,7 +141,7 @@ impl Common {
         settings.wrapping_add(mark).wrapping_add(level)
     }
 
-    /// Its share of the state hash.
+    /// The share of the sessions, users and settings in the state hash.
     pub(super) fn sum(&self) -> u128 {
         self.sessions.sum().wrapping_add(self.permissions.sum()).wrapping_add(self.head_sum())
     }

@@ -67,7 +67,8 @@ enum Edge {
 
 /// What a node contains beside the keys: values or children.
 pub(crate) trait Value: Clone {
-    /// Reads the reference count that a clone increments, if there is one.
+    /// Reads the reference count, if there is one. [`make_mut`] does that only to load it into the processor's
+    /// cache before it clones the value.
     fn count(&self) -> usize {
         0
     }
@@ -104,7 +105,7 @@ fn make_mut<K: Clone, V: Value>(
     Arc::make_mut(node)
 }
 
-/// What a key can be sought by.
+/// A type that can be used to look up keys of type `K`, such as a byte slice for an owned key.
 pub(crate) trait Seek<K> {
     /// How `key` compares with the one that is sought.
     fn order(&self, key: &K) -> Ordering;
@@ -220,7 +221,9 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
             let only_child = branch.first().map(|(_, child)| child.clone());
             self.root = only_child;
         }
-        self.root.take_if(|root| root.len() == 0);
+        if self.root.as_ref().is_some_and(|root| root.len() == 0) {
+            self.root = None;
+        }
         Some(removed)
     }
 
