@@ -6,26 +6,29 @@ use bytes::Bytes;
 use raft_node::client::{Failure, Reason};
 use raft_node::kv::Answer;
 use raft_node::model::Index;
+use raft_node::redis::link::Ticket;
 use raft_node::redis::{ErrorCode, Outcome, Reply};
 use raft_node::wire::{RefusalCode, ReplyBody};
 
 use super::batch::{Batch, Kind, Part, Then};
 use super::clients::{ClientId, Stage};
 use super::once::{earlier_reply, other_command};
-use super::parts::{Origin, is_about_one};
+use super::parts::{Origin, may_concern_one_command};
 use super::{Gate, Now, Work, failed, not_ready};
 
-/// Whether the gate's log takes the lines of `redis.log`.
+/// Whether the gate logs the lines that scripts write with `redis.log`.
 pub(super) fn logs_scripts() -> bool {
     log::log_enabled!(log::Level::Debug)
 }
 
+/// Logs a line of a script, which has the form `level text`.
 fn log_line(line: &[u8]) {
     let line = String::from_utf8_lossy(line);
     let (level, text) = line.split_once(' ').unwrap_or_default();
     log::debug!(level, text = text.trim_end(); "script_log");
 }
 
+/// Whether a full disk has caused a refusal. Nodes use the same code for full memory.
 fn is_by_full_disk(failure: &Failure) -> bool {
     let Failure::Refused(refused) = failure else { return false };
     matches!(refused.reason, Reason::Node { code: RefusalCode::DiskFull, .. })
@@ -33,7 +36,7 @@ fn is_by_full_disk(failure: &Failure) -> bool {
 }
 
 impl Gate {
-    /// Takes the answer to what was asked.
+    /// Handles the cluster's answer to a piece of work, and replies to its clients.
     pub(crate) fn answered(&mut self, work: Work, result: Result<ReplyBody, Failure>, now: Now) {
         self.now = now;
         match (work, result) {
@@ -48,8 +51,9 @@ impl Gate {
                 self.checked(logins, &answer);
             }
             (Work::Batch(batch), Err(failure))
-                if is_about_one(&failure) && batch.can_be_halved() =>
+                if may_concern_one_command(&failure) && batch.can_be_halved() =>
             {
+                // The halves are sent separately, until the refused command is alone.
                 self.send_half(batch.halve());
             }
             (work, Err(failure)) => {
@@ -78,7 +82,8 @@ impl Gate {
         }
     }
 
-    /// Tells all clients of a batch that it has failed.
+    /// Answers the commands of a failed batch with `error`. Those that the gate has answered itself keep
+    /// their replies.
     pub(super) fn fail(&mut self, batch: Batch, error: &Reply, now: Now) {
         if batch.kind != Kind::Direct {
             for (id, part) in batch.into_parts() {
@@ -105,7 +110,8 @@ impl Gate {
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
         let now = self.now.time;
         let Some(client) = self.client(id) else { return };
-        // Each later command would wait as long, until the client times out and sends everything again.
+        // The cluster doesn't answer, so each later command of the pipeline would wait for its timeout, too.
+        // The client would give up and send everything again. So the rest is refused at once.
         if reply.error_code() == Some(ErrorCode::Unknown) {
             client.refuse_rest(not_ready());
         }
@@ -123,21 +129,22 @@ impl Gate {
         }
     }
 
-    /// A direct batch was applied. Each command has the answers to as many steps as it has added.
+    /// Replies to the commands of a direct batch that was applied. `answer` has one answer for each step
+    /// of the transaction, and each command takes as many of them as it has added steps.
     fn changed(&mut self, batch: Batch, answer: &Bytes, now: Now) {
         let Ok(Answer::Transacted { answers, .. }) = Answer::decode(answer) else {
-            return self.misunderstood(batch, answer, now);
+            return self.handle_mismatch(batch, answer, now);
         };
-        let mut rest = &answers[..];
+        let mut remaining = &answers[..];
         for slot in &batch.slots {
-            let (own, after) = rest.split_at(slot.steps().min(rest.len()));
-            rest = after;
+            let (own, later) = remaining.split_at(slot.steps().min(remaining.len()));
+            remaining = later;
             match &slot.then {
                 Then::Say(reply) => self.finish(slot.client, reply),
                 Then::Steps(steps) => self.finish(slot.client, &(steps.reply)(own)),
                 Then::Numbered(expected) => match expected.reply(&answers) {
                     Some(reply) => self.finish(slot.client, &reply),
-                    None => return self.misunderstood(batch, answer, now),
+                    None => return self.handle_mismatch(batch, answer, now),
                 },
                 Then::Call(..) => unreachable!("a direct batch has no calls"),
             }
@@ -147,7 +154,8 @@ impl Gate {
         }
     }
 
-    /// The first calls of a batch were executed as of this entry.
+    /// Replies to the calls that the leader has executed at entry `index`. It may have stopped before the
+    /// end of the batch: then the remaining calls are sent again.
     fn executed(&mut self, batch: Batch, answer: &Bytes, index: Index, now: Now) {
         let count = batch.calls.calls.len();
         let mut outcomes = match Outcome::decode_with_log(answer) {
@@ -155,13 +163,13 @@ impl Gate {
                 lines.iter().for_each(|line| log_line(line));
                 outcomes.into_iter()
             }
-            _ => return self.misunderstood(batch, answer, now),
+            _ => return self.handle_mismatch(batch, answer, now),
         };
-        let total = outcomes.len();
-        let is_whole = total == count;
+        let executed_calls = outcomes.len();
+        let is_whole = executed_calls == count;
         let origin = Origin { user: batch.user, kind: batch.kind, deadline: batch.deadline };
         let mut parts = batch.into_parts();
-        // Only needed if the rest must be sent again.
+        // The clients that have got a reply. Only needed if the rest must be sent again.
         let mut served = BTreeSet::new();
         while let Some((id, part)) = parts.next() {
             let job = match part {
@@ -174,13 +182,13 @@ impl Gate {
             match outcomes.next() {
                 Some(Outcome::Reply(reply)) => self.replied(id, job, reply, now),
                 Some(Outcome::Wait(wait)) if job.waits_since().is_some() => {
-                    // The entry and the position in it give the client its place among those that wait.
-                    let position = (total - outcomes.len()) as u32;
-                    self.wait(id, job, wait, (index, position));
+                    // Blocked clients are served in the order of their tickets.
+                    let position = (executed_calls - outcomes.len()) as u32;
+                    self.wait(id, job, wait, Ticket(index, position));
                 }
                 // After `RAFT.ONCE`, a command never waits.
                 Some(Outcome::Wait(_)) => self.finish(id, &Reply::NullArray),
-                // The leader has left this call and all later ones.
+                // The leader has stopped before this call.
                 None => {
                     let rest = [(id, Part::Job(job))].into_iter().chain(parts).collect();
                     return self.send_rest(origin, rest, &served, now);
@@ -192,18 +200,19 @@ impl Gate {
         }
     }
 
-    /// The answer doesn't belong to the batch. If a client has used its number for another command, the
-    /// cluster does nothing and answers what that one has done.
-    fn misunderstood(&mut self, batch: Batch, answer: &Bytes, now: Now) {
+    /// Handles an answer that doesn't fit the batch. That happens if a client reuses a number of
+    /// `RAFT.ONCE`: the cluster then executes nothing, and repeats its answer to the earlier command.
+    fn handle_mismatch(&mut self, batch: Batch, answer: &Bytes, now: Now) {
         if let Ok(Answer::Transacted { answers, .. }) = Answer::decode(answer)
             && let Some(reply) = earlier_reply(&batch, &answers)
         {
             return self.finish(batch.slots[0].client, &reply);
         }
-        let is_of_other = Outcome::decode_all(answer).is_ok_and(|outcomes| !outcomes.is_empty())
+        let has_outcomes = Outcome::decode_all(answer).is_ok_and(|outcomes| !outcomes.is_empty());
+        let is_of_other_command = has_outcomes
             || Answer::decode(answer).is_ok_and(|answer| !matches!(answer, Answer::Refused(_)));
         let error = match batch.once {
-            Some((_, number)) if is_of_other => other_command(number),
+            Some((_, number)) if is_of_other_command => other_command(number),
             _ => Reply::UNREADABLE,
         };
         self.fail(batch, &error, now);

@@ -2,6 +2,9 @@
 //!
 //! One entry of the log, synced once, carries many changes, and one question all reads that have arrived
 //! meanwhile. That is where the speed comes from.
+//!
+//! A *direct* batch is one transaction of the store, to which each command adds *steps*. All other batches
+//! consist of *calls*: Redis commands that the leader executes.
 
 use std::collections::BTreeSet;
 use std::iter::successors;
@@ -32,7 +35,8 @@ pub(crate) enum Kind {
     Executed,
     /// The leader executes its calls, which change nothing.
     Read,
-    /// The same for `INFO`, which can do without the answer and doesn't wait long.
+    /// Like `Read`, with a shorter timeout. It is for `INFO` and the check for an admin, which can do
+    /// without the answer.
     Info,
 }
 
@@ -52,16 +56,16 @@ pub(crate) struct Batch {
     /// Whether nothing else may be added.
     pub(super) is_closed: bool,
     /// The number of the last change of subscriptions that must be confirmed before it is sent.
-    pub(super) follows: Option<u64>,
-    /// Other steps that had the same number, and are sent when these are answered.
+    pub(super) awaited_confirmation: Option<u64>,
+    /// The later commands of a batch that was halved. They are sent when these are answered.
     pub(super) rest: Option<Box<Batch>>,
-    /// Those of the scripts of `calls`.
+    /// The digests of the scripts in `calls`, so that each script is sent once.
     digests: BTreeSet<Bytes>,
     steps: usize,
     bytes: usize,
 }
 
-/// A command among others.
+/// One command of a batch: its client, and how its reply is made.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) client: ClientId,
@@ -71,7 +75,7 @@ pub(super) struct Slot {
 /// Where the reply to a command comes from.
 #[derive(Debug)]
 pub(super) enum Then {
-    /// It is known, and follows the replies to the client's earlier commands.
+    /// The gate has the reply already, but must send it after the replies to the client's earlier commands.
     Say(Reply),
     /// From the answers to the next steps.
     Steps(Steps),
@@ -81,7 +85,7 @@ pub(super) enum Then {
     Call(After, Vec<Script>),
 }
 
-/// What a client has in a batch of calls.
+/// One command of a batch of calls: a reply that only keeps its place in the order, or a call.
 #[derive(Debug)]
 pub(super) enum Part {
     Say(Reply),
@@ -120,8 +124,21 @@ impl Batch {
         !self.is_closed && self.steps + steps <= MAX_STEPS && is_small
     }
 
-    /// Whether a client that begins now should rather begin the next one, because the rest of its
-    /// commands wouldn't fit.
+    /// Whether a call of this size still fits.
+    pub(super) const fn has_room_for_call(&self, bytes: usize) -> bool {
+        // Calls add no steps to the transaction.
+        let steps = 0;
+        self.has_room(steps, bytes)
+    }
+
+    /// Whether the batch is still open and within its limits, so that a small command may fit.
+    pub(super) const fn accepts_more(&self) -> bool {
+        let bytes = 0;
+        self.has_room_for_call(bytes)
+    }
+
+    /// Whether more than half of the steps or commands are used. A client with a pipeline then begins a new
+    /// batch, because its later commands probably wouldn't fit into this one.
     pub(super) const fn is_half_full(&self) -> bool {
         self.steps > MAX_STEPS / 2 || self.slots.len() > MAX_COMMANDS / 2
     }
@@ -172,10 +189,11 @@ impl Batch {
         let Some(at) = self.slots.iter().rposition(|slot| slot.client == client) else {
             return false;
         };
-        let calls =
+        // Slots with a known reply have no call, so the call's position may be lower than the slot's.
+        let earlier_calls =
             self.slots[..at].iter().filter(|slot| matches!(slot.then, Then::Call(..))).count();
         self.slots.remove(at);
-        self.calls.calls.remove(calls);
+        self.calls.calls.remove(earlier_calls);
         true
     }
 
@@ -192,7 +210,7 @@ impl Batch {
         })
     }
 
-    /// Whether it has the steps of several commands, and none that no entry can hold.
+    /// Whether several commands have steps in this batch, and its transaction is valid.
     pub(super) fn can_be_halved(&self) -> bool {
         let with_steps = self.slots.iter().filter(|slot| slot.steps() > 0).count();
         with_steps > 1 && self.transaction.transaction().is_ok()
@@ -208,12 +226,12 @@ impl Batch {
         let with_steps: Vec<usize> = (0..slots.len()).filter(|at| slots[*at].steps() > 0).collect();
         second.slots = slots.split_off(with_steps[with_steps.len() / 2]);
         first.slots = slots;
-        let steps: usize = first.slots.iter().map(Slot::steps).sum();
+        let first_steps: usize = first.slots.iter().map(Slot::steps).sum();
         let all = transaction.transaction().expect("it can be halved");
         // The transaction has no conditions, so all its steps are among those for success.
         let has_succeeded = true;
         for (at, action) in all.actions(has_succeeded).enumerate() {
-            let half = if at < steps { &mut first } else { &mut second };
+            let half = if at < first_steps { &mut first } else { &mut second };
             half.transaction.then_do(&action);
         }
         second.rest = rest;

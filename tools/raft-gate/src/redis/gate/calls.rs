@@ -12,7 +12,7 @@ use super::transactions::Own;
 use super::{Gate, Now};
 use crate::redis::command::mode;
 
-/// A call of a client.
+/// A command or transaction that the leader executes, and what the gate does with its reply.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) call: Call,
@@ -24,21 +24,22 @@ pub(super) struct Job {
 /// What happens with the reply to a call.
 #[derive(Debug)]
 pub(super) enum After {
-    /// The client gets it.
+    /// Passes the reply on to the client.
     Reply,
-    /// The same, unless the command waits. It has arrived at this time.
+    /// Passes the reply on, or blocks the client if the command has found nothing. Its timeout counts
+    /// from this time, at which the command arrived.
     Wait(Time),
-    /// It is a page of `SCAN`, with a spelled cursor.
+    /// Replaces the long cursor in a page of `SCAN` by a number, as clients expect.
     Scan,
-    /// It says where `FLUSHDB` or `FLUSHALL` continues.
+    /// Continues `FLUSHDB` or `FLUSHALL` at the cursor in the reply.
     Flush,
-    /// It has the states of these keys of `WATCH`.
+    /// Remembers the versions of these keys for `WATCH`.
     Watch(Vec<Bytes>),
-    /// It counts the keys for `INFO` with these sections.
+    /// Builds these sections of `INFO`, with the counts of keys in the reply.
     Info(Vec<Bytes>),
-    /// It says whether the user of this command is an admin.
+    /// Resumes this command. The reply says whether the user is an admin.
     Admin(Vec<Bytes>),
-    /// It is that of a transaction with `SELECT`, or with these commands of the gate.
+    /// Completes a transaction: applies its `SELECT`, and runs these commands of the gate itself.
     Exec(Vec<Own>),
 }
 
@@ -47,7 +48,7 @@ impl Job {
         Job { call: Call::one(database, words), scripts: Vec::new(), after }
     }
 
-    /// When it has arrived, if it may wait.
+    /// When the command arrived, if it is one that may block.
     pub(super) const fn waits_since(&self) -> Option<Time> {
         if let After::Wait(since) = self.after { Some(since) } else { None }
     }
@@ -83,9 +84,9 @@ impl Gate {
                 self.cursors.lengthen(self.clients[place].user.number(), &mut words[1]);
                 job.after = After::Scan;
             }
-            // It takes as many entries as it needs.
+            // One entry can't delete any number of keys, so the gate repeats `RAFT.FLUSH` with a cursor.
             "flushdb" | "flushall" => {
-                if !takes_mode(&mut Words::new(&words[1..], job.call.database)) {
+                if !take_flush_mode(&mut Words::new(&words[1..], job.call.database)) {
                     return Err(Mistake::Syntax);
                 }
                 let scope = if entry.name == "flushall" { "all" } else { "db" };
@@ -104,8 +105,8 @@ impl Gate {
         Ok(self.submit(place, kind, job, now))
     }
 
-    /// Makes a client's command one that nodes execute, and adds the script that it needs. Returns false if
-    /// the gate doesn't have that.
+    /// Rewrites a command for the nodes: a script's text becomes its digest, and the script is added to
+    /// `scripts`. Returns false if the command names a digest that the gate doesn't know.
     pub(super) fn prepare(
         &mut self,
         entry: &Entry,
@@ -141,7 +142,7 @@ impl Gate {
         let id = self.clients[place].id;
         let bytes = job.call.bytes();
         let is_last = job.is_last();
-        let fits = |batch: &Batch| batch.has_room(0, batch.bytes_of(bytes, &job.scripts));
+        let fits = |batch: &Batch| batch.has_room_for_call(batch.bytes_of(bytes, &job.scripts));
         let Some(batch) = self.join(place, kind, fits, now) else { return Outcome::Wait };
         batch.add(id, Part::Job(job));
         if is_last {
@@ -171,7 +172,9 @@ impl Gate {
             After::Flush => return self.flushed(id, job, reply, now),
             After::Watch(keys) => reply = self.clients[id.place].watch(keys, reply),
             After::Info(sections) => reply = self.info(&sections, Some(&reply), now),
-            After::Admin(words) => reply = self.continue_as(id.place, &words, reply, now),
+            After::Admin(words) => {
+                reply = self.resume_after_admin_check(id.place, &words, reply, now)
+            }
             After::Exec(own) => self.complete_exec(id.place, &job.call, own, &mut reply, now),
         }
         self.finish(id, &reply);
@@ -184,10 +187,11 @@ impl Gate {
             reply => std::slice::from_ref(reply),
         };
         for (words, reply) in call.commands.iter().zip(replies) {
-            // In a transaction, the other errors may be those of another command.
+            // Any general error of `SCRIPT LOAD` means a broken script. That doesn't hold in a transaction,
+            // where the error may belong to another command.
             let was_only_compiled = words[0] == "raft.compile" && !call.is_transaction;
             let is_broken = reply.is_of_broken_script()
-                || was_only_compiled && reply.error_code() == Some(ErrorCode::General);
+                || (was_only_compiled && reply.error_code() == Some(ErrorCode::General));
             if is_broken && let Some(digest) = words.get(1) {
                 self.scripts.remove(digest);
             }
@@ -226,8 +230,12 @@ pub(super) fn is_call(entry: &Entry, words: &[Bytes]) -> bool {
     entry.is_executed() || matches!(entry.name, "eval" | "eval_ro") || is_load(entry, words)
 }
 
-/// Takes how a command deletes, `ASYNC` or `SYNC`, if that is said: here it makes no difference. Returns
-/// false if there is anything else.
-pub(super) fn takes_mode(words: &mut Words<'_>) -> bool {
-    words.is_empty() || (words.takes("ASYNC") || words.takes("SYNC")) && words.is_empty()
+/// Consumes the optional `ASYNC` or `SYNC` of a flush, which makes no difference here. Returns false if
+/// there are other words.
+pub(super) fn take_flush_mode(words: &mut Words<'_>) -> bool {
+    if words.is_empty() {
+        return true;
+    }
+    let has_mode = words.takes("ASYNC") || words.takes("SYNC");
+    has_mode && words.is_empty()
 }

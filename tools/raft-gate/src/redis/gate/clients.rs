@@ -14,14 +14,16 @@ use super::users::UserId;
 use super::waiting::Blocked;
 use crate::redis::resp::{Buffer, Reader, Request};
 
-/// A connection. Its place may be used again, but never its number.
+/// Identifies a connection. Its `place`, the index among the gate's clients, is reused after it has ended.
+/// Its `number` never is, so a late reply can't reach the wrong client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct ClientId {
     pub(crate) place: usize,
     pub(crate) number: u64,
 }
 
-/// When a client that waits or subscribes needs attention.
+/// When a blocked client retries or times out, or a change of subscriptions times out. The ticket orders
+/// timers with the same time, so that the client that has blocked first is served first.
 pub(super) type Timer = (Time, Ticket, ClientId);
 
 /// A connection, without its socket.
@@ -52,6 +54,7 @@ pub(crate) struct Client {
     pub(super) stage: Stage,
     /// When it last got a reply from the cluster.
     pub(super) answered: Time,
+    /// Its blocking command, such as `BLPOP`, while that waits.
     pub(super) blocked: Option<Box<Blocked>>,
     pub(super) subscriber: Subscriber,
     pub(super) timer: Option<Timer>,
@@ -59,12 +62,12 @@ pub(crate) struct Client {
     pub(super) has_hung_up: bool,
     /// The next request, which waits until those before it are done.
     pub(super) held: Option<Request>,
-    /// Whether that waits because it needs another kind of batch than they do.
+    /// Whether the held request waits because it needs another kind of batch than the earlier ones.
     pub(super) has_changed_kind: bool,
     pub(crate) backlog: Backlog,
     pub(super) pipeline: Pipeline,
-    /// How many requests were dropped and wait for their error, if the client has sent too much without
-    /// reading. All later ones are refused, too.
+    /// `Some` once the client has sent too much without reading: all its further requests are refused. The
+    /// number counts those that were discarded and are still owed their error.
     pub(super) dropped: Option<usize>,
     /// Whether its last command was denied. Then others don't share an entry with its next changes: if
     /// the cluster refuses one command of an entry, all of them must be sent again.
@@ -82,7 +85,7 @@ pub(crate) struct Client {
     pub(crate) is_killed: bool,
 }
 
-/// What has arrived from a connection and wasn't begun.
+/// What is left in a connection's input after its turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Backlog {
     /// Nothing, or a part of a request.
@@ -90,7 +93,7 @@ pub(crate) enum Backlog {
     Empty,
     /// Perhaps more requests. The client has had its turn, or must read its replies first.
     NextTurn,
-    /// Perhaps more requests, after those that are under way.
+    /// Perhaps more requests. They can begin only when those that are under way are answered.
     Waits,
 }
 
@@ -104,7 +107,8 @@ pub(super) enum Stage {
     InBatch(u64),
     /// Its commands are in a batch, and its next ones wait for their end.
     Awaiting,
-    /// These go in a batch of this kind once the client has read its replies.
+    /// The client has too many unread replies. Once it has read them, these remaining commands are sent in
+    /// a batch of this kind.
     Unread(Kind, Vec<Part>),
     /// The cluster is asked who the client is.
     Login(Box<Login>),
@@ -123,8 +127,15 @@ impl Stage {
 
 impl Client {
     pub(super) fn new(id: ClientId, address: String, needs_login: bool) -> Client {
-        let (user, last_command) = (UserId::GATE, "NULL");
-        Client { id, address, user, needs_login, last_command, ..Client::default() }
+        Client {
+            id,
+            address,
+            user: UserId::GATE,
+            needs_login,
+            // Redis shows this in `CLIENT LIST` before the first command.
+            last_command: "NULL",
+            ..Client::default()
+        }
     }
 
     pub(super) fn reply(&mut self, reply: &Reply) {

@@ -7,7 +7,7 @@ use raft_node::kv::MAX_KEY_BYTES;
 use raft_node::redis::table::VERSION;
 use raft_node::redis::{Database, Mistake, Reply, Version, Words, glob, integer, quoted};
 
-use super::calls::takes_mode;
+use super::calls::take_flush_mode;
 use super::clients::Client;
 use super::info::about;
 use super::login::{HELLO_NEEDS_LOGIN, Hello};
@@ -67,7 +67,9 @@ impl Gate {
             "role" => self.role(),
             "echo" => Reply::Bulk(words.next()?),
             "time" => {
-                let parts = [now.wall / 1000, now.wall % 1000 * 1000];
+                let seconds = now.wall / 1000;
+                let microseconds = now.wall % 1000 * 1000;
+                let parts = [seconds, microseconds];
                 Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into())
             }
             "select" => {
@@ -80,6 +82,7 @@ impl Gate {
             }
             "acl" => match subcommand("acl", words)? {
                 "acl|help" => help("acl"),
+                // `ACL WHOAMI`
                 _ => Reply::bulk(self.users[client.user].name.clone()),
             },
             "client" => self.about_client(place, words)?,
@@ -92,6 +95,7 @@ impl Gate {
         })
     }
 
+    /// Carries out `HELLO [version [AUTH user token] [SETNAME name]]`.
     fn hello(&mut self, place: usize, words: &mut Words<'_>, now: Now) -> Handled {
         let role = self.hello_role();
         let client = &mut self.clients[place];
@@ -103,7 +107,8 @@ impl Gate {
             Some(3) => Version::Three,
             _ => return Ok(Reply::Error("NOPROTO unsupported protocol version".into()).into()),
         };
-        let (mut name, mut login) = (None, None);
+        let mut name = None;
+        let mut login = None;
         while !words.is_empty() {
             let option = words.next()?;
             if option.eq_ignore_ascii_case(b"AUTH") && words.len() >= 2 {
@@ -136,17 +141,27 @@ impl Gate {
             "client|help" => return Ok(help("client")),
             "client|setname" => client.name = plain_name(words, "Client names")?,
             "client|setinfo" => set_library(client, words)?,
-            // They are about memory that the gate doesn't have: `NO-EVICT` and `NO-TOUCH`.
-            _ if !words.takes("ON") && !words.takes("OFF") => return Err(Mistake::Syntax),
-            _ => {}
+            // `NO-EVICT` and `NO-TOUCH` are accepted and ignored, since nothing is ever evicted.
+            _ => {
+                let has_switch = words.takes("ON") || words.takes("OFF");
+                if !has_switch {
+                    return Err(Mistake::Syntax);
+                }
+            }
         }
         Ok(Reply::OK)
     }
 
+    /// Carries out `CLIENT KILL filter value ...`, or its old form `CLIENT KILL address`.
     fn kill_clients(&mut self, place: usize, words: &mut Words<'_>) -> Answered {
-        let (mut id, mut address, mut local_address, mut user) = (None, None, None, None);
-        let (own, is_old_form, mut is_of_kind) =
-            (self.clients[place].id, words.len() == 1, ANY_KIND);
+        let own = self.clients[place].id;
+        let is_old_form = words.len() == 1;
+        // The filters. A connection must match all that are given.
+        let mut id = None;
+        let mut address = None;
+        let mut local_address = None;
+        let mut user = None;
+        let mut is_of_kind = ANY_KIND;
         let mut skips_own = !is_old_form;
         if is_old_form {
             address = Some(words.next()?);
@@ -167,17 +182,20 @@ impl Gate {
             }
         }
         let is_meant = |client: &&Client| {
-            (is_of_kind(client) && self.may_manage(place, client))
-                && user.as_ref().is_none_or(|it| *it == self.users[client.user].name)
-                && !(client.is_killed || skips_own && client.id == own)
+            let is_skipped = client.is_killed || (skips_own && client.id == own);
+            is_of_kind(client)
+                && self.may_manage(place, client)
+                && user.as_ref().is_none_or(|user| *user == self.users[client.user].name)
+                && !is_skipped
                 && id.is_none_or(|id| id.cast_unsigned() == client.id.number)
-                && address.as_ref().is_none_or(|it| *it == client.address)
-                && local_address.as_ref().is_none_or(|it| *it == client.local_address)
+                && address.as_ref().is_none_or(|address| *address == client.address)
+                && local_address.as_ref().is_none_or(|address| *address == client.local_address)
         };
         let meant = self.clients.iter().map(|(_, client)| client).filter(is_meant);
         let meant: Vec<_> = meant.map(|client| client.id).collect();
         for id in &meant {
             match *id == own {
+                // The client that kills itself still gets the reply.
                 true => self.clients[place].quit(),
                 false => self.clients[id.place].is_killed = true,
             }
@@ -190,8 +208,10 @@ impl Gate {
         }
     }
 
+    /// Carries out `CLIENT LIST [TYPE type | ID id ...]`.
     fn list_clients(&self, place: usize, words: &mut Words<'_>) -> Answered {
-        let (mut is_of_kind, mut ids) = (ANY_KIND, None);
+        let mut is_of_kind = ANY_KIND;
+        let mut ids = None;
         if words.takes("TYPE") {
             is_of_kind = kind_of_clients(&words.next()?)?;
         } else if words.takes("ID") {
@@ -224,8 +244,8 @@ impl Gate {
                 Ok(Reply::Array(found.collect()))
             }
             "script|help" => Ok(help("script")),
-            // Scripts that are queued or under way continue.
-            _ if takes_mode(words) => {
+            // `SCRIPT FLUSH`. Commands that are queued or under way have their own copies of scripts.
+            _ if take_flush_mode(words) => {
                 self.scripts = Scripts::default();
                 Ok(Reply::OK)
             }
@@ -236,7 +256,7 @@ impl Gate {
 
 const ANY_KIND: fn(&Client) -> bool = |_| true;
 
-/// What tells whether a client is of this type.
+/// The filter for a `TYPE` of `CLIENT KILL` or `CLIENT LIST`.
 fn kind_of_clients(kind: &[u8]) -> Result<fn(&Client) -> bool, Mistake> {
     match &kind.to_ascii_lowercase()[..] {
         b"normal" => Ok(|client| !client.subscriber.is_subscribed()),
@@ -263,17 +283,19 @@ fn about_settings(words: &mut Words<'_>) -> Answered {
     if words.rest().iter().any(|pattern| pattern.len() > MAX_KEY_BYTES as usize) {
         return Err(Mistake::Other("the pattern is longer than any key"));
     }
-    let patterns: Vec<_> = words.rest().iter().map(|it| it.to_ascii_lowercase()).collect();
-    let is_wanted = |name: &str| patterns.iter().any(|it| glob::matches(it, name.as_bytes()));
+    let patterns: Vec<_> = words.rest().iter().map(|word| word.to_ascii_lowercase()).collect();
+    let is_wanted =
+        |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
     let found = SETTINGS.into_iter().filter(|(name, _)| is_wanted(name));
     Ok(Reply::map(found.map(|(name, value)| (name, Reply::bulk(value)))))
 }
 
-/// A name that can be part of a line of `CLIENT LIST`. `what` it names is for the error.
+/// Takes a name that can be part of a line of `CLIENT LIST`: printable ASCII without spaces. The error
+/// calls the name `what`.
 fn plain_name(words: &mut Words<'_>, what: &str) -> Result<Bytes, Mistake> {
     let name = words.next()?;
     let is_plain = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
-    // What a client says of itself is kept for as long as it is connected.
+    // The name is kept for the life of the connection, so it is bounded, and copied out of the input buffer.
     match is_plain && name.len() <= MAX_NAME_BYTES {
         true => Ok(Bytes::copy_from_slice(&name)),
         false => Err(Mistake::Name(what.to_owned())),
@@ -284,12 +306,12 @@ const MAX_NAME_BYTES: usize = 256;
 
 fn set_library(client: &mut Client, words: &mut Words<'_>) -> Result<(), Mistake> {
     let option = quoted(&words.next()?);
-    let place = match option.to_ascii_lowercase().as_str() {
+    let field = match option.to_ascii_lowercase().as_str() {
         "lib-name" => &mut client.library.0,
         "lib-ver" => &mut client.library.1,
         _ => return Err(Mistake::Unrecognized(option)),
     };
-    *place = plain_name(words, &option)?;
+    *field = plain_name(words, &option)?;
     Ok(())
 }
 
@@ -303,7 +325,9 @@ impl Client {
     /// Carries out a `HELLO`, and returns what the gate tells of itself.
     pub(super) fn greet(&mut self, hello: Hello, role: &'static str) -> Reply {
         self.version = hello.version;
-        self.name = hello.name.unwrap_or(std::mem::take(&mut self.name));
+        if let Some(name) = hello.name {
+            self.name = name;
+        }
         Reply::map([
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(VERSION)),

@@ -15,7 +15,8 @@ impl Gate {
         if words.len() > 1 {
             return Err(Mistake::Count("ping"));
         }
-        // A subscriber only keeps its connection alive. It would lose messages if it made a new one.
+        // A subscriber pings only to keep its connection alive. After an error it would reconnect, and
+        // lose messages.
         if let Err(obstacle) = self.health.check()
             && !self.clients[place].subscriber.is_subscribed()
         {
@@ -67,12 +68,12 @@ impl Gate {
     }
 }
 
-/// Clients retry after an error with this code.
+/// The error that reports an obstacle. Its code is `LOADING`, after which clients retry.
 fn unwritable(obstacle: &Obstacle) -> Reply {
     Reply::Error(format!("LOADING {}", single_line(obstacle)).into())
 }
 
-/// The text may come from a node.
+/// The obstacle's text without line breaks, which would break the protocol. It may come from a node.
 fn single_line(obstacle: &Obstacle) -> String {
     obstacle.to_string().replace(['\r', '\n'], " ")
 }

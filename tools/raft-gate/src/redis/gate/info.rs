@@ -48,7 +48,7 @@ impl Gate {
     pub(super) fn info(&self, wanted: &[Bytes], counted: Option<&Reply>, now: Now) -> Reply {
         let (dataset, keyspace) = counted.and_then(keyspace).unzip();
         let dataset =
-            dataset.map_or_else(String::new, |it| format!("used_memory_dataset:{it}\r\n"));
+            dataset.map_or_else(String::new, |bytes| format!("used_memory_dataset:{bytes}\r\n"));
         let Counters { connections, commands, errors, input_bytes, output_bytes, .. } =
             self.counters;
         let seconds = now.time.since(self.started).as_secs();
@@ -86,7 +86,7 @@ impl Gate {
             ),
             ("Replication", self.about_replication()),
             ("Cluster", "cluster_enabled:0\r\n".to_owned()),
-            ("Etcd", self.settings.etcd.as_ref().map_or_else(String::new, |it| it.lines())),
+            ("Etcd", self.settings.etcd.as_ref().map_or_else(String::new, |etcd| etcd.lines())),
         ];
         let sections = sections.into_iter().chain(keyspace.map(|lines| ("Keyspace", lines)));
         let sections = sections.filter(|(name, _)| is_wanted(wanted, name));
@@ -127,17 +127,23 @@ impl Gate {
 
 /// Whether `INFO` with these words has this section.
 fn is_wanted(wanted: &[Bytes], section: &str) -> bool {
-    let is_named = |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let is_named =
+        |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     wanted.is_empty() || [section, "all", "default", "everything"].into_iter().any(is_named)
 }
 
-/// The bytes of the store, and a line for each database that has keys.
+/// The bytes of the store, and a line for each database that has keys. `counted` is the reply to
+/// `RAFT.KEYSPACE`: the bytes, the number of expiring keys, and then the number of keys in each database.
 fn keyspace(counted: &Reply) -> Option<(i64, String)> {
     let Reply::Array(numbers) = counted else { return None };
-    let mut numbers = numbers.iter().map(|it| if let Reply::Integer(it) = it { *it } else { 0 });
-    let (bytes, mut expiring) = (numbers.next()?, numbers.next()?);
+    let mut numbers = numbers.iter().map(|reply| match reply {
+        Reply::Integer(number) => *number,
+        _ => 0,
+    });
+    let bytes = numbers.next()?;
+    let mut expiring = numbers.next()?;
     let lines = numbers.enumerate().filter(|(_, keys)| *keys > 0).map(|(database, keys)| {
-        // Nodes know only the sum for all databases.
+        // Nodes count the expiring keys of all databases together, so they are attributed to the first ones.
         let expires = expiring.min(keys);
         expiring -= expires;
         format!("db{database}:keys={keys},expires={expires},avg_ttl=0\r\n")
@@ -154,7 +160,8 @@ fn memory() -> String {
 
 /// A number of bytes as Redis writes it for people.
 fn human(bytes: u64) -> String {
-    let (unit, letter) = match bytes >> 20 {
+    let mebibytes = bytes >> 20;
+    let (unit, letter) = match mebibytes {
         0 => (1_u64 << 10, 'K'),
         1..1024 => (1 << 20, 'M'),
         _ => (1 << 30, 'G'),
@@ -165,6 +172,7 @@ fn human(bytes: u64) -> String {
 /// A client, as a line of `CLIENT LIST`.
 pub(super) fn about(client: &Client, user: &str) -> String {
     let text = String::from_utf8_lossy;
+    // The number of queued commands. Redis shows -1 outside a transaction.
     let multi = client.queue.as_ref().map_or(-1, |queue| queue.len() as i64);
     let [sub, psub, ssub] = TopicKind::ALL.map(|kind| client.subscriber.count(kind));
     let flags =

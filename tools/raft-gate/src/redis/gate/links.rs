@@ -1,4 +1,5 @@
-//! What the event loop's links to the leader ask of the gate, and tell it.
+//! The gate's interface for links. A *link* is one user's connection to the leader, over which the gate
+//! registers blocked clients and subscriptions, and receives wake-ups and published messages.
 
 use raft_node::client::{Access, Failure};
 use raft_node::model::{Index, Time};
@@ -11,7 +12,7 @@ use super::users::UserId;
 use super::{Gate, failed};
 
 impl Gate {
-    /// Whether some client still acts as this user. Only then may the others here be called for it.
+    /// Whether some client still acts as this user. Most methods below panic for a user without clients.
     pub(crate) fn has_user(&self, user: UserId) -> bool {
         self.users.get(user).is_some()
     }
@@ -21,9 +22,11 @@ impl Gate {
         self.users.get(user).is_some_and(|user| !user.registry.is_empty())
     }
 
-    /// A user that needs a link and has none, and how it connects.
+    /// Finds a user that needs a link and has none, and returns it with its credentials. The caller must
+    /// create the link.
     pub(crate) fn next_new_link(&mut self) -> Option<(UserId, &Access)> {
-        let id = self.users.iter().find(|it| !it.registry.has_link && !it.registry.is_empty())?.id;
+        let id =
+            self.users.iter().find(|user| !user.registry.has_link && !user.registry.is_empty())?.id;
         self.users[id].registry.has_link = true;
         Some((id, &self.users[id].access))
     }
@@ -47,7 +50,8 @@ impl Gate {
         self.users[user].registry.lost();
     }
 
-    /// No leader has accepted the link. Unless one may do so later, nobody waits for that.
+    /// No leader has accepted the link. If the cluster just isn't ready, the clients keep waiting for the
+    /// next attempt. Any other failure ends their waits and subscriptions.
     pub(crate) fn link_failed(&mut self, user: UserId, failure: &Failure) {
         let error = failed(failure, user);
         if error.error_code() == Some(ErrorCode::Loading) {
@@ -58,7 +62,9 @@ impl Gate {
             self.note_unknown_user(id, &error);
             self.unblock(id.place, error.clone());
         }
-        self.topics_of(user).iter().for_each(|topic| self.refuse_topic(user, topic, &error));
+        for topic in self.topics_of(user) {
+            self.refuse_topic(user, &topic, &error);
+        }
     }
 
     pub(crate) fn next_update(&mut self, user: UserId) -> Option<(Update, Consistency)> {
@@ -72,7 +78,7 @@ impl Gate {
         }
     }
 
-    /// Takes notices, with which all messages up to an entry have arrived.
+    /// Handles notices of the leader. They complete the messages up to the entry `through`.
     pub(crate) fn notified(&mut self, user: UserId, through: Index, notices: Vec<Notice>) {
         self.users[user].registry.through = through;
         for notice in notices {
@@ -80,14 +86,15 @@ impl Gate {
                 Notice::Message(channel, message) => self.pass_on(user, &channel, &message),
                 Notice::Wake(ticket) => {
                     if let Some(id) = self.users[user].registry.take_waiter(ticket) {
+                        // A timer in the past fires at once, and makes the client's next attempt.
                         self.set_timer(id.place, Some(Time::ZERO));
                     }
                 }
                 Notice::Gap => {
                     let reason = "the leader no longer has messages that it may have missed";
-                    self.topics_of(user)
-                        .iter()
-                        .for_each(|it| self.expel_listeners(user, it, reason));
+                    for topic in self.topics_of(user) {
+                        self.expel_listeners(user, &topic, reason);
+                    }
                 }
                 Notice::TopicRefused(topic, why) => self.refuse_topic(user, &topic, &refused(why)),
                 Notice::WaitRefused(ticket, why) => {
@@ -103,10 +110,12 @@ impl Gate {
         self.users[user].registry.all_topics().collect()
     }
 
+    /// Disconnects the subscribers of a topic, and answers those that are still subscribing with `error`.
     fn refuse_topic(&mut self, user: UserId, topic: &Topic, error: &Reply) {
         self.expel_listeners(user, topic, "the leader refuses one of its subscriptions");
         let members = self.users[user].registry.topics(topic.kind).get(&topic.name);
-        for id in members.map(|it| it.joining.clone()).unwrap_or_default() {
+        let joining = members.map(|members| members.joining.clone()).unwrap_or_default();
+        for id in joining {
             self.note_unknown_user(id, error);
             self.give_up_subscribing(id, error);
         }
@@ -123,7 +132,7 @@ impl Gate {
     /// The lines of `INFO` about the subscriptions at this gate.
     pub(super) fn about_subscriptions(&self) -> String {
         let count =
-            |kind| self.users.iter().map(|it| it.registry.topics(kind).len()).sum::<usize>();
+            |kind| self.users.iter().map(|user| user.registry.topics(kind).len()).sum::<usize>();
         let [channels, patterns, shards] = TopicKind::ALL.map(count);
         format!(
             "pubsub_channels:{channels}\r\npubsub_patterns:{patterns}\r\npubsubshard_channels:{shards}\r\n"

@@ -54,6 +54,7 @@ impl Gate {
         now: Now,
     ) -> Handled {
         let access = self.settings.access.clone().token(token).ok();
+        // A password that isn't a well-formed token is replaced by an empty one, which no user has.
         let token = TokenHash::of(if access.is_some() { token } else { b"" });
         let name = name.map(Bytes::copy_from_slice);
         let client = &mut self.clients[place];
@@ -62,13 +63,14 @@ impl Gate {
         Ok(Outcome::Begun)
     }
 
-    /// The clients that log in, unless the cluster is asked about others already.
+    /// Takes the waiting logins as one question for the cluster, unless another check is in flight.
     pub(super) fn next_logins(&mut self) -> Option<Work> {
         if self.checks_logins {
             return None;
         }
         let deadline = self.logins.front()?.1;
-        let (mut clients, mut tokens) = (Vec::new(), Vec::new());
+        let mut clients = Vec::new();
+        let mut tokens = Vec::new();
         while tokens.len() < MAX_KEYS as usize
             && let Some((id, _)) = self.logins.pop_front()
         {
@@ -99,7 +101,9 @@ impl Gate {
 
     pub(super) fn fail_logins(&mut self, logins: &Logins, error: &Reply) {
         self.checks_logins = false;
-        logins.clients.iter().for_each(|id| self.finish(*id, error));
+        for id in &logins.clients {
+            self.finish(*id, error);
+        }
     }
 
     /// Ends the login of a client, given the user who has its token.
@@ -114,7 +118,7 @@ impl Gate {
             {
                 self.users.log_in(owner, access, token)
             }
-            // As in a Redis without a password, this user may give any.
+            // As in a Redis without a password, `AUTH default` succeeds with any password.
             _ if !needs_token && name.is_some() => UserId::GATE,
             (owner, _) => {
                 self.counters.refused_logins += 1;
@@ -133,9 +137,14 @@ impl Gate {
 
     /// Lets a client act as this user from now on.
     fn act_as(&mut self, place: usize, user: UserId) {
-        if user != self.clients[place].user && self.unsubscribe_all(place) {
-            self.clients[place]
-                .expel("it has logged in with another token while it was subscribed");
+        // Subscriptions were authorized for the previous user, so they end. The client is disconnected,
+        // because it would otherwise wait for messages in vain.
+        if user != self.clients[place].user {
+            let was_subscribed = self.unsubscribe_all(place);
+            if was_subscribed {
+                let reason = "it has logged in with another token while it was subscribed";
+                self.clients[place].expel(reason);
+            }
         }
         let before = std::mem::replace(&mut self.clients[place].user, user);
         self.users.log_out(before);

@@ -3,6 +3,9 @@
 //! The commands of a connection take effect in their order. Those that can go together are gathered
 //! with the commands of other connections in a [batch]; the next ones begin when the batch is
 //! answered.
+//!
+//! Throughout this module, a client's *place* is its index in `Gate::clients`, and a *change* is a command
+//! that needs an entry of the log.
 
 mod answers;
 mod batch;
@@ -68,7 +71,7 @@ pub(crate) struct Settings {
     pub(crate) access: Access,
     /// Where clients connect.
     pub(crate) port: u16,
-    /// What the side for etcd clients tells of itself, if there is one.
+    /// The metrics of the etcd side, if the gate serves etcd clients.
     pub(crate) etcd: Option<Arc<Metrics>>,
 }
 
@@ -90,7 +93,7 @@ pub(crate) enum Work {
 }
 
 impl Work {
-    /// When its first command has taken as long as it may.
+    /// When the oldest command of this work times out.
     pub(crate) const fn deadline(&self) -> Time {
         match self {
             Work::Batch(batch) => batch.deadline,
@@ -98,7 +101,7 @@ impl Work {
         }
     }
 
-    /// The user for whom it is.
+    /// The user on whose behalf the work is sent.
     pub(crate) const fn user(&self) -> UserId {
         match self {
             Work::Batch(batch) => batch.user,
@@ -117,11 +120,12 @@ pub(crate) struct Gate {
     pub(crate) users: Users,
     /// The connections that log in, and their deadlines.
     logins: VecDeque<(ClientId, Time)>,
-    /// Whether the cluster was asked about some of them. Others wait, so guesses can't flood it.
+    /// Whether a check of logins is in flight. Later logins wait for it, so that a client that guesses
+    /// passwords can't flood the cluster.
     checks_logins: bool,
-    /// Those of the clients that wait or subscribe.
+    /// The timers of the clients that are blocked or wait for a subscription, earliest first.
     timers: BTreeSet<Timer>,
-    /// Whether the gate stops, so that no command waits.
+    /// Whether the gate is shutting down. Commands such as `BLPOP` then no longer block.
     is_stopping: bool,
     next_batch: u64,
     scripts: Scripts,
@@ -162,12 +166,12 @@ impl Gate {
         }
     }
 
-    /// The gate, whose health checks show this from now on.
+    /// Sets the source of the health that `PING`, `ROLE` and `INFO` report.
     pub(crate) fn with_health(self, health: Arc<Health>) -> Gate {
         Gate { health, ..self }
     }
 
-    /// The gate, whose random numbers depend only on this seed from now on.
+    /// Seeds the gate's random numbers, so that a simulation can be repeated.
     pub(super) fn with_seed(self, seed: u64) -> Gate {
         Gate { random: StdRng::seed_from_u64(seed), ..self }
     }
@@ -192,8 +196,8 @@ impl Gate {
         id
     }
 
-    /// Removes a connection. What it has asked for may still be carried out if it was sent, or if it is
-    /// among the commands of others.
+    /// Removes a connection. Its commands may still take effect if they were sent already, or if they share
+    /// a batch with those of other clients.
     pub(crate) fn disconnect(&mut self, place: usize) {
         self.abandon_wait(place);
         self.unsubscribe_all(place);
@@ -201,9 +205,9 @@ impl Gate {
         self.held_bytes -= client.held_bytes;
         if !client.is_free() {
             let clients = &self.clients;
-            let is_there =
+            let is_connected =
                 |id: ClientId| clients.get(id.place).is_some_and(|client| client.id == id);
-            self.users[client.user].outbox.forget(is_there);
+            self.users[client.user].outbox.drop_abandoned(is_connected);
         }
         self.users.log_out(client.user);
     }
@@ -233,13 +237,18 @@ impl Gate {
     /// The next question of this user for the cluster: the one that has waited longest.
     pub(crate) fn next_read(&mut self, user: UserId) -> Option<Work> {
         let logins = if user == UserId::GATE { self.next_logins() } else { None };
-        let work = logins
-            .or_else(|| self.users[user].outbox.reads.pop_front().map(|batch| self.seal(batch)));
-        self.counters.reads += u64::from(work.is_some());
-        work
+        let work = match logins {
+            Some(logins) => logins,
+            None => {
+                let batch = self.users[user].outbox.reads.pop_front()?;
+                self.seal(batch)
+            }
+        };
+        self.counters.reads += 1;
+        Some(work)
     }
 
-    /// Adds to a batch what its commands may need from outside.
+    /// Completes a batch for sending: adds the wall clock and a random seed for its commands.
     fn seal(&mut self, mut batch: Batch) -> Work {
         batch.calls.wall = self.now.wall;
         batch.calls.seed = self.random.random();
@@ -247,7 +256,7 @@ impl Gate {
         Work::Batch(batch)
     }
 
-    /// Gives up what has waited for longer than the timeout. None of it was sent.
+    /// Fails the logins and batches that have timed out before they were sent, and fires the due timers.
     pub(crate) fn expire(&mut self, now: Now) {
         self.now = now;
         while let Some(&(id, _)) = self.logins.front().filter(|(_, deadline)| *deadline <= now.time)
@@ -258,23 +267,27 @@ impl Gate {
         while let Some(batch) = self.users.take_late(now.time) {
             self.fail(batch, &not_ready(), now);
         }
-        while let Some(&(_, _, id)) = self.timers.first().filter(|timer| timer.0 <= now.time) {
-            self.ring(id);
+        while let Some(&(due, _, id)) = self.timers.first()
+            && due <= now.time
+        {
+            self.fire_timer(id);
         }
     }
 
     /// When [`Gate::expire`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let users = self.users.iter().filter_map(|user| user.outbox.deadline());
-        let timer = self.timers.first().map(|timer| timer.0);
-        users.chain(self.logins.front().map(|(_, deadline)| *deadline)).chain(timer).min()
+        let timer = self.timers.first().map(|(due, _, _)| *due);
+        let login = self.logins.front().map(|(_, deadline)| *deadline);
+        users.chain(login).chain(timer).min()
     }
 
-    /// The client of this number, unless it has gone.
+    /// The client with this id, unless it has disconnected.
     fn client(&mut self, id: ClientId) -> Option<&mut Client> {
         self.clients.get_mut(id.place).filter(|client| client.id == id)
     }
 
+    /// Returns an unused number for a new batch.
     fn number_batch(&mut self) -> u64 {
         self.next_batch += 1;
         self.next_batch - 1

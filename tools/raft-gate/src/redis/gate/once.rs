@@ -10,6 +10,7 @@ use super::requests::{Handled, Outcome};
 use super::{Gate, Now};
 use crate::redis::command::{Expected, Numbered, find};
 
+/// The error for a command that can't follow `RAFT.ONCE`.
 const UNFIT: Mistake =
     Mistake::Other("RAFT.ONCE takes commands that use keys, scripts, and EXEC after MULTI");
 
@@ -23,6 +24,7 @@ impl Gate {
         if !entry.takes(command.len()) {
             return Err(Mistake::Count(entry.name));
         }
+        // Some simple commands become a transaction of the store. The leader executes all others.
         if let Some(numbered) = Numbered::parse(entry.name, words)? {
             if let Numbered::Direct(direct) = &numbered {
                 direct.check_value(self.settings.max_value_bytes)?;
@@ -42,14 +44,16 @@ impl Gate {
             }
         } else if is_call(entry, command) && !matches!(entry.name, "select" | "script") {
             let mut job = Job::new(words.database(), command.to_vec(), After::Reply);
-            if !self.prepare(entry, &mut job.call.commands[0], &mut job.scripts)? {
+            let has_script = self.prepare(entry, &mut job.call.commands[0], &mut job.scripts)?;
+            if !has_script {
                 return Ok(NO_SCRIPT.into());
             }
             job
         } else {
             return Err(UNFIT);
         };
-        self.batch_once(place, Kind::Executed, once, now).add(id, Part::Job(job));
+        let batch = self.batch_once(place, Kind::Executed, once, now);
+        batch.add(id, Part::Job(job));
         Ok(Outcome::Begun)
     }
 
@@ -73,8 +77,9 @@ fn session_and_number(words: &mut Words<'_>) -> Result<(Bytes, u64), Mistake> {
     }
 }
 
-/// The reply to a command that compares a value, if a gate of version 0.5 or earlier has sent it first.
-/// That was a transaction of the store, whose answers the session remembers.
+/// The reply to a repeated command that compares a value, if its first attempt went through a gate of
+/// version 0.5 or earlier. Those gates sent such a command as a transaction of the store, so the session
+/// remembers a transaction's `answers` where this gate expects the outcome of a call.
 pub(super) fn earlier_reply(batch: &Batch, answers: &[Answer<'_>]) -> Option<Reply> {
     let call = batch.calls.calls.first().filter(|call| !call.is_transaction)?;
     let (name, words) = call.commands[0].split_first()?;

@@ -8,6 +8,17 @@ use super::batch::{Batch, Kind};
 use super::clients::{ClientId, Stage};
 use super::{Gate, Now};
 
+/// While this many batches of its kind are in flight, a small batch waits for more commands.
+const BATCHES_UNDER_WAY: usize = 1;
+
+/// Replaces [`BATCHES_UNDER_WAY`] for a batch with scripts. Executing them takes about as long as a commit,
+/// so the leader executes the second batch while the first one commits.
+const SCRIPT_BATCHES_UNDER_WAY: usize = 2;
+
+/// A batch of [`Kind::Info`] gets `timeout / INFO_TIMEOUT_DIVISOR`, since its commands can do without it.
+const INFO_TIMEOUT_DIVISOR: u32 = 4;
+
+/// The batches of one user that aren't sent yet, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// The batches that need an entry of the log.
@@ -23,56 +34,77 @@ impl Outbox {
         }
     }
 
-    /// The changes that have waited longest. While others of their kind are under way, it pays to wait for
-    /// more that can go with them. But scripts take about as long as a commit, so the leader gets a second
-    /// batch of them to execute meanwhile.
+    /// Takes the oldest batch of changes that should be sent now. `under_way` counts the batches of a kind
+    /// that are in flight. While there are any, a batch that can still grow waits for more commands.
     ///
     /// Changes also wait for the `unconfirmed` subscriptions that came before them. Celery subscribes to a
     /// result and sends its job on another connection at once, and a new leader might get the job first.
+    /// `unconfirmed` has the numbers of the first and the last such subscription.
     pub(super) fn next_change(
         &mut self,
         under_way: impl Fn(Kind) -> usize,
         unconfirmed: Option<(u64, u64)>,
     ) -> Option<Batch> {
         if let Some((_, last)) = unconfirmed {
-            for batch in self.changes.iter_mut().filter(|batch| batch.follows.is_none()) {
-                (batch.follows, batch.is_closed) = (Some(last), true);
+            for batch in &mut self.changes {
+                if batch.awaited_confirmation.is_none() {
+                    batch.awaited_confirmation = Some(last);
+                    // A command that joined later might have to wait for later subscriptions.
+                    batch.is_closed = true;
+                }
             }
         }
         let is_due = |(at, batch): (usize, &Batch)| {
-            if unconfirmed.is_some_and(|(first, _)| Some(first) <= batch.follows) {
+            if let Some((first_unconfirmed, _)) = unconfirmed
+                && let Some(awaited) = batch.awaited_confirmation
+                && first_unconfirmed <= awaited
+            {
                 return false;
             }
+            // New commands join only the last batch of their kind.
             let is_followed = self.changes.range(at + 1..).any(|next| next.kind == batch.kind);
-            let most = if batch.calls.scripts.is_empty() { 1 } else { 2 };
-            batch.is_closed || batch.is_half_full() || is_followed || under_way(batch.kind) < most
+            let is_worth_sending = batch.is_closed || batch.is_half_full() || is_followed;
+            let has_scripts = !batch.calls.scripts.is_empty();
+            let max_under_way =
+                if has_scripts { SCRIPT_BATCHES_UNDER_WAY } else { BATCHES_UNDER_WAY };
+            is_worth_sending || under_way(batch.kind) < max_under_way
         };
-        self.changes.remove(self.changes.iter().enumerate().position(is_due)?)
+        let at = self.changes.iter().enumerate().position(is_due)?;
+        self.changes.remove(at)
     }
 
-    /// Removes what only clients have asked for that have gone.
-    pub(super) fn forget(&mut self, is_there: impl Fn(ClientId) -> bool) {
-        self.changes.retain(|batch| batch.clients().any(&is_there));
-        self.reads.retain(|batch| batch.clients().any(&is_there));
+    /// Removes the batches whose clients have all disconnected.
+    pub(super) fn drop_abandoned(&mut self, is_connected: impl Fn(ClientId) -> bool) {
+        self.changes.retain(|batch| batch.clients().any(&is_connected));
+        self.reads.retain(|batch| batch.clients().any(&is_connected));
     }
 
     /// Takes back the only call of a client, unless it was sent. Returns whether it was there.
     pub(super) fn withdraw(&mut self, id: ClientId) -> bool {
-        let was_there = self.changes.iter_mut().any(|batch| batch.withdraw(id));
+        let mut was_there = false;
+        for batch in &mut self.changes {
+            was_there = batch.withdraw(id);
+            if was_there {
+                break;
+            }
+        }
         self.changes.retain(|batch| batch.commands() > 0);
         was_there
     }
 
-    /// When the first batch is given up.
+    /// The earliest deadline of the batches.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.changes.iter().chain(&self.reads).map(|batch| batch.deadline).min()
     }
 
     /// Takes a batch whose deadline has come.
     pub(super) fn take_late(&mut self, now: Time) -> Option<Batch> {
-        [&mut self.changes, &mut self.reads]
-            .into_iter()
-            .find_map(|queue| queue.remove(queue.iter().position(|batch| batch.deadline <= now)?))
+        for queue in [&mut self.changes, &mut self.reads] {
+            if let Some(at) = queue.iter().position(|batch| batch.deadline <= now) {
+                return queue.remove(at);
+            }
+        }
+        None
     }
 }
 
@@ -84,12 +116,13 @@ impl Gate {
         changes.iter_mut().rev().chain(reads.iter_mut().rev()).find(|batch| batch.number == number)
     }
 
-    /// The kind of batch for a command that by itself would go in one of this kind. An executed batch takes
-    /// all commands, so the rest of a pipeline that mixes kinds goes there, in one round trip.
+    /// Chooses the kind of batch for a command whose `own` kind would do if it came alone. An executed batch
+    /// takes all commands, so the rest of a pipeline that mixes kinds goes there, in one round trip.
     pub(super) fn kind_for(&mut self, place: usize, own: Kind) -> Kind {
         let client = &self.clients[place];
         let is_mixed = client.has_changed_kind && client.input.buffered() > 0;
-        let is_executed = self.open_batch(place).map_or(is_mixed, |it| it.kind == Kind::Executed);
+        let is_executed =
+            self.open_batch(place).map_or(is_mixed, |batch| batch.kind == Kind::Executed);
         if is_executed { Kind::Executed } else { own }
     }
 
@@ -103,20 +136,25 @@ impl Gate {
         now: Now,
     ) -> Option<&mut Batch> {
         if let Stage::InBatch(_) = self.clients[place].stage {
-            let (open, has_room) = self.open_batch(place).map(|it| (it.kind, fits(it)))?;
-            self.clients[place].has_changed_kind = open != kind;
-            return self.open_batch(place).filter(|_| open == kind && has_room);
+            let batch = self.open_batch(place)?;
+            let is_same_kind = batch.kind == kind;
+            let has_room = fits(batch);
+            self.clients[place].has_changed_kind = !is_same_kind;
+            return self.open_batch(place).filter(|_| is_same_kind && has_room);
         }
         let client = &mut self.clients[place];
         client.has_changed_kind = false;
-        let (user, has_more) = (client.user, client.input.buffered() > 0);
-        let is_alone = kind == Kind::Direct && client.was_denied;
+        let user = client.user;
+        let has_more_input = client.input.buffered() > 0;
+        // One denied command fails a whole direct batch, so a client that was just denied gets its own.
+        let needs_own_batch = kind == Kind::Direct && client.was_denied;
         let queue = self.users[user].outbox.queue(kind);
         let last = queue.iter().rposition(|batch| batch.kind == kind && !batch.is_closed);
-        let is_fitting = |batch: &Batch| fits(batch) && !(has_more && batch.is_half_full());
-        let Some(at) = last.filter(|at| !is_alone && is_fitting(&queue[*at])) else {
+        // A client with a pipeline needs room for its next commands, too.
+        let is_fitting = |batch: &Batch| fits(batch) && !(has_more_input && batch.is_half_full());
+        let Some(at) = last.filter(|at| !needs_own_batch && is_fitting(&queue[*at])) else {
             let batch = self.new_batch(place, kind, now);
-            batch.is_closed = is_alone;
+            batch.is_closed = needs_own_batch;
             return Some(batch);
         };
         let batch = &mut self.users[user].outbox.queue(kind)[at];
@@ -126,7 +164,10 @@ impl Gate {
 
     /// Begins a batch with the next command of this client.
     pub(super) fn new_batch(&mut self, place: usize, kind: Kind, now: Now) -> &mut Batch {
-        let timeout = self.settings.timeout / if kind == Kind::Info { 4 } else { 1 };
+        let timeout = match kind {
+            Kind::Info => self.settings.timeout / INFO_TIMEOUT_DIVISOR,
+            Kind::Direct | Kind::Executed | Kind::Read => self.settings.timeout,
+        };
         let number = self.number_batch();
         let client = &mut self.clients[place];
         client.stage = Stage::InBatch(number);

@@ -1,8 +1,8 @@
 //! Batches that go to the cluster in several parts.
 //!
 //! If the cluster refuses one command of a direct batch, it refuses all. They are sent again in halves, one
-//! after the other, until the refused command is alone. So a client that may not do something leaves the others
-//! alone that act as the same user.
+//! after the other, until the refused command is alone. So one client's denied command doesn't fail the
+//! commands of other clients of the same user.
 //!
 //! Of a batch of calls, the leader may execute only the first ones, and the others are sent again.
 
@@ -21,6 +21,10 @@ use super::{Gate, Now};
 /// The message for a command whose time was used up by those before it in its batch.
 const TOO_LATE: &str = "timed out behind slow scripts or commands; nothing was done";
 
+/// A call is sent again only if `timeout / MIN_TIME_DIVISOR` is left. With less time, a script would
+/// probably time out with an unknown outcome, whereas a call that isn't sent certainly has no effect.
+const MIN_TIME_DIVISOR: u32 = 8;
+
 /// What the rest of a batch inherits from it.
 #[derive(Clone, Copy)]
 pub(super) struct Origin {
@@ -29,12 +33,12 @@ pub(super) struct Origin {
     pub(super) deadline: Time,
 }
 
-/// Whether perhaps only one of several commands was refused.
-pub(super) fn is_about_one(failure: &Failure) -> bool {
+/// Whether a single command may have caused the refusal of its batch, so that the others could succeed.
+pub(super) fn may_concern_one_command(failure: &Failure) -> bool {
     let Failure::Refused(refused) = failure else { return false };
     let is_too_large = matches!(refused.reason, Reason::Node { code: RefusalCode::TooLarge, .. });
     let is_denied = failure.is_permission_denied() && !failure.is_by_unknown_user();
-    // Without memory, deletions still work.
+    // A node with full memory still accepts the deletions in the batch.
     is_too_large || is_denied || failure.is_by_full_memory()
 }
 
@@ -42,7 +46,7 @@ impl Gate {
     /// Sends a half of a direct batch next.
     pub(super) fn send_half(&mut self, half: Batch) {
         for id in half.clients() {
-            // The replies to its commands in the first half have freed it.
+            // A reply from the first half has marked the client as free, but it still has commands here.
             if let Some(client) = self.client(id) {
                 client.stage = Stage::Awaiting;
             }
@@ -52,9 +56,10 @@ impl Gate {
         }
     }
 
-    /// Sends the calls again that the leader has left. Those of the clients that it has `served` come last, so
-    /// that no pipeline holds up others. Clients that must read their replies first are taken out: otherwise
-    /// the values of a thousand keys could be sent to a client that reads none.
+    /// Sends the calls again that the leader hasn't executed. The calls of clients that it has `served`
+    /// already come last, so that one long pipeline doesn't hold up the others. The calls of a client with
+    /// too many unread replies are set aside: otherwise the gate might buffer the values of a thousand keys
+    /// for a client that reads none.
     ///
     /// Only a reply renews a client's deadline, so none waits for longer than the timeout.
     pub(super) fn send_rest(
@@ -71,20 +76,21 @@ impl Gate {
         batch.is_closed = true;
         let max_output = self.max_output();
         let timeout = self.timeout();
-        // With less time than this for a script, its outcome would be unknown.
-        let earliest_deadline = now.time + timeout / 8;
+        let earliest_deadline = now.time + timeout / MIN_TIME_DIVISOR;
         // The clients that have a call left, which their later replies must follow.
         let mut waiting = BTreeSet::new();
-        // Those whose call was refused for lack of time. None of their later ones may run.
+        // The clients whose call was refused for lack of time. None of their later ones may run.
         let mut late = BTreeSet::new();
         for (id, part) in rest {
             let Some(client) = self.client(id) else { continue };
+            // The client was unblocked while its attempt was under way, so the attempt isn't repeated.
             if let Some(reply) = client.take_last_reply() {
                 self.end_wait(id, &reply);
                 continue;
             }
             let deadline = deadline.max(client.answered + timeout);
             match (part, &mut client.stage) {
+                // No earlier call of the client is left, so its known reply can go out now.
                 (Part::Say(reply), _) if !waiting.contains(&id) => {
                     self.finish(id, &reply);
                     continue;
@@ -94,6 +100,7 @@ impl Gate {
                     self.replied(id, job, ErrorCode::Loading.reply(TOO_LATE), now);
                     continue;
                 }
+                // The client must read first. `send_unread` continues with these commands.
                 (part, Stage::Unread(_, parts)) => parts.push(part),
                 (part, stage) if client.output.len() >= max_output => {
                     *stage = Stage::Unread(kind, vec![part]);
@@ -121,7 +128,9 @@ impl Gate {
             let parts = std::mem::take(parts);
             let batch = self.new_batch(place, kind, now);
             batch.is_closed = true;
-            parts.into_iter().for_each(|part| batch.add(id, part));
+            for part in parts {
+                batch.add(id, part);
+            }
         }
     }
 }

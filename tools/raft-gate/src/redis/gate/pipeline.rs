@@ -16,10 +16,10 @@ use super::{Gate, not_ready};
 /// A pipeline that is shorter fits into one packet, so it arrives at once.
 const PACKET_BYTES: usize = 1024;
 
-/// A client that has sent nothing for the gate's timeout divided by this has sent its whole pipeline.
+/// After a silence of `timeout / SILENCE_DIVISOR`, a client is assumed to have sent its whole pipeline.
 const SILENCE_DIVISOR: u32 = 4;
 
-/// The same while the gate stops.
+/// Replaces [`SILENCE_DIVISOR`] while the gate shuts down.
 const CLOSING_SILENCE_DIVISOR: u32 = 10;
 
 /// What a client has sent since it last waited for all replies.
@@ -29,8 +29,9 @@ pub(super) struct Pipeline {
     commands: usize,
     /// Whether one of them may change keys.
     has_change: bool,
-    /// Whether this or an earlier pipeline had a change among other requests. The gate may answer the
-    /// first part of such a client's pipeline before the second one arrives.
+    /// Whether this or an earlier pipeline had a change among other requests. Such a client never gets an
+    /// error that it would retry: its pipeline may arrive in two parts, which look like two pipelines if
+    /// the gate answers the first part before the second one arrives.
     has_mixed_changes: bool,
     /// Whether a `WATCH` has failed, so that its transaction would run unprotected.
     pub(super) has_failed_watch: bool,
@@ -41,11 +42,12 @@ pub(super) struct Pipeline {
     refusal: Option<Refusal>,
 }
 
-/// The rest of a pipeline is refused.
+/// The error with which the rest of a pipeline is refused, and where that rest ends.
 #[derive(Debug)]
 struct Refusal {
     reply: Reply,
-    /// The position in the input from which on the client may have seen the error.
+    /// How many bytes had arrived when the error was written to the socket. The client has sent these
+    /// without knowing of the error. `None` while the end of the pipeline isn't known.
     until: Option<u64>,
 }
 
@@ -74,7 +76,7 @@ impl Pipeline {
         self.refusal.as_ref().map(|refusal| refusal.reply.clone())
     }
 
-    /// The reply as this client may get it.
+    /// Replaces the code of an error that the client would retry, if a retry could repeat a change.
     pub(super) fn screen<'a>(&self, reply: &'a Reply) -> Cow<'a, Reply> {
         if self.has_mixed_changes { without_retry(reply) } else { Cow::Borrowed(reply) }
     }
@@ -101,7 +103,8 @@ impl Client {
     pub(super) fn end_refusal(&mut self) {
         let Some(refusal) = &mut self.pipeline.refusal else { return };
         let position = self.input.position();
-        if refusal.until == Some(position) && !self.input.is_in_request() && self.queue.is_none() {
+        let is_at_end = refusal.until == Some(position);
+        if is_at_end && !self.input.is_in_request() && self.queue.is_none() {
             self.pipeline.refusal = None;
         } else if refusal.until.is_some_and(|until| until <= position) {
             // A request or transaction was half sent, so the pipeline goes on.
@@ -121,8 +124,8 @@ impl Client {
         }
         // The next request begins a new pipeline.
         if is_idle && self.queue.is_none() {
-            let has_mixed_changes =
-                pipeline.has_mixed_changes || pipeline.has_change && pipeline.commands > 1;
+            let was_mixed = pipeline.has_change && pipeline.commands > 1;
+            let has_mixed_changes = pipeline.has_mixed_changes || was_mixed;
             let packet_arrived = pipeline.packet_arrived;
             *pipeline = Pipeline { has_mixed_changes, packet_arrived, ..Pipeline::default() };
         }
@@ -135,15 +138,19 @@ impl Gate {
         self.note_refusal(place, reply);
         let code = reply.error_code();
         if code == Some(ErrorCode::Loading) {
-            let is_safe = self.has_whole_pipeline(place);
-            let screen = |reply| if is_safe { Cow::Borrowed(reply) } else { without_retry(reply) };
-            let rest = not_ready();
+            // The client may retry only if the gate can refuse all the rest of its pipeline. A part that
+            // is still on its way would look like a new pipeline, take effect, and then be repeated.
+            let may_retry = self.has_whole_pipeline(place);
+            let screen =
+                |reply| if may_retry { Cow::Borrowed(reply) } else { without_retry(reply) };
+            let error_for_rest = not_ready();
             let client = &mut self.clients[place];
-            client.refuse_rest(screen(&rest).into_owned());
+            client.refuse_rest(screen(&error_for_rest).into_owned());
             return client.reply(&screen(reply));
         }
         let client = &mut self.clients[place];
-        // Another node may know the token already, and carry out the next command.
+        // The client will retry the whole pipeline. Its next command might reach a node that knows the
+        // token already, and would then take effect twice.
         if code == Some(ErrorCode::NoAuth) {
             client.refuse_rest(reply.clone());
         }
@@ -168,6 +175,7 @@ impl Gate {
             client.pipeline.commands <= 1 && client.held.is_none() && client.input.is_empty();
         let is_silent =
             self.now.time.since(client.pipeline.arrived) >= self.settings.timeout / SILENCE_DIVISOR;
-        is_single || is_silent && !self.is_ahead(place)
+        // Silence proves nothing if the gate itself has stopped reading from the client.
+        is_single || (is_silent && !self.is_input_full(place))
     }
 }

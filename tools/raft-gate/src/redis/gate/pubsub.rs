@@ -1,5 +1,6 @@
-//! Subscribers. A change of subscriptions takes effect when the leader's answer arrives, which has its
-//! place among the messages. So a client gets exactly those between its two confirmations.
+//! Subscribers. A change of subscriptions takes effect when the leader confirms it. The leader sends
+//! confirmations and messages in order, so a client gets exactly the messages that were published between
+//! the confirmations of its `SUBSCRIBE` and its `UNSUBSCRIBE`.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +17,9 @@ use super::users::UserId;
 const COMMANDS: [[&str; 2]; TopicKind::ALL.len()] =
     [["subscribe", "unsubscribe"], ["psubscribe", "punsubscribe"], ["ssubscribe", "sunsubscribe"]];
 
+/// The number of a request that changes nothing, and so needs no confirmation. Real numbers begin with 1.
+const NO_CONFIRMATION: u64 = 0;
+
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
     /// What it subscribes to, by kind.
@@ -23,7 +27,7 @@ pub(super) struct Subscriber {
     /// About how much memory that takes.
     bytes: usize,
     request: Option<Box<Request>>,
-    /// Messages that follow the replies to the commands under way.
+    /// Encoded messages that are held back until the client's commands under way are answered.
     held: BytesMut,
 }
 
@@ -39,7 +43,8 @@ struct Request {
 /// The kind of topic of a command that changes subscriptions, and whether it adds some.
 pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
     let kind = TopicKind::ALL.into_iter().find(|kind| COMMANDS[*kind as usize].contains(&name))?;
-    Some((kind, COMMANDS[kind as usize][0] == name))
+    let [subscribe, _] = COMMANDS[kind as usize];
+    Some((kind, name == subscribe))
 }
 
 impl Subscriber {
@@ -65,26 +70,34 @@ impl Subscriber {
 
     fn set(&mut self, topic: &Topic, subscribes: bool) {
         let names = &mut self.names[topic.kind as usize];
-        if subscribes && names.insert(topic.name.clone()) {
-            self.bytes += topic.weight();
-        } else if !subscribes && names.remove(&topic.name) {
-            self.bytes -= topic.weight();
+        if subscribes {
+            let is_new = names.insert(topic.name.clone());
+            if is_new {
+                self.bytes += topic.weight();
+            }
+        } else {
+            let was_there = names.remove(&topic.name);
+            if was_there {
+                self.bytes -= topic.weight();
+            }
         }
     }
 
+    /// The reply for one topic of a request: the command, the topic's `name`, and the number of subscriptions.
     fn confirmation(&self, request: &Request, name: Reply) -> Reply {
         let count = match request.kind {
             TopicKind::Shard => self.count(TopicKind::Shard),
             _ => self.count(TopicKind::Channel) + self.count(TopicKind::Pattern),
         };
-        let command = COMMANDS[request.kind as usize][usize::from(!request.subscribes)];
+        let [subscribe, unsubscribe] = COMMANDS[request.kind as usize];
+        let command = if request.subscribes { subscribe } else { unsubscribe };
         Reply::Push(vec![Reply::bulk(command), name, Reply::count(count)])
     }
 }
 
 impl Client {
-    /// The reply to a command that a subscriber can't use as others do. In version 2 of the protocol it
-    /// couldn't tell replies from messages.
+    /// The special reply that a subscriber gets to this command, or `None` if the command runs as usual.
+    /// In RESP2 a subscriber couldn't tell replies from messages, so Redis allows it only a few commands.
     pub(super) fn reply_as_subscriber(&self, name: &str, words: &[Bytes]) -> Option<Reply> {
         match (name, words) {
             _ if !self.subscriber.is_subscribed() || self.version != Version::Two => None,
@@ -102,7 +115,8 @@ impl Client {
         }
     }
 
-    /// Whether messages wait for its commands. One that it publishes itself follows the reply to that.
+    /// Whether messages are held back until the client's commands are answered. As in Redis, a client that
+    /// publishes to its own channel must get the reply to `PUBLISH` before the message.
     const fn holds_messages(&self) -> bool {
         !self.is_free() && self.blocked.is_none() && self.subscriber.request.is_none()
     }
@@ -124,7 +138,8 @@ impl Client {
 
     /// Disconnects a subscriber that can't get all its messages, so that it notices.
     pub(super) fn expel(&mut self, reason: &str) {
-        if !std::mem::replace(&mut self.is_killed, true) {
+        if !self.is_killed {
+            self.is_killed = true;
             log::warn!(client = self.address.as_str(), reason; "client_expelled");
         }
     }
@@ -141,17 +156,24 @@ impl Gate {
         let Client { id, user, subscriber, stage, .. } = &mut self.clients[place];
         let topics = names.iter().map(|name| Topic::new(kind, Bytes::copy_from_slice(name)));
         let topics = match names {
+            // `UNSUBSCRIBE` without names means all topics of its kind.
             [] => subscriber.topics(kind).collect(),
             _ => topics.collect::<Result<Vec<_>, _>>().map_err(Mistake::Other)?,
         };
-        let (id, registry, mut is_changed) = (*id, &mut self.users[*user].registry, false);
+        let id = *id;
+        let registry = &mut self.users[*user].registry;
+        let mut is_changed = false;
         for topic in topics.iter().filter(|topic| subscriber.has(topic) != subscribes) {
-            registry.edit(topic, |it| {
-                _ = if subscribes { &mut it.joining } else { &mut it.leaving }.insert(id)
+            registry.edit(topic, |members| {
+                if subscribes {
+                    members.joining.insert(id);
+                } else {
+                    members.leaving.insert(id);
+                }
             });
             is_changed = true;
         }
-        let number = if is_changed { registry.confirm(id) } else { 0 };
+        let number = if is_changed { registry.confirm(id) } else { NO_CONFIRMATION };
         subscriber.request = Some(Box::new(Request { number, kind, subscribes, topics }));
         *stage = Stage::Awaiting;
         match is_changed {
@@ -174,8 +196,9 @@ impl Gate {
                 }
             });
             client.subscriber.set(topic, request.subscribes);
-            client
-                .reply(&client.subscriber.confirmation(&request, Reply::Bulk(topic.name.clone())));
+            let name = Reply::Bulk(topic.name.clone());
+            let confirmation = client.subscriber.confirmation(&request, name);
+            client.reply(&confirmation);
         }
         if request.topics.is_empty() {
             client.reply(&client.subscriber.confirmation(&request, Reply::Null));
@@ -184,17 +207,20 @@ impl Gate {
         self.wake(id);
     }
 
-    /// No leader confirms a client's change. It can unsubscribe all the same.
+    /// Ends a change of subscriptions that no leader has confirmed. Subscribing fails with `error`.
+    /// Unsubscribing succeeds all the same, since the gate only has to stop passing messages on.
     pub(super) fn give_up_subscribing(&mut self, id: ClientId, error: &Reply) {
-        if self.clients[id.place].subscriber.request.as_ref().is_some_and(|it| !it.subscribes) {
+        let pending = self.clients[id.place].subscriber.request.as_ref();
+        if pending.is_some_and(|request| !request.subscribes) {
             return self.confirm(id);
         }
         let Some(request) = self.take_request(id.place) else { return };
         let registry = &mut self.users[self.clients[id.place].user].registry;
-        request
-            .topics
-            .iter()
-            .for_each(|topic| registry.edit(topic, |it| _ = it.joining.remove(&id)));
+        for topic in &request.topics {
+            registry.edit(topic, |members| {
+                members.joining.remove(&id);
+            });
+        }
         self.finish(id, error);
     }
 
@@ -212,11 +238,10 @@ impl Gate {
         let asked = self.take_request(place).into_iter().flat_map(|request| request.topics);
         let client = &mut self.clients[place];
         let subscriber = std::mem::take(&mut client.subscriber);
-        for topic in
-            asked.chain(TopicKind::ALL.into_iter().flat_map(|kind| subscriber.topics(kind)))
-        {
-            self.users[client.user].registry.edit(&topic, |it| {
-                for set in [&mut it.listening, &mut it.joining, &mut it.leaving] {
+        let subscribed = TopicKind::ALL.into_iter().flat_map(|kind| subscriber.topics(kind));
+        for topic in asked.chain(subscribed) {
+            self.users[client.user].registry.edit(&topic, |members| {
+                for set in [&mut members.listening, &mut members.joining, &mut members.leaving] {
                     set.remove(&id);
                 }
             });
@@ -226,16 +251,18 @@ impl Gate {
 
     /// Gives a message to its subscribers among the clients of this user.
     pub(super) fn pass_on(&mut self, user: UserId, channel: &Bytes, message: &Bytes) {
-        let ((kind, name), max_output) = (Topic::of_entry(channel), self.max_output());
+        let (kind, name) = Topic::of_entry(channel);
+        let max_output = self.max_output();
         for (pattern, receivers) in self.users[user].registry.receivers(kind, name) {
             let mut parts = match pattern {
                 Some(pattern) => vec![Reply::bulk("pmessage"), Reply::Bulk(pattern.clone())],
-                None => {
-                    vec![Reply::bulk(if kind == TopicKind::Shard { "smessage" } else { "message" })]
-                }
+                None if kind == TopicKind::Shard => vec![Reply::bulk("smessage")],
+                None => vec![Reply::bulk("message")],
             };
             parts.extend([channel.slice_ref(name), message.clone()].map(Reply::Bulk));
-            let (push, mut encoded) = (Reply::Push(parts), [None, None]);
+            let push = Reply::Push(parts);
+            // The message is encoded at most once for RESP2, and once for RESP3.
+            let mut encoded = [None, None];
             for id in receivers {
                 let client = &mut self.clients[id.place];
                 let unread = client.output.len() + client.subscriber.held.len();
@@ -244,6 +271,7 @@ impl Gate {
                 } else if self.held_bytes > self.settings.max_held_bytes {
                     client.expel("all clients together take too much memory for its message");
                 }
+                // A client with unread output was woken already, or waits for its socket.
                 if unread == 0 || client.is_killed {
                     self.woken.push(*id);
                 }
@@ -257,7 +285,8 @@ impl Gate {
                         bytes
                     });
                 client.add_message(bytes);
-                // At once, since one message can go to thousands of clients.
+                // The memory is counted now, not at the next weighing: one message can go to thousands of
+                // clients, and exceed the budget within this loop.
                 client.held_bytes += bytes.len();
                 self.held_bytes += bytes.len();
             }

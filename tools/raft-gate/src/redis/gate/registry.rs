@@ -1,4 +1,7 @@
 //! What the leader must know of one user's waiting and subscribed clients, and how much of it was sent.
+//!
+//! The gate sends this over a *link*, a connection to the leader. A new leader knows nothing of it, so each
+//! new link first restores the whole registry. A *topic* is a channel, a pattern or a shard channel.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,14 +13,18 @@ use raft_node::wire::Consistency;
 
 use super::ClientId;
 
+/// Opens a link without a replay of earlier messages. The leader takes any future entry to mean "now".
+const FROM_NOW: Index = Index(u64::MAX);
+
 #[derive(Debug, Default)]
 pub(super) struct Registry {
-    /// The clients of each name, by kind.
+    /// For each kind of topic, the subscribers by the topic's name.
     topics: [BTreeMap<Bytes, Members>; TopicKind::ALL.len()],
-    /// The clients that wait for a wake.
+    /// The blocked clients that the leader is to wake.
     waiters: BTreeMap<Ticket, (ClientId, Waiter)>,
-    /// The clients whose changes of subscriptions the leader is to confirm, by rising numbers.
+    /// The clients that wait for the leader to confirm a change of subscriptions, by the change's number.
     unconfirmed: BTreeMap<u64, ClientId>,
+    /// The number of the latest change of subscriptions. Numbers begin with 1.
     last_number: u64,
     /// All messages up to this entry were received.
     pub(super) through: Index,
@@ -27,25 +34,29 @@ pub(super) struct Registry {
     progress: Option<Progress>,
 }
 
+/// The subscribers of one topic.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    /// Those that get its messages.
+    /// The clients that get the topic's messages.
     pub(super) listening: BTreeSet<ClientId>,
-    /// Those that will, once the leader has confirmed it.
+    /// The clients that have subscribed, and wait for the leader's confirmation.
     pub(super) joining: BTreeSet<ClientId>,
-    /// Those that listen only until then.
+    /// The clients that have unsubscribed. They stay in `listening` until the leader's confirmation.
     pub(super) leaving: BTreeSet<ClientId>,
 }
 
+/// How far the leader of the open link has been informed.
 #[derive(Debug)]
 struct Progress {
     unsent: VecDeque<Item>,
+    /// Whether the link is still sending what the previous leader knew.
     is_restoring: bool,
-    /// The number up to which the update in flight confirms.
+    /// The answer to the update in flight confirms the changes of subscriptions up to this number.
     confirms: u64,
 }
 
-/// Something to tell the leader. It gets what is true when the item is sent.
+/// Something to tell the leader. An item only names a topic or waiter, whose state is looked up when the
+/// item is sent.
 #[derive(Debug)]
 enum Item {
     Topic(Topic),
@@ -96,12 +107,12 @@ impl Registry {
     ) -> impl Iterator<Item = (Option<&Bytes>, &BTreeSet<ClientId>)> {
         let patterns = (kind == TopicKind::Channel).then(|| self.topics(TopicKind::Pattern));
         // Only patterns that the leader has accepted: it bounds the work of matching them.
-        let heard = patterns.into_iter().flatten().filter(|(_, it)| !it.listening.is_empty());
-        let matching = heard.filter(move |(it, _)| glob::matches(it, channel));
-        let named = self.topics(kind).get(channel).map(|members| (None, &members.listening));
-        named
-            .into_iter()
-            .chain(matching.map(|(pattern, members)| (Some(pattern), &members.listening)))
+        let accepted =
+            patterns.into_iter().flatten().filter(|(_, members)| !members.listening.is_empty());
+        let matching = accepted.filter(move |(pattern, _)| glob::matches(pattern, channel));
+        let by_pattern = matching.map(|(pattern, members)| (Some(pattern), &members.listening));
+        let by_name = self.topics(kind).get(channel).map(|members| (None, &members.listening));
+        by_name.into_iter().chain(by_pattern)
     }
 
     /// Asks for the confirmation of all changes so far, and returns its number.
@@ -114,10 +125,11 @@ impl Registry {
 
     /// The first and the last number that aren't confirmed yet.
     pub(super) fn unconfirmed(&self) -> Option<(u64, u64)> {
-        Some((*self.unconfirmed.first_key_value()?.0, self.last_number))
+        let (first, _) = self.unconfirmed.first_key_value()?;
+        Some((*first, self.last_number))
     }
 
-    /// Nobody waits for this confirmation any more.
+    /// Stops waiting for the confirmation with this number.
     pub(super) fn cancel(&mut self, number: u64) {
         self.unconfirmed.remove(&number);
     }
@@ -125,7 +137,8 @@ impl Registry {
     /// The next client whose changes the last answer has confirmed.
     pub(super) fn next_confirmed(&mut self) -> Option<ClientId> {
         let confirms = self.progress.as_ref()?.confirms;
-        Some(self.unconfirmed.first_entry().filter(|first| *first.key() <= confirms)?.remove())
+        let oldest = self.unconfirmed.first_entry()?;
+        if *oldest.key() <= confirms { Some(oldest.remove()) } else { None }
     }
 
     pub(super) fn wait(&mut self, client: ClientId, waiter: Waiter) {
@@ -133,7 +146,8 @@ impl Registry {
         self.waiters.insert(waiter.ticket, (client, waiter));
     }
 
-    /// Takes a waiter that the leader no longer has. Its claim lasts until it waits again or is forgotten.
+    /// Removes a waiter that the leader has woken or refused, without telling the leader. It reserves an
+    /// element for a woken client until the gate reports that the client waits again or is forgotten.
     pub(super) fn take_waiter(&mut self, ticket: Ticket) -> Option<ClientId> {
         self.waiters.remove(&ticket).map(|(client, _)| client)
     }
@@ -147,14 +161,14 @@ impl Registry {
         self.waiters.values().map(|(client, _)| *client)
     }
 
-    /// The request that opens a link.
+    /// The request that opens a link. Subscribers need the messages since the previous link was lost.
     pub(super) fn opening(&self) -> Update {
         let mut members = self.topics.iter().flat_map(BTreeMap::values);
         let needs_replay = members.any(|members| !members.listening.is_empty());
-        Update::Open(if needs_replay { self.through } else { Index(u64::MAX) })
+        Update::Open(if needs_replay { self.through } else { FROM_NOW })
     }
 
-    /// A leader that knows nothing has accepted the link.
+    /// A leader has accepted the link. Queues all waiters and topics, since it knows none of them.
     pub(super) fn opened(&mut self) {
         let topics = self.all_topics().map(Item::Topic);
         let all = self.waiters.keys().copied().map(Item::Waiter).chain(topics);
@@ -166,11 +180,13 @@ impl Registry {
         self.progress = None;
     }
 
-    /// The next request for the open link. A confirmation counts only if the node still leads.
+    /// The next request for the open link, with as many unsent items as fit.
     pub(super) fn next_update(&mut self) -> Option<(Update, Consistency)> {
         let mut progress = self.progress.take_if(|progress| !progress.unsent.is_empty())?;
-        let (is_restoring, mut consistency) = (progress.is_restoring, Consistency::Stale);
-        let (mut changes, mut weight) = (Vec::new(), 0);
+        let is_restoring = progress.is_restoring;
+        let mut consistency = Consistency::Stale;
+        let mut changes = Vec::new();
+        let mut weight = 0;
         while let Some(item) = progress.unsent.pop_front() {
             let change = match &item {
                 Item::Topic(topic) => {
@@ -182,7 +198,9 @@ impl Registry {
                     None => Change::Forget(*ticket),
                 },
                 Item::Confirm(number) => {
-                    (progress.confirms, consistency) = (*number, Consistency::Lease);
+                    progress.confirms = *number;
+                    // A deposed leader must not confirm: it would miss the messages of its successor.
+                    consistency = Consistency::Lease;
                     continue;
                 }
                 Item::Restored => {
@@ -198,12 +216,11 @@ impl Registry {
             changes.push(change);
         }
         self.progress = Some(progress);
-        Some((
-            if is_restoring { Update::Restore(changes) } else { Update::Change(changes) },
-            consistency,
-        ))
+        let update = if is_restoring { Update::Restore(changes) } else { Update::Change(changes) };
+        Some((update, consistency))
     }
 
+    /// Queues an item for the open link. Without one there is no need: the next link restores everything.
     fn queue(&mut self, item: Item) {
         if let Some(progress) = &mut self.progress {
             progress.unsent.push_back(item);
@@ -212,7 +229,7 @@ impl Registry {
 }
 
 impl Members {
-    /// How many the leader is to count.
+    /// How many subscribers the topic has once all changes are confirmed.
     fn count(&self) -> u32 {
         (self.listening.len() + self.joining.len() - self.leaving.len()) as u32
     }

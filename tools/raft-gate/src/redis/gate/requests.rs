@@ -1,4 +1,4 @@
-//! Begins what a client asks for.
+//! Begins a client's request: checks it, and then answers it, queues it after `MULTI`, or adds it to a batch.
 
 use bytes::Bytes;
 use raft_node::redis::table::Entry;
@@ -14,7 +14,7 @@ use crate::redis::resp::{MAX_REQUEST_BYTES, MAX_WORDS, Request};
 /// The error is a request that must wait until the commands before it are done.
 type Begun = Result<(), Request>;
 
-/// What a command with words of its own returns.
+/// The result of a command's handler. The error is a mistake in the command, which the client is told.
 pub(super) type Handled = Result<Outcome, Mistake>;
 
 /// How a request goes on.
@@ -41,7 +41,8 @@ impl Gate {
             Request::TooLarge => {
                 self.give_up_transaction(place);
                 let has_dropped = self.clients[place].dropped.is_some();
-                Ok(if has_dropped { Reply::error(UNREAD) } else { too_large() }.into())
+                let error = if has_dropped { Reply::error(UNREAD) } else { too_large() };
+                Ok(error.into())
             }
             Request::Malformed(error) => {
                 Ok(Reply::error(format_args!("Protocol error: {error}")).into())
@@ -57,7 +58,8 @@ impl Gate {
             }
         };
         let client = &mut self.clients[place];
-        // The client may send `EXEC` without looking at the reply to `WATCH`.
+        // The client may send `EXEC` without looking at the reply to `WATCH`. So a failed `WATCH` is
+        // remembered, and aborts that transaction.
         if matches!(reply, Reply::Error(_)) {
             let is_watch = matches!(&request, Request::Words(words) if is_watch(words));
             client.pipeline.has_failed_watch |= is_watch && client.queue.is_none();
@@ -75,7 +77,8 @@ impl Gate {
         Ok(())
     }
 
-    /// Replies together with the client's earlier commands.
+    /// Puts a known reply into the batch with the client's earlier commands, so that it follows theirs.
+    /// Gives the request back if that batch was sent, or if the request will end the connection.
     fn reply_later(&mut self, place: usize, request: Request, reply: Reply) -> Begun {
         let id = self.clients[place].id;
         match self.open_batch(place) {
@@ -93,7 +96,7 @@ impl Gate {
         Ok(())
     }
 
-    /// A transaction that is being gathered won't be carried out, since one of its commands was refused.
+    /// If the client is inside `MULTI`, makes its `EXEC` fail, because one of the commands was refused.
     pub(super) fn give_up_transaction(&mut self, place: usize) {
         if let Some(queue) = &mut self.clients[place].queue {
             queue.is_broken = true;
@@ -122,7 +125,7 @@ impl Gate {
         }
         // `RAFT.ONCE session number EXEC` ends a transaction, too.
         let is_exec = entry.name == "exec"
-            || entry.name == "raft.once" && words[3].eq_ignore_ascii_case(b"exec");
+            || (entry.name == "raft.once" && words[3].eq_ignore_ascii_case(b"exec"));
         if client.queue.is_some() && !is_exec && !is_immediate(entry.name) {
             return self.queue(place, entry, words);
         }
@@ -138,6 +141,7 @@ impl Gate {
             }
             return Ok(refusal.into());
         }
+        // After a failed `WATCH`, the transaction would run unprotected, so it is aborted.
         let ends_watches = is_exec || matches!(entry.name, "discard" | "unwatch" | "reset");
         if ends_watches && client.pipeline.has_failed_watch {
             client.pipeline.has_failed_watch = false;
@@ -145,7 +149,8 @@ impl Gate {
         }
         let outcome = self.dispatch(place, entry, words, now);
         if matches!(outcome, Ok(Outcome::Begun)) {
-            self.clients[place].pipeline.begin(entry.writes() || is_exec);
+            let may_change = entry.writes() || is_exec;
+            self.clients[place].pipeline.begin(may_change);
         }
         outcome
     }
@@ -196,10 +201,11 @@ impl Gate {
     }
 }
 
-/// Whether only the cluster can carry out a command. Nodes have some of the others for transactions and scripts.
+/// Whether only the cluster can carry out a command.
 fn needs_cluster(entry: &Entry, words: &[Bytes]) -> bool {
+    // Nodes execute these inside transactions and scripts. Elsewhere the gate answers them itself.
     let is_local = matches!(entry.name, "ping" | "echo" | "select" | "time" | "unwatch");
-    is_call(entry, words) && !is_local || matches!(entry.name, "watch" | "raft.once")
+    (is_call(entry, words) && !is_local) || matches!(entry.name, "watch" | "raft.once")
 }
 
 /// The reply to a client that must log in before it uses this command.

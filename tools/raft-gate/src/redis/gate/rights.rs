@@ -1,4 +1,8 @@
-//! The commands of the gate itself that only an admin may use in full, and the events about refusals.
+//! Permissions for the commands that the gate answers itself, and audit events for denied requests.
+//!
+//! `SCRIPT FLUSH` needs an admin. `CLIENT KILL`, `LIST` and `UNBLOCK` reach all connections for an admin,
+//! and for other users only their own. Only the nodes know a user's roles, which may change at any time.
+//! So before each of these commands the gate asks them, with the internal command `RAFT.ADMIN`.
 
 use bytes::Bytes;
 use raft_node::model::IncidentKind;
@@ -16,20 +20,24 @@ use crate::redis::command::find;
 /// The reply to `SCRIPT FLUSH` of a user who isn't an admin, in the words of Redis.
 const NO_FLUSH: &str = "NOPERM this user has no permissions to run the 'script|flush' command";
 
+/// The reason in the audit event for a client that should have logged in.
 const NO_LOGIN: &str = "a Redis client hasn't logged in";
 
-/// Whether a command does more for an admin.
+/// The reply to `RAFT.ADMIN` if the user is an admin.
+const USER_IS_ADMIN: Reply = Reply::Integer(1);
+
+/// Whether the result of a command depends on whether the user is an admin.
 pub(super) fn depends_on_admin(name: &str, words: &[Bytes]) -> bool {
     let subcommands: &[&str] = match name {
         "client" => &["kill", "list", "unblock"],
         "script" => &["flush"],
         _ => return false,
     };
-    subcommands.iter().any(|it| words[1].eq_ignore_ascii_case(it.as_bytes()))
+    subcommands.iter().any(|subcommand| words[1].eq_ignore_ascii_case(subcommand.as_bytes()))
 }
 
 impl Gate {
-    /// Begins such a command. Only the nodes know the user's roles, which may change at any time.
+    /// Asks the nodes whether the client's user is an admin. The command in `words` waits for the reply.
     pub(super) fn ask_about_admin(&mut self, place: usize, words: &[Bytes], now: Now) -> Outcome {
         let client = &self.clients[place];
         if !client.is_free() {
@@ -39,21 +47,28 @@ impl Gate {
         self.submit(place, Kind::Info, job, now)
     }
 
-    /// Carries it out or queues it, given the reply to `RAFT.ADMIN`. If the nodes don't answer, the client
-    /// still sees and ends the connections of its own user.
-    pub(super) fn continue_as(
+    /// Resumes the command in `words` after the reply to `RAFT.ADMIN`: runs it, or queues it if the client
+    /// is inside `MULTI`. Returns the reply for the client.
+    ///
+    /// If `admin_reply` is an error, the user counts as no admin. So while the cluster is down, a client
+    /// can still list and kill the connections of its own user.
+    pub(super) fn resume_after_admin_check(
         &mut self,
         place: usize,
         words: &[Bytes],
-        is_admin: Reply,
+        admin_reply: Reply,
         now: Now,
     ) -> Reply {
         let entry = find(&words[0]).expect("it was found before");
         let client = &mut self.clients[place];
-        client.is_admin = is_admin == Reply::Integer(1);
-        let outcome = if entry.name == "script" && !client.is_admin {
-            let is_error = matches!(is_admin, Reply::Error(_));
-            Ok(if is_error { is_admin } else { Reply::Error(NO_FLUSH.into()) }.into())
+        client.is_admin = admin_reply == USER_IS_ADMIN;
+        // Of the subcommands of `SCRIPT`, only `FLUSH` gets here.
+        let is_denied_flush = entry.name == "script" && !client.is_admin;
+        let outcome = if is_denied_flush {
+            // If the check itself has failed, its error tells the client more than a denial would.
+            let has_check_failed = matches!(admin_reply, Reply::Error(_));
+            let error = if has_check_failed { admin_reply } else { Reply::Error(NO_FLUSH.into()) };
+            Ok(Outcome::Reply(error))
         } else if client.queue.is_some() {
             self.queue(place, entry, words)
         } else {
@@ -71,19 +86,19 @@ impl Gate {
         reply
     }
 
-    /// Whether the client at `place` may see and end another connection.
+    /// Whether the client at `place` may list, kill or unblock the `other` connection.
     pub(super) fn may_manage(&self, place: usize, other: &Client) -> bool {
         let own = &self.clients[place];
         own.is_admin || self.login_of(own) == self.login_of(other)
     }
 
-    /// The user as which a client has logged in.
+    /// The name of the user as which a client has logged in. `None` if it acts as the gate's own user.
     fn login_of(&self, client: &Client) -> Option<&str> {
         (client.user != UserId::GATE).then(|| self.users[client.user].name.as_str())
     }
 
-    /// Notes it if the client gets this reply for lack of a permission. A script may have written the reply,
-    /// so its text stays out of the event.
+    /// Records an audit event if this reply denies the client a permission. A script may have written the
+    /// reply, so the event has a fixed reason and never quotes the reply.
     pub(super) fn note_refusal(&self, place: usize, reply: &Reply) {
         let Reply::Error(text) = reply else { return };
         let client = &self.clients[place];
@@ -92,15 +107,15 @@ impl Gate {
             NOT_PERMITTED => DENIAL_REASON,
             NO_FLUSH => "SCRIPT FLUSH needs `admin`",
             NOT_OWN_SESSION => "the session belongs to another user",
-            // Such a client runs no scripts.
+            // A client that must still log in can't run scripts, so this error is the gate's own.
             _ if client.needs_login && reply.error_code() == Some(ErrorCode::NoAuth) => NO_LOGIN,
             _ => return,
         };
         audit::refused(IncidentKind::Request, user.unwrap_or_default(), &client.address, reason);
     }
 
-    /// Notes it if the nodes don't know the client's user. `error` must be the gate's own reply to a
-    /// failure, since a script can return the same.
+    /// Records an audit event if `error` says that the nodes don't know the client's user. Pass only errors
+    /// that the gate has made from a failure: a script could forge a `NOAUTH` reply.
     pub(super) fn note_unknown_user(&mut self, id: ClientId, error: &Reply) {
         if error.error_code() != Some(ErrorCode::NoAuth) || self.client(id).is_none() {
             return;

@@ -17,7 +17,7 @@ use crate::redis::command::mode;
 /// The most bytes of the words and scripts between `MULTI` and `EXEC`. A single command may have as many.
 const MAX_TEXT_BYTES: usize = 16 << 20;
 
-/// The most memory that they take. A short command takes about ten times its length.
+/// The most memory that the queued commands take. A short command takes about ten times its length.
 const MAX_QUEUE_BYTES: usize = 64 << 20;
 
 /// The most memory that watched keys take.
@@ -29,12 +29,17 @@ const MAX_OWN: usize = 32;
 /// The commands after `MULTI`.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// Those that nodes execute.
+    /// The commands that nodes execute.
     commands: Vec<Vec<Bytes>>,
+    /// The commands that the gate carries out itself.
     own: Vec<Own>,
+    /// The scripts that the commands need, by digest.
     scripts: BTreeMap<Bytes, Script>,
+    /// Whether a command may write, so that the transaction needs an entry.
     writes: bool,
+    /// Whether a command is `SELECT`.
     selects: bool,
+    /// Whether a command names a script that the gate doesn't have.
     lacks_script: bool,
     /// The length of the words and scripts.
     text_bytes: usize,
@@ -47,15 +52,16 @@ pub(super) struct Queue {
 /// A command of a transaction that the gate carries out itself, after the nodes have executed the others.
 #[derive(Debug)]
 pub(super) struct Own {
-    /// The place of its reply.
+    /// Its position in the transaction, and so in the reply to `EXEC`.
     at: usize,
     name: &'static str,
     words: Vec<Bytes>,
 }
 
-/// The keys that must not change before `EXEC`, as they were.
+/// The keys that must not change before `EXEC`.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
+    /// For each key, the index of its last change and its expiry, as `WATCH` has found them.
     pub(super) keys: BTreeMap<Bytes, (Index, LogTime)>,
     /// About how much memory they take.
     pub(super) bytes: usize,
@@ -93,7 +99,8 @@ impl Gate {
 
     /// Adds a command to the transaction that is being gathered.
     pub(super) fn queue(&mut self, place: usize, entry: &Entry, words: &[Bytes]) -> Handled {
-        let (is_call, name) = (is_call(entry, words), entry.name);
+        let is_call = is_call(entry, words);
+        let name = entry.name;
         let is_own = matches!(
             name,
             "acl" | "client" | "command" | "config" | "info" | "raft.metrics" | "script"
@@ -101,15 +108,19 @@ impl Gate {
         if !is_call && !is_own {
             return Err(Mistake::Text(format!("{name} can't be used in a transaction")));
         }
-        // The request's own words would keep its whole memory.
+        // The words are copied, because the originals would keep the whole input buffer alive.
         let mut words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         let mut scripts = Vec::new();
-        let has_script = !is_call || self.prepare(entry, &mut words, &mut scripts)?;
+        let has_script =
+            if is_call { self.prepare(entry, &mut words, &mut scripts)? } else { true };
         let queue = self.clients[place].queue.as_mut().expect("MULTI was called");
         let mut text_bytes: usize = words.iter().map(Bytes::len).sum();
         for script in scripts {
             let bytes = script.text.len();
-            text_bytes += queue.scripts.insert(script.digest.clone(), script).map_or(bytes, |_| 0);
+            let is_new = queue.scripts.insert(script.digest.clone(), script).is_none();
+            if is_new {
+                text_bytes += bytes;
+            }
         }
         queue.text_bytes += text_bytes;
         queue.bytes += text_bytes + size_of::<Own>() + words.len() * size_of::<Bytes>();
@@ -139,12 +150,18 @@ impl Gate {
         if queue.is_some() {
             return Ok(Reply::error("WATCH inside MULTI is not allowed").into());
         }
-        let (mut keys, mut asked) = (BTreeSet::new(), vec![Bytes::from("raft.watch")]);
+        let mut seen = BTreeSet::new();
+        // The internal command that asks for the versions of the keys that aren't watched yet.
+        let mut asked = vec![Bytes::from("raft.watch")];
         let mut new = Vec::new();
         for word in words {
-            // A request's words would keep its whole memory.
+            // The word is copied, because the original would keep the whole input buffer alive.
             let key = database.key(&Bytes::copy_from_slice(word))?;
-            if !watched.keys.contains_key(&key) && keys.insert(word) {
+            if watched.keys.contains_key(&key) {
+                continue;
+            }
+            let is_first_mention = seen.insert(word);
+            if is_first_mention {
                 asked.push(word.clone());
                 new.push(key);
             }
@@ -155,8 +172,11 @@ impl Gate {
         if new.is_empty() {
             return Ok(Reply::OK.into());
         }
-        // Never in an entry: a later call of the same entry could change a key and leave its index.
-        Ok(self.submit(place, Kind::Read, Job::new(*database, asked, After::Watch(new)), now))
+        // `WATCH` is always a read, never part of an entry. If one call of an entry wrote the key before
+        // `WATCH` and another one after it, both writes would have the same index, and `EXEC` would miss
+        // the second one.
+        let job = Job::new(*database, asked, After::Watch(new));
+        Ok(self.submit(place, Kind::Read, job, now))
     }
 
     pub(super) fn exec(&mut self, place: usize, now: Now) -> Handled {
@@ -164,13 +184,16 @@ impl Gate {
         let queue = client.queue.as_ref().ok_or(Mistake::Other("EXEC without MULTI"))?;
         let bytes = queue.bytes + client.watched.bytes;
         let kind = self.kind_for(place, if queue.writes { Kind::Executed } else { Kind::Read });
-        // It can't be put back once it is taken, so it must be sure of its room.
-        if !self.clients[place].is_free()
-            && self.join(place, kind, |batch| batch.has_room(0, bytes), now).is_none()
-        {
-            return Ok(Outcome::Wait);
+        // `take_transaction` can't be undone. So if the client has earlier commands in a batch, first make
+        // sure that the transaction can join them.
+        if !self.clients[place].is_free() {
+            let batch = self.join(place, kind, |batch| batch.has_room_for_call(bytes), now);
+            if batch.is_none() {
+                return Ok(Outcome::Wait);
+            }
         }
         Ok(match self.take_transaction(place)? {
+            // An empty transaction without watched keys doesn't need the cluster.
             Ok(Job { call, after: After::Reply, .. })
                 if call.commands.is_empty() && call.watched.is_empty() =>
             {
@@ -199,7 +222,8 @@ impl Gate {
         let watched =
             watched.map(|(key, (mod_index, expires_at))| Watched { key, mod_index, expires_at });
         let Queue { commands, own, scripts, selects, .. } = queue;
-        let (database, watched) = (client.database, watched.collect());
+        let database = client.database;
+        let watched = watched.collect();
         Ok(Ok(Job {
             call: Call { database, is_transaction: true, is_newcomer: false, watched, commands },
             scripts: scripts.into_values().collect(),
@@ -207,7 +231,8 @@ impl Gate {
         }))
     }
 
-    /// Does what a transaction has for the gate, if the nodes have executed their part.
+    /// Does the gate's part of a transaction: applies each successful `SELECT` to the connection, runs the
+    /// gate's `own` commands, and inserts their replies into `reply`.
     pub(super) fn complete_exec(
         &mut self,
         place: usize,
@@ -216,6 +241,7 @@ impl Gate {
         reply: &mut Reply,
         now: Now,
     ) {
+        // Any other reply means that the transaction has failed or was aborted.
         let Reply::Array(replies) = reply else { return };
         for (words, reply) in call.commands.iter().zip(&*replies) {
             if words[0].eq_ignore_ascii_case(b"select")
@@ -234,10 +260,11 @@ impl Gate {
 }
 
 impl Client {
-    /// Takes what the nodes have said of these keys, and returns the reply to `WATCH`.
+    /// Remembers the versions of these keys, and returns the reply to `WATCH`. The nodes' `reply` has two
+    /// integers for each key: the index of its last change, and its expiry.
     pub(super) fn watch(&mut self, keys: Vec<Bytes>, reply: Reply) -> Reply {
         let Reply::Array(states) = reply else {
-            // The transaction must not run without it.
+            // The transaction must not run unprotected.
             self.pipeline.has_failed_watch = true;
             return reply;
         };

@@ -1,4 +1,8 @@
-//! How much each client may do and hold, so that there is enough for the others.
+//! Fairness and back-pressure: how many requests of a client begin in one turn of the event loop, and how
+//! much memory its buffers may take.
+//!
+//! Clients share a memory budget, `max_held_bytes`. When half of it is used, the limits of each client
+//! shrink. When it is exceeded, the event loop disconnects the client that takes the most.
 
 use std::io::{self, Read};
 
@@ -9,14 +13,14 @@ use crate::redis::resp::{Filled, Request};
 /// The most requests of a client that begin in one turn.
 const TURN_REQUESTS: usize = 1024;
 
-/// A client's turn ends when its replies have grown by so much.
+/// A client's turn ends when it has produced this many bytes of replies.
 const TURN_OUTPUT_BYTES: usize = 1 << 20;
 
-/// While a client hasn't read so many bytes of replies, its next requests wait.
+/// While a client has this many bytes of unread replies, its next requests wait.
 const MAX_OUTPUT_BYTES: usize = 32 << 20;
 
-/// The same while the clients take more than half of the memory that they may.
-const FEW_OUTPUT_BYTES: usize = 1 << 20;
+/// Replaces [`MAX_OUTPUT_BYTES`] while more than half of the memory budget is used.
+const REDUCED_OUTPUT_BYTES: usize = 1 << 20;
 
 /// The most bytes of a client's requests that wait to begin. Many clients send a whole pipeline before
 /// they read, and send it again if that takes too long.
@@ -32,29 +36,34 @@ impl Gate {
         now: Now,
     ) -> io::Result<Filled> {
         let client = &mut self.clients[place];
-        let before = client.input.buffered();
+        let buffered_before = client.input.buffered();
         let filled = client.input.fill(socket, scratch)?;
-        let bytes = client.input.buffered() - before;
-        if bytes > 0 {
-            client.pipeline.receive(bytes, now.time);
-            self.counters.input_bytes += bytes as u64;
+        let received_bytes = client.input.buffered() - buffered_before;
+        if received_bytes > 0 {
+            client.pipeline.receive(received_bytes, now.time);
+            self.counters.input_bytes += received_bytes as u64;
         }
+        // After `drop_requests` the buffer must not grow. So the oldest requests are discarded to make up
+        // for the new bytes, and counted, because each of them is owed an error.
         if let Some(dropped) = &mut client.dropped {
-            while client.input.buffered() > before && client.input.next().is_some() {
+            while client.input.buffered() > buffered_before && client.input.next().is_some() {
                 *dropped += 1;
             }
         }
         Ok(filled)
     }
 
-    /// Ends the deadlock with a client that sends more than is kept before it reads: its requests are
-    /// dropped, and each gets an error. If it were disconnected, it would repeat its changes.
+    /// Discards all further requests of a client, and answers each with an error.
+    ///
+    /// This ends a deadlock: the client sends a huge pipeline before it reads any reply, while the gate has
+    /// stopped reading until the client takes its replies. Disconnecting the client would be worse: it
+    /// would send the pipeline again, including the writes that have taken effect.
     pub(crate) fn drop_requests(&mut self, place: usize) {
         self.clients[place].dropped.get_or_insert(0);
     }
 
-    /// Begins what has arrived from a client, as far as that is possible now, and no more than is fair to
-    /// the others. [`Backlog`] says what is left.
+    /// Gives a client its turn: begins its buffered requests, up to the limits of one turn. Afterwards its
+    /// [`Backlog`] says why the turn has ended.
     pub(crate) fn serve(&mut self, place: usize, now: Now) {
         self.now = now;
         self.send_unread(place, now);
@@ -63,13 +72,14 @@ impl Gate {
         if client.is_free() {
             client.begun_bytes = 0;
         }
-        let enough = client.output.len() + TURN_OUTPUT_BYTES;
-        let backlog = self.begin_some(place, enough.min(self.max_output()), now);
+        let turn_output_limit = client.output.len() + TURN_OUTPUT_BYTES;
+        let output_limit = turn_output_limit.min(self.max_output());
+        let backlog = self.begin_requests(place, output_limit, now);
         self.clients[place].backlog = backlog;
     }
 
-    /// Begins requests, until so many bytes of replies wait to be sent.
-    fn begin_some(&mut self, place: usize, max_output: usize, now: Now) -> Backlog {
+    /// Begins requests until none is left, one must wait, or the unsent replies reach `max_output` bytes.
+    fn begin_requests(&mut self, place: usize, max_output: usize, now: Now) -> Backlog {
         for _ in 0..TURN_REQUESTS {
             if self.clients[place].output.len() >= max_output {
                 return Backlog::NextTurn;
@@ -86,6 +96,7 @@ impl Gate {
         Backlog::NextTurn
     }
 
+    /// Takes the client's next request: the one that had to wait, or else the next one in its input.
     fn next_request(&mut self, place: usize) -> Option<Request> {
         let client = &mut self.clients[place];
         if let Some(request) = client.held.take() {
@@ -94,37 +105,43 @@ impl Gate {
         client.end_refusal();
         let request = match &mut client.dropped {
             None => client.input.next()?,
-            Some(0) => client.input.next().map(|_| Request::TooLarge)?,
-            Some(dropped) => {
+            // The discarded requests came first, so they get their errors first.
+            Some(dropped) if *dropped > 0 => {
                 *dropped -= 1;
                 Request::TooLarge
             }
+            // The requests that are still in the buffer get the same error.
+            Some(_) => client.input.next().map(|_| Request::TooLarge)?,
         };
         client.pipeline.follow();
         self.counters.commands += 1;
         Some(request)
     }
 
-    /// Whether another request of this client can begin, or join those that were gathered.
+    /// Whether another request of this client can begin: it has none under way, or its earlier ones are
+    /// in an unsent batch that has room for more.
     fn can_begin(&mut self, place: usize) -> bool {
-        self.clients[place].is_free() || self.open_batch(place).is_some_and(|it| it.has_room(0, 0))
+        self.clients[place].is_free()
+            || self.open_batch(place).is_some_and(|batch| batch.accepts_more())
     }
 
-    /// Whether the clients take so much memory that each gets less.
-    const fn is_full(&self) -> bool {
+    /// Whether more than half of the memory budget is used.
+    const fn is_memory_scarce(&self) -> bool {
         self.held_bytes > self.settings.max_held_bytes / 2
     }
 
-    /// While a client hasn't read so many bytes of replies, its next requests wait.
+    /// How many bytes of unread replies a client may have now before its next requests wait.
     pub(super) const fn max_output(&self) -> usize {
-        if self.is_full() { FEW_OUTPUT_BYTES } else { MAX_OUTPUT_BYTES }
+        if self.is_memory_scarce() { REDUCED_OUTPUT_BYTES } else { MAX_OUTPUT_BYTES }
     }
 
     /// Whether more may be read from this client.
     pub(crate) fn wants_input(&self, place: usize) -> bool {
         let client = &self.clients[place];
-        let takes_all = client.backlog == Backlog::Empty || client.dropped.is_some();
-        !client.is_ending && (takes_all || !self.is_ahead(place))
+        // The limit doesn't apply if the buffer has only a part of a request, which can't begin without its
+        // rest, or if requests are discarded as they arrive.
+        let ignores_limit = client.backlog == Backlog::Empty || client.dropped.is_some();
+        !client.is_ending && (ignores_limit || !self.is_input_full(place))
     }
 
     /// Whether nothing more is read from this client, or done for it, until it reads its replies.
@@ -133,13 +150,21 @@ impl Gate {
         client.output.len() >= self.max_output() && !client.is_ending && !self.wants_input(place)
     }
 
-    /// Whether as many requests of this client wait as may.
-    pub(super) fn is_ahead(&self, place: usize) -> bool {
+    /// Whether the gate has buffered as much input of this client as it may.
+    pub(super) fn is_input_full(&self, place: usize) -> bool {
         let client = &self.clients[place];
-        // One that must read first may be unable to until it has sent everything.
-        let quarters = if client.output.len() >= self.max_output() { 3 } else { 2 };
-        let has_room = self.held_bytes <= self.settings.max_held_bytes / 4 * quarters;
-        client.input.buffered() >= if has_room { MAX_INPUT_BYTES } else { 1 }
+        let quarter_of_budget = self.settings.max_held_bytes / 4;
+        // A client with too many unread replies may not read them before it has sent its whole pipeline.
+        // To avoid that deadlock, the gate keeps reading from it for longer than from others.
+        let has_full_output = client.output.len() >= self.max_output();
+        let read_ahead_budget =
+            if has_full_output { 3 * quarter_of_budget } else { 2 * quarter_of_budget };
+        if self.held_bytes <= read_ahead_budget {
+            client.input.buffered() >= MAX_INPUT_BYTES
+        } else {
+            // Memory is scarce, so the gate reads more only when the buffer is empty.
+            client.input.buffered() > 0
+        }
     }
 
     /// Whether more of what this client has sent can begin in the next turn.
@@ -148,24 +173,27 @@ impl Gate {
         client.backlog == Backlog::NextTurn && client.output.len() < self.max_output()
     }
 
-    /// Takes note of the memory that a connection takes now. Returns the heaviest one if all together
-    /// take more than they may.
+    /// Updates how much memory a connection takes. If the budget is exceeded, returns the place of the
+    /// connection that takes the most.
     pub(crate) fn weigh(&mut self, place: usize) -> Option<usize> {
         let client = &mut self.clients[place];
         self.held_bytes -= client.held_bytes;
         client.held_bytes = client.weigh();
         self.held_bytes += client.held_bytes;
-        self.heaviest(0)
+        let answer_bytes = 0;
+        self.heaviest(answer_bytes)
     }
 
-    /// The heaviest connection, if all take more than they may together with so many bytes of the cluster's
-    /// answers. These count for at most half of the memory, or even idle clients would have to go.
+    /// The place of the connection that takes the most memory, if the budget is exceeded. `answer_bytes`
+    /// is the memory that answers of the cluster take at the moment.
     pub(crate) fn heaviest(&self, answer_bytes: usize) -> Option<usize> {
-        let most = self.settings.max_held_bytes;
-        if self.held_bytes + answer_bytes.min(most / 2) <= most {
+        let budget = self.settings.max_held_bytes;
+        // Without this cap, one huge answer would disconnect all clients, even the idle ones.
+        let counted_answer_bytes = answer_bytes.min(budget / 2);
+        if self.held_bytes + counted_answer_bytes <= budget {
             return None;
         }
-        let heaviest = self.clients.iter().max_by_key(|(_, client)| client.held_bytes)?;
-        Some(heaviest.0)
+        let (place, _) = self.clients.iter().max_by_key(|(_, client)| client.held_bytes)?;
+        Some(place)
     }
 }

@@ -1,11 +1,14 @@
 //! Commands that wait, such as `BLPOP`. The leader only wakes a client. The gate then sends its command
 //! again, so nothing is popped for a client that has gone.
+//!
+//! Each execution of the command is an *attempt*. If the first attempt finds nothing, the client gets a
+//! *ticket*: its position among the blocked clients, which it keeps through later attempts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::model::{Index, Time};
+use raft_node::model::Time;
 use raft_node::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Waiter};
 use raft_node::redis::{ErrorCode, Mistake, Reply, Wait, Words};
 
@@ -18,7 +21,7 @@ use crate::redis::resp::Reader;
 /// The pause before the next attempt, if the cluster has refused one.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A longer timeout is for ever.
+/// Longer timeouts are cut to this, about 100 years, so that deadlines don't overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// A client whose command has found nothing so far, or no leader.
@@ -29,21 +32,23 @@ pub(super) struct Blocked {
     /// `None` until a leader has executed an attempt.
     waiter: Option<Waiter>,
     deadline: Option<Time>,
-    /// The reply if the attempt that is under way finds nothing, in place of waiting on.
+    /// Set if the wait must end while an attempt is under way. The client gets this reply if that attempt
+    /// finds nothing.
     last_reply: Option<Reply>,
     /// Why the cluster has refused the last attempt, if it has.
     refusal: Option<Reply>,
 }
 
 impl Blocked {
-    /// The reply when its time is over. Nil says that there was nothing, which a refused attempt hasn't shown.
+    /// The reply when the command times out. Nil would claim that the keys were empty, so if the last
+    /// attempt was refused, the client gets that error instead.
     fn reply_at_timeout(&mut self) -> Reply {
         self.refusal.take().unwrap_or(Reply::NullArray)
     }
 }
 
 impl Client {
-    /// Whether it has its place among those that wait.
+    /// Whether an attempt has found nothing, so that the client has a ticket.
     pub(super) fn is_blocked(&self) -> bool {
         self.waiter().is_some()
     }
@@ -57,26 +62,31 @@ impl Client {
         self.blocked.as_mut()?.last_reply.take()
     }
 
-    /// What a client has sent after a command that it hasn't waited for isn't carried out.
+    /// If the client has hung up during its blocking command, discards the requests after that command.
     fn drop_rest_if_gone(&mut self) {
         if self.has_hung_up {
-            (self.input, self.is_ending) = (Reader::default(), true);
+            self.input = Reader::default();
+            self.is_ending = true;
         }
     }
 }
 
 impl Gate {
-    /// A command has found nothing. `place` has the entry of this attempt, and its position there.
-    pub(super) fn wait(&mut self, id: ClientId, mut job: Job, wait: Wait, place: (Index, u32)) {
+    /// Blocks a client whose attempt has found nothing. `attempt` has the entry of this attempt and the
+    /// call's position there. It becomes the client's ticket, unless the client has one already.
+    pub(super) fn wait(&mut self, id: ClientId, mut job: Job, wait: Wait, attempt: Ticket) {
         let Some(client) = self.client(id) else { return };
         // Copies, since the originals would keep the buffers that they came in.
-        let copy = |words: &[Bytes]| words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
+        let copy =
+            |words: &[Bytes]| words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         job.call.is_newcomer = false;
         let words = &mut job.call.commands[0];
+        // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
         *words = copy(if wait.retry.is_empty() { words } else { &wait.retry });
         let awaited = Awaited::of(wait.kind, &words[0]);
-        let ticket = client.waiter().map_or(Ticket(place.0, place.1), |waiter| waiter.ticket);
-        let waiter = Waiter { ticket, awaited, attempt: place.0, keys: copy(&wait.keys) };
+        let ticket = client.waiter().map_or(attempt, |waiter| waiter.ticket);
+        let Ticket(attempt_index, _) = attempt;
+        let waiter = Waiter { ticket, awaited, attempt: attempt_index, keys: copy(&wait.keys) };
         let blocked = client.blocked.get_or_insert_default();
         blocked.waiter = Some(waiter.clone());
         blocked.refusal = None;
@@ -84,21 +94,30 @@ impl Gate {
         if waiter.weight() > MAX_UPDATE_WEIGHT {
             return self.end_wait(id, &Reply::error("the command waits for too many keys"));
         }
-        if self.sleep(id, job, wait.timeout, None) {
+        // The leader will wake the client, so no retry is scheduled.
+        let retry_at = None;
+        let is_sleeping = self.sleep(id, job, wait.timeout, retry_at);
+        if is_sleeping {
             self.users[user].registry.wait(id, waiter);
         }
     }
 
-    /// Takes the reply to a command that may wait, or the error of its batch.
+    /// Handles the reply to an attempt, or the error of its batch. While the cluster isn't ready, the
+    /// gate keeps the client blocked and retries. Any other reply ends the wait.
     pub(super) fn attempted(&mut self, id: ClientId, job: Job, reply: &Reply) {
         // If earlier commands of its pipeline were refused, this one mustn't be carried out.
         let may_retry = reply.error_code() == Some(ErrorCode::Loading)
             && self.clients[id.place].pipeline.refusal().is_none();
-        let Some(timeout) = may_retry.then(|| timeout_of(&job.call.commands[0])).flatten() else {
+        if !may_retry {
+            return self.end_wait(id, reply);
+        }
+        let Some(timeout) = timeout_of(&job.call.commands[0]) else {
             return self.end_wait(id, reply);
         };
-        self.clients[id.place].blocked.get_or_insert_default().refusal = Some(reply.clone());
-        self.sleep(id, job, timeout, Some(self.now.time + RETRY_PAUSE));
+        let blocked = self.clients[id.place].blocked.get_or_insert_default();
+        blocked.refusal = Some(reply.clone());
+        let retry_at = Some(self.now.time + RETRY_PAUSE);
+        self.sleep(id, job, timeout, retry_at);
     }
 
     /// Lets the waiting clients of a refused batch get this error, in place of further attempts.
@@ -120,24 +139,30 @@ impl Gate {
     ) -> bool {
         let client = &mut self.clients[id.place];
         let deadline =
-            job.waits_since().zip(timeout).map(|(since, it)| since + it.min(MAX_TIMEOUT));
-        let is_over = deadline.is_some_and(|it| it <= self.now.time)
-            || client.has_hung_up
-            || self.is_stopping;
+            job.waits_since().zip(timeout).map(|(since, timeout)| since + timeout.min(MAX_TIMEOUT));
+        let has_timed_out = deadline.is_some_and(|deadline| deadline <= self.now.time);
+        let is_over = has_timed_out || client.has_hung_up || self.is_stopping;
         let blocked = client.blocked.get_or_insert_default();
-        let last_reply = blocked.last_reply.take();
-        if let Some(reply) = last_reply.or_else(|| is_over.then(|| blocked.reply_at_timeout())) {
+        if let Some(reply) = blocked.last_reply.take() {
             self.end_wait(id, &reply);
             return false;
         }
-        (blocked.job, blocked.deadline, client.stage) = (Some(job), deadline, Stage::Awaiting);
-        self.set_timer(id.place, deadline.into_iter().chain(retry_at).min());
-        // It may have messages that have waited for the attempt.
+        if is_over {
+            let reply = blocked.reply_at_timeout();
+            self.end_wait(id, &reply);
+            return false;
+        }
+        blocked.job = Some(job);
+        blocked.deadline = deadline;
+        client.stage = Stage::Awaiting;
+        let earliest = deadline.into_iter().chain(retry_at).min();
+        self.set_timer(id.place, earliest);
+        // Published messages may have been held back during the attempt, and can be sent now.
         self.wake(id);
         true
     }
 
-    /// Sets when [`Gate::expire`] looks at a client. Those with the same time come in the order of their tickets.
+    /// Sets or clears a client's timer. [`Gate::expire`] fires timers with the same time in ticket order.
     pub(super) fn set_timer(&mut self, place: usize, time: Option<Time>) {
         let client = &mut self.clients[place];
         let ticket = client.waiter().map(|waiter| waiter.ticket).unwrap_or_default();
@@ -148,10 +173,11 @@ impl Gate {
         self.timers.extend(client.timer);
     }
 
-    /// The timer of a client has run out: it was woken, or has waited for long enough.
-    pub(super) fn ring(&mut self, id: ClientId) {
+    /// Handles a client's timer: its command times out, or its next attempt is due.
+    pub(super) fn fire_timer(&mut self, id: ClientId) {
         self.set_timer(id.place, None);
         let Some(blocked) = &mut self.clients[id.place].blocked else {
+            // A client that isn't blocked has a timer only while it changes its subscriptions.
             return self.give_up_subscribing(id, &super::not_ready());
         };
         if blocked.deadline.is_some_and(|deadline| deadline <= self.now.time) {
@@ -162,6 +188,7 @@ impl Gate {
         }
     }
 
+    /// Ends a client's blocking command with this reply.
     pub(super) fn end_wait(&mut self, id: ClientId, reply: &Reply) {
         let client = &mut self.clients[id.place];
         if client.blocked.is_some() {
@@ -180,7 +207,8 @@ impl Gate {
         self.set_timer(place, None);
     }
 
-    /// Ends a client's wait with this reply. If an attempt was sent already, what that finds comes first.
+    /// Ends a client's wait from outside, with this reply. An attempt that was sent already may pop an
+    /// element, which must not be lost. So the client then gets `reply` only if that attempt finds nothing.
     pub(super) fn unblock(&mut self, place: usize, reply: Reply) {
         let Client { id, user, stage, blocked: Some(blocked), .. } = &mut self.clients[place]
         else {
@@ -188,16 +216,21 @@ impl Gate {
         };
         let id = *id;
         let is_unsent = blocked.job.is_some() || matches!(stage, Stage::Unread(..));
-        match is_unsent || self.users[*user].outbox.withdraw(id) {
-            true => self.end_wait(id, &reply),
-            false => blocked.last_reply = Some(reply),
+        if is_unsent {
+            return self.end_wait(id, &reply);
+        }
+        let was_withdrawn = self.users[*user].outbox.withdraw(id);
+        if was_withdrawn {
+            self.end_wait(id, &reply);
+        } else {
+            blocked.last_reply = Some(reply);
         }
     }
 
-    /// Takes the attempts of clients that have left out of a batch that no leader has taken yet. Returns whether
-    /// there were any.
+    /// Removes the attempts of clients that have hung up or disconnected, so that nothing is popped for
+    /// them. No leader may have accepted the batch yet. Returns whether any attempt was removed.
     pub(crate) fn withdraw_unwanted(&mut self, batch: &mut Batch) -> bool {
-        let calls = batch.calls.calls.len();
+        let calls_before = batch.calls.calls.len();
         for id in batch.waiting() {
             if self.client(id).is_some_and(|client| !client.has_hung_up) {
                 continue;
@@ -206,12 +239,14 @@ impl Gate {
             let Some(client) = self.client(id) else { continue };
             client.drop_rest_if_gone();
             let has_earlier_commands = batch.clients().any(|other| other == id);
-            match has_earlier_commands {
-                true => batch.add(id, Part::Say(Reply::NullArray)),
-                false => self.end_wait(id, &Reply::NullArray),
+            if has_earlier_commands {
+                // The reply must follow theirs.
+                batch.add(id, Part::Say(Reply::NullArray));
+            } else {
+                self.end_wait(id, &Reply::NullArray);
             }
         }
-        batch.calls.calls.len() < calls
+        batch.calls.calls.len() < calls_before
     }
 
     /// The client has closed its side of the connection.
@@ -226,30 +261,35 @@ impl Gate {
         self.forget_wait(place);
     }
 
-    /// The gate stops, so nobody waits any more.
+    /// Unblocks all clients, because the gate shuts down.
     pub(crate) fn stop_waiting(&mut self) {
         self.is_stopping = true;
         let places: Vec<usize> = self.clients.iter().map(|(place, _)| place).collect();
-        places.into_iter().for_each(|place| self.unblock(place, Reply::NullArray));
+        for place in places {
+            self.unblock(place, Reply::NullArray);
+        }
     }
 
     /// The lines of `INFO` about the clients of this gate that wait.
     pub(super) fn about_waiting(&self) -> String {
-        let (mut clients, mut keys) = (0, BTreeMap::new());
+        let mut clients = 0;
+        // For each awaited key: whether deleting it unblocks a client, as it does for `XREADGROUP`.
+        let mut keys = BTreeMap::new();
         for waiter in self.clients.iter().filter_map(|(_, client)| client.waiter()) {
             clients += 1;
             for key in &waiter.keys {
                 *keys.entry(key).or_insert(false) |= waiter.awaited == Awaited::Group;
             }
         }
-        let (all, needed) = (keys.len(), keys.values().filter(|is_needed| **is_needed).count());
+        let all = keys.len();
+        let on_nokey = keys.values().filter(|unblocks| **unblocks).count();
         format!(
             "blocked_clients:{clients}\r\ntotal_blocking_keys:{all}\r\n\
-             total_blocking_keys_on_nokey:{needed}\r\n"
+             total_blocking_keys_on_nokey:{on_nokey}\r\n"
         )
     }
 
-    /// `CLIENT UNBLOCK`, for a connection that acts as the same user as this one.
+    /// Carries out `CLIENT UNBLOCK id [TIMEOUT | ERROR]`, if this client may manage that connection.
     pub(super) fn unblock_client(
         &mut self,
         place: usize,
@@ -265,28 +305,35 @@ impl Gate {
             [_] => return Err(Mistake::Other("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
             _ => return Err(Mistake::Syntax),
         };
-        let is_meant = |it: &Client| {
-            it.id.number == number && it.blocked.is_some() && self.may_manage(place, it)
+        let is_meant = |other: &Client| {
+            other.id.number == number && other.blocked.is_some() && self.may_manage(place, other)
         };
         let found =
             self.clients.iter().find(|(_, client)| is_meant(client)).map(|(place, _)| place);
-        found.inspect(|place| self.unblock(*place, reply));
+        if let Some(other_place) = found {
+            self.unblock(other_place, reply);
+        }
         Ok(Reply::Integer(found.is_some().into()))
     }
 }
 
-/// How long a command waits, for as long as no leader has said that. `Some(None)` is for ever, and `None`
-/// if it can't be read.
+/// Parses the timeout of a blocking command. Usually the leader does that, but a refused attempt has
+/// reached none. Returns `None` if the timeout is malformed, and `Some(None)` if the command waits for ever.
 fn timeout_of(words: &[Bytes]) -> Option<Option<Duration>> {
     let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
     let number = |word: &Bytes| str::from_utf8(word).ok()?.parse::<f64>().ok();
     let seconds = match &words[0].to_ascii_lowercase()[..] {
+        // `BLMPOP seconds numkeys key ...`
         b"blmpop" | b"bzmpop" => number(words.get(1)?)?,
+        // `XREAD ... BLOCK milliseconds ...`
         b"xread" | b"xreadgroup" => {
             let mut options = words.windows(2).filter(|pair| is(&pair[0], "block"));
             options.find_map(|pair| number(&pair[1]))? / 1000.0
         }
+        // `BLPOP key ... seconds`
         _ => number(words.last()?)?,
     };
-    Duration::try_from_secs_f64(seconds).ok().map(|time| (!time.is_zero()).then_some(time))
+    let timeout = Duration::try_from_secs_f64(seconds).ok()?;
+    // In Redis, 0 means for ever.
+    Some(if timeout.is_zero() { None } else { Some(timeout) })
 }

@@ -4,7 +4,11 @@ use super::redis::Redis;
 use super::*;
 use crate::redis::gate::clients::Backlog;
 
+/// The length of the longest value that the test's gate accepts.
 const VALUE: usize = 1 << 20;
+
+/// The length of the reply to `GET` of such a value.
+const VALUE_REPLY: usize = "$1048576\r\n".len() + VALUE + "\r\n".len();
 
 /// A store with the longest possible value at `k`.
 fn with_long_value() -> (Store, ClientId) {
@@ -24,7 +28,7 @@ fn replies_keep_their_order_when_an_answer_comes_in_parts() {
     let commands = [many(&["GET", "k"], 5), encode(&["PING"]), encode(&["GET", "none"])].concat();
     let replies = store.send(client, &commands);
     assert!(replies.ends_with("v\r\n+PONG\r\n$-1\r\n"));
-    assert_eq!(replies.len(), 5 * (VALUE + 12) + 7 + 5);
+    assert_eq!(replies.len(), 5 * VALUE_REPLY + "+PONG\r\n".len() + "$-1\r\n".len());
 }
 
 #[test]
@@ -34,7 +38,7 @@ fn a_client_that_reads_nothing_is_sent_no_more_than_32_mib() {
         let (mut store, client) = with_long_value();
         store.give(client, &[first, many(&["GET", "k"], 100)].concat());
         let mut replies = 0;
-        while replies < 100 * (VALUE + 12) {
+        while replies < 100 * VALUE_REPLY {
             while store.step() {}
             let output = &mut store.gate.clients[client.place].output;
             assert!(!output.is_empty(), "{replies} bytes were sent");
@@ -56,9 +60,9 @@ fn a_client_that_reads_long_values_lets_others_read_in_between() {
     store.give(other, &encode(&["GET", "none"]));
     assert!(store.step() && store.step());
     assert_eq!(store.output(other), "$-1\r\n");
-    assert!(store.gate.clients[client.place].output.len() < 3 * (VALUE + 12));
+    assert!(store.gate.clients[client.place].output.len() < 3 * VALUE_REPLY);
     while store.step() {}
-    assert_eq!(store.gate.clients[client.place].output.len(), 10 * (VALUE + 12));
+    assert_eq!(store.gate.clients[client.place].output.len(), 10 * VALUE_REPLY);
 }
 
 #[test]
@@ -121,7 +125,8 @@ fn what_a_client_has_asked_for_is_dropped_with_it_unless_others_depend_on_it() {
 #[test]
 fn a_client_begins_a_thousand_commands_in_one_turn_and_the_rest_in_the_next_ones() {
     let (mut store, client) = Store::with_client();
-    let (mut turns, mut commands) = (Vec::new(), many(&["PING"], 2500));
+    let mut turns = Vec::new();
+    let mut commands = many(&["PING"], 2500);
     while store.gate.clients[client.place].backlog != Backlog::Empty || turns.is_empty() {
         store.turn(client, &std::mem::take(&mut commands));
         turns.push(store.output(client).len() / "+PONG\r\n".len());
@@ -214,13 +219,13 @@ fn a_client_gets_less_while_all_together_take_much() {
     assert_eq!(store.gate.weigh(other.place), None);
     store.give(client, &many(&["GET", "k"], 5));
     while store.step() {}
-    assert_eq!(store.gate.clients[client.place].output.len(), VALUE + 12);
+    assert_eq!(store.gate.clients[client.place].output.len(), VALUE_REPLY);
     assert!(!store.gate.has_next_turn(client.place));
     store.gate.disconnect(other.place);
     assert!(store.gate.has_next_turn(client.place));
     store.gate.serve(client.place, store.now);
     while store.step() {}
-    assert_eq!(store.gate.clients[client.place].output.len(), 5 * (VALUE + 12));
+    assert_eq!(store.gate.clients[client.place].output.len(), 5 * VALUE_REPLY);
 }
 
 #[test]
@@ -255,6 +260,7 @@ fn a_client_that_no_part_of_its_batch_reaches_in_time_is_refused() {
     store.max_calls = 1;
     let clients = [(); 4].map(|()| store.connect());
     clients.iter().for_each(|client| store.give(*client, &requests("RPUSH l a; PING; RPUSH l b")));
+    // Two calls use 90 % of the timeout, which leaves too little for the other two clients.
     for _ in 0..2 {
         store.wait(store.gate.timeout() * 9 / 20);
         assert!(store.step());
@@ -299,5 +305,6 @@ fn many_keys_are_flushed_in_steps_and_a_failure_between_them_is_told() {
     assert!(store.step());
     store.wait(store.gate.timeout());
     assert!(store.read(client).starts_with("-UNKNOWN a part of the keys was deleted"));
+    // The only step has deleted 4,096 of the 9,000 keys.
     check(&mut store, client, &[("DBSIZE", ":4904"), ("FLUSHDB; DBSIZE", "+OK :0")]);
 }

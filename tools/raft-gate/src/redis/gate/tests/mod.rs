@@ -64,8 +64,8 @@ impl Store {
             port: 6379,
             etcd: None,
         };
-        let (gate, mut local) =
-            (Gate::new(settings, now), Local::new(Box::new(Interpreter::new())));
+        let gate = Gate::new(settings, now);
+        let mut local = Local::new(Box::new(Interpreter::new()));
         local.log_time = LogTime(now.time.as_nanos());
         Store { gate, local, max_calls: usize::MAX, once: BTreeMap::new(), now }
     }
@@ -87,7 +87,7 @@ impl Store {
         self.now.wall += time.as_millis() as i64;
     }
 
-    /// The same, and the gate gives up what has waited for too long.
+    /// Lets time pass, and then lets the gate handle its timeouts and timers.
     fn wait(&mut self, time: Duration) {
         self.pass(time);
         self.gate.expire(self.now);
@@ -111,7 +111,7 @@ impl Store {
         self.output(client)
     }
 
-    /// The same, but the gate doesn't learn that they were written.
+    /// Like `read`, but the gate doesn't learn that the replies were written, so the pipeline goes on.
     fn output(&mut self, client: ClientId) -> String {
         String::from_utf8_lossy(&self.gate.clients[client.place].output.split()).into_owned()
     }
@@ -121,6 +121,7 @@ impl Store {
         self.send(client, &encode(words))
     }
 
+    /// Delivers bytes from a client and begins its requests. The store answers nothing yet.
     fn give(&mut self, client: ClientId, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             self.gate.receive(client.place, &mut bytes, &mut [0; 1 << 12], self.now).unwrap();
@@ -160,7 +161,7 @@ impl Store {
         })
     }
 
-    /// Lets connections go on.
+    /// Gives a turn to each client that the gate has woken.
     fn go_on(&mut self) {
         while let Some(client) = self.gate.woken.pop() {
             if self.gate.client(client).is_some() {
@@ -169,6 +170,7 @@ impl Store {
         }
     }
 
+    /// Carries out a piece of work in the store, and returns what a node would answer.
     fn answer(&mut self, work: &Work) -> ReplyBody {
         let permissions = self.local.machine.permissions();
         let user = self.gate.users.get_mut(work.user()).filter(|_| permissions.is_enabled());
@@ -186,13 +188,15 @@ impl Store {
             }
             Work::Batch(batch) => self.local.read(&self.first_calls(batch)),
             Work::Logins(logins) => {
-                let (mut query, mut answer) = (Vec::new(), BytesMut::new());
+                let mut query = Vec::new();
+                let mut answer = BytesMut::new();
                 logins.query.encode(&mut query);
                 self.local.machine.query(&query, &mut answer).unwrap();
                 answer.freeze()
             }
         };
-        let (read_index, log_time) = (self.local.machine.applied().index, self.local.log_time);
+        let read_index = self.local.machine.applied().index;
+        let log_time = self.local.log_time;
         ReplyBody::Answer { read_index, log_time, heard_ago: Some(Duration::ZERO), answer }
     }
 

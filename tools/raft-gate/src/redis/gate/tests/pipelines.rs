@@ -80,7 +80,8 @@ fn check_retry(store: &mut Store, parts: [&str; 3], fault: Fault, question: usiz
     let pipeline = requests(&parts.join("; "));
     let (client, other) = (store.connect(), store.connect());
     store.give(client, &pipeline);
-    let has_failed = (0..question).all(|_| store.step()) && store.fail(fault);
+    let has_answered_earlier_ones = (0..question).all(|_| store.step());
+    let has_failed = has_answered_earlier_ones && store.fail(fault);
     let replies = store.replies(client);
     let is_repeated = is_retried(&replies);
     if is_repeated {
@@ -89,6 +90,7 @@ fn check_retry(store: &mut Store, parts: [&str; 3], fault: Fault, question: usiz
         let has_error = again.lines().any(|line| line.starts_with('-'));
         assert!(!has_error, "{parts:?}, {fault:?} at {question}: {again}");
     }
+    // Each counter must be 1. It may be missing only after a failure that the client hasn't retried.
     for (at, part) in parts.iter().enumerate().filter(|(at, part)| part.contains(&format!("n{at}")))
     {
         let value = store.call(other, &["GETDEL", &format!("n{at}")]);
@@ -109,6 +111,7 @@ fn no_change_is_made_twice_whatever_fails_at_whichever_place() {
     store.local.scripts = Box::new(Lists);
     let count = PARTS.len();
     for number in 0..count.pow(3) {
+        // The three digits of `number` in base `count` choose the parts, so all combinations occur.
         let parts = [1, count, count * count].map(|step| PARTS[number / step % count]);
         // The leader may leave calls to the next batch.
         store.max_calls = 1 + number % 2;

@@ -1,4 +1,7 @@
 //! Clients that wait or subscribe. The tests play the leader's side of the link.
+//!
+//! Expected replies are RESP with spaces for line ends: `*2 $1 k $1 a` is the array `["k", "a"]`, `:1` an
+//! integer, `*-1` and `_` are nil, and `>3` begins a push of three elements.
 
 use raft_node::model::Index;
 use raft_node::redis::link::{Change, Notice, Refusal, Ticket, Topic, TopicKind, Update};
@@ -21,7 +24,8 @@ impl Store {
         all
     }
 
-    /// The tickets that the gate registers at a new leader.
+    /// Opens the link at a new leader, which confirms all subscriptions. Returns the tickets that the gate
+    /// registers there.
     fn tickets(&mut self) -> Vec<Ticket> {
         self.gate.link_opened(USER);
         let ticket =
@@ -29,11 +33,13 @@ impl Store {
         self.changes().into_iter().filter_map(ticket).collect()
     }
 
+    /// Delivers notices of the leader, which complete the messages up to entry 7, and fires the due timers.
     fn notify(&mut self, notices: impl IntoIterator<Item = Notice>) {
         self.gate.notified(USER, Index(7), notices.into_iter().collect());
         self.wait(Duration::ZERO);
     }
 
+    /// A store with one idle client, and `N` clients that have sent `line` and are blocked.
     fn with_waiters<const N: usize>(line: &str) -> (Store, ClientId, [ClientId; N]) {
         let (mut store, other) = Store::with_client();
         let waiters = [(); N].map(|()| store.connect());
@@ -124,6 +130,7 @@ fn a_pop_that_was_sent_outlasts_timeout_and_unblocking() {
     store.notify(tickets.into_iter().map(Notice::Wake));
     let work = store.next_work().unwrap();
     store.wait(Duration::from_secs(2));
+    // Client 1 is the pusher, which isn't blocked. 2 and 3 are the waiters.
     let unblock =
         [("CLIENT UNBLOCK 2 ERROR; CLIENT UNBLOCK 3 ERROR; CLIENT UNBLOCK 1", ":1 :1 :0")];
     check(&mut store, pusher, &unblock);
@@ -231,6 +238,7 @@ fn a_push_follows_the_reply_that_is_under_way() {
 
 #[test]
 fn a_subscriber_that_would_miss_messages_is_disconnected() {
+    // Either the leader has lost messages, or the client leaves more than 32 MiB of them unread.
     for notices in [vec![Notice::Gap], vec![message(vec![b'm'; 1 << 20]); 33]] {
         let (mut store, client) = Store::with_client();
         store.send(client, &requests("SUBSCRIBE c"));
