@@ -7,6 +7,9 @@ use sha1_smol::Sha1;
 
 const MAX_SCRIPT_BYTES: usize = 512 << 10;
 
+/// The length of a SHA-1 digest in hexadecimal.
+const DIGEST_BYTES: usize = 40;
+
 /// The most scripts of `SCRIPT LOAD` that are kept, and the most bytes of their texts. As many of `EVAL`
 /// are kept besides.
 const MAX_SCRIPTS: usize = 10_000;
@@ -50,7 +53,7 @@ impl Scripts {
 
     /// The script with this digest, in upper or lower case.
     pub(crate) fn find(&mut self, digest: &[u8]) -> Option<Script> {
-        let mut digest: [u8; 40] = digest.try_into().ok()?;
+        let mut digest: [u8; DIGEST_BYTES] = digest.try_into().ok()?;
         digest.make_ascii_lowercase();
         self.loaded.get(&digest).or_else(|| self.evaluated.get(&digest))
     }
@@ -91,6 +94,8 @@ impl Cache {
     }
 
     fn remove(&mut self, digest: &[u8]) {
-        self.bytes -= self.scripts.pop(digest).map_or(0, |script| script.text.len());
+        if let Some(script) = self.scripts.pop(digest) {
+            self.bytes -= script.text.len();
+        }
     }
 }

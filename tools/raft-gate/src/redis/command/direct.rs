@@ -59,7 +59,8 @@ impl Direct {
         })
     }
 
-    /// `None` if it reads the old value: only the executor says `WRONGTYPE` if the key holds a collection.
+    /// `None` if this `SET` reads the old value. It must then be executed, because only the executor says
+    /// `WRONGTYPE` if the key holds a collection.
     fn of_set(Set { key, value, condition, expiry, answer }: Set) -> Option<Direct> {
         let when = match condition {
             Condition::None => When::Always,
@@ -106,7 +107,8 @@ impl Direct {
                 Ok(Steps { count: 1, reply: ok_if_done })
             }
             Direct::Increment { key, by } => {
-                // Only an attempt can fail without undoing the steps of other clients.
+                // An increment fails if the value is no number. As an `Attempt` it fails alone, whereas a
+                // `Change` would undo the steps of other clients.
                 out.then_do(&Action::Attempt(Operation::Increment { key, by: *by }));
                 Ok(Steps { count: 1, reply: new_number })
             }

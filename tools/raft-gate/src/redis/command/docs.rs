@@ -27,6 +27,7 @@ pub(crate) fn about_commands(words: &mut Words<'_>) -> Result<Reply, Mistake> {
                 found.map(|(group, entry)| docs(entry.name, group, entry.usage, entry.summary));
             Reply::Map(found.collect())
         }
+        // `COMMAND HELP`
         _ => help("command"),
     })
 }
@@ -46,6 +47,8 @@ fn keys(words: &[Bytes]) -> Result<Reply, Mistake> {
 
 /// A command, in the form of `COMMAND INFO`.
 fn describe(entry: &'static Entry) -> Reply {
+    // The positions of the first and the last key among the words, and the distance between keys. As in
+    // Redis, keys whose positions depend on other words are left out, and flagged as `movablekeys`.
     let (first, last, step) = match entry.keys {
         Keys::Range(first, last, step) => (first, last, step),
         Keys::DestinationAndCounted => (1, 1, 1),
@@ -78,11 +81,11 @@ fn docs(
         let argument = [("name", Reply::bulk(usage)), ("type", Reply::bulk("string"))];
         fields.push(("arguments", Reply::Array(vec![Reply::map(argument)])));
     }
-    let own =
+    let subcommands =
         of(name).map(|(_, entry)| docs(entry.name, group, entry.usage.trim_start(), entry.summary));
-    let own: Vec<(Reply, Reply)> = own.collect();
-    if !own.is_empty() {
-        fields.push(("subcommands", Reply::Map(own)));
+    let subcommands: Vec<(Reply, Reply)> = subcommands.collect();
+    if !subcommands.is_empty() {
+        fields.push(("subcommands", Reply::Map(subcommands)));
     }
     (Reply::bulk(name), Reply::map(fields))
 }

@@ -15,10 +15,10 @@ use raft_node::redis::{Mistake, Reply, Words};
 
 use super::direct::{Direct, Steps, When, count_deleted, is_done, ok_if_done};
 
-/// A command after `RAFT.ONCE` that isn't executed.
+/// A command after `RAFT.ONCE` that becomes a transaction of the store, instead of a call.
 #[derive(Debug)]
 pub(crate) enum Numbered {
-    /// One of those, or another name for it.
+    /// A direct command, or one that can be rewritten as such, like `SETEX` or `DECR`.
     Direct(Direct),
     /// `SETNX` and `MSETNX`, which answer 1 or 0.
     SetIfAbsent(Vec<(Bytes, Bytes)>),
@@ -53,6 +53,7 @@ impl Numbered {
         name: &'static str,
         words: &mut Words<'_>,
     ) -> Result<Option<Numbered>, Mistake> {
+        // `PSETEX`, `PEXPIRE` and `PEXPIREAT` take milliseconds.
         let unit = if name.starts_with('p') { Unit::Milliseconds } else { Unit::Seconds };
         let has_few_pairs = words.len() <= 2 * MAX_STEPS;
         let command = match name {

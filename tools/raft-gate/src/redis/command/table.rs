@@ -7,10 +7,13 @@ use raft_node::redis::table::{self, ALL, Entry, Keys, Mode, NO};
 const INTERNAL: [&str; 5] =
     ["raft.admin", "raft.compile", "raft.flush", "raft.keyspace", "raft.watch"];
 
+/// A command of the gate that has no keys. As in Redis, `arity` counts the words including the name, and a
+/// negative one means "at least this many".
 const fn own(name: &'static str, arity: i8, usage: &'static str, summary: &'static str) -> Entry {
     Entry::of_gate(name, arity, NO, (usage, summary))
 }
 
+/// Marks a command as one that may change keys.
 const fn writing(mut entry: Entry) -> Entry {
     entry.mode = Mode::Write;
     entry
@@ -112,7 +115,7 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static Entry> {
     executed.or_else(|| of_gate().map(|(_, entry)| entry).find(is_named))
 }
 
-/// What a command with these words may do.
+/// Whether a command with these words reads, writes or may block. Reading a stream blocks only with `BLOCK`.
 pub(crate) fn mode(entry: &Entry, words: &[Bytes]) -> Mode {
     let may_block = || words.iter().any(|word| word.eq_ignore_ascii_case(b"block"));
     match entry.name {

@@ -1,4 +1,7 @@
-//! One question or one batch of changes at a time, from its start to its end.
+//! A connection to the cluster, which carries one question or one batch of changes at a time.
+//!
+//! Changes are numbered within a session, so that a retry takes effect once. If the connection has no
+//! session, it first asks for the log time, then opens a session, and only then sends the batch.
 
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ use crate::redis::gate::{self, Batch, Work};
 /// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
 
-/// A request gets at least this long, whatever its work has waited.
+/// The shortest timeout of a request, even if its work has used up its time while it was queued.
 const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// What an upstream connection carries.
@@ -41,16 +44,16 @@ pub(crate) struct Upstream<T: Transport = Dialer> {
     pub(super) dispatcher: Dispatcher<T::Socket, Purpose>,
     /// When it last began something.
     pub(super) used: Time,
-    /// The number of the last socket that was dialed. Earlier ones come too late.
+    /// The number of the latest attempt to connect. Sockets from earlier attempts are dropped.
     attempt: u64,
     work: Option<Work>,
-    /// Whether the dispatcher has the work itself, not only what prepares it.
+    /// Whether the work itself was submitted, rather than a request that prepares its session.
     is_submitted: bool,
     numbering: Numbering,
     /// What the names of the connection's sessions begin with.
     name: String,
-    /// How many sessions were begun. None has the name of another one, so that no number is taken for
-    /// one of an earlier session.
+    /// How many sessions were begun. It is part of each session's name: if a name were reused, the cluster
+    /// could mistake a new batch for the retry of an old one with the same number.
     sessions: u64,
     /// When the session was used last; `None` if none is open.
     session_used: Option<Time>,
@@ -123,10 +126,11 @@ impl<T: Transport> Upstream<T> {
         self.dispatcher.timer()
     }
 
-    /// Lets `withdraw` take calls out of the batch, unless that may have taken effect. It returns whether it has.
+    /// Lets `withdraw` remove calls from the batch, unless an attempt to send it may have taken effect.
+    /// `withdraw` returns whether it has removed any.
     pub(crate) fn revise(&mut self, withdraw: impl FnOnce(&mut Batch) -> bool) {
         let Some(Work::Batch(batch @ Batch { once: None, .. })) = &mut self.work else { return };
-        if self.kind == Kind::Reads || self.is_submitted && self.dispatcher.has_doubt() {
+        if self.kind == Kind::Reads || (self.is_submitted && self.dispatcher.has_doubt()) {
             return;
         }
         let has_shrunk = withdraw(batch);
@@ -240,13 +244,13 @@ impl<T: Transport> Upstream<T> {
 
     fn end(&mut self, result: Result<ReplyBody, Failure>, io: &Io<'_, T>) -> Option<Ended> {
         let work = self.work.take()?;
-        let is_own = !matches!(work, Work::Batch(Batch { once: Some(_), .. }));
+        let uses_own_session = !matches!(work, Work::Batch(Batch { once: Some(_), .. }));
         if let Err(failure) = &result
-            && is_own
+            && uses_own_session
             && failure.is_by_end_of_session()
         {
             // The cluster has evicted the session, or was restored from an earlier backup. If that was
-            // the answer to the first attempt, nothing was done.
+            // the answer to the first attempt, nothing was done, so the work can begin again in a new session.
             self.session_used = None;
             let has_time = io.now < work.deadline();
             if failure.tried().is_empty() && has_time {

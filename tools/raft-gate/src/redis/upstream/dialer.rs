@@ -44,7 +44,7 @@ impl Transport for Dialer {
         let deadline = Instant::now() + within;
         let begun = thread::Builder::new().name("connect".to_owned()).spawn(move || {
             let result = rules::dial(&address, deadline);
-            // At the end of the process, nobody takes it any more.
+            // Sending fails only if the event loop has ended, and then the socket isn't needed.
             let _ = sender.send(Dialed { upstream, attempt, result });
             let _ = waker.wake();
         });

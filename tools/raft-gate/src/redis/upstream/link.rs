@@ -52,7 +52,7 @@ struct Link<T: Transport> {
     /// Finds the leader, and opens the link there.
     dispatcher: Dispatcher<T::Socket, ()>,
     stage: Stage<T>,
-    /// The number of the socket that it has dialed last. Earlier ones come too late.
+    /// The number of its latest attempt to connect. Sockets from earlier attempts are dropped.
     attempt: u64,
     /// When the next search may begin.
     search_at: Time,
@@ -198,7 +198,8 @@ impl<T: Transport> Link<T> {
             }
             return self.dispatcher.time_passed(now);
         };
-        // A gate that was paused itself first looks at what has arrived.
+        // If the gate itself was paused, the leader only seems silent. So the socket is read before the
+        // link is given up.
         let end = match is_ready || open.is_silent(now) {
             true => open.read(self.user, gate, now),
             false => ReadEnd::Drained,
@@ -284,7 +285,8 @@ impl<T: Transport> Open<T> {
         loop {
             let reply = match reader.read(&mut self.connection) {
                 Ok(Some(reply)) => reply,
-                // The node goes by the token or certificate that the connection has shown.
+                // The handshake no longer holds, for example because the gate's token has changed. The node
+                // still checks rights by the old token, so the link must connect again.
                 Ok(None) if self.connection.is_outdated() => return ReadEnd::Lost,
                 Ok(None) => return ReadEnd::Drained,
                 Err(_) => return ReadEnd::Lost,

@@ -17,7 +17,7 @@ use crate::redis::gate::{self, Gate, UserId, Work};
 const OWN_CHANGES: usize = 16;
 const OWN_READS: usize = 2;
 
-/// The same for all users as which clients have logged in.
+/// The corresponding limits for the clients that have logged in, shared among all their users.
 const USERS_CHANGES: usize = 24;
 const USERS_READS: usize = 8;
 
@@ -138,7 +138,8 @@ impl<T: Transport> Pool<T> {
             let load = self.load(kind, user, &gate.users[user].access);
             let Some(number) = load.idle else { continue };
             let work = match kind {
-                // So a few clients share an entry with all that arrives meanwhile, and many keep the cluster busy.
+                // The gate holds a small batch back while another one of its kind is under way. So a few
+                // clients share an entry, while the full batches of many clients go out at once.
                 Kind::Changes => gate.next_change(user, |kind| match kind {
                     gate::Kind::Direct => load.direct_batches,
                     _ => load.executed_batches,
@@ -165,7 +166,8 @@ impl<T: Transport> Pool<T> {
         let numbers = numbers.filter(|number| self.all[*number].kind == kind);
         let serves_user = |upstream: &Upstream<T>| is_gate || upstream.acts_as(access);
 
-        // One that has a connection for this user comes first, and then the one that was idle for longest.
+        // A connection that acts as this user already is preferred, since `None` sorts first. Otherwise
+        // the one that has been idle for longest is taken.
         let rank = |number: &usize| {
             let upstream = &self.all[*number];
             if serves_user(upstream) { None } else { Some(upstream.used) }

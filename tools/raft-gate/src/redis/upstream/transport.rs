@@ -68,7 +68,8 @@ pub(crate) struct Dispatchers {
 
 impl Dispatchers {
     pub(super) fn new(options: &Options) -> Dispatchers {
-        // The greeting has the name. With it here, each new socket would warn if the cluster has another.
+        // The greeting carries the cluster's name. If the options had it too, each new socket would log a
+        // warning when the nodes report another name.
         let options = Options { cluster: None, ..options.clone() };
         Dispatchers { options, random: StdRng::from_seed(rand::random()), lookout: None }
     }
