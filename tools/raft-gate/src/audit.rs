@@ -1,5 +1,5 @@
-//! What the gate refuses its clients. It logs that, and reports it to a node, since the nodes see only the
-//! gate's address, and no failed login at all.
+//! Audit events for denied requests and failed logins. The gate logs them and reports them to a node,
+//! because the nodes see only the gate's address, and never see a failed login.
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -23,9 +23,9 @@ static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 #[derive(Default)]
 struct Audit {
     throttle: Throttle,
-    /// What was logged, and no node knows yet.
+    /// The incidents that were logged, but not yet reported to a node.
     unreported: Vec<Incident>,
-    /// By [`IncidentKind`].
+    /// The numbers of denied requests and of failed logins, indexed by [`IncidentKind`].
     totals: [u64; 2],
 }
 
@@ -37,7 +37,9 @@ impl Audit {
     }
 
     fn sum_up(&mut self) {
-        self.throttle.take_sums().into_iter().for_each(|incident| self.log(incident));
+        for incident in self.throttle.take_sums() {
+            self.log(incident);
+        }
     }
 }
 
@@ -49,7 +51,8 @@ fn now() -> Time {
     Time::ZERO + START.elapsed()
 }
 
-/// Notes a refusal. `user` is empty if the client is none, and `reason` must quote nothing that it has sent.
+/// Counts a refusal, and logs it unless it is throttled. `user` is empty for a client that hasn't logged in.
+/// `reason` must not quote the client's request, which may hold secrets.
 pub(crate) fn refused(kind: IncidentKind, user: &str, address: &str, reason: &str) {
     let actor = Actor { user: user.to_owned(), address: address.to_owned(), via: String::new() };
     let mut audit = audit();
@@ -60,15 +63,16 @@ pub(crate) fn refused(kind: IncidentKind, user: &str, address: &str, reason: &st
     }
 }
 
-/// Notes a login with a wrong password, which may be the token of some `owner`.
+/// Records a login with a wrong password. If that password is another user's token, `owner` is that user.
 pub(crate) fn wrong_password(name: &[u8], address: &str, owner: Option<&str>) {
-    // A token that was sent in place of the name is too long for one.
+    // A client may send its token as the name by mistake. A token is too long for a valid name, so this
+    // keeps it out of the log.
     let name = str::from_utf8(name).ok().filter(|name| is_name(name)).unwrap_or_default();
     let reason = if owner.is_some() { OTHER_USER } else { UNKNOWN_TOKEN };
     refused(IncidentKind::Login, name, address, reason);
 }
 
-/// Logs the refusals that were held back: when that is due, or because the gate `is_stopping`.
+/// Logs a summary of the throttled refusals, if one is due or the gate `is_stopping`.
 pub(crate) fn sum_up(is_stopping: bool) {
     let mut audit = audit();
     if is_stopping || audit.throttle.deadline().is_some_and(|at| at <= now()) {

@@ -18,20 +18,24 @@ pub(crate) use self::health::{Health, Obstacle};
 use crate::audit;
 use crate::exit::Exit;
 
-/// The feature levels from which on nodes understand everything that the gate sends for clients of
-/// Redis, and for those of etcd.
+/// The lowest feature levels at which nodes understand everything that the gate sends for Redis clients,
+/// and for etcd clients.
 pub(crate) const REDIS_LEVEL: u32 = raft_node::kv::MAPS_LEVEL;
 pub(crate) const ETCD_LEVEL: u32 = raft_node::etcd::LEVEL;
 
-/// The pause between two looks at the cluster.
+/// The pause between two probes of the cluster.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The same after a look has failed, so that the gate soon notices a new leader.
+/// The shorter pause after a failed probe, so that the gate soon notices a new leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How often the gate asks whether its own user is an admin. Roles change while it runs.
 const ADMIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Stands for the cluster's id until a node has reported it.
+const UNKNOWN_ID: u64 = 0;
+
+/// What the gate knows of the cluster. A thread probes the leader regularly, and keeps this up to date.
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
     pub(crate) health: Arc<Health>,
@@ -40,11 +44,11 @@ pub(crate) struct Cluster {
     level: AtomicU32,
     /// Whether that level is too low for some commands.
     is_outdated: AtomicBool,
-    /// The first bits of its id; 0 until a node has told it.
+    /// The first 63 bits of the cluster's id, or [`UNKNOWN_ID`].
     id: AtomicU64,
 }
 
-/// What the log has said last of the cluster.
+/// The state of the cluster that the gate has logged last. Only changes are logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Told {
     Nothing,
@@ -70,10 +74,11 @@ impl Cluster {
 
     /// Takes the id from a node's status, unless it is known.
     pub(crate) fn learn_id(&self, status: &StatusReply) {
-        let _ = self.id.compare_exchange(0, id_in(status), Ordering::Relaxed, Ordering::Relaxed);
+        let id = id_in(status);
+        let _ = self.id.compare_exchange(UNKNOWN_ID, id, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Starts to look at the cluster regularly, and logs when that changes what clients can do.
+    /// Starts the thread that probes the cluster, and logs when it becomes available or unavailable.
     pub(crate) fn watch(
         cluster: Arc<Cluster>,
         options: Options,
@@ -86,7 +91,8 @@ impl Cluster {
     }
 
     fn watch_for_ever(&self, options: Options, access: &Access, requires_login: bool) {
-        let (timeout, expected) = (options.timeout, options.cluster.clone());
+        let timeout = options.timeout;
+        let expected_name = options.cluster.clone();
         // Like a write, a read with this consistency needs the leader itself.
         let options = Options { patient: false, consistency: Consistency::Lease, ..options };
         let mut client = Client::with(options.with(access));
@@ -94,13 +100,16 @@ impl Cluster {
         let mut anonymous = (!requires_login).then(Anonymous::default);
         let mut continuity = Continuity::default();
         loop {
-            audit::sum_up(false);
+            let is_stopping = false;
+            audit::sum_up(is_stopping);
             let deadline = Instant::now() + timeout;
             match self.probe(&mut client, &mut continuity) {
                 Ok(status) => {
                     self.health.note_success();
-                    told = self.answered(&status, expected.as_deref(), told);
-                    anonymous.iter_mut().for_each(|anonymous| anonymous.check(&mut client));
+                    told = self.note_status(&status, expected_name.as_deref(), told);
+                    if let Some(anonymous) = &mut anonymous {
+                        anonymous.check(&mut client);
+                    }
                     audit::report(&mut client);
                     thread::sleep(PAUSE);
                 }
@@ -127,20 +136,24 @@ impl Cluster {
         let status = check_leader(client, continuity).and_then(|()| client.status());
         let status = status.map_err(|failure| Obstacle::of_failure(&failure, client))?;
         let Some(obstacle) = Obstacle::of_leader(&status) else { return Ok(status) };
-        // Reads still work. They need the cluster's id, and may be refused.
-        self.level_of(id_in(&status), status.feature_level);
+        // Reads still work. So the gate still needs the cluster's id and level, and has denials to report.
+        self.update_level(id_in(&status), status.feature_level);
         audit::report(client);
         Err(obstacle)
     }
 
-    fn answered(&self, status: &StatusReply, expected: Option<&str>, told: Told) -> Told {
-        let (name, level) = (status.cluster_name.as_str(), status.feature_level);
-        let level = self.level_of(id_in(status), level);
+    /// Takes the id and the feature level from the leader's status, and logs if the cluster's state differs
+    /// from `told`. Returns the state that is logged now.
+    fn note_status(&self, status: &StatusReply, expected: Option<&str>, told: Told) -> Told {
+        let name = status.cluster_name.as_str();
+        let level = self.update_level(id_in(status), status.feature_level);
         let is_outdated = level < self.needed_level;
         let was_outdated = self.is_outdated.swap(is_outdated, Ordering::Relaxed);
-        let now = if is_outdated { Told::Outdated } else { Told::Serves };
-        // The level of a new cluster rises with its first entries, so one look isn't enough.
-        if now == told || is_outdated && !was_outdated {
+        let state = if is_outdated { Told::Outdated } else { Told::Serves };
+        // The level of a new cluster rises with its first entries, so the gate warns only when two probes
+        // in a row find it too low.
+        let is_newly_outdated = is_outdated && !was_outdated;
+        if state == told || is_newly_outdated {
             return told;
         }
         if is_outdated {
@@ -152,15 +165,15 @@ impl Cluster {
             let detail = "the nodes belong to another cluster than the one that raft.ini names";
             warn!(name, expected, detail; "other_cluster");
         }
-        now
+        state
     }
 
-    /// The level of the cluster, given what a node has told. It never falls, but a node that has just
-    /// started tells a lower one until it has applied its log.
-    fn level_of(&self, id: u64, told: u32) -> u32 {
-        let is_same = self.id.swap(id, Ordering::Relaxed) == id;
-        let known = if is_same { self.level.load(Ordering::Relaxed) } else { 0 };
-        let level = told.max(known);
+    /// Stores the id and the level that a node has reported, and returns the cluster's level. That never
+    /// falls, but a node that has just started reports a lower one until it has applied its log.
+    fn update_level(&self, id: u64, reported: u32) -> u32 {
+        let previous_id = self.id.swap(id, Ordering::Relaxed);
+        let known = if previous_id == id { self.level.load(Ordering::Relaxed) } else { 0 };
+        let level = reported.max(known);
         self.level.store(level, Ordering::Relaxed);
         level
     }
@@ -170,7 +183,8 @@ impl Cluster {
         self.is_outdated.load(Ordering::Relaxed).then_some(MUST_BE_UPGRADED)
     }
 
-    /// Says what to do if nodes have refused a request because they don't know it.
+    /// If an outdated cluster has refused a request that it doesn't know, replaces the refusal's text by
+    /// the advice to upgrade. Other failures are returned as they are.
     pub(crate) fn explain(&self, mut failure: Failure) -> Failure {
         if let Failure::Refused(refused) = &mut failure
             && let Reason::Node { code, text } = &mut refused.reason
@@ -187,20 +201,21 @@ impl Cluster {
     }
 }
 
+/// The first 63 of the 128 bits of the cluster's id.
 fn id_in(status: &StatusReply) -> u64 {
-    status.cluster.map_or(0, |cluster| (cluster.0 >> 65) as u64)
+    status.cluster.map_or(UNKNOWN_ID, |cluster| (cluster.0 >> 65) as u64)
 }
 
 /// The clients that don't log in. They act as the gate's own user.
 #[derive(Default)]
 struct Anonymous {
-    /// The gate's user, if the log has said that it is an admin.
+    /// The gate's user, if the gate has warned that it is an admin.
     admin: Option<String>,
     checked: Option<Instant>,
 }
 
 impl Anonymous {
-    /// Warns if they get past the permissions, because that user is an admin.
+    /// Warns if the gate's own user is an admin, since these clients then bypass all permissions.
     fn check(&mut self, client: &mut Client) {
         if self.checked.is_some_and(|checked| checked.elapsed() < ADMIN_CHECK_INTERVAL) {
             return;
@@ -221,9 +236,10 @@ impl Anonymous {
 fn own_admin(client: &mut Client) -> Result<Option<String>, Failure> {
     let known = client.known_users(&[])?.answer;
     let Some(user) = known.client.filter(|_| known.is_enabled) else { return Ok(None) };
-    // This question causes no event about a refusal. Nodes before version 0.8 don't know it.
-    if client.ask_node(&NodeQuestion::Permits(Intent::ChangeMembers)).is_ok_and(|no| !no.is_empty())
-    {
+    // A user who may not change members is no admin. Asking that first avoids the audit event that a denied
+    // `permissions()` would cause. Nodes before version 0.8 don't know the question.
+    let denial = client.ask_node(&NodeQuestion::Permits(Intent::ChangeMembers));
+    if denial.is_ok_and(|reason| !reason.is_empty()) {
         return Ok(None);
     }
     let roles = match client.permissions() {
@@ -262,6 +278,7 @@ fn check_leader(client: &mut Client, continuity: &mut Continuity) -> Result<(), 
 pub(crate) fn close_sessions(options: Options, sessions: Vec<(Access, Vec<u8>)>) -> Receiver<()> {
     let (done, closed) = channel();
     let close = move || {
+        // The receiver disconnects when this is dropped, at the end of the thread.
         let _done = done;
         let until = Instant::now() + options.timeout;
         for of_user in sessions.chunk_by(|(one, _), (other, _)| one == other) {
@@ -293,10 +310,10 @@ mod tests {
     #[test]
     fn a_node_that_has_just_started_does_not_make_the_cluster_look_old() {
         let cluster = Cluster::new(ETCD_LEVEL);
-        assert_eq!(cluster.level_of(7, 0), 0);
-        assert_eq!(cluster.level_of(7, ETCD_LEVEL), ETCD_LEVEL);
-        assert_eq!(cluster.level_of(7, 0), ETCD_LEVEL);
-        assert_eq!(cluster.level_of(8, 1), 1, "another cluster may be older");
+        assert_eq!(cluster.update_level(7, 0), 0);
+        assert_eq!(cluster.update_level(7, ETCD_LEVEL), ETCD_LEVEL);
+        assert_eq!(cluster.update_level(7, 0), ETCD_LEVEL);
+        assert_eq!(cluster.update_level(8, 1), 1, "another cluster may be older");
     }
 
     #[test]

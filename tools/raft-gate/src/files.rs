@@ -20,10 +20,10 @@ use crate::metrics::Metric;
 /// How often the certificates are compared with the clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Those of this process. Both of its sides report them in their metrics.
+/// The files of this process. They are global, because the metrics of Redis and of etcd both report them.
 static FILES: OnceLock<Files> = OnceLock::new();
 
-/// What the gate has loaded from files. Each follows its files by itself.
+/// The credentials that the gate has loaded from files. Each reloads itself when its files change.
 pub(crate) struct Files {
     pub(crate) access: Access,
     pub(crate) certificate: Option<ServerCertificate>,
@@ -50,14 +50,18 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
-    /// Gives `access` the names that the file has now. Returns whether other settings have changed.
+    /// Reads raft.ini again, and gives `access` its `NodeNames`. Returns whether other settings have changed,
+    /// which needs a restart.
     fn reload_names(&self, access: &Access) -> Result<bool, String> {
-        let now = config::load(&self.path, &Overrides::default(), env::vars_os());
-        let (now, then) = (now.map_err(|mistakes| mistakes.listing())?, &self.loaded);
-        access.set_names(Names::of_program(Some(now.tls()), self.node_names.as_deref())?);
-        let mut tls = now.tls().clone();
-        tls.names = then.tls().names.clone();
-        Ok((&now.config, now.gate(), &tls) != (&then.config, then.gate(), then.tls()))
+        let loaded = config::load(&self.path, &Overrides::default(), env::vars_os());
+        let new = loaded.map_err(|mistakes| mistakes.listing())?;
+        let old = &self.loaded;
+        let names = Names::of_program(Some(new.tls()), self.node_names.as_deref())?;
+        access.set_names(names);
+        // The names have just been applied, so they are left out of the comparison.
+        let mut new_tls = new.tls().clone();
+        new_tls.names = old.tls().names.clone();
+        Ok((&new.config, new.gate(), &new_tls) != (&old.config, old.gate(), old.tls()))
     }
 }
 
@@ -77,8 +81,9 @@ impl Files {
                     warn!(detail; "certificate_ends");
                 }
                 logged = warnings;
-                // The read times out when the next check is due.
-                if hangups.0.read(&mut [0; 64]).is_ok() {
+                // The read times out when the next check is due. Several signals cause one reload.
+                let has_signal = hangups.0.read(&mut [0; 64]).is_ok();
+                if has_signal {
                     files.reload(config.as_ref());
                 }
             }
@@ -87,7 +92,7 @@ impl Files {
         begun.map(drop).map_err(|error| Exit::System { what: "a thread", error })
     }
 
-    /// That of the certificate for the cluster, and that of the one for clients.
+    /// The validity periods of the certificates that the gate shows to nodes and to clients, in this order.
     fn validities(&self) -> [Option<Validity>; 2] {
         [self.access.validity(), self.certificate.as_ref().map(ServerCertificate::validity)]
     }
@@ -99,10 +104,14 @@ impl Files {
 
     fn reload(&self, config: Option<&ConfigFile>) {
         let has_changed = config.map_or(Ok(false), |config| config.reload_names(&self.access));
-        let access = self.access.reload().err().map(|error| error.to_string());
-        let certificate = self.certificate.as_ref().and_then(|it| it.reload().err());
-        let errors =
-            [has_changed.clone().err(), access, certificate.map(|error| error.to_string())];
+        let access_error = self.access.reload().err().map(|error| error.to_string());
+        let certificate_error =
+            self.certificate.as_ref().and_then(|certificate| certificate.reload().err());
+        let errors = [
+            has_changed.clone().err(),
+            access_error,
+            certificate_error.map(|error| error.to_string()),
+        ];
         if errors.iter().all(Option::is_none) {
             info!(detail = "the certificates and the token were read again"; "reloaded");
         }

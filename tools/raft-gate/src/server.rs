@@ -53,18 +53,18 @@ const TURN_CONNECTIONS: usize = 64;
 /// How often all clients are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A client that takes none of its replies for so many times the timeout is disconnected.
-const PATIENCE: u32 = 10;
+/// A client that reads no reply for `timeout * STUCK_TIMEOUTS` is disconnected.
+const STUCK_TIMEOUTS: u32 = 10;
 
-/// A client that reads nothing for so long, and of which no more is kept, waits until it has sent all.
-/// Clients time out after 3 s and more.
+/// If neither a client nor the gate reads from the other for this long, the gate assumes a deadlock. It
+/// must end that before the client times out and retries, which takes 3 s or more.
 const DEADLOCK: Duration = Duration::from_secs(1);
 
 /// The same failure to accept connections is logged once in this time.
-const REPEAT: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often signals are looked for while the sessions are closed, and clients while the gate stops.
-const GLANCE: Duration = Duration::from_millis(50);
+/// How often the gate checks its clients during shutdown, and signals while it closes its sessions.
+const SHUTDOWN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 const TOO_HEAVY: &str = "all clients together take too much memory, and this one the most";
 
@@ -92,16 +92,16 @@ pub(crate) struct Server {
     sockets: Vec<Option<Socket>>,
     /// The places of clients that have something to read or to write.
     busy: VecDeque<usize>,
-    /// Those that were served in this turn.
+    /// The places of the clients that were served in this turn.
     served: Vec<usize>,
     gate: Gate,
-    /// What was read last.
+    /// The buffer for reading from sockets, shared by all clients.
     scratch: Vec<u8>,
     /// The side for etcd clients, if there is one.
     etcd: Option<Etcd>,
     /// When the gate was told to stop.
     stopping: Option<Time>,
-    /// The connections that have ended since.
+    /// The connections that have ended during shutdown. [`farewell`] closes them.
     finished: Vec<TcpStream>,
 }
 
@@ -156,16 +156,17 @@ impl Server {
 
     /// Serves clients until a signal says to stop, and then answers what they have sent.
     pub(crate) fn run(mut self) -> Result<(), Exit> {
-        let mut events = [(); 2].map(|()| Events::with_capacity(1024));
+        let mut events = [Events::with_capacity(1024), Events::with_capacity(1024)];
         self.manager.ready();
         while !self.has_stopped() {
             self.manager.feed();
+            // The loop must wake up in time to feed the watchdog of systemd.
             let timeout = self.manager.patience().into_iter().fold(self.timeout(), Duration::min);
             let waited = self.polls.wait(&mut events, timeout, self.upstreams.carry_many());
             waited.map_err(|error| Exit::System { what: "to wait for events", error })?;
             let now = now();
             for event in events.iter().flatten() {
-                self.take(event, now)?;
+                self.handle_event(event, now)?;
             }
             self.accept();
             self.links.read(&mut self.gate, now.time);
@@ -193,7 +194,7 @@ impl Server {
         upstreams.chain(others).fold(self.next_check, Time::min).since(now().time)
     }
 
-    fn take(&mut self, event: &Event, now: Now) -> Result<(), Exit> {
+    fn handle_event(&mut self, event: &Event, now: Now) -> Result<(), Exit> {
         match event.token() {
             SIGNALS => self.take_signals(now)?,
             LISTENER => self.has_arrivals = self.listener.is_some(),
@@ -228,11 +229,13 @@ impl Server {
         Ok(())
     }
 
+    /// The first signal begins an orderly shutdown. A later one ends the process at once.
     fn take_signals(&mut self, now: Now) -> Result<(), Exit> {
         let signals: Vec<i32> = self.signals.pending().collect();
         for signal in signals {
             match self.stopping {
                 None => self.begin_to_stop(now),
+                // Signals in quick succession count as one request to stop.
                 Some(since) if now.time.since(since) < ONE_REQUEST => {}
                 Some(_) => return Err(Exit::AtOnce { signal }),
             }
@@ -253,7 +256,8 @@ impl Server {
         self.listener = None;
         self.gate.stop_waiting();
         self.etcd.iter().for_each(Etcd::begin_to_stop);
-        (self.stopping, self.next_check) = (Some(now.time), now.time);
+        self.stopping = Some(now.time);
+        self.next_check = now.time;
         for place in 0..self.sockets.len() {
             if let Some(socket) = &mut self.sockets[place] {
                 socket.is_readable = true;
@@ -283,13 +287,13 @@ impl Server {
         let sessions = self.upstreams.iter().filter_map(Upstream::open_session);
         let sessions = sessions.chain(self.etcd.iter().flat_map(Etcd::sessions)).collect();
         let closed = cluster::close_sessions(self.options.clone(), sessions);
-        while closed.recv_timeout(GLANCE) == Err(RecvTimeoutError::Timeout) {
+        while closed.recv_timeout(SHUTDOWN_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             self.take_signals(now())?;
         }
         Ok(())
     }
 
-    /// Lets an upstream connection do something, and takes the work that it has ended.
+    /// Calls `act` on an upstream connection. If that ends the connection's work, gives the gate the result.
     fn with_upstream(
         &mut self,
         number: usize,
@@ -299,6 +303,7 @@ impl Server {
         let registry = self.polls.main.registry();
         let io = Io { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
         let upstream = self.upstreams.get_mut(number);
+        // `act` may send the batch again, and nothing must be popped for a client that has left meanwhile.
         upstream.revise(|batch| self.gate.withdraw_unwanted(batch));
         let ended = act(upstream, &io);
         let answer_bytes = match &ended {
@@ -307,7 +312,7 @@ impl Server {
             }
             _ => 0,
         };
-        // The replies are copied from the answer.
+        // The answer counts twice, because the replies are copied from it.
         let bytes = 2 * answer_bytes + self.upstreams.partial_bytes();
         while let Some(heaviest) = self.gate.heaviest(bytes) {
             self.expel(heaviest, TOO_HEAVY);
@@ -319,18 +324,20 @@ impl Server {
         self.take_woken();
     }
 
+    /// Schedules the clients that the gate has woken.
     fn take_woken(&mut self) {
         while let Some(client) = self.gate.woken.pop() {
             self.mark_busy(client.place);
-            // Its turn may come much later.
+            // Its new replies take memory now, while its turn may come much later.
             self.weigh(client.place);
         }
     }
 
     fn mark_busy(&mut self, place: usize) {
         if let Some(Some(socket)) = self.sockets.get_mut(place)
-            && !std::mem::replace(&mut socket.is_busy, true)
+            && !socket.is_busy
         {
+            socket.is_busy = true;
             self.busy.push_back(place);
         }
     }
@@ -356,7 +363,7 @@ impl Server {
 
     fn cannot_accept(&mut self, error: &io::Error) {
         let now = now().time;
-        if self.accept_failed.is_none_or(|last| now.since(last) >= REPEAT) {
+        if self.accept_failed.is_none_or(|last| now.since(last) >= LOG_INTERVAL) {
             self.accept_failed = Some(now);
             log::warn!(reason:% = error; "accept_failed");
         }
@@ -396,7 +403,8 @@ impl Server {
     fn read_clients(&mut self, now: Now) {
         self.take_woken();
         let is_over = |since| now.time.since(since) >= self.gate.timeout();
-        let reads = !self.stopping.is_some_and(is_over);
+        // See `stops_by`: a gate that shuts down reads requests for one more timeout.
+        let has_stopped_reading = self.stopping.is_some_and(is_over);
         let began = Instant::now();
         while began.elapsed() < TURN_TIME
             && let Some(place) = self.busy.pop_front()
@@ -407,7 +415,7 @@ impl Server {
                 self.close(place, None);
                 continue;
             }
-            if !reads {
+            if has_stopped_reading {
                 let client = &mut self.gate.clients[place];
                 client.is_ending = true;
                 // No time is left for a long pipeline, and each command that is begun needs its reply.
@@ -425,15 +433,17 @@ impl Server {
         }
     }
 
-    /// Reads once from a client, unless too much of what it has sent before waits.
+    /// Reads once from a client, unless too many of its requests are buffered already.
     fn read(&mut self, place: usize, now: Now) -> io::Result<()> {
         let wants_input = self.gate.wants_input(place);
-        let Some(socket) = self.sockets[place].as_mut().filter(|it| it.is_readable && wants_input)
+        let Some(socket) =
+            self.sockets[place].as_mut().filter(|socket| socket.is_readable && wants_input)
         else {
             return Ok(());
         };
         match self.gate.receive(place, socket, &mut self.scratch, now) {
             Ok(Filled::Some) => {}
+            // No further event follows the end of a socket, so it must be read until it reports that end.
             Ok(Filled::Blocked) => socket.is_readable = socket.has_ended,
             Err(error) if socket.is_in_handshake() => return Err(error),
             // What has arrived before is still carried out.
@@ -465,7 +475,8 @@ impl Server {
         self.gate.expire(now);
         if self.next_check <= now.time {
             // No event tells that a client is silent, or that the threads for etcd clients are done.
-            self.next_check = now.time + self.stopping.map_or(CHECK_INTERVAL, |_| GLANCE);
+            self.next_check =
+                now.time + self.stopping.map_or(CHECK_INTERVAL, |_| SHUTDOWN_CHECK_INTERVAL);
             self.has_arrivals = self.listener.is_some();
             self.check_clients(now.time);
             self.upstreams.close_idle(now.time);
@@ -479,7 +490,7 @@ impl Server {
     }
 
     fn check_clients(&mut self, now: Time) {
-        let patience = self.gate.timeout() * PATIENCE;
+        let patience = self.gate.timeout() * STUCK_TIMEOUTS;
         let is_stuck = |since| now.since(since) >= patience;
         for place in 0..self.sockets.len() {
             let Some(socket) = &self.sockets[place] else { continue };
@@ -504,7 +515,7 @@ impl Server {
     /// client doesn't read.
     fn is_deadlocked(&self, place: usize, now: Time) -> bool {
         self.sockets[place].as_ref().is_some_and(|socket| {
-            let is_blocked = socket.blocked_since.is_some_and(|it| now.since(it) >= DEADLOCK);
+            let is_blocked = socket.blocked_since.is_some_and(|since| now.since(since) >= DEADLOCK);
             is_blocked && socket.is_readable && !socket.has_ended && self.gate.is_stalled(place)
         })
     }
@@ -521,7 +532,8 @@ impl Server {
         let mut served = std::mem::take(&mut self.served);
         for place in served.drain(..) {
             let Some(Some(socket)) = self.sockets.get_mut(place) else { continue };
-            // Without its replies it begins no other pipeline, so its silence shows where this one ends.
+            // A client repeats a pipeline that the shutdown cuts off. So its replies are held back: without
+            // them it begins no other pipeline, and its silence shows where this one ends.
             let is_held = self.stopping.is_some() && self.gate.may_be_in_pipeline(place, now.time);
             let client = &mut self.gate.clients[place];
             let written = if is_held { Ok(0) } else { socket.write(&mut client.output, now.time) };
@@ -540,7 +552,7 @@ impl Server {
             }
             let has_sent_all =
                 !socket.is_readable && client.input.is_empty() && !socket.is_in_handshake();
-            let ends = client.is_ending || self.stopping.is_some() && has_sent_all;
+            let ends = client.is_ending || (self.stopping.is_some() && has_sent_all);
             if ends && client.is_done() && !has_output {
                 self.close(place, None);
                 continue;
@@ -560,7 +572,8 @@ impl Server {
         if let Some(socket) = self.sockets[place].take() {
             let refusal = error.and_then(|error| socket.refusal(error));
             let now = now().time;
-            let was_logged = self.handshake_failed.is_some_and(|last| now.since(last) < REPEAT);
+            let was_logged =
+                self.handshake_failed.is_some_and(|last| now.since(last) < LOG_INTERVAL);
             if let Some(reason) = refusal.filter(|_| !was_logged) {
                 self.handshake_failed = Some(now);
                 let client = self.gate.clients[place].address.as_str();

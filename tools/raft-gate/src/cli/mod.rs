@@ -56,7 +56,7 @@ fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         why.code()
     };
     // This comes first, since a signal would end a process without a handler.
-    let signals = Signals::new([SIGTERM, SIGINT]).and_then(|it| Ok((it, Hangups::catch()?)));
+    let signals = Signals::new([SIGTERM, SIGINT]).and_then(|stops| Ok((stops, Hangups::catch()?)));
     let signals = signals.map_err(|error| refuse(Exit::System { what: "signals", error }))?;
     let path = match (&arguments.config, arguments.endpoints.is_empty()) {
         // The nodes are given, so no file is needed.
@@ -65,7 +65,7 @@ fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         (None, true) => Some(config::usual_file().ok_or_else(|| refuse(no_configuration()))?),
     };
     let loaded = path.as_deref().map(|path| load(path, lines)).transpose()?;
-    // A pipe can't be read a second time.
+    // SIGHUP reads the configuration again, but only from a regular file: a pipe can't be read twice.
     let file = path.filter(|path| path.is_file()).zip(loaded.clone());
     let node_names = arguments.node_names.clone();
     let file = file.map(|(path, loaded)| ConfigFile { path, loaded, node_names });
@@ -116,6 +116,7 @@ fn options(arguments: &Arguments, loaded: Option<&Loaded>, gate: &Gate) -> Optio
     if !arguments.endpoints.is_empty() {
         options.endpoints.clone_from(&arguments.endpoints);
     }
+    // The nodes' cluster name is checked only if the file sets one, not against the default.
     let is_named = loaded.is_some_and(|loaded| loaded.is_given("Cluster", "Name"));
     options.cluster = options.cluster.filter(|_| is_named);
     Options { timeout: gate.timeout, ..options }
@@ -133,7 +134,7 @@ fn serve(
     let certificate = certificate(&gate)?;
     let redis = gate.redis.map(|address| listen(address, "--redis")).transpose()?;
     let wants_etcd =
-        arguments.etcd.is_some() || loaded.is_some_and(|it| it.is_given("Gate", "Etcd"));
+        arguments.etcd.is_some() || loaded.is_some_and(|loaded| loaded.is_given("Gate", "Etcd"));
     let etcd = listen_for_etcd(&gate, wants_etcd)?;
     let redis_address = redis.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
     let etcd_address = etcd.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
@@ -153,6 +154,7 @@ fn serve(
     let level = if etcd.is_some() { cluster::ETCD_LEVEL } else { cluster::REDIS_LEVEL };
     let cluster = Arc::new(Cluster::new(level));
     let reach = (&options, &access);
+    // Clients of etcd get the descriptors that neither the gate nor its Redis clients need.
     let taken = own_descriptors + redis.as_ref().map_or(0, |_| gate.max_clients);
     let spare = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(taken);
     let start = |listener| {
@@ -186,7 +188,8 @@ fn serve(
     }
     Cluster::watch(cluster, options, access, gate.require_login)?;
     let result = server.run();
-    crate::audit::sum_up(true);
+    let is_stopping = true;
+    crate::audit::sum_up(is_stopping);
     result
 }
 
@@ -204,7 +207,8 @@ fn certificate(gate: &Gate) -> Result<Option<ServerCertificate>, Exit> {
         let text = "EtcdUrls in [Gate] has only http URLs, and a gate with a Certificate serves only https";
         return Err(Exit::Configuration(text.to_owned()));
     }
-    let (ca, names) = (gate.client_ca.clone(), gate.client_names.clone());
+    let ca = gate.client_ca.clone();
+    let names = gate.client_names.clone();
     let loaded = ServerCertificate::load_with(certificate, key, ca, names);
     loaded.map(Some).map_err(|error| Exit::Configuration(error.to_string()))
 }
@@ -243,12 +247,14 @@ fn log_start(
     (redis, etcd): (Option<SocketAddr>, Option<SocketAddr>),
     gate: &Gate,
 ) {
-    let nodes: Vec<String> = options.endpoints.iter().map(|it| it.address.to_string()).collect();
+    let nodes: Vec<String> =
+        options.endpoints.iter().map(|node| node.address.to_string()).collect();
     let cluster = options.cluster.as_deref().unwrap_or("-");
     let shown = |address: Option<SocketAddr>| {
         address.map_or_else(|| "off".to_owned(), |address| address.to_string())
     };
-    let (redis_at, etcd_at) = (shown(redis), shown(etcd));
+    let redis_at = shown(redis);
+    let etcd_at = shown(etcd);
     info!(redis = redis_at, etcd = etcd_at, cluster, nodes = nodes.join(","); "serving");
     let detail = match (gate.require_login, gate.certificate.is_some()) {
         (true, true) => return,
@@ -262,11 +268,12 @@ fn log_start(
              --require-login"
         }
     };
-    let is_open = |address: Option<SocketAddr>| address.is_some_and(|it| is_open(it.ip()));
-    if is_open(redis) {
+    let is_exposed =
+        |address: Option<SocketAddr>| address.is_some_and(|address| is_open(address.ip()));
+    if is_exposed(redis) {
         warn!(redis = redis_at, detail; "open_to_others");
     }
-    if is_open(etcd) {
+    if is_exposed(etcd) {
         warn!(etcd = etcd_at, detail; "open_to_others");
     }
 }

@@ -17,8 +17,9 @@ const EMPTIED: &str = "the cluster has the configured id but a shorter log than 
 /// What the gate's regular linearizable reads have shown.
 #[derive(Default)]
 pub(super) struct Continuity {
+    /// The index of the latest read. It never falls unless the cluster has lost data.
     read_index: Index,
-    /// Whether the log has said that the cluster is replaced, since it last answered.
+    /// Whether `cluster_replaced` was logged since the cluster last answered.
     is_replaced: bool,
 }
 
@@ -32,7 +33,7 @@ impl Continuity {
     }
 
     pub(super) fn failed(&mut self, failure: &Failure) {
-        // That is the reason only if no node has accepted the gate.
+        // A request fails with this reason only if no node at all has accepted the gate's handshake.
         if let Failure::Refused(refused) = failure
             && let Reason::Door { code: HelloRefusal::WRONG_CLUSTER, text } = &refused.reason
             && !self.is_replaced

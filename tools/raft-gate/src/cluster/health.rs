@@ -73,7 +73,7 @@ pub(crate) struct Health(Mutex<Probes>);
 #[derive(Debug, Default)]
 struct Probes {
     has_succeeded: bool,
-    /// Why the last probe has failed, and when commands begin to fail because of that.
+    /// Why the last probe has failed, and the time from which health checks report that.
     failure: Option<(Obstacle, Instant)>,
 }
 
@@ -100,10 +100,10 @@ impl Health {
         *self.probes() = Probes { has_succeeded: true, failure: None };
     }
 
-    /// Notes a failed probe. `deadline` is that of a command that began with it.
+    /// Notes a failed probe. `deadline` is when a command that began together with the probe times out.
     ///
-    /// Commands wait for a leader until their deadline. So an obstacle counts only when that of the first
-    /// failed probe has passed, and an ordinary election never shows.
+    /// Commands wait for a leader until they time out. So health checks fail only after the deadline of the
+    /// first failed probe, and an ordinary election never makes the gate look unhealthy.
     pub(super) fn note_failure(&self, obstacle: Obstacle, deadline: Instant) {
         let mut probes = self.probes();
         let since = probes.failure.as_ref().map_or(deadline, |(_, since)| *since);

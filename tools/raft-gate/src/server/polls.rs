@@ -34,7 +34,9 @@ impl Polls {
     ) -> io::Result<()> {
         let fds = [&self.main, &self.clients];
         let mut fds = fds.map(|poll| PollFd::new(poll.registry(), PollFlags::IN));
-        let (count, timeout) = if busy { (1, timeout.min(CLIENTS_INTERVAL)) } else { (2, timeout) };
+        // While the cluster is busy, only the first poll, `main`, may end the wait.
+        let count = if busy { 1 } else { fds.len() };
+        let timeout = if busy { timeout.min(CLIENTS_INTERVAL) } else { timeout };
         match poll(&mut fds[..count], Timespec::try_from(timeout).ok().as_ref()) {
             // A signal is an event, too.
             Ok(_) | Err(Errno::INTR) => {}
