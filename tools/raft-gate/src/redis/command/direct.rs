@@ -1,14 +1,16 @@
-//! `SET`, `INCR` and `DEL` as steps of a transaction of the store.
+//! `SET`, `INCR`, `DEL` and `EXPIRE` as steps of a transaction of the store.
 //!
 //! The leader could execute them like all other commands. But they are the most frequent writes, and this way
 //! is much faster: the entry needn't wait for the executor's thread, which would first copy what they change.
+//! A pipeline of them, such as the `INCR` and `EXPIRE` of a rate limiter, takes one commit. And a leader that is
+//! short of memory sees without an execution that a deletion or the renewal of a lock adds no data.
 
 use bytes::Bytes;
 use raft_node::kv::{
     self, Action, Answer, Lifetime, MAX_STEPS, Operation, Refusal, TransactionBuilder,
 };
 use raft_node::model::Malformed;
-use raft_node::redis::expiry::{Expiry, Left};
+use raft_node::redis::expiry::{Expiry, Left, Unit};
 use raft_node::redis::set_options::{Condition, Set, SetAnswer, parse_set};
 use raft_node::redis::{Mistake, Reply, WRONG_TYPE, Words};
 
@@ -21,6 +23,7 @@ pub(crate) enum Direct {
     Set { key: Bytes, value: Bytes, when: When, expiry: Expiry },
     Increment { key: Bytes, by: i64 },
     Delete { keys: Vec<Bytes> },
+    Expire { key: Bytes, expiry: Expiry },
 }
 
 /// The options `NX` and `XX` of `SET`.
@@ -48,13 +51,25 @@ pub(crate) struct Size {
 
 impl Direct {
     /// Reads the words after a command's name. `None` if it must be executed.
-    pub(crate) fn parse(name: &str, words: &mut Words<'_>) -> Result<Option<Direct>, Mistake> {
+    pub(crate) fn parse(
+        name: &'static str,
+        words: &mut Words<'_>,
+    ) -> Result<Option<Direct>, Mistake> {
         Ok(match name {
             "set" => Direct::of_set(parse_set(words)?),
             "incr" => Some(Direct::Increment { key: words.key()?, by: 1 }),
             // This is what `incr()` of redis-py sends.
             "incrby" => Some(Direct::Increment { key: words.key()?, by: words.integer()? }),
-            "del" if words.len() <= MAX_STEPS => Some(Direct::Delete { keys: words.keys()? }),
+            "del" | "unlink" if words.len() <= MAX_STEPS => {
+                Some(Direct::Delete { keys: words.keys()? })
+            }
+            // Without an option such as `NX`.
+            "expire" | "pexpire" | "expireat" | "pexpireat" if words.len() == 2 => {
+                let key = words.key()?;
+                let is_date = name.ends_with("at");
+                let expiry = Expiry::read(words.integer()?, unit_of(name), is_date, name)?;
+                Some(Direct::Expire { key, expiry })
+            }
             _ => None,
         })
     }
@@ -74,7 +89,7 @@ impl Direct {
     pub(crate) fn size(&self) -> Size {
         let (steps, bytes) = match self {
             Direct::Set { key, value, .. } => (1, key.len() + value.len()),
-            Direct::Increment { key, .. } => (1, key.len()),
+            Direct::Increment { key, .. } | Direct::Expire { key, .. } => (1, key.len()),
             Direct::Delete { keys } => (keys.len(), keys.iter().map(Bytes::len).sum()),
         };
         Size { steps, bytes: bytes + steps * STEP_OVERHEAD_BYTES }
@@ -118,8 +133,23 @@ impl Direct {
                 }
                 Ok(Steps { count: keys.len(), reply: count_deleted })
             }
+            Direct::Expire { key, expiry } => {
+                let operation = match expiry.left(wall) {
+                    Left::Time(time) => {
+                        Operation::SetLifetime { key, lifetime: Lifetime::TimeToLive(time) }
+                    }
+                    _ => Operation::Delete { key },
+                };
+                out.then_do(&Action::Change(operation));
+                Ok(Steps { count: 1, reply: one_if_existed })
+            }
         }
     }
+}
+
+/// `PSETEX`, `PEXPIRE` and `PEXPIREAT` take milliseconds.
+pub(super) fn unit_of(name: &str) -> Unit {
+    if name.starts_with('p') { Unit::Milliseconds } else { Unit::Seconds }
 }
 
 fn put<'a>(key: &'a [u8], value: &'a [u8], left: Left) -> Action<'a> {
@@ -161,6 +191,13 @@ pub(super) fn ok_if_done(answers: &[Answer<'_>]) -> Reply {
 pub(super) fn count_deleted(answers: &[Answer<'_>]) -> Reply {
     let existed = |answer: &&Answer<'_>| matches!(answer, Answer::Deleted { existed: true });
     Reply::count(answers.iter().filter(existed).count())
+}
+
+fn one_if_existed(answers: &[Answer<'_>]) -> Reply {
+    match answers {
+        [Answer::LifetimeSet { existed }] => Reply::Integer((*existed).into()),
+        _ => count_deleted(answers),
+    }
 }
 
 fn new_number(answers: &[Answer<'_>]) -> Reply {

@@ -7,13 +7,13 @@
 //! This is the only reason for the file. Without `RAFT.ONCE`, the leader executes all but the [`Direct`] ones.
 
 use bytes::Bytes;
-use raft_node::kv::{self, Action, Answer, Lifetime, MAX_STEPS, Operation, TransactionBuilder};
+use raft_node::kv::{self, Action, Answer, MAX_STEPS, Operation, TransactionBuilder};
 use raft_node::model::Malformed;
-use raft_node::redis::expiry::{Expiry, Left, Unit};
+use raft_node::redis::expiry::Expiry;
 use raft_node::redis::set_options::{Condition, SetAnswer, parse_set, positive_expiry};
 use raft_node::redis::{Mistake, Reply, Words};
 
-use super::direct::{Direct, Steps, When, count_deleted, is_done, ok_if_done};
+use super::direct::{Direct, Steps, When, count_deleted, is_done, ok_if_done, unit_of};
 
 /// A command after `RAFT.ONCE` that becomes a transaction of the store, instead of a call.
 #[derive(Debug)]
@@ -23,10 +23,6 @@ pub(crate) enum Numbered {
     /// `SETNX` and `MSETNX`, which answer 1 or 0.
     SetIfAbsent(Vec<(Bytes, Bytes)>),
     SetAll(Vec<(Bytes, Bytes)>),
-    Expire {
-        key: Bytes,
-        expiry: Expiry,
-    },
 }
 
 /// What the cluster can answer to a numbered command. Any other answer belongs to another command, for which
@@ -53,8 +49,6 @@ impl Numbered {
         name: &'static str,
         words: &mut Words<'_>,
     ) -> Result<Option<Numbered>, Mistake> {
-        // `PSETEX`, `PEXPIRE` and `PEXPIREAT` take milliseconds.
-        let unit = if name.starts_with('p') { Unit::Milliseconds } else { Unit::Seconds };
         let has_few_pairs = words.len() <= 2 * MAX_STEPS;
         let command = match name {
             "setnx" | "msetnx" if has_few_pairs => Numbered::SetIfAbsent(pairs(words, name)?),
@@ -62,7 +56,7 @@ impl Numbered {
             "setex" | "psetex" => {
                 let key = words.key()?;
                 let is_date = false;
-                let expiry = positive_expiry(words.integer()?, unit, is_date, name)?;
+                let expiry = positive_expiry(words.integer()?, unit_of(name), is_date, name)?;
                 let value = words.next()?;
                 Numbered::Direct(Direct::Set { key, value, when: When::Always, expiry })
             }
@@ -73,13 +67,6 @@ impl Numbered {
                 let by = negated.ok_or(Mistake::Other("decrement would overflow"))?;
                 Numbered::Direct(Direct::Increment { key, by })
             }
-            "expire" | "pexpire" | "expireat" | "pexpireat" if words.len() == 2 => {
-                let key = words.key()?;
-                let is_date = name.ends_with("at");
-                let expiry = Expiry::read(words.integer()?, unit, is_date, name)?;
-                Numbered::Expire { key, expiry }
-            }
-            "unlink" => return Numbered::parse("del", words),
             "delex" if words.len() == 1 => return Numbered::parse("del", words),
             _ => return Ok(Direct::parse(name, words)?.map(Numbered::Direct)),
         };
@@ -109,16 +96,6 @@ impl Numbered {
                 out.then_do(&Action::Nested(nested.transaction()?));
                 Steps { count: 1, reply: |answers| Reply::Integer(is_done(answers).into()) }
             }
-            Numbered::Expire { key, expiry } => {
-                let operation = match expiry.left(wall) {
-                    Left::Time(time) => {
-                        Operation::SetLifetime { key, lifetime: Lifetime::TimeToLive(time) }
-                    }
-                    _ => Operation::Delete { key },
-                };
-                out.then_do(&Action::Change(operation));
-                Steps { count: 1, reply: one_if_existed }
-            }
         };
         Ok(Expected { steps, action: self.action(), is_conditional: self.is_conditional() })
     }
@@ -129,7 +106,7 @@ impl Numbered {
             Numbered::Direct(Direct::Increment { .. }) => ActionKind::Increment,
             Numbered::Direct(Direct::Delete { .. }) => ActionKind::Delete,
             Numbered::SetIfAbsent(_) | Numbered::SetAll(_) => ActionKind::Put(Expiry::Never),
-            Numbered::Expire { expiry, .. } => ActionKind::Expire(*expiry),
+            Numbered::Direct(Direct::Expire { expiry, .. }) => ActionKind::Expire(*expiry),
         }
     }
 
@@ -204,13 +181,6 @@ fn pairs(words: &mut Words<'_>, name: &'static str) -> Result<Vec<(Bytes, Bytes)
         return Err(Mistake::Count(name));
     }
     (0..words.len() / 2).map(|_| Ok((words.key()?, words.next()?))).collect()
-}
-
-fn one_if_existed(answers: &[Answer<'_>]) -> Reply {
-    match answers {
-        [Answer::LifetimeSet { existed }] => Reply::Integer((*existed).into()),
-        _ => count_deleted(answers),
-    }
 }
 
 fn count_deleted_if_done(answers: &[Answer<'_>]) -> Reply {

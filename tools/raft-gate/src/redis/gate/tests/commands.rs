@@ -249,9 +249,9 @@ fn every_command_of_the_nodes_can_be_repeated_with_its_number() {
 #[test]
 fn each_command_goes_in_the_cheapest_kind_of_batch() {
     let keys = |count: usize| (0..count).map(|number| format!(" k{number}")).collect::<String>();
-    let direct = "SET k v; SET k v NX EX 5; INCR n; INCRBY n 2; DEL k";
-    let others =
-        "SETNX k v; SETEX k 5 v; MSET a 1; MSETNX a 1; DECRBY n 2; UNLINK k; PEXPIREAT k 5";
+    let direct =
+        "SET k v; SET k v NX EX 5; INCR n; INCRBY n 2; EXPIRE n 5; PEXPIREAT k 5; DEL k; UNLINK k";
+    let others = "SETNX k v; SETEX k 5 v; MSET a 1; MSETNX a 1; DECRBY n 2";
     let (mut store, client) = Store::with_client();
     for (commands, kind) in [
         (direct, Kind::Direct),
