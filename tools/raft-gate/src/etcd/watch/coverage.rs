@@ -6,10 +6,10 @@ use raft_node::etcd::{Poll, Span};
 
 use super::keys::Keys;
 
-/// One for each first byte of a key.
+/// How many different bytes a key can begin with.
 const FIRST_BYTES: usize = 256;
 
-/// Something that a poll can ask for.
+/// The demand for one thing that a poll can ask for: the keys with one first byte, or previous values.
 #[derive(Clone, Copy, Default)]
 struct Demand {
     /// How many watches need it.
@@ -18,6 +18,7 @@ struct Demand {
     is_polled: bool,
 }
 
+/// Counts what the watches need, and remembers what the feed's last shared poll has asked for.
 pub(super) struct Coverage {
     first_bytes: [Demand; FIRST_BYTES],
     previous_values: Demand,
@@ -55,8 +56,9 @@ impl Coverage {
 
     /// The poll for all that the watches need, from this revision on.
     pub(super) fn next_poll(&mut self, from: u64) -> Poll {
-        // Growth has spoiled the last poll. The coverage shrinks only after a useful one: watches that
-        // come and go could otherwise spoil them all.
+        // If the coverage has grown, the feed has discarded the last answer, and the coverage must not
+        // shrink now. Otherwise a watch that is created during each poll and canceled before the next
+        // would make the feed discard every answer.
         let may_shrink = !self.has_grown;
         self.has_grown = false;
         for demand in self.first_bytes.iter_mut().chain([&mut self.previous_values]) {
@@ -75,13 +77,14 @@ impl Coverage {
         let is_polled = |byte: &u8| self.first_bytes[usize::from(*byte)].is_polled;
         let bytes: Vec<u8> = (0..=u8::MAX).filter(is_polled).collect();
         let span_of = |run: &[u8]| {
-            // After 255 comes 0, which as an end means that there is none.
+            // A run up to 255 wraps to the `range_end` "\0", which in etcd means "to the last key".
             let end = run[run.len() - 1].wrapping_add(1);
             Span { key: Bytes::from(vec![run[0]]), range_end: Bytes::from(vec![end]) }
         };
         bytes.chunk_by(|byte, next| byte + 1 == *next).map(span_of).collect()
     }
 
+    /// The demands to which a watch of these keys contributes.
     fn demands_of(&mut self, keys: &Keys, prev_kv: bool) -> impl Iterator<Item = &mut Demand> {
         let bytes = keys.first_bytes();
         let first = usize::from(*bytes.start());

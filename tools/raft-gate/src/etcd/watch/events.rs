@@ -12,7 +12,7 @@ use crate::etcd::messages::{Event, KeyValue};
 /// An event that all its watches share.
 pub(super) struct SharedEvent {
     pub(super) event: Event,
-    /// What it takes in memory.
+    /// The memory that the event takes.
     pub(super) bytes: usize,
 }
 
@@ -51,7 +51,9 @@ impl<'a> PolledEvents<'a> {
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Vec<Arc<SharedEvent>> {
         let count_before = |edge: &Edge| self.by_key.partition_point(|(key, _)| edge.is_after(key));
-        let in_range = &self.by_key[count_before(&keys.edges.start)..count_before(&keys.edges.end)];
+        let start = count_before(&keys.edges.start);
+        let end = count_before(&keys.edges.end);
+        let in_range = &self.by_key[start..end];
         let mut positions: Vec<usize> = in_range.iter().map(|(_, position)| *position).collect();
         positions.retain(|position| is_wanted(&self.events[*position]));
         positions.sort_unstable();
@@ -63,7 +65,8 @@ impl<'a> PolledEvents<'a> {
     }
 }
 
-/// Copies an event. In the outbox of a slow client, a slice would keep the whole answer to the poll alive.
+/// Makes a deep copy of an event. Its keys and values are slices of the poll's answer, so a mere clone in
+/// the outbox of a slow client would keep that whole answer in memory.
 fn copy(event: &Event) -> Arc<SharedEvent> {
     let copy_kv = |kv: &KeyValue| KeyValue {
         key: Bytes::copy_from_slice(&kv.key),

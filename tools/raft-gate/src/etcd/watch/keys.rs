@@ -8,8 +8,8 @@ use raft_node::etcd::Span;
 /// As `range_end` of a request, this means all keys from `key` on.
 const NO_END: &[u8] = &[0];
 
-/// A point between two keys. With these, a single key is a range like any other, and needs no copy with a
-/// zero byte appended.
+/// A bound of a range: the point just before or just after a key. A single key is the range from just
+/// before it to just after it. So it needs no special case, and no copy with a zero byte appended.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Edge {
     At(Bytes, Side),
@@ -30,7 +30,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// The keys that a request means. `None` if the range is empty.
+    /// The keys that `key` and `range_end` of a request select. `None` if the range is empty.
     pub(super) fn of(key: &[u8], range_end: &[u8]) -> Option<Keys> {
         // A slice would keep the whole buffer of the request alive.
         let key = Bytes::copy_from_slice(key);
@@ -54,7 +54,7 @@ impl Keys {
         Keys { edges: start..end }
     }
 
-    /// The keys as a request names them.
+    /// Converts the range back to `key` and `range_end` of a request.
     pub(super) fn span(&self) -> Span {
         let key = match &self.edges.start {
             Edge::At(key, _) => key.clone(),
@@ -63,7 +63,7 @@ impl Keys {
         let range_end = match &self.edges.end {
             // A single key has an empty `range_end`.
             Edge::At(last, Side::After) if *last == key => Bytes::new(),
-            // The next possible key has one more zero byte.
+            // `range_end` is exclusive. The smallest key after `last` is `last` with a zero byte appended.
             Edge::At(last, Side::After) => [last, &[0][..]].concat().into(),
             Edge::At(end, Side::Before) => end.clone(),
             Edge::End => Bytes::from_static(NO_END),
@@ -71,7 +71,7 @@ impl Keys {
         Span { key, range_end }
     }
 
-    /// The bytes with which the keys begin.
+    /// The bytes with which a key of this range can begin.
     pub(super) fn first_bytes(&self) -> RangeInclusive<u8> {
         let last = match &self.edges.end {
             // A range that ends before "c" has no key that begins with "c".
@@ -83,6 +83,7 @@ impl Keys {
 }
 
 impl Edge {
+    /// Whether this edge sorts after the key `other`.
     pub(super) fn is_after(&self, other: &[u8]) -> bool {
         match self {
             Edge::At(key, Side::Before) => key[..] > *other,

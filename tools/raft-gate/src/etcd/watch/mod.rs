@@ -1,4 +1,4 @@
-//! Watches.
+//! etcd's watch API: streams on which clients get the changes of keys.
 //!
 //! ```text
 //! client -> request task -> feed -> outbox -> reader -> client
@@ -6,8 +6,9 @@
 //!                           worker <-> leader
 //! ```
 //!
-//! Each user with watches has one *feed*, which has the rules, and one *worker*, a task that polls the
-//! leader for it. Each stream has a task that answers its requests, and an outbox that its client empties.
+//! Each user with watches has one *feed*, which decides what each watch gets, and one *worker*, a task that
+//! polls the leader for it. Each stream has a task that answers its requests, and an outbox that its client
+//! empties.
 //!
 //! The public items are those with which the simulator runs a feed.
 
@@ -57,7 +58,7 @@ impl Default for Watches {
 }
 
 impl Watches {
-    /// How many are open.
+    /// How many watches are open.
     pub(super) fn count(&self) -> usize {
         self.quota.taken()
     }
@@ -77,14 +78,14 @@ impl Watches {
 
     fn start_feed(&self, call: &Call) -> SharedFeed {
         let feed = Arc::new(Mutex::new(Feed::new(Arc::clone(&self.backlog))));
-        // The worker serves all streams of the user, so the wishes of the first one don't bind it.
+        // The worker serves all streams of the user, so it must not inherit the options of the first.
         let call = Call { requires_leader: false, deadline: None, ..call.clone() };
         tokio::spawn(worker::work(call, Arc::clone(&feed)));
         feed
     }
 
     /// Removes the feed of a user if it has no streams. Returns whether it was removed.
-    fn retire(&self, user: &User) -> bool {
+    fn retire_if_unused(&self, user: &User) -> bool {
         let mut feeds = lock(&self.feeds);
         let is_unused = feeds.get(user).is_some_and(|feed| !lock(feed).has_streams());
         if is_unused {
@@ -100,8 +101,8 @@ impl Call {
         self.serve_watches(Protocol::Grpc, requests, pending())
     }
 
-    /// Serves a stream of watches. They go on after the last request, until the responses are dropped or
-    /// `stop` gives the error that ends the stream.
+    /// Serves a stream of watches. The watches outlive the client's last request: they end when the
+    /// returned responses are dropped, or when `stop` resolves to the error that ends the stream.
     pub(super) fn serve_watches(
         self,
         protocol: Protocol,
@@ -109,8 +110,8 @@ impl Call {
         stop: impl Future<Output = Problem> + Send + 'static,
     ) -> Messages<WatchResponse> {
         let (feed, stream) = self.api.watches.open(&self);
-        let task = RequestTask::new(self.clone(), protocol, stream);
-        let task = tokio::spawn(task.serve(Arc::clone(&feed), requests, stop));
+        let request_task = RequestTask::new(self.clone(), protocol, stream);
+        let task = tokio::spawn(request_task.serve(Arc::clone(&feed), requests, stop));
         let mut reader = Reader::new(self, protocol, feed, stream, task);
         stream::poll_fn(move |context| reader.poll_responses(context)).flatten().boxed()
     }

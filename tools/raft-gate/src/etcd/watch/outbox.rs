@@ -19,7 +19,7 @@ pub(super) const NO_WATCH: i64 = -1;
 /// An outbox with this much takes no further events.
 pub(super) const MAX_OUTBOX_BYTES: usize = 2 << 20;
 
-/// The same for all outboxes of a gate together.
+/// When all outboxes of a gate together hold this much, they count as full.
 const MAX_BACKLOG_BYTES: usize = 512 << 20;
 
 /// As in etcd, a fragment is shorter than this, unless it has only one event.
@@ -28,7 +28,7 @@ const MAX_FRAGMENT_BYTES: usize = MAX_REQUEST_BYTES + (512 << 10);
 /// The most that protobuf's tag and length add to an event.
 const EVENT_PREFIX_BYTES: usize = 6;
 
-/// What a client is told. It shares its events with other messages until the client reads it.
+/// A message for a client. It shares its events with other messages until the client reads it.
 pub struct Message {
     /// The id by which the client knows the watch, or [`NO_WATCH`].
     pub(super) id: i64,
@@ -56,13 +56,14 @@ pub(super) enum Content {
 
 /// Why a watch has ended.
 pub(super) struct Cancellation {
-    /// Unless it is 0, the history begins at this revision, and the client has to read the keys again.
+    /// As in etcd's response: 0 unless the watch needs compacted revisions. Then it is the oldest revision
+    /// that is available, and the client has to read the keys again.
     pub(super) compact_revision: u64,
     pub(super) reason: Cow<'static, str>,
 }
 
 impl Cancellation {
-    /// The client has asked for it.
+    /// The client has canceled the watch itself.
     pub(super) const REQUESTED: Cancellation = Cancellation::because(Cow::Borrowed(""));
 
     pub(super) const fn because(reason: Cow<'static, str>) -> Cancellation {
@@ -74,7 +75,7 @@ impl Cancellation {
     }
 }
 
-/// Counts the messages that wait in all outboxes of a gate, or that their readers still hold.
+/// Counts the bytes of the messages that wait in all outboxes of a gate, or that their readers still hold.
 pub struct Backlog {
     bytes: AtomicUsize,
     max_bytes: usize,
@@ -113,7 +114,8 @@ impl Backlog {
 pub(super) struct Outbox {
     messages: Vec<Message>,
     bytes: usize,
-    /// The size of the messages that the reader has taken last. It has sent them when it comes again.
+    /// The size of the messages that the reader took last. They count for the backlog until the reader
+    /// polls again, because only by then has it sent them.
     taken_bytes: usize,
     backlog: Arc<Backlog>,
     /// The reader, while it waits for a message.
@@ -135,12 +137,14 @@ impl Outbox {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        // A reader that waits always gets one message, so streams that aren't read can't starve it.
-        let is_gate_full = self.backlog.is_full() && self.reader.is_none();
+        // Clients that don't read can fill the gate's backlog. So that they can't starve the others,
+        // that limit doesn't apply to an outbox whose reader is waiting for a message.
+        let is_reader_waiting = self.reader.is_some();
+        let is_gate_full = self.backlog.is_full() && !is_reader_waiting;
         is_gate_full || self.bytes >= self.backlog.max_outbox_bytes
     }
 
-    /// Takes the message even if the outbox is full. Callers with events check that first.
+    /// Adds the message even if the outbox is full. Callers with events ask [`Self::is_full`] first.
     pub(super) fn push(&mut self, message: Message) {
         let bytes = message.bytes();
         self.bytes += bytes;
@@ -149,7 +153,8 @@ impl Outbox {
         wake(&mut self.reader);
     }
 
-    /// Takes all messages. That may make room even if there are none.
+    /// Takes all messages. Even if there are none, the call may make room: it releases the messages of
+    /// the previous call from the backlog.
     pub(super) fn poll_take(&mut self, waker: &Waker) -> Poll<Vec<Message>> {
         self.backlog.subtract(self.taken_bytes);
         self.taken_bytes = take(&mut self.bytes);
@@ -188,7 +193,7 @@ impl Message {
         matches!(self.content, Content::Failed(_))
     }
 
-    /// What it takes in memory, if no other message shares its events.
+    /// The memory that the message takes, if no other message shares its events.
     fn bytes(&self) -> usize {
         let event_bytes: usize = match &self.content {
             Content::Events { events, .. } => events.iter().map(|event| event.bytes).sum(),
@@ -214,7 +219,7 @@ impl Message {
                 let events = events.iter().map(|shared| Event {
                     r#type: shared.event.r#type,
                     kv: shared.event.kv.clone(),
-                    // Another watch of the same poll may have asked for it.
+                    // The shared event has a previous value if any watch of its poll wants one.
                     prev_kv: if prev_kv { shared.event.prev_kv.clone() } else { None },
                 });
                 if fragment {

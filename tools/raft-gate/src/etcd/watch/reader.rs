@@ -13,14 +13,14 @@ use crate::etcd::api::{Call, Protocol};
 use crate::etcd::header::NO_TERM;
 use crate::etcd::messages::WatchResponse;
 
-/// Dropping it closes the stream and its watches.
+/// Reads the outbox of one stream. Dropping the reader closes the stream and its watches.
 pub(super) struct Reader {
     call: Call,
     protocol: Protocol,
     feed: SharedFeed,
     stream: Serial,
     request_task: JoinHandle<()>,
-    /// Whether it has taken the error that ends the stream.
+    /// Whether the reader has taken the error that ends the stream.
     has_failed: bool,
 }
 
@@ -51,7 +51,8 @@ impl Reader {
         if let Some(failure) = messages.iter().position(Message::is_failure) {
             messages.truncate(failure + 1);
             self.has_failed = true;
-            // The last progress notifications are sent even if no leader has confirmed the term lately.
+            // Progress notifications precede the error. The stream may be ending because there is no
+            // leader, so their headers claim no term.
             term = NO_TERM;
         }
         if self.protocol == Protocol::Json {
@@ -71,7 +72,8 @@ impl Drop for Reader {
     }
 }
 
-/// Gives the end of a compacted watch a reason in words. Over gRPC it has only the revision, as in etcd.
+/// Adds a text to the cancellation of a compacted watch, for clients of JSON. Clients of gRPC get only
+/// `compact_revision`, as from etcd.
 fn explain_compaction(message: &mut Message) {
     if let Content::Canceled(cancellation) = &mut message.content
         && cancellation.compact_revision != 0

@@ -19,14 +19,14 @@ use crate::etcd::api::{Call, Messages, Protocol};
 use crate::etcd::failure::{RETRY_PAUSE, is_transient};
 use crate::etcd::messages::{ResponseHeader, WatchCreateRequest, WatchRequest};
 
-/// The most requests of a stream for which the cluster is asked at a time.
+/// The most requests of a stream whose checks are in flight at a time. See [`check_for`].
 const MAX_PIPELINED: usize = 256;
 
 pub(super) struct RequestTask {
     call: Call,
     protocol: Protocol,
     stream: Serial,
-    /// Whether it has answered the first request.
+    /// Whether the task has answered the stream's first request.
     has_answered: bool,
 }
 
@@ -45,7 +45,8 @@ impl RequestTask {
         let problem = tokio::select! {
             biased;
             problem = stop => problem,
-            // After the client's last request, only `stop` is left to wait for.
+            // After the client's last request `answer_all` returns `Ok`, which doesn't match. The watches
+            // then go on until `stop`.
             Err(problem) = self.answer_all(&feed, requests) => problem,
         };
         lock(&feed).end_stream(self.stream, problem);
@@ -74,7 +75,8 @@ impl RequestTask {
         Ok(())
     }
 
-    /// Answers requests up to the first whose check must be repeated, and returns how many.
+    /// Answers requests in order, each with the result of its check. Stops before the first one whose check
+    /// has failed transiently and must be retried. Returns how many it has answered.
     fn answer_some(
         &mut self,
         feed: &mut Feed,
@@ -88,6 +90,7 @@ impl RequestTask {
                     return Err(NO_LEADER);
                 }
                 Err(problem) if is_transient(&problem) => return Ok(answered),
+                // A permanent failure refuses a new watch, but ends the stream if it asked for progress.
                 Err(problem) => Err(problem),
                 Ok(header) => {
                     feed.note_header(&header);
@@ -106,7 +109,8 @@ impl RequestTask {
         Ok(requests.len())
     }
 
-    /// `checked` is the revision at which the user could read the keys. An error ends the stream.
+    /// Creates or refuses a watch. `checked` is the result of its access check: the revision at which the
+    /// user could read the keys, or the reason to refuse. If this returns an error, the stream ends.
     fn create(
         &self,
         feed: &mut Feed,
@@ -178,14 +182,15 @@ fn immediate_cancellation(request: &WatchCreateRequest, revision: u64) -> Option
     if Keys::of(&request.key, &request.range_end).is_none() {
         return Some(Cancellation::because(EMPTY_RANGE.into()));
     }
-    // The client knows a future revision from before the cluster was restored from a backup. If the
-    // watch waited for it, the client would miss changes.
+    // A client asks for a future revision if it saw that revision before the cluster was restored from an
+    // older backup. A watch that waited for it would miss the changes until then. "Compacted" makes the
+    // client read the keys again.
     let next = revision + 1;
     let is_future = request.start_revision.max(0).cast_unsigned() > next;
     is_future.then_some(Cancellation { compact_revision: next, reason: FUTURE_REVISION.text })
 }
 
-/// The reason of a refusal as etcd writes it. By this text the Go client knows to log in again.
+/// The reason of a refusal as etcd writes it. The Go client recognises this text, and logs in again.
 fn reason_of(Problem { code, text }: Problem) -> Cow<'static, str> {
     match code {
         Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {

@@ -30,7 +30,8 @@ impl WatchTree {
         let mut found = BTreeSet::new();
         for key in keys {
             for (_, watches) in self.0.iter_overlaps(&Keys::single(key).edges) {
-                // The watches of a range are found together. So if the first is known, all are.
+                // A watch is in only one node, and a node's watches are added together. So if its first
+                // watch is in `found`, an earlier key has added them all, and the node can be skipped.
                 if watches.first().is_some_and(|first| !found.contains(first)) {
                     found.extend(watches);
                 }

@@ -1,4 +1,5 @@
-//! The task that sends a feed's questions to the cluster. It has the sockets and the clock, and no rules.
+//! The task that sends a feed's questions to the cluster. It does the I/O and reads the clock; the feed
+//! makes all decisions.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -20,7 +21,7 @@ use crate::etcd::api::Call;
 use crate::etcd::failure::{RETRY_PAUSE, unreadable};
 use crate::etcd::messages::ResponseHeader;
 
-/// How often a worker with a connection checks whether its feed still has streams. It doesn't leave with
+/// How often a worker with a connection checks whether its feed still has streams. It doesn't exit with
 /// the last stream, because a client that waits for a lock opens a new one each time.
 const LINGER: Duration = Duration::from_secs(10);
 
@@ -30,7 +31,7 @@ const MAX_CHECKS: usize = 64;
 /// Does the jobs of the user's feed until that has no streams.
 pub(super) async fn work(call: Call, feed: SharedFeed) {
     let started = Instant::now();
-    // The first poll creates it.
+    // The worker's connection to the cluster. The first poll opens it.
     let client = OnceCell::new();
     let mut jobs = FuturesUnordered::new();
     let mut linger = interval_at(started + LINGER, LINGER);
@@ -41,17 +42,20 @@ pub(super) async fn work(call: Call, feed: SharedFeed) {
                 jobs.push(run(&call, &client, job));
             }
             let has_lingered = linger.poll_tick(context).is_ready();
+            // Lingering only saves a reconnection, so an unused worker without a connection exits at once.
             if has_lingered || !client.initialized() {
-                let is_retired = call.api.watches.retire(&call.user);
+                let is_retired = call.api.watches.retire_if_unused(&call.user);
                 if is_retired {
                     return Poll::Ready(());
                 }
             }
             match jobs.poll_next_unpin(context) {
                 Poll::Ready(Some((job, outcome))) => {
-                    lock(&feed).finish(job, outcome, Time::ZERO + started.elapsed());
+                    let mut feed = lock(&feed);
+                    let now = Time::ZERO + started.elapsed();
+                    feed.finish(job, outcome, now);
                 }
-                // The timer wakes this task again only if it is polled after its tick.
+                // A timer that has just ticked has registered no waker. Loop, to poll it once more.
                 _ if has_lingered => {}
                 _ => return Poll::Pending,
             }

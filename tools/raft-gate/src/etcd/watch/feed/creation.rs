@@ -10,7 +10,7 @@ use crate::etcd::quota::Permit;
 use crate::etcd::watch::keys::Keys;
 use crate::etcd::watch::outbox::{Content, Message, NO_WATCH, wake};
 
-/// The texts of etcd.
+// etcd refuses a watch with the same texts.
 pub(crate) const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
@@ -21,70 +21,73 @@ const ANY_ID: i64 = 0;
 const FROM_NOW: i64 = 0;
 
 impl Feed {
-    /// Answers a request for a watch. Since the request, the user could read its keys at `revision`.
-    /// Without a permit, the gate has too many watches.
+    /// Creates or refuses a watch, and sends the answer to its stream.
+    ///
+    /// The caller has checked that the user may read the keys, and `revision` is the cluster's revision
+    /// at that check. `permit` is `None` if the gate has too many watches.
     pub fn create(
         &mut self,
-        stream: Serial,
+        stream_serial: Serial,
         request: &WatchCreateRequest,
         revision: u64,
         permit: Option<Permit>,
     ) {
-        let Some(owner) = self.streams.get_mut(&stream) else { return };
-        let (keys, permit) = match owner.admit(request, permit) {
+        let Some(stream) = self.streams.get_mut(&stream_serial) else { return };
+        let (keys, permit) = match stream.admit(request, permit) {
             Ok(admitted) => admitted,
-            Err(reason) => return self.tell(stream, NO_WATCH, Content::Refused(reason)),
+            Err(reason) => return self.tell(stream_serial, NO_WATCH, Content::Refused(reason)),
         };
         let id = match request.watch_id {
-            ANY_ID => owner.take_unused_id(),
+            ANY_ID => stream.take_unused_id(),
             chosen => chosen,
         };
-        let next = match request.start_revision {
+        let next_revision = match request.start_revision {
             FROM_NOW => revision + 1,
             start => start.cast_unsigned(),
         };
         let has_filter = |filter| request.filters().any(|given| given == filter);
         let watch = Watch {
-            stream,
+            stream: stream_serial,
             id,
             keys,
-            next,
-            checked: revision,
+            next_revision,
+            access_checked_at: revision,
             wants_puts: !has_filter(Filter::Noput),
             wants_deletions: !has_filter(Filter::Nodelete),
             prev_kv: request.prev_kv,
             fragment: request.fragment,
             _permit: permit,
         };
-        owner.outbox.push(Message { id, revision, content: Content::Created });
-        let serial = self.add_watch(watch);
+        stream.outbox.push(Message { id, revision, content: Content::Created });
+        let watch_serial = self.add_watch(watch);
         if request.progress_notify {
-            self.notifier.add(serial, next - 1);
+            self.notifier.add(watch_serial, next_revision - 1);
         }
     }
 
     fn add_watch(&mut self, watch: Watch) -> Serial {
-        // A feed without watches hasn't followed the leader, and needs nothing of what it has missed.
+        // A feed without watches doesn't poll, so its position is stale. The shared poll skips to the
+        // present. If the new watch begins earlier, it catches up by itself.
         if self.watches.is_empty() {
-            self.next = self.next.max(watch.checked + 1);
+            self.next_revision = self.next_revision.max(watch.access_checked_at + 1);
         }
-        let serial = self.new_serial();
+        let watch_serial = self.new_serial();
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
-            stream.ids.insert(watch.id, serial);
+            stream.ids.insert(watch.id, watch_serial);
         }
         self.coverage.add(&watch.keys, watch.prev_kv);
-        let next = watch.next;
-        self.watches.insert(serial, watch);
-        self.advance(serial, next);
+        let next_revision = watch.next_revision;
+        self.watches.insert(watch_serial, watch);
+        self.advance(watch_serial, next_revision);
         if !self.is_following {
             wake(&mut self.worker);
         }
-        serial
+        watch_serial
     }
 }
 
 impl Stream {
-    /// Returns what a new watch needs, or the reason for its refusal.
+    /// Validates a request. Returns the keys and the permit of the new watch, or the reason to refuse it.
     fn admit(
         &self,
         request: &WatchCreateRequest,
@@ -97,7 +100,8 @@ impl Stream {
         if request.watch_id != ANY_ID && self.ids.contains_key(&request.watch_id) {
             return Err(DUPLICATE_ID.into());
         }
-        Ok((keys, permit.ok_or(BUSY.text)?))
+        let permit = permit.ok_or(BUSY.text)?;
+        Ok((keys, permit))
     }
 
     fn take_unused_id(&mut self) -> i64 {

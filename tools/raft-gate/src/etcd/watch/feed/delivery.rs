@@ -8,16 +8,19 @@ use crate::etcd::watch::events::{PolledEvents, revision_of};
 use crate::etcd::watch::outbox::{Cancellation, Content, Message};
 
 impl Feed {
-    /// Takes the answer to the poll that follows the leader, for the watches that are in step.
+    /// Takes the answer to the shared poll, for the watches that are in step.
     pub(super) fn follow(&mut self, changes: &Changes) {
-        // A watch has joined whose keys this poll hasn't asked for. The next poll repeats it with them.
+        // A watch was created while the poll was in flight, and needs keys or previous values that the
+        // poll didn't ask for. The answer is discarded, and a wider poll asks for the same revisions.
         if self.coverage.has_grown() {
             return;
         }
-        let from = self.next;
-        if changes.compact_revision != 0 {
-            self.next = from.max(changes.compact_revision);
-            // The keys of some watches may have a longer history. Their own polls will tell.
+        let from = self.next_revision;
+        let is_compacted = changes.compact_revision != 0;
+        if is_compacted {
+            self.next_revision = from.max(changes.compact_revision);
+            // The history may be missing for only some of the polled keys. So no watch ends here: each
+            // stays at `from`, falls behind, and learns from its own poll whether it is compacted.
             for watch in self.all_watches() {
                 if self.is_in_step(watch) {
                     self.advance(watch, from);
@@ -25,56 +28,62 @@ impl Feed {
             }
             return;
         }
-        if changes.through < from {
+        let has_new_revisions = changes.through >= from;
+        if !has_new_revisions {
             return;
         }
         // This moves all watches that are in step, also those without events.
-        self.next = changes.through + 1;
+        self.next_revision = changes.through + 1;
         self.notifier.note_movement();
         let events = PolledEvents::new(&changes.events);
         for watch in self.tree.watches_of(events.keys()) {
             if self.has_room_for(watch) {
                 self.deliver(watch, &events);
             } else {
-                // It falls behind, and polls for these events again when its client has read.
+                // The watch falls behind, and polls for these events again when its client has read.
                 self.advance(watch, from);
             }
         }
     }
 
-    /// Takes the answer to a poll for watches that are behind. It began at the oldest of them.
+    /// Takes the answer to a catch-up poll, which began at the oldest position of these watches.
     pub(super) fn catch_up(&mut self, watches: &[Serial], changes: &Changes) {
         let events = PolledEvents::new(&changes.events);
-        for &serial in watches {
-            let Some(watch) = self.watches.get(&serial) else { continue };
-            if changes.compact_revision != 0 {
-                // Later watches stay behind, and get another poll.
-                if watch.next < changes.compact_revision {
-                    self.end_watch(serial, Cancellation::compacted(changes.compact_revision));
+        for &watch_serial in watches {
+            let Some(watch) = self.watches.get(&watch_serial) else { continue };
+            let is_compacted = changes.compact_revision != 0;
+            // If rights have changed since the watch's check, the node may have omitted some of its
+            // events. Then the watch stays behind, and its next job is a new check.
+            let is_check_current = watch.access_checked_at >= self.rights_changed_at;
+            if is_compacted {
+                // A watch whose position is still in the history stays behind, and gets another poll.
+                if watch.next_revision < changes.compact_revision {
+                    self.end_watch(watch_serial, Cancellation::compacted(changes.compact_revision));
                 }
-            } else if watch.checked >= self.rights_since && self.has_room_for(serial) {
-                self.deliver(serial, &events);
-                self.advance(serial, changes.through + 1);
+            } else if is_check_current && self.has_room_for(watch_serial) {
+                self.deliver(watch_serial, &events);
+                self.advance(watch_serial, changes.through + 1);
             }
         }
     }
 
     /// Whether the outbox of a watch's stream takes another message.
-    pub(super) fn has_room_for(&self, watch: Serial) -> bool {
-        let stream = self.watches.get(&watch).and_then(|watch| self.streams.get(&watch.stream));
-        stream.is_some_and(|stream| !stream.outbox.is_full())
+    pub(super) fn has_room_for(&self, watch_serial: Serial) -> bool {
+        let Some(watch) = self.watches.get(&watch_serial) else { return false };
+        let Some(stream) = self.streams.get(&watch.stream) else { return false };
+        !stream.outbox.is_full()
     }
 
     /// Sends a watch those events that it wants, in one message.
-    fn deliver(&mut self, serial: Serial, events: &PolledEvents) {
-        let Some(watch) = self.watches.get(&serial) else { return };
+    fn deliver(&mut self, watch_serial: Serial, events: &PolledEvents) {
+        let Some(watch) = self.watches.get(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
         let events = events.select(&watch.keys, |event| watch.wants(event));
         let Some(last) = events.last() else { return };
         let revision = revision_of(&last.event);
         let content = Content::Events { events, prev_kv: watch.prev_kv, fragment: watch.fragment };
         stream.outbox.push(Message { id: watch.id, revision, content });
-        self.notifier.note_message(serial, revision);
+        self.notifier.note_message(watch_serial, revision);
     }
 }
 
@@ -84,7 +93,7 @@ impl Watch {
             EventType::Put => self.wants_puts,
             EventType::Delete => self.wants_deletions,
         };
-        // Watches share polls, so a poll may begin before this one's position.
-        passes_filters && revision_of(event) >= self.next
+        // Watches share polls, so a poll may begin before the position of this watch.
+        passes_filters && revision_of(event) >= self.next_revision
     }
 }

@@ -25,30 +25,31 @@ pub struct Job {
 }
 
 enum Purpose {
-    /// To get the next changes for all watches that are in step.
+    /// The shared poll: gets the next changes for all watches that are in step.
     Follow { from: u64 },
-    /// To bring these watches of a stream in step.
+    /// Brings these watches of a stream in step.
     CatchUp { stream: Serial, watches: Vec<Serial> },
 }
 
 /// What a job asks.
 pub enum Question {
-    /// What has changed?
+    /// Asks for the changes of some keys from a revision on.
     Poll(Poll),
-    /// May the user read these keys? That takes an [`access_check`] for each span.
+    /// Asks whether the user may read these keys, with an [`access_check`] for each span.
     Check(Vec<Span>),
 }
 
 /// The answer to a [`Question`].
 pub enum Outcome {
-    /// The changes.
+    /// The answer to a poll.
     Polled(Result<Changes, Problem>),
-    /// For each span, the header of the read that was allowed.
+    /// For each span, the header of the answer if the user may read it, and otherwise the error.
     Checked(Vec<Result<ResponseHeader, Problem>>),
 }
 
 impl Outcome {
-    /// Whether the feed will ask the same again. Without a pause, that could be a busy loop.
+    /// Whether the job has failed with a transient error. The feed then retries it at once, so the worker
+    /// must pause to avoid a busy loop.
     pub(crate) fn needs_pause(&self) -> bool {
         match self {
             Outcome::Polled(result) => result.as_ref().is_err_and(is_transient),
@@ -71,12 +72,13 @@ pub fn access_check(span: Option<Span>) -> Request {
 }
 
 impl Feed {
-    /// The next thing to ask. If there is none, the waker is woken when there may be one.
+    /// Returns the next job: the shared poll, or else a catch-up job. If there is none, the feed keeps
+    /// `waker`, and wakes it when there may be one.
     pub fn next_job(&mut self, waker: &Waker) -> Option<Job> {
         if !self.is_following && !self.watches.is_empty() {
             self.is_following = true;
-            let question = Question::Poll(self.coverage.next_poll(self.next));
-            return Some(Job { question, purpose: Purpose::Follow { from: self.next } });
+            let question = Question::Poll(self.coverage.next_poll(self.next_revision));
+            return Some(Job { question, purpose: Purpose::Follow { from: self.next_revision } });
         }
         while self.catch_up_jobs < MAX_CATCH_UP_JOBS
             && let Some(stream) = self.awaiting_job.pop_front()
@@ -85,7 +87,7 @@ impl Feed {
                 self.catch_up_jobs += 1;
                 return Some(job);
             }
-            // While it waited, its outbox has filled up or its watches have ended.
+            // While the stream was queued, its outbox has filled up or its watches have ended.
             self.unschedule(stream);
         }
         self.worker = Some(waker.clone());
@@ -93,45 +95,52 @@ impl Feed {
     }
 
     /// Queues a stream for a job, if it has watches that are behind.
-    pub(super) fn schedule_catch_up(&mut self, serial: Serial) {
-        let Some(stream) = self.streams.get_mut(&serial) else { return };
+    pub(super) fn schedule_catch_up(&mut self, stream_serial: Serial) {
+        let Some(stream) = self.streams.get_mut(&stream_serial) else { return };
         if !stream.behind.is_empty() && !stream.is_scheduled {
             stream.is_scheduled = true;
-            self.awaiting_job.push_back(serial);
+            self.awaiting_job.push_back(stream_serial);
             wake(&mut self.worker);
         }
     }
 
-    fn unschedule(&mut self, stream: Serial) {
-        if let Some(stream) = self.streams.get_mut(&stream) {
+    fn unschedule(&mut self, stream_serial: Serial) {
+        if let Some(stream) = self.streams.get_mut(&stream_serial) {
             stream.is_scheduled = false;
         }
     }
 
-    /// A job for the watches of a stream that are furthest behind.
-    fn catch_up_job(&self, serial: Serial) -> Option<Job> {
-        let stream = self.streams.get(&serial).filter(|stream| !stream.outbox.is_full())?;
-        let oldest = stream.behind.iter().take(MAX_JOB_WATCHES);
-        let mut chosen: Vec<(Serial, &Watch)> =
-            oldest.filter_map(|(_, serial)| Some((*serial, self.watches.get(serial)?))).collect();
+    /// A job for the watches of a stream that are furthest behind. It checks their access if that is out
+    /// of date for any of them, and otherwise polls for their events.
+    fn catch_up_job(&self, stream_serial: Serial) -> Option<Job> {
+        let stream = self.streams.get(&stream_serial)?;
+        if stream.outbox.is_full() {
+            return None;
+        }
+        let mut chosen: Vec<(Serial, &Watch)> = Vec::new();
+        for &(_, watch_serial) in stream.behind.iter().take(MAX_JOB_WATCHES) {
+            if let Some(watch) = self.watches.get(&watch_serial) {
+                chosen.push((watch_serial, watch));
+            }
+        }
 
-        let needs_check = |watch: &Watch| watch.checked < self.rights_since;
+        let needs_check = |watch: &Watch| watch.access_checked_at < self.rights_changed_at;
         let question = if chosen.iter().any(|(_, watch)| needs_check(watch)) {
             chosen.retain(|(_, watch)| needs_check(watch));
             Question::Check(chosen.iter().map(|(_, watch)| watch.keys.span()).collect())
         } else {
-            let &(_, first) = chosen.first()?;
-            // How far a node's history reaches may depend on the first byte of the keys. The answer
-            // "compacted" must hold for each watch of the poll.
-            chosen.retain(|(_, watch)| watch.keys.first_bytes() == first.keys.first_bytes());
+            let &(_, oldest) = chosen.first()?;
+            // A node may keep a longer history for keys that begin with one byte than with another. In a
+            // mixed poll, the answer "compacted" would also end watches whose history is complete.
+            chosen.retain(|(_, watch)| watch.keys.first_bytes() == oldest.keys.first_bytes());
             let keys =
-                chosen.iter().fold(first.keys.clone(), |all, (_, watch)| all.hull(&watch.keys));
+                chosen.iter().fold(oldest.keys.clone(), |all, (_, watch)| all.hull(&watch.keys));
             let prev_kv = chosen.iter().any(|(_, watch)| watch.prev_kv);
             let spans = vec![keys.span()];
-            Question::Poll(Poll { from: first.next, spans, prev_kv, is_in_step: false })
+            Question::Poll(Poll { from: oldest.next_revision, spans, prev_kv, is_in_step: false })
         };
-        let watches = chosen.iter().map(|(serial, _)| *serial).collect();
-        Some(Job { question, purpose: Purpose::CatchUp { stream: serial, watches } })
+        let watches = chosen.iter().map(|(watch_serial, _)| *watch_serial).collect();
+        Some(Job { question, purpose: Purpose::CatchUp { stream: stream_serial, watches } })
     }
 
     /// Takes the outcome of a job. `now` is the time on any monotonic clock.
@@ -139,8 +148,8 @@ impl Feed {
         match outcome {
             Outcome::Polled(Ok(changes)) => {
                 self.take_changes(&job.purpose, &changes);
-                // Only a fresh answer vouches for the term in a notification. A node answers even an
-                // idle poll five times a second, so the feed needs no timer.
+                // A notification carries the term, so it is sent only when an answer has just confirmed
+                // that. A node answers even an idle poll five times a second, so no timer is needed.
                 self.notify_if_due(now);
             }
             Outcome::Polled(Err(problem)) => self.take_failure(&job.purpose, &problem),
@@ -150,13 +159,13 @@ impl Feed {
             Purpose::Follow { .. } => {
                 self.is_following = false;
                 for stream in self.awaiting_progress.clone() {
-                    self.attend(stream);
+                    self.serve_stream_if_room(stream);
                 }
             }
             Purpose::CatchUp { stream, .. } => {
                 self.catch_up_jobs -= 1;
                 self.unschedule(stream);
-                self.attend(stream);
+                self.serve_stream_if_room(stream);
             }
         }
     }
@@ -167,39 +176,43 @@ impl Feed {
         }
         self.note_rights(changes.rights);
         match purpose {
-            Purpose::Follow { from } if *from == self.next => self.follow(changes),
-            // All watches have left meanwhile, and the next one has begun later.
+            Purpose::Follow { from } if *from == self.next_revision => self.follow(changes),
+            // While the poll was in flight, all watches ended, and a new one moved the feed forward
+            // (see `add_watch`). The answer is for the old position, and is discarded.
             Purpose::Follow { .. } => {}
             Purpose::CatchUp { watches, .. } => self.catch_up(watches, changes),
         }
     }
 
-    /// A node leaves out what the user may not read. So if rights have changed, no watch goes on until
-    /// it was checked again.
-    fn note_rights(&mut self, since: u64) {
-        if since <= self.rights_since {
+    /// Notes the revision at which users or roles last changed. A node silently omits the keys that the
+    /// user may not read. So after a change, each watch with an older check falls behind until a new
+    /// check has confirmed its access.
+    fn note_rights(&mut self, changed_at: u64) {
+        if changed_at <= self.rights_changed_at {
             return;
         }
-        self.rights_since = since;
-        for serial in self.all_watches() {
-            if self.is_in_step(serial) && self.watches[&serial].checked < since {
-                self.advance(serial, self.next);
+        self.rights_changed_at = changed_at;
+        for watch_serial in self.all_watches() {
+            if self.is_in_step(watch_serial)
+                && self.watches[&watch_serial].access_checked_at < changed_at
+            {
+                self.advance(watch_serial, self.next_revision);
             }
         }
     }
 
     fn take_checks(&mut self, purpose: &Purpose, checks: Vec<Result<ResponseHeader, Problem>>) {
         let Purpose::CatchUp { watches, .. } = purpose else { return };
-        for (&serial, check) in watches.iter().zip(checks) {
-            let Some(watch) = self.watches.get_mut(&serial) else { continue };
+        for (&watch_serial, check) in watches.iter().zip(checks) {
+            let Some(watch) = self.watches.get_mut(&watch_serial) else { continue };
             match check {
                 Ok(header) => {
-                    watch.checked = header.revision.cast_unsigned();
-                    // It hasn't moved, but may be in step again.
-                    let next = watch.next;
-                    self.advance(serial, next);
+                    watch.access_checked_at = header.revision.cast_unsigned();
+                    // The watch keeps its position, but the new check may put it in step again.
+                    let next_revision = watch.next_revision;
+                    self.advance(watch_serial, next_revision);
                 }
-                Err(problem) => self.end_unless_transient(&[serial], &problem),
+                Err(problem) => self.end_unless_transient(&[watch_serial], &problem),
             }
         }
     }
@@ -214,11 +227,12 @@ impl Feed {
 
     fn end_streams_that_require_leader(&mut self) {
         let mut ending = Vec::new();
-        for (&serial, stream) in &mut self.streams {
+        for (&stream_serial, stream) in &mut self.streams {
             if stream.requires_leader {
-                // It stays open until its client has read the error, and must get only one.
+                // The stream stays open until its client has read the error. Clearing the flag keeps
+                // the next failed poll from sending a second one.
                 stream.requires_leader = false;
-                ending.push(serial);
+                ending.push(stream_serial);
             }
         }
         for stream in ending {
@@ -226,8 +240,8 @@ impl Feed {
         }
     }
 
-    /// Watches outlast a problem that may pass. Clients such as etcd3gw don't notice the end of a watch,
-    /// and would wait for ever.
+    /// Cancels these watches if the problem is permanent. After a transient one they stay, and the job is
+    /// retried: clients such as etcd3gw don't notice the end of a watch, and would wait for ever.
     fn end_unless_transient(&mut self, watches: &[Serial], problem: &Problem) {
         if is_transient(problem) {
             return;

@@ -1,14 +1,19 @@
 //! The streams and watches of one user, without sockets or clocks.
 //!
-//! A watch is a position in the log. If it is *in step*, it gets its events from the one poll with which
-//! the feed follows the leader. It is *behind* if it begins in the past, if its client reads too slowly,
-//! or if rights have changed. Then jobs of its stream bring it in step again.
+//! A client opens a *stream*, and creates any number of *watches* on it. A watch is a position in the
+//! log: the next revision that it needs. The feed gets changes from the cluster with *jobs*, which its
+//! worker runs. A watch is in one of two states:
+//!
+//! - *In step*: it gets its events from the *shared poll*, with which the feed follows the leader.
+//! - *Behind*: it begins in the past, its client reads too slowly, or the user's rights must be checked
+//!   again. *Catch-up jobs* of its stream check the rights and poll for the missing events, until the
+//!   watch is in step.
 //!
 //! ```text
 //! revisions   ... 17 18 19 20 21 22 23 24 25 26 ...
 //!                    ^              ^        ^
 //!                    |              |        a watch that begins in the future: in step
-//!                    |              `Feed::next`, where all other watches in step are
+//!                    |              `Feed::next_revision`, where all other watches in step are
 //!                    a watch that is behind
 //! ```
 
@@ -39,8 +44,8 @@ use super::tree::WatchTree;
 use crate::etcd::messages::ResponseHeader;
 use crate::etcd::quota::Permit;
 
-/// Identifies a watch or a stream within its feed. Unlike the id that a client knows, it is never used
-/// again.
+/// The key of a watch or of a stream in its feed. One counter numbers both, so a serial is never reused.
+/// The *id* of a watch is something else: its client may choose and reuse that.
 pub type Serial = u64;
 
 /// The streams and watches of one user.
@@ -52,25 +57,28 @@ pub struct Feed {
     watches: HashMap<Serial, Watch>,
     last_serial: Serial,
     backlog: Arc<Backlog>,
-    /// The watches that are in step.
+    /// The watches that are in step, indexed by their keys.
     tree: WatchTree,
     coverage: Coverage,
     notifier: Notifier,
-    /// The watches that are in step have all events before this revision.
-    next: u64,
-    /// The highest revision and term that the cluster has told.
+    /// Where the shared poll continues. The watches that are in step have all events before this revision.
+    next_revision: u64,
+    /// The highest revision that the cluster has reported.
     revision: u64,
+    /// The highest term that the cluster has reported.
     term: u64,
-    /// No later revision is known to have changed users or roles.
-    rights_since: u64,
-    /// Whether the poll that follows the leader is in flight.
+    /// The revision of the latest change of users or roles, as polls report it. An access check from
+    /// before this revision is out of date.
+    rights_changed_at: u64,
+    /// Whether the shared poll is in flight.
     is_following: bool,
-    /// The streams that wait for a job to catch up, and how many have one.
+    /// The streams that are queued for a catch-up job.
     awaiting_job: VecDeque<Serial>,
+    /// How many catch-up jobs are in flight.
     catch_up_jobs: usize,
     /// The streams with an unanswered request for progress.
     awaiting_progress: BTreeSet<Serial>,
-    /// The worker, while it waits for a job.
+    /// Wakes the worker, while that waits for a job.
     worker: Option<Waker>,
 }
 
@@ -78,14 +86,15 @@ struct Stream {
     /// Whether its client prefers an error to waiting for a leader.
     requires_leader: bool,
     outbox: Outbox,
-    /// Its watches, by the ids that its client knows.
+    /// The serials of its watches, by the ids that its client knows.
     ids: HashMap<i64, Serial>,
-    /// Where the search for an unused id goes on.
+    /// The first id to try when the client lets the gate choose one.
     next_id: i64,
-    /// Each watch is in one of these, as its `next` and its serial.
+    /// Its watches that are in step, as `(next_revision, serial)`, so the oldest position comes first.
     in_step: BTreeSet<(u64, Serial)>,
+    /// Its other watches, in the same form.
     behind: BTreeSet<(u64, Serial)>,
-    /// Whether it has a job, or waits for one.
+    /// Whether a catch-up job for this stream is queued or in flight.
     is_scheduled: bool,
     progress_requests: Option<ProgressRequests>,
 }
@@ -94,16 +103,17 @@ struct Watch {
     stream: Serial,
     id: i64,
     keys: Keys,
-    /// The first revision that it still needs. While it is in step, this field isn't updated, and the
-    /// feed's `next` counts if that is higher.
-    next: u64,
-    /// The latest revision at which the user was found to have the right to read the keys.
-    checked: u64,
-    /// The options of its request.
+    /// The first revision that the watch still needs. The shared poll advances only the feed's
+    /// `next_revision`, so a watch that is in step really stands at the higher of the two.
+    next_revision: u64,
+    /// The revision at which the cluster last confirmed that the user may read the keys.
+    access_checked_at: u64,
+    // The options of the request that created the watch.
     wants_puts: bool,
     wants_deletions: bool,
     prev_kv: bool,
     fragment: bool,
+    /// Counts the watch against the gate's limit until it is dropped.
     _permit: Permit,
 }
 
@@ -125,26 +135,26 @@ impl Feed {
             is_scheduled: false,
             progress_requests: None,
         };
-        let serial = self.new_serial();
-        self.streams.insert(serial, stream);
-        serial
+        let stream_serial = self.new_serial();
+        self.streams.insert(stream_serial, stream);
+        stream_serial
     }
 
     /// Sends a stream its last messages: how far its watches have got, and then this error.
-    pub fn end_stream(&mut self, stream: Serial, problem: Problem) {
-        self.notify_at_end(stream);
-        self.tell(stream, NO_WATCH, Content::Failed(problem));
+    pub fn end_stream(&mut self, stream_serial: Serial, problem: Problem) {
+        self.notify_at_end(stream_serial);
+        self.tell(stream_serial, NO_WATCH, Content::Failed(problem));
     }
 
     /// Removes a stream whose client has left, with its watches.
-    pub fn close(&mut self, serial: Serial) {
-        if let Some(stream) = self.streams.remove(&serial) {
-            for watch in stream.ids.into_values() {
-                self.remove_watch(watch);
+    pub fn close(&mut self, stream_serial: Serial) {
+        if let Some(stream) = self.streams.remove(&stream_serial) {
+            for watch_serial in stream.ids.into_values() {
+                self.remove_watch(watch_serial);
             }
         }
-        self.awaiting_progress.remove(&serial);
-        // The worker may retire the feed now.
+        self.awaiting_progress.remove(&stream_serial);
+        // If that was the last stream, the worker can remove the feed and exit.
         wake(&mut self.worker);
     }
 
@@ -163,31 +173,33 @@ impl Feed {
     }
 
     /// Cancels the watch that the client knows by this id. As in etcd, an unknown id gets no answer.
-    pub fn cancel(&mut self, stream: Serial, id: i64) {
-        if let Some(&watch) = self.streams.get(&stream).and_then(|stream| stream.ids.get(&id)) {
-            self.end_watch(watch, Cancellation::REQUESTED);
+    pub fn cancel(&mut self, stream_serial: Serial, id: i64) {
+        let Some(stream) = self.streams.get(&stream_serial) else { return };
+        if let Some(&watch_serial) = stream.ids.get(&id) {
+            self.end_watch(watch_serial, Cancellation::REQUESTED);
         }
     }
 
-    /// Sends a message whose revision promises nothing about events.
-    pub(super) fn tell(&mut self, stream: Serial, id: i64, content: Content) {
-        if let Some(stream) = self.streams.get_mut(&stream) {
+    /// Sends a message that is neither events nor progress. Its header gets the cluster's latest revision,
+    /// even if the watch is behind: clients don't resume from such a message.
+    pub(super) fn tell(&mut self, stream_serial: Serial, id: i64, content: Content) {
+        if let Some(stream) = self.streams.get_mut(&stream_serial) {
             stream.outbox.push(Message { id, revision: self.revision, content });
         }
     }
 
     /// Takes the messages for the client of a stream.
-    pub fn poll_take(&mut self, serial: Serial, waker: &Waker) -> Poll<Vec<Message>> {
-        let Some(stream) = self.streams.get_mut(&serial) else { return Poll::Pending };
+    pub fn poll_take(&mut self, stream_serial: Serial, waker: &Waker) -> Poll<Vec<Message>> {
+        let Some(stream) = self.streams.get_mut(&stream_serial) else { return Poll::Pending };
         let messages = stream.outbox.poll_take(waker);
         // The outbox may have room again.
-        self.attend(serial);
+        self.serve_stream_if_room(stream_serial);
         messages
     }
 
     /// Waits until a stream has room for the answers to further requests.
-    pub(super) fn poll_room(&mut self, stream: Serial, waker: &Waker) -> Poll<()> {
-        match self.streams.get_mut(&stream) {
+    pub(super) fn poll_room(&mut self, stream_serial: Serial, waker: &Waker) -> Poll<()> {
+        match self.streams.get_mut(&stream_serial) {
             Some(stream) => stream.outbox.poll_room(waker),
             None => Poll::Pending,
         }
@@ -205,63 +217,71 @@ impl Feed {
         serials
     }
 
-    fn is_in_step(&self, serial: Serial) -> bool {
-        let Some(watch) = self.watches.get(&serial) else { return false };
+    fn is_in_step(&self, watch_serial: Serial) -> bool {
+        let Some(watch) = self.watches.get(&watch_serial) else { return false };
         let Some(stream) = self.streams.get(&watch.stream) else { return false };
-        stream.in_step.contains(&(watch.next, serial))
+        stream.in_step.contains(&(watch.next_revision, watch_serial))
     }
 
-    /// Notes that a watch has all events before `next`, and decides whether it is in step.
-    fn advance(&mut self, serial: Serial, next: u64) {
-        let Some(watch) = self.watches.get_mut(&serial) else { return };
+    /// Notes that a watch has all events before `next_revision`, and files it as in step or behind.
+    /// A watch never moves backwards.
+    fn advance(&mut self, watch_serial: Serial, next_revision: u64) {
+        let Some(watch) = self.watches.get_mut(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
-        let was_in_step = stream.in_step.remove(&(watch.next, serial));
+
+        // The sets are ordered by position, so the watch must leave them before it moves.
+        let was_in_step = stream.in_step.remove(&(watch.next_revision, watch_serial));
         if was_in_step {
-            self.tree.remove(&watch.keys, serial);
+            self.tree.remove(&watch.keys, watch_serial);
         }
-        stream.behind.remove(&(watch.next, serial));
-        watch.next = watch.next.max(next);
+        stream.behind.remove(&(watch.next_revision, watch_serial));
+        watch.next_revision = watch.next_revision.max(next_revision);
         self.notifier.note_movement();
 
-        let is_checked = watch.checked >= self.rights_since;
-        // The poll in flight may be older than the check, and lack what was forbidden before it.
-        let is_past_check = watch.next > watch.checked;
-        if is_checked && is_past_check && watch.next >= self.next {
-            stream.in_step.insert((watch.next, serial));
-            self.tree.insert(&watch.keys, serial);
+        let is_check_current = watch.access_checked_at >= self.rights_changed_at;
+        // A node omits from a poll the keys that the user may not read. Suppose that the shared poll is
+        // answered without a key at revision 11, the user gets the right at 12, and a watch from 11 on
+        // passes its check before that answer arrives. In step, the watch would miss revision 11. So it
+        // uses polls of its own up to the revision of its check.
+        let is_past_check = watch.next_revision > watch.access_checked_at;
+        let has_caught_up = watch.next_revision >= self.next_revision;
+        if is_check_current && is_past_check && has_caught_up {
+            stream.in_step.insert((watch.next_revision, watch_serial));
+            self.tree.insert(&watch.keys, watch_serial);
         } else {
-            stream.behind.insert((watch.next, serial));
-            let stream = watch.stream;
-            self.attend(stream);
+            stream.behind.insert((watch.next_revision, watch_serial));
+            let stream_serial = watch.stream;
+            self.serve_stream_if_room(stream_serial);
         }
     }
 
-    fn end_watch(&mut self, serial: Serial, cancellation: Cancellation) {
-        let Some(Watch { stream, id, .. }) = self.remove_watch(serial) else { return };
+    fn end_watch(&mut self, watch_serial: Serial, cancellation: Cancellation) {
+        let Some(Watch { stream, id, .. }) = self.remove_watch(watch_serial) else { return };
         self.tell(stream, id, Content::Canceled(cancellation));
         // A request for progress may have waited only for this watch.
-        self.attend(stream);
+        self.serve_stream_if_room(stream);
     }
 
-    fn remove_watch(&mut self, serial: Serial) -> Option<Watch> {
-        let watch = self.watches.remove(&serial)?;
-        self.tree.remove(&watch.keys, serial);
+    fn remove_watch(&mut self, watch_serial: Serial) -> Option<Watch> {
+        let watch = self.watches.remove(&watch_serial)?;
+        self.tree.remove(&watch.keys, watch_serial);
         self.coverage.remove(&watch.keys, watch.prev_kv);
-        self.notifier.remove(serial);
+        self.notifier.remove(watch_serial);
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
             stream.ids.remove(&watch.id);
-            stream.in_step.remove(&(watch.next, serial));
-            stream.behind.remove(&(watch.next, serial));
+            stream.in_step.remove(&(watch.next_revision, watch_serial));
+            stream.behind.remove(&(watch.next_revision, watch_serial));
         }
         Some(watch)
     }
 
-    /// Does what a stream is waiting for, if its outbox has room: tells its progress, and queues it for
-    /// a job.
-    fn attend(&mut self, stream: Serial) {
-        if self.streams.get(&stream).is_some_and(|stream| !stream.outbox.is_full()) {
-            self.answer_progress_requests(stream);
-            self.schedule_catch_up(stream);
+    /// Answers a stream's requests for progress, and queues it for a catch-up job, as far as it needs
+    /// either. Both add messages, so with a full outbox they wait until the client has read.
+    fn serve_stream_if_room(&mut self, stream_serial: Serial) {
+        let Some(stream) = self.streams.get(&stream_serial) else { return };
+        if !stream.outbox.is_full() {
+            self.answer_progress_requests(stream_serial);
+            self.schedule_catch_up(stream_serial);
         }
     }
 }

@@ -21,12 +21,15 @@ use crate::etcd::messages::{
 };
 use crate::etcd::quota::Quota;
 use crate::etcd::watch::events::revision_of;
-use crate::etcd::watch::outbox::{Backlog, MAX_OUTBOX_BYTES};
+use crate::etcd::watch::outbox::{Backlog, MAX_OUTBOX_BYTES, NO_WATCH};
 
 const KEYS: [&[u8]; 9] = [b"\0", b"a", b"a\0", b"ab", b"b", b"ba", b"d", b"\xff", b"\xff\xff"];
 
-/// Two events with this fill an outbox, or need fragments.
+/// A large value. Two events with it fill an outbox, or need fragments.
 static LARGE: [u8; 1_100_000] = [0; _];
+
+/// The share of jobs that fail, until the world settles.
+const FAILURE_RATE: f64 = 0.05;
 
 #[derive(Default)]
 struct Cluster {
@@ -35,12 +38,13 @@ struct Cluster {
     compacted: u64,
     /// The first revision in the history of each key.
     known_from: [u64; KEYS.len()],
-    /// The key that the user may not read, and since when that is so.
+    /// The key that the user may not read.
     forbidden: Option<&'static [u8]>,
-    rights: u64,
+    /// The revision at which `forbidden` last changed.
+    rights_changed_at: u64,
 }
 
-fn has(key: &[u8], range_end: &[u8], other: &[u8]) -> bool {
+fn range_contains(key: &[u8], range_end: &[u8], other: &[u8]) -> bool {
     range_of(key, range_end).contains(other)
 }
 
@@ -72,36 +76,55 @@ impl Cluster {
     }
 
     fn check(&self, key: &[u8], range_end: &[u8]) -> Result<u64, Problem> {
-        let is_denied = self.forbidden.is_some_and(|forbidden| has(key, range_end, forbidden));
+        let is_denied =
+            self.forbidden.is_some_and(|forbidden| range_contains(key, range_end, forbidden));
         if is_denied { Err(DENIED) } else { Ok(self.revision()) }
     }
 
-    /// Where the history ends for the keys that begin like any in this range.
+    /// The first revision from which the history is complete for this range. As in a node, that depends on
+    /// all keys that share their first byte with a key of the range.
     fn first_known(&self, key: &[u8], range_end: &[u8]) -> u64 {
         let range = range_of(key, range_end);
-        let is_near =
+        let shares_first_byte =
             |other: &[u8]| key[0] <= other[0] && range.to().is_none_or(|to| other[..1] < *to);
-        let near = KEYS.iter().zip(self.known_from).filter(|(other, _)| is_near(other));
+        let near = KEYS.iter().zip(self.known_from).filter(|(other, _)| shares_first_byte(other));
         near.map(|(_, known_from)| known_from).max().unwrap_or(0)
     }
 
     fn poll(&self, poll: &etcd::Poll, max_entries: u64) -> Changes {
         let etcd::Poll { from, spans, prev_kv, is_in_step } = poll;
         let known = spans.iter().map(|span| self.first_known(&span.key, &span.range_end));
-        let first = known.fold(if *is_in_step { 0 } else { self.compacted }, u64::max);
-        let compact_revision = if *from < first { first } else { 0 };
-        let last = if *from < first { 0 } else { self.revision() };
-        let through = last.clamp(from - 1, from - 1 + max_entries);
+        // A compaction doesn't affect the poll with which a feed follows the leader.
+        let compacted = if *is_in_step { 0 } else { self.compacted };
+        let oldest_available = known.fold(compacted, u64::max);
+        let is_compacted = *from < oldest_available;
+        let compact_revision = if is_compacted { oldest_available } else { 0 };
+        // An answer without revisions ends just before `from`.
+        let before_start = from - 1;
+        let through = if is_compacted {
+            before_start
+        } else {
+            self.revision().clamp(before_start, before_start + max_entries)
+        };
         let is_seen = |event: &&Event| {
-            spans.iter().any(|span| has(&span.key, &span.range_end, key_of(event)))
+            spans.iter().any(|span| range_contains(&span.key, &span.range_end, key_of(event)))
                 && self.forbidden != Some(key_of(event))
         };
-        let events =
-            self.events(*from, through).filter(is_seen).map(|event| with_prev(event, *prev_kv));
+        let events = self
+            .events(*from, through)
+            .filter(is_seen)
+            .map(|event| with_prev_kv_if(event, *prev_kv));
         let revision = self.revision().cast_signed();
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
         let events = events.collect();
-        Changes { header, events, from: *from, through, compact_revision, rights: self.rights }
+        Changes {
+            header,
+            events,
+            from: *from,
+            through,
+            compact_revision,
+            rights: self.rights_changed_at,
+        }
     }
 
     fn answer(&self, question: &Question, random: &mut StdRng, fails: bool) -> Outcome {
@@ -121,7 +144,7 @@ impl Cluster {
     }
 }
 
-fn with_prev(event: &Event, prev_kv: bool) -> Event {
+fn with_prev_kv_if(event: &Event, prev_kv: bool) -> Event {
     Event { prev_kv: event.prev_kv.clone().filter(|_| prev_kv), ..event.clone() }
 }
 
@@ -149,8 +172,10 @@ struct Client {
     woken: Arc<Woken>,
     /// How likely it is to read when it has the turn.
     speed: f64,
-    /// Its requests for watches with the revisions of their checks: before and after the feed has them.
+    /// Requests for watches that have passed their access check, each with the revision of that check.
+    /// The feed hasn't got them yet.
     checked: VecDeque<(WatchCreateRequest, u64)>,
+    /// The same for requests that the feed has got, until the client reads their answers.
     sent: VecDeque<(WatchCreateRequest, u64)>,
     /// Its watches, each with the revision from which it would resume.
     watches: BTreeMap<i64, (WatchCreateRequest, u64)>,
@@ -164,28 +189,33 @@ struct Client {
 type Counts = BTreeMap<&'static str, u64>;
 
 impl Client {
+    /// Checks a response against the cluster, and returns its kind for the [`Counts`].
     fn receive(&mut self, mut response: WatchResponse, cluster: &Cluster) -> &'static str {
         let revision = response.header.as_ref().map_or(0, |header| header.revision.cast_unsigned());
         let id = response.watch_id;
         assert!(self.fragments.is_empty() || !response.events.is_empty(), "fragments are adjacent");
         self.fragments.append(&mut response.events);
         if response.fragment {
-            assert!(self.watches[&id].0.fragment);
+            let (request, _) = &self.watches[&id];
+            assert!(request.fragment);
             "fragment"
         } else if response.created {
             self.created(&response, revision)
         } else if response.canceled {
             let (request, next) = self.watches.remove(&id).expect("it ends once");
-            let first = response.compact_revision.cast_unsigned();
-            let known = cluster.first_known(&request.key, &request.range_end);
-            assert!(first == 0 || next < first && first <= known.max(cluster.compacted));
-            match (first, &response.cancel_reason[..]) {
+            let compact_revision = response.compact_revision.cast_unsigned();
+            if compact_revision != 0 {
+                let known = cluster.first_known(&request.key, &request.range_end);
+                assert!(next < compact_revision);
+                assert!(compact_revision <= known.max(cluster.compacted));
+            }
+            match (compact_revision, &response.cancel_reason[..]) {
                 (0, "") if self.canceled.contains(&id) => "canceled",
-                (0, reason) if reason == DENIED.text && cluster.rights > 0 => "denied",
+                (0, reason) if reason == DENIED.text && cluster.rights_changed_at > 0 => "denied",
                 (1.., "") => "compacted",
                 _ => panic!("no reason: {response:?}"),
             }
-        } else if id == -1 {
+        } else if id == NO_WATCH {
             let ids: Vec<i64> = self.watches.keys().copied().collect();
             ids.into_iter().for_each(|id| self.advance(id, revision, &[], cluster));
             self.asked = self.asked.filter(|asked| *asked > revision);
@@ -200,14 +230,18 @@ impl Client {
 
     fn created(&mut self, response: &WatchResponse, revision: u64) -> &'static str {
         let (request, checked) = self.sent.pop_front().expect("it was requested");
-        let is_empty = request.range_end[..] > b"\0"[..] && request.range_end <= request.key;
+        // An empty `range_end` means a single key, and "\0" means all keys from `key` on.
+        let has_end_key = request.range_end[..] > b"\0"[..];
+        let is_empty = has_end_key && request.range_end <= request.key;
         let is_duplicate = request.watch_id != 0 && self.watches.contains_key(&request.watch_id);
         assert_eq!(response.canceled, is_empty || is_duplicate, "{request:?}");
         if response.canceled {
-            assert_eq!(response.watch_id, -1);
+            assert_eq!(response.watch_id, NO_WATCH);
             return "refused";
         }
-        assert!(revision == checked && [0, response.watch_id].contains(&request.watch_id));
+        assert_eq!(revision, checked);
+        let has_chosen_id = request.watch_id != 0;
+        assert!(!has_chosen_id || response.watch_id == request.watch_id);
         let start = Some(request.start_revision.cast_unsigned()).filter(|start| *start > 0);
         let watch = (request, start.unwrap_or(revision + 1));
         assert!(self.watches.insert(response.watch_id, watch).is_none(), "the id was in use");
@@ -220,12 +254,14 @@ impl Client {
         assert!(*next <= revision + 1, "it goes back from {next} to {revision}");
         assert!(revision <= cluster.revision());
         let is_wanted = |event: &&Event| {
-            let filter = if event.r#type == 0 { Filter::Noput } else { Filter::Nodelete };
-            has(&request.key, &request.range_end, key_of(event))
+            let is_put = event.r#type() == EventType::Put;
+            let filter = if is_put { Filter::Noput } else { Filter::Nodelete };
+            range_contains(&request.key, &request.range_end, key_of(event))
                 && !request.filters().any(|given| given == filter)
         };
         let wanted = cluster.events(*next, revision).filter(is_wanted);
-        let wanted: Vec<Event> = wanted.map(|event| with_prev(event, request.prev_kv)).collect();
+        let wanted: Vec<Event> =
+            wanted.map(|event| with_prev_kv_if(event, request.prev_kv)).collect();
         let brief = |all: &[Event]| Vec::from_iter(all.iter().map(revision_of));
         assert!(events == wanted, "{:?} for {:?}: {request:?}", brief(events), brief(&wanted));
         *next = revision + 1;
@@ -270,25 +306,30 @@ impl World {
             range_end: Bytes::from_static(if random.random() { end } else { b"" }),
             start_revision: if random.random() { start } else { 0 },
             progress_notify: random.random(),
+            // etcd has two filters, with the numbers 0 and 1.
             filters: (0..2).filter(|_| random.random_bool(0.2)).collect(),
             prev_kv: random.random_bool(0.2),
+            // Two of three requests get 0, which leaves the id to the feed.
             watch_id: random.random_range(-9..6).max(0),
             fragment: random.random(),
         }
     }
 
+    /// Makes one random thing happen. The width of each range is its chance in a thousand.
     fn step(&mut self) {
         let at = self.random.random_range(0..self.clients.len());
         let now = self.cluster.revision();
         let client = &mut self.clients[at];
         match self.random.random_range(0..1000) {
             0..150 => self.cluster.write(&mut self.random),
+            // A client requests a watch, and the gate checks its access.
             150..190 => {
                 let request = self.request();
                 if let Ok(revision) = self.cluster.check(&request.key, &request.range_end) {
                     self.clients[at].checked.push_back((request, revision));
                 }
             }
+            // A checked request reaches the feed.
             190..270 => {
                 if let Some((request, revision)) = client.checked.pop_front() {
                     self.feed.create(client.stream, &request, revision, self.quota.take());
@@ -304,6 +345,7 @@ impl World {
             340..365 => self.now = self.now + Duration::from_secs(1),
             365..370 => self.now = self.now + Duration::from_secs(60),
             370..373 => self.cluster.compacted = now.saturating_sub(3).max(self.cluster.compacted),
+            // The node loses the history of one key.
             373..376 => self.cluster.known_from[self.random.random_range(0..KEYS.len())] = now,
             // The user loses the right to read a key, or gets it back.
             376..382 => {
@@ -311,14 +353,16 @@ impl World {
                 let key =
                     KEYS.choose(&mut self.random).filter(|_| self.cluster.forbidden.is_none());
                 self.cluster.forbidden = key.copied();
-                self.cluster.rights = now + 1;
+                self.cluster.rights_changed_at = now + 1;
             }
+            // A client leaves, and another one connects.
             382..386 => {
-                self.feed.close(self.clients.swap_remove(at).stream);
+                let leaving = self.clients.swap_remove(at);
+                self.feed.close(leaving.stream);
                 self.connect();
             }
             386..550 if self.random.random_bool(client.speed) => self.read(at),
-            _ => self.work(0.05),
+            _ => self.work(FAILURE_RATE),
         }
     }
 
@@ -341,7 +385,7 @@ impl World {
         }
     }
 
-    /// Takes one of the jobs a step further.
+    /// Collects the feed's new jobs. Then the cluster answers a random job, or the feed gets that answer.
     fn work(&mut self, failure_rate: f64) {
         if let Some(waker) = self.worker.take() {
             let jobs = std::iter::from_fn(|| self.feed.next_job(&waker));
@@ -406,5 +450,7 @@ fn each_watch_gets_exactly_its_events_or_ends_and_no_progress_runs_ahead() {
         world.settle();
         counts = world.counts;
     }
-    assert!(counts.len() == 10 && counts.values().all(|count| *count >= 20), "{counts:?}");
+    // The run must have seen all nine kinds of response, and full outboxes.
+    assert_eq!(counts.len(), 10, "{counts:?}");
+    assert!(counts.values().all(|count| *count >= 20), "{counts:?}");
 }

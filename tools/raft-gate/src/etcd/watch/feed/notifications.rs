@@ -13,8 +13,8 @@ use raft_node::model::Time;
 use super::{Feed, Serial};
 use crate::etcd::watch::outbox::{Content, Message};
 
-/// The pause between two rounds of notifications grows with the number of watches. So a feed sends at
-/// most 250 a second, up to the longest pause.
+/// Notifications are sent in rounds over all watches. The pause between two rounds grows by this much for
+/// each watch, so a feed sends at most 250 notifications a second until the pause reaches [`MAX_PAUSE`].
 const PAUSE_PER_WATCH: Duration = Duration::from_millis(4);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -28,7 +28,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(5);
 /// Decides when notifications are due.
 #[derive(Default)]
 pub(super) struct Notifier {
-    /// The watches that want them.
+    /// The last message of each watch that wants notifications.
     last_messages: BTreeMap<Serial, LastMessage>,
     last_round: Time,
     /// Whether any watch may have moved since the last round.
@@ -39,7 +39,8 @@ pub(super) struct Notifier {
 struct LastMessage {
     /// The client resumes after this revision.
     revision: u64,
-    /// When it was sent. `None` means since the last round; the next one fills in its own time.
+    /// When the message was sent, roughly. Only a round knows the time, so this is `None` until the next
+    /// round fills it in.
     sent: Option<Time>,
 }
 
@@ -65,9 +66,10 @@ impl Notifier {
     }
 
     fn is_round_due(&self, now: Time) -> bool {
-        let watches = u32::try_from(self.last_messages.len()).unwrap_or(u32::MAX);
-        let shortest = if self.has_moved { MIN_PAUSE } else { IDLE_PAUSE };
-        now.since(self.last_round) >= (PAUSE_PER_WATCH * watches).clamp(shortest, MAX_PAUSE)
+        let watch_count = u32::try_from(self.last_messages.len()).unwrap_or(u32::MAX);
+        let shortest_pause = if self.has_moved { MIN_PAUSE } else { IDLE_PAUSE };
+        let pause = (PAUSE_PER_WATCH * watch_count).clamp(shortest_pause, MAX_PAUSE);
+        now.since(self.last_round) >= pause
     }
 
     /// Begins a round. Returns each watch with the lowest revision that is worth a notification.
@@ -78,6 +80,7 @@ impl Notifier {
         for (&watch, last) in &mut self.last_messages {
             let sent = *last.sent.get_or_insert(now);
             let needs_heartbeat = now.since(sent) >= HEARTBEAT;
+            // Except for heartbeats, a notification must have a later revision than the last message.
             // Older Go clients resume *at* the revision of a notification. If that were the revision of
             // their last event, they would get this event twice.
             let lowest = if needs_heartbeat { last.revision } else { last.revision + 1 };
@@ -102,8 +105,8 @@ impl Feed {
 
     /// Notifies the watches of a stream that have moved. That is at most one message for each, so even a
     /// full outbox takes them.
-    pub(super) fn notify_at_end(&mut self, stream: Serial) {
-        let Some(stream) = self.streams.get(&stream) else { return };
+    pub(super) fn notify_at_end(&mut self, stream_serial: Serial) {
+        let Some(stream) = self.streams.get(&stream_serial) else { return };
         let positions = stream.in_step.iter().chain(&stream.behind);
         let watches: Vec<Serial> = positions.map(|(_, watch)| *watch).collect();
         for watch in watches {
@@ -114,16 +117,21 @@ impl Feed {
     }
 
     /// Tells a watch up to which revision it has all events, if that is at least `lowest`.
-    fn notify(&mut self, serial: Serial, lowest: u64) {
-        let is_in_step = self.is_in_step(serial);
-        let Some(watch) = self.watches.get(&serial) else { return };
+    fn notify(&mut self, watch_serial: Serial, lowest: u64) {
+        let is_in_step = self.is_in_step(watch_serial);
+        let Some(watch) = self.watches.get(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
-        // A watch may begin in the future. Beyond the feed's `next`, no revision is known to exist.
-        let next = if is_in_step { self.next } else { watch.next.min(self.next) };
-        let revision = next - 1;
+        // A watch may begin in the future. The feed's position caps the revision, so that a notification
+        // names only one that exists.
+        let next_revision = if is_in_step {
+            self.next_revision
+        } else {
+            watch.next_revision.min(self.next_revision)
+        };
+        let revision = next_revision - 1;
         if revision >= lowest {
             stream.outbox.push(Message { id: watch.id, revision, content: Content::Progress });
-            self.notifier.note_message(serial, revision);
+            self.notifier.note_message(watch_serial, revision);
         }
     }
 }

@@ -14,42 +14,46 @@ pub(super) struct ProgressRequests {
 
 impl Feed {
     /// Tells a stream its progress as soon as that has reached `revision`.
-    pub fn request_progress(&mut self, serial: Serial, revision: u64) {
-        let Some(stream) = self.streams.get_mut(&serial) else { return };
-        let only = ProgressRequests { oldest: revision, newest: revision };
-        let requests = stream.progress_requests.get_or_insert(only);
+    pub fn request_progress(&mut self, stream_serial: Serial, revision: u64) {
+        let Some(stream) = self.streams.get_mut(&stream_serial) else { return };
+        let first_request = ProgressRequests { oldest: revision, newest: revision };
+        let requests = stream.progress_requests.get_or_insert(first_request);
         requests.newest = requests.newest.max(revision);
-        self.awaiting_progress.insert(serial);
-        self.attend(serial);
+        self.awaiting_progress.insert(stream_serial);
+        self.serve_stream_if_room(stream_serial);
     }
 
     /// Answers the requests of a stream, as far as its watches have got.
-    pub(super) fn answer_progress_requests(&mut self, serial: Serial) {
-        let Some(stream) = self.streams.get_mut(&serial) else { return };
+    pub(super) fn answer_progress_requests(&mut self, stream_serial: Serial) {
+        let Some(stream) = self.streams.get_mut(&stream_serial) else { return };
         let Some(ProgressRequests { oldest, newest }) = stream.progress_requests else { return };
         let has_watches = !stream.ids.is_empty();
-        let reached = if has_watches { stream.common_revision(self.next) } else { Some(newest) };
+        // A stream without watches misses no events, so all its requests can be answered at once.
+        let reached =
+            if has_watches { stream.common_revision(self.next_revision) } else { Some(newest) };
         let Some(revision) = reached.filter(|revision| *revision >= oldest) else { return };
 
         stream.outbox.push(Message { id: NO_WATCH, revision, content: Content::Progress });
         if revision < newest {
+            // The newest request needs a later answer, which will also serve those before it.
             stream.progress_requests = Some(ProgressRequests { oldest: newest, newest });
         } else {
             stream.progress_requests = None;
-            self.awaiting_progress.remove(&serial);
+            self.awaiting_progress.remove(&stream_serial);
         }
     }
 }
 
 impl Stream {
     /// The revision at which all watches stand, if there is one. A client resumes each of them after it.
-    fn common_revision(&self, feed_next: u64) -> Option<u64> {
+    fn common_revision(&self, feed_next_revision: u64) -> Option<u64> {
         // A watch that is behind would lose events.
         if !self.behind.is_empty() {
             return None;
         }
-        // A watch that is further would get events twice, or some from before its start.
+        // A watch may also be ahead of the feed: it begins in the future, or its own poll has overtaken
+        // the shared one. After resuming, it would get events from before its start, or some twice.
         let (furthest_next, _) = self.in_step.last()?;
-        (*furthest_next <= feed_next).then(|| feed_next - 1)
+        (*furthest_next <= feed_next_revision).then(|| feed_next_revision - 1)
     }
 }

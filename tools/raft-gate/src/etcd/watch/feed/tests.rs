@@ -15,7 +15,10 @@ use crate::etcd::quota::Quota;
 use crate::etcd::watch::events::revision_of;
 use crate::etcd::watch::outbox::MAX_OUTBOX_BYTES;
 
-/// A feed of a cluster at revision 10, with a stream.
+/// The revision of the cluster when a test begins.
+const REVISION: u64 = 10;
+
+/// A feed with one stream. The test plays the worker and the client.
 struct Bench {
     feed: Feed,
     stream: Serial,
@@ -23,7 +26,7 @@ struct Bench {
     now: Time,
 }
 
-fn of_key(key: &'static str) -> WatchCreateRequest {
+fn watch_of(key: &'static str) -> WatchCreateRequest {
     WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() }
 }
 
@@ -38,7 +41,7 @@ impl Bench {
         let mut feed = Feed::default();
         let quota = Quota::new(max_watches);
         let stream = feed.open(false);
-        requests.iter().for_each(|request| feed.create(stream, request, 10, quota.take()));
+        requests.iter().for_each(|request| feed.create(stream, request, REVISION, quota.take()));
         Bench { feed, stream, quota, now: Time::ZERO }
     }
 
@@ -47,7 +50,7 @@ impl Bench {
     }
 
     fn answer(&mut self, job: Job, events: &[Event]) {
-        let through = events.last().map_or(10, revision_of);
+        let through = events.last().map_or(REVISION, revision_of);
         let changes = Changes { events: events.to_vec(), through, ..Changes::default() };
         self.feed.finish(job, Outcome::Polled(Ok(changes)), self.now);
     }
@@ -86,26 +89,33 @@ impl Bench {
 
 #[test]
 fn ids_are_assigned_around_the_chosen_ones_and_refusals_have_the_texts_of_etcd() {
-    let chosen = WatchCreateRequest { watch_id: 1, ..of_key("a") };
-    let empty = WatchCreateRequest { range_end: "a".into(), ..of_key("a") };
-    let mut bench =
-        Bench::new(3, &[chosen.clone(), of_key("a"), chosen, empty, of_key("a"), of_key("a")]);
+    let chosen = WatchCreateRequest { watch_id: 1, ..watch_of("a") };
+    let empty = WatchCreateRequest { range_end: "a".into(), ..watch_of("a") };
+    let mut bench = Bench::new(
+        3,
+        &[chosen.clone(), watch_of("a"), chosen, empty, watch_of("a"), watch_of("a")],
+    );
     let answers = bench.read();
     assert!(
-        answers.iter().all(|answer| answer.created && answer.canceled == (answer.watch_id == -1))
+        answers
+            .iter()
+            .all(|answer| answer.created && answer.canceled == (answer.watch_id == NO_WATCH))
     );
     assert_eq!(
         Vec::from_iter(answers.iter().map(|answer| (answer.watch_id, &answer.cancel_reason[..]))),
         [
             (1, ""),
             (0, ""),
-            (-1, "mvcc: duplicate watch ID provided on the WatchStream"),
-            (-1, "mvcc: watcher range is empty"),
+            (NO_WATCH, "mvcc: duplicate watch ID provided on the WatchStream"),
+            (NO_WATCH, "mvcc: watcher range is empty"),
             (2, ""),
-            (-1, "etcdserver: too many requests"),
+            (NO_WATCH, "etcdserver: too many requests"),
         ]
     );
-    [7, 0, 0].into_iter().for_each(|id| bench.feed.cancel(bench.stream, id));
+    // An unknown id gets no answer, and neither does a second cancellation.
+    for id in [7, 0, 0] {
+        bench.feed.cancel(bench.stream, id);
+    }
     let header = Some(ResponseHeader::default());
     let canceled = WatchResponse { header, canceled: true, ..WatchResponse::default() };
     assert_eq!(bench.read(), [canceled]);
@@ -114,23 +124,26 @@ fn ids_are_assigned_around_the_chosen_ones_and_refusals_have_the_texts_of_etcd()
 
 #[test]
 fn the_leader_is_asked_only_for_keys_that_begin_like_watched_ones() {
-    let prefix = WatchCreateRequest { range_end: "c".into(), ..of_key("b") };
-    let mut bench = Bench::new(9, &[of_key("/x"), of_key("ab"), prefix]);
+    let prefix = WatchCreateRequest { range_end: "c".into(), ..watch_of("b") };
+    let mut bench = Bench::new(9, &[watch_of("/x"), watch_of("ab"), prefix]);
     let Question::Poll(poll) = bench.job().question else { panic!("it is a check") };
-    let spans =
-        Vec::from_iter(poll.spans.iter().map(|span| [&span.key[..], &span.range_end].concat()));
-    assert_eq!((poll.from, poll.prev_kv, spans), (11, false, vec![b"/0".into(), b"ac".into()]));
+    let spans = Vec::from_iter(poll.spans.iter().map(|span| (&span.key[..], &span.range_end[..])));
+    // "0" is the byte after "/". The adjacent first bytes "a" and "b" share a span.
+    assert_eq!(spans, [("/".as_bytes(), "0".as_bytes()), ("a".as_bytes(), "c".as_bytes())]);
+    assert_eq!(poll.from, REVISION + 1);
+    assert!(!poll.prev_kv);
 }
 
 #[test]
 fn a_stream_that_is_not_read_holds_little_and_asks_for_nothing_and_its_watches_share_polls() {
-    let mut bench = Bench::new(1000, &vec![of_key("a"); 1000]);
+    let mut bench = Bench::new(1000, &vec![watch_of("a"); 1000]);
     let events = [put("a", 11, MAX_OUTBOX_BYTES / 100)];
     bench.read();
     let job = bench.job();
     bench.answer(job, &events);
     let _following = bench.job();
     assert!(bench.feed.next_job(Waker::noop()).is_none());
+    // The outbox holds the event for about 100 watches. After each read, one poll serves the next 100.
     let mut ids = Vec::new();
     for round in 0..11 {
         let responses = bench.read();
@@ -153,31 +166,37 @@ fn streams_that_are_not_read_share_one_budget_and_starve_no_other() {
     let mut bench = Bench::new(1000, &[]);
     bench.feed = Feed::new(Arc::new(Backlog::new(10 * BYTES, MAX_OUTBOX_BYTES)));
     bench.stream = bench.feed.open(false);
-    let old = WatchCreateRequest { start_revision: 5, ..of_key("a") };
-    let deaf = [(); 100].map(|()| bench.feed.open(false));
-    for stream in deaf.into_iter().chain([bench.stream]) {
-        bench.feed.create(stream, &old, 10, bench.quota.take());
+    let old = WatchCreateRequest { start_revision: 5, ..watch_of("a") };
+    let unread = [(); 100].map(|()| bench.feed.open(false));
+    for stream in unread.into_iter().chain([bench.stream]) {
+        bench.feed.create(stream, &old, REVISION, bench.quota.take());
     }
     let _following = bench.job();
     let events = [put("a", 10, BYTES)];
     while let Some(job) = bench.feed.next_job(Waker::noop()) {
         bench.answer(job, &events);
     }
-    assert_eq!((bench.read().len(), bench.read().len()), (1, 0));
+    // The unread streams have filled the backlog, so the last stream has only its confirmation. Its second
+    // read finds nothing and waits, which entitles it to one message.
+    assert_eq!(bench.read().len(), 1);
+    assert_eq!(bench.read().len(), 0);
     let job = bench.job();
     bench.answer(job, &events);
     assert_eq!(bench.read()[0].events, events);
-    assert_eq!(deaf.into_iter().filter(|stream| bench.read_of(*stream).len() == 2).count(), 10);
+    // The budget had room for ten events. Those streams have a confirmation and an event.
+    let served = unread.into_iter().filter(|stream| bench.read_of(*stream).len() == 2).count();
+    assert_eq!(served, 10);
     assert!(bench.feed.backlog.is_full(), "their readers hold the messages");
-    deaf.into_iter().chain([bench.stream]).for_each(|stream| bench.feed.close(stream));
+    unread.into_iter().chain([bench.stream]).for_each(|stream| bench.feed.close(stream));
     assert_eq!(bench.feed.backlog.bytes(), 0);
 }
 
 #[test]
 fn a_large_revision_is_one_message_unless_fragments_are_wanted() {
-    let all = WatchCreateRequest { range_end: "z".into(), ..of_key("a") };
+    let all = WatchCreateRequest { range_end: "z".into(), ..watch_of("a") };
     let events = [("a", 900_000), ("b", 900_000), ("c", 3_000_000), ("d", 1)];
     let events = events.map(|(key, bytes)| put(key, 11, bytes));
+    // For each expected response: its number of events, and whether it is marked as a fragment.
     for (fragment, expected) in
         [(false, &[(4, false)][..]), (true, &[(2, true), (1, true), (1, false)])]
     {
@@ -193,14 +212,15 @@ fn a_large_revision_is_one_message_unless_fragments_are_wanted() {
     }
 }
 
-fn notified(key: &'static str) -> WatchCreateRequest {
-    WatchCreateRequest { progress_notify: true, ..of_key(key) }
+fn notified_watch_of(key: &'static str) -> WatchCreateRequest {
+    WatchCreateRequest { progress_notify: true, ..watch_of(key) }
 }
 
 #[test]
 fn a_quiet_watch_is_notified_soon_after_it_has_moved_and_else_once_a_minute() {
-    let future = WatchCreateRequest { start_revision: 99, ..notified("d") };
-    let mut bench = Bench::new(4, &[notified("a"), notified("b"), of_key("c"), future]);
+    let future = WatchCreateRequest { start_revision: 99, ..notified_watch_of("d") };
+    let mut bench =
+        Bench::new(4, &[notified_watch_of("a"), notified_watch_of("b"), watch_of("c"), future]);
     bench.follow_after(Duration::from_secs(1), &[put("a", 11, 1)]);
     assert_eq!(bench.read_notifications(), [(1, 11)]);
     bench.follow_after(Duration::from_millis(1), &[put("a", 12, 1)]);
@@ -217,7 +237,7 @@ fn a_quiet_watch_is_notified_soon_after_it_has_moved_and_else_once_a_minute() {
 
 #[test]
 fn many_watches_are_notified_less_often() {
-    let mut bench = Bench::new(1000, &vec![notified("a"); 1000]);
+    let mut bench = Bench::new(1000, &vec![notified_watch_of("a"); 1000]);
     let mut notifications = 0;
     for revision in 11..111 {
         bench.follow_after(Duration::from_millis(100), &[put("ab", revision, 1)]);
@@ -228,8 +248,9 @@ fn many_watches_are_notified_less_often() {
 
 #[test]
 fn a_stream_learns_how_far_each_watch_has_got_before_its_error() {
-    let behind = WatchCreateRequest { start_revision: 5, ..notified("b") };
-    let mut bench = Bench::new(4, &[notified("a"), notified("ab"), of_key("ac"), behind]);
+    let behind = WatchCreateRequest { start_revision: 5, ..notified_watch_of("b") };
+    let mut bench =
+        Bench::new(4, &[notified_watch_of("a"), notified_watch_of("ab"), watch_of("ac"), behind]);
     bench.follow_after(Duration::ZERO, &[put("a", 11, 1)]);
     assert_eq!(bench.read_notifications(), []);
     bench.feed.end_stream(bench.stream, NO_LEADER);
@@ -240,8 +261,9 @@ fn a_stream_learns_how_far_each_watch_has_got_before_its_error() {
 
 #[test]
 fn an_outage_ends_only_streams_that_require_a_leader_and_a_revoked_token_ends_all_watches() {
-    let mut bench = Bench::new(1, &[of_key("a")]);
-    let strict = bench.feed.open(true);
+    let mut bench = Bench::new(1, &[watch_of("a")]);
+    let requires_leader = true;
+    let strict = bench.feed.open(requires_leader);
     bench.read();
     for _ in 0..2 {
         let job = bench.job();
@@ -256,9 +278,11 @@ fn an_outage_ends_only_streams_that_require_a_leader_and_a_revoked_token_ends_al
 
 #[test]
 fn a_watch_does_not_rely_on_a_poll_from_before_its_user_got_the_right() {
-    let mut bench = Bench::new(2, &[of_key("a")]);
+    let mut bench = Bench::new(2, &[watch_of("a")]);
+    // This poll is answered at revision 11, while the user may not read "ab". Before the answer arrives,
+    // a watch of "ab" from 11 on passes its check at revision 12. It must poll for 11 itself.
     let early = bench.job();
-    let late = WatchCreateRequest { start_revision: 11, ..of_key("ab") };
+    let late = WatchCreateRequest { start_revision: 11, ..watch_of("ab") };
     bench.feed.create(bench.stream, &late, 12, bench.quota.take());
     let without = Changes { through: 11, ..Changes::default() };
     bench.feed.finish(early, Outcome::Polled(Ok(without)), bench.now);
