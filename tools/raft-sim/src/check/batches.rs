@@ -1,5 +1,6 @@
-//! Batches of Redis commands. The requests of the committed entries are replayed on a model, in the order
-//! of the log, and everything that a worker was told must be what the model says at that entry.
+//! Checks batches of Redis commands. *Workers* are the simulated clients that send them. When a world
+//! ends, the requests of the committed entries are replayed on a model, in the order of the log. Each
+//! reply that a worker got must equal the model's at that entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +31,9 @@ pub(crate) enum Told {
     Executed(RequestId, Vec<Outcome>),
     /// The entry is a plain increment of [`SHARED`], with this result.
     Incremented(i64),
+    /// A read of the state after the entry: its calls, its log time, and its outcomes.
     Read(Vec<Call>, LogTime, Vec<Outcome>),
-    /// The leader has come this far without waking the only client that waits for this list.
+    /// The leader has applied the entry without waking the only client that waits for this list.
     NotWoken(Bytes),
 }
 
@@ -39,11 +41,11 @@ pub(crate) enum Told {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Batches {
     pub(crate) sent: BTreeMap<RequestId, Vec<Call>>,
-    /// The requests that are said to have no effect.
+    /// The requests that were refused. No entry may execute them.
     pub(crate) refused: BTreeSet<RequestId>,
-    /// The lists that only one worker waits for, so that the others can push to them.
+    /// The lists for which exactly one worker is waiting. Other workers push to them, to test its wake-up.
     pub(crate) mailboxes: Vec<Bytes>,
-    /// The part of the workers that send etcd's calls.
+    /// The same record for the workers that send etcd's calls.
     pub(crate) revisions: Revisions,
     told: BTreeMap<Index, Vec<Told>>,
 }
@@ -68,7 +70,8 @@ impl Batches {
 
     /// Replays the committed entries, which are given in order, and describes the first difference.
     pub(crate) fn check<'a>(&self, log: impl Iterator<Item = EntryRef<'a>>) -> Result<(), String> {
-        let (mut replay, mut index) = (Replay::default(), Index::ZERO);
+        let mut replay = Replay::default();
+        let mut index = Index::ZERO;
         for entry in log {
             index = entry.id().index;
             self.check_entry(&mut replay, entry)
@@ -83,13 +86,21 @@ impl Batches {
     fn check_entry(&self, replay: &mut Replay, entry: EntryRef<'_>) -> Result<(), String> {
         let index = entry.id().index;
         replay.keys.advance(index, entry.time());
-        let count = increments_shared(entry).then(|| replay.keys.increment(SHARED.as_bytes()));
-        // The entry of a request that is repeated, or refused by its session, is empty.
-        let executed = Executed::of(entry).filter(|it| !it.answer.is_empty() || it.count() > 0);
-        let executed = executed.map(|it| self.execute(replay, &it)).transpose()?.flatten();
+        let mut count = None;
+        if increments_shared(entry) {
+            count = Some(replay.keys.increment(SHARED.as_bytes()));
+        }
+        let executed = match Executed::of(entry) {
+            // The entry of a request that is repeated, or refused by its session, is empty.
+            Some(batch) if batch.answer.is_empty() && batch.count() == 0 => None,
+            Some(batch) => self.execute(replay, &batch)?,
+            None => None,
+        };
         self.told.get(&index).into_iter().flatten().try_for_each(|told| match told {
             Told::Executed(id, outcomes) => match &executed {
-                Some((own, expected)) if own == id => same("the reply", outcomes, expected),
+                Some((executed_id, expected)) if executed_id == id => {
+                    same("the reply", outcomes, expected)
+                }
                 _ => Err(format!("it is said to have executed {}, and hasn't", name(id))),
             },
             Told::Incremented(value) if Some(*value) == count => Ok(()),
@@ -108,8 +119,12 @@ impl Batches {
         })
     }
 
-    /// Runs the request of an entry on the model. The entry says only how many of its calls were executed.
-    /// Of a call of etcd's API or a gate's batch, this checks only that it runs once.
+    /// Runs the request of an entry on the model, and returns its id and the model's outcomes. An entry has
+    /// effects and replies, but no commands, so these come from what the worker has sent. A node may stop
+    /// before the end of a batch, so the model runs only as many calls as the entry has replies.
+    ///
+    /// Calls of etcd's API and batches of gates have checks of their own. For them, this checks only that
+    /// they run once, and returns `None`.
     fn execute(
         &self,
         replay: &mut Replay,
@@ -117,24 +132,27 @@ impl Batches {
     ) -> Result<Option<(RequestId, Vec<Outcome>)>, String> {
         let session = executed.session.ok_or("it has lost its session")?;
         let id = (session.id.name.to_vec(), session.number);
-        if replay.numbers.insert(id.0.clone(), id.1) >= Some(id.1) {
+        let previous_number = replay.numbers.insert(session.id.name.to_vec(), session.number);
+        if previous_number.is_some_and(|previous| previous >= session.number) {
             return Err(format!("{} is executed again, or after a later one", name(&id)));
         }
         if self.refused.contains(&id) {
             return Err(format!("{} is executed, although it was refused", name(&id)));
         }
-        if self.revisions.sent.contains_key(&id) || id.0.starts_with(GATE_SESSION_PREFIX) {
+        let is_from_gate = session.id.name.starts_with(GATE_SESSION_PREFIX);
+        if self.revisions.sent.contains_key(&id) || is_from_gate {
             return Ok(None);
         }
         let calls = self.sent.get(&id).ok_or_else(|| format!("nobody has sent {}", name(&id)))?;
         let remembered = Outcome::decode_all(&Bytes::copy_from_slice(executed.answer))
             .map_err(|error| format!("its answer can't be read: {error}"))?;
         let expected = first_outcomes(&mut replay.keys, calls, remembered.len());
-        same("the remembered answer", &remembered, &expected).map(|()| Some((id, expected)))
+        same("the remembered answer", &remembered, &expected)?;
+        Ok(Some((id, expected)))
     }
 }
 
-/// The outcomes of so many calls, and at least of one.
+/// Runs the first `count` calls on the model. It runs at least one, so an answer without outcomes differs.
 fn first_outcomes(keys: &mut Keyspace, calls: &[Call], count: usize) -> Vec<Outcome> {
     calls.iter().take(count.max(1)).map(|call| keys.call(call)).collect()
 }
@@ -155,12 +173,13 @@ fn name((session, number): &RequestId) -> String {
     format!("number {number} of \"{}\"", session.escape_ascii())
 }
 
+/// Fails with a description of the first outcome that differs.
 fn same(what: &str, found: &[Outcome], expected: &[Outcome]) -> Result<(), String> {
     if found == expected {
         return Ok(());
     }
     let at = found.iter().zip(expected).take_while(|(one, other)| one == other).count();
-    let [found, expected] = [found, expected].map(|it| format!("{:?}", it.get(at)));
+    let [found, expected] = [found, expected].map(|outcomes| format!("{:?}", outcomes.get(at)));
     Err(format!(
         "{what} has {found:.SHOWN_CHARACTERS$} for call {at}, and the model {expected:.SHOWN_CHARACTERS$}"
     ))

@@ -1,4 +1,4 @@
-//! What etcd does with the requests that simulated clients send. It shares no code with the executor.
+//! A model of etcd, for the requests that simulated clients send. It shares no code with the executor.
 
 use std::collections::BTreeMap;
 
@@ -25,36 +25,49 @@ pub(super) struct Model<'a> {
 }
 
 impl Model<'_> {
-    /// Carries out a request, and compares the answer. A node may have compacted any revision but the last.
+    /// Runs a request on the model, and compares the result with the answer that a client got.
     pub(super) fn check(&mut self, request: &Request, answer: &Answer) -> Result<(), String> {
-        let found = answer.clone().checked().map(|it| it.txn.map(without_headers));
+        let found = answer.clone().checked().map(|answer| answer.txn.map(without_headers));
         let operations = request.txn.iter().flat_map(TxnRequest::operations);
-        let mut revisions = operations.filter_map(|it| Some(it.request_range.as_ref()?.revision));
-        let earlier = revisions.find(|revision| (1..self.revision).contains(revision));
-        if found == Err(COMPACTED) && (request.compaction.is_some() || earlier.is_some()) {
+        let ranges = operations.filter_map(|operation| operation.request_range.as_ref());
+        let mut revisions = ranges.map(|range| range.revision);
+        // Revision 0 means the present.
+        let past_revision = revisions.find(|revision| (1..self.revision).contains(revision));
+        // A node may drop any revision but the latest, whether or not a client has compacted it.
+        let may_be_compacted = request.compaction.is_some() || past_revision.is_some();
+        if found == Err(COMPACTED) && may_be_compacted {
             return Ok(());
         }
-        // A put with a lease comes first, so a transaction that fails has changed nothing.
+        // The model needs no rollback: clients place a put with a lease first in its transaction, so
+        // nothing has changed yet if that put fails.
         let expected = request.txn.as_ref().map(|txn| self.txn(txn)).transpose();
-        let what = earlier.map_or("an answer".to_owned(), |it| format!("a read at revision {it}"));
+        let what = match past_revision {
+            Some(revision) => format!("a read at revision {revision}"),
+            None => "an answer".to_owned(),
+        };
         same(&what, &found, &expected)
     }
 
-    /// The clients compare only whether a key has a `mod_revision`.
+    /// Runs a transaction. The only comparison that clients send is "`mod_revision` equals". As in etcd,
+    /// that of an absent key is 0.
     fn txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, Problem> {
-        let written = |key| self.keys.get::<Bytes>(key).map_or(0, |it| it.mod_revision);
-        let succeeded = txn.compare.iter().all(|it| written(&it.key) == it.mod_revision);
+        let mod_revision_of = |key| self.keys.get::<Bytes>(key).map_or(0, |kv| kv.mod_revision);
+        let succeeded =
+            txn.compare.iter().all(|compare| mod_revision_of(&compare.key) == compare.mod_revision);
         let operations = if succeeded { &txn.success } else { &txn.failure };
-        let responses = operations.iter().map(|it| self.operation(it)).collect::<Result<_, _>>()?;
+        let responses = operations
+            .iter()
+            .map(|operation| self.operation(operation))
+            .collect::<Result<_, _>>()?;
         Ok(TxnResponse { header: None, succeeded, responses })
     }
 
     fn operation(&mut self, operation: &RequestOp) -> Result<ResponseOp, Problem> {
         let RequestOp { request_range, request_put, request_delete_range, .. } = operation;
         Ok(ResponseOp {
-            response_range: request_range.as_ref().map(|it| self.range(it)).transpose()?,
-            response_put: request_put.as_ref().map(|it| self.put(it)).transpose()?,
-            response_delete_range: request_delete_range.as_ref().map(|it| self.delete(it)),
+            response_range: request_range.as_ref().map(|range| self.range(range)).transpose()?,
+            response_put: request_put.as_ref().map(|put| self.put(put)).transpose()?,
+            response_delete_range: request_delete_range.as_ref().map(|delete| self.delete(delete)),
             response_txn: None,
         })
     }
@@ -64,7 +77,7 @@ impl Model<'_> {
             0 => &self.keys,
             revision => self.states.get(revision as usize).ok_or(FUTURE_REVISION)?,
         };
-        let all = keys.values().filter(|it| is_within(&it.key, &range.key, &range.range_end));
+        let all = keys.values().filter(|kv| is_within(&kv.key, &range.key, &range.range_end));
         let count = all.clone().count();
         let limit = if range.limit == 0 { count } else { range.limit as usize };
         let kvs = all.take(limit).cloned().collect();
@@ -75,7 +88,8 @@ impl Model<'_> {
         if put.lease != 0 && !(self.is_open)(put.lease) {
             return Err(LEASE_NOT_FOUND);
         }
-        let (old, mod_revision) = (self.keys.get(&put.key), self.revision);
+        let old = self.keys.get(&put.key);
+        let mod_revision = self.revision;
         let new = KeyValue {
             key: put.key.clone(),
             create_revision: old.map_or(mod_revision, |old| old.create_revision),
@@ -84,13 +98,14 @@ impl Model<'_> {
             value: put.value.clone(),
             lease: put.lease,
         };
-        let prev_kv = self.keys.insert(put.key.clone(), new).filter(|_| put.prev_kv);
+        let replaced = self.keys.insert(put.key.clone(), new);
+        let prev_kv = if put.prev_kv { replaced } else { None };
         Ok(PutResponse { header: None, prev_kv })
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) -> DeleteRangeResponse {
         let is_deleted = |key: &[u8]| is_within(key, &delete.key, &delete.range_end);
-        let old: Vec<_> = self.keys.values().filter(|it| is_deleted(&it.key)).cloned().collect();
+        let old: Vec<_> = self.keys.values().filter(|kv| is_deleted(&kv.key)).cloned().collect();
         self.keys.retain(|key, _| !is_deleted(key));
         let deleted = old.len() as i64;
         let prev_kvs = if delete.prev_kv { old } else { Vec::new() };
@@ -98,7 +113,8 @@ impl Model<'_> {
     }
 }
 
-/// Whether a request means this key by `first` and `end`.
+/// Whether a key is in the range that a request gives as `key` (here `first`) and `range_end`. An empty end
+/// means a single key, and a zero byte means all keys from `first` on.
 pub(super) fn is_within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
     match end {
         [] => key == first,
@@ -109,9 +125,15 @@ pub(super) fn is_within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
 
 fn without_headers(mut txn: TxnResponse) -> TxnResponse {
     for response in &mut txn.responses {
-        response.response_range.iter_mut().for_each(|it| it.header = None);
-        response.response_put.iter_mut().for_each(|it| it.header = None);
-        response.response_delete_range.iter_mut().for_each(|it| it.header = None);
+        if let Some(range) = &mut response.response_range {
+            range.header = None;
+        }
+        if let Some(put) = &mut response.response_put {
+            put.header = None;
+        }
+        if let Some(delete) = &mut response.response_delete_range {
+            delete.header = None;
+        }
     }
     txn
 }

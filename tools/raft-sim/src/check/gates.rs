@@ -1,5 +1,6 @@
-//! What the clients of gates were told. A reply of Redis names no entry of the log, so the operations are
-//! such that their replies show their order: counters only rise, and each job and message is unique.
+//! Checks the replies that Redis clients get from gates. A reply of Redis doesn't name its entry of the log,
+//! so it can't be compared with a replay. Instead, clients use operations whose replies reveal their order:
+//! counters only rise, and each job and message is unique.
 
 mod counters;
 mod messages;
@@ -26,7 +27,7 @@ pub(crate) const CHANNEL: &str = "xc";
 
 const NANOS_PER_MS: u64 = 1_000_000;
 
-/// The counters. Each takes another way through the gate.
+/// The counters. Each tests a different path through the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Counter {
     /// [`STRING`], which the gate increments by a transaction of the store.
@@ -68,7 +69,7 @@ pub(crate) enum Operation {
     },
     Subscribe,
     Unsubscribe,
-    /// The gate answers it itself, and must still keep the order of the replies.
+    /// The gate answers `ECHO` without the cluster, and must still keep the order of the replies.
     Echo(u64),
 }
 
@@ -81,11 +82,11 @@ pub(crate) enum Outcome {
     Job(u64),
     /// The queue had no job.
     Empty,
-    /// It was carried out, and has no result.
+    /// The operation was carried out, and has no result.
     Done,
-    /// It wasn't carried out, and never will be.
+    /// The operation wasn't carried out, and never will be.
     NoEffect,
-    /// It may have been carried out, or may still be.
+    /// The operation may have been carried out, or may still be.
     Unknown,
 }
 
@@ -125,14 +126,15 @@ pub(crate) struct Begun {
     known_count: u64,
 }
 
-/// The last value of each counter that a connection was told. Its commands take effect in their order.
+/// The last value of each counter that a connection was told. A connection's commands take effect in their
+/// order, so its next reply must not show a lower value, even if both were in one pipeline.
 #[derive(Debug, Default)]
 pub(crate) struct Past([u64; Counter::ALL.len()]);
 
 /// What is known of the push of a job, or of the publication of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Write {
-    /// It is under way, or its outcome is unknown.
+    /// The write is in flight, or its outcome is unknown.
     Possible,
     Acknowledged,
     Refused,
@@ -141,6 +143,7 @@ enum Write {
 /// The operations of all clients of all gates.
 #[derive(Debug, Default)]
 pub(crate) struct GateHistory {
+    /// The last result of [`GateHistory::new_token`].
     last_token: u64,
     counters: [Counts; Counter::ALL.len()],
     queues: [Queue; QUEUES.len()],
@@ -201,9 +204,9 @@ impl GateHistory {
             ) => self.queues[queue].pop(job),
             (Operation::BlockingPop { timeout_ms, .. }, Outcome::Empty) => {
                 let waited_ms = (now - begun.at).div_ceil(NANOS_PER_MS);
-                match timeout_ms.is_some_and(|timeout_ms| timeout_ms <= waited_ms) {
-                    true => Ok(()),
-                    false => Err(format!("it has waited for only {waited_ms} ms")),
+                match timeout_ms {
+                    Some(timeout_ms) if timeout_ms <= waited_ms => Ok(()),
+                    _ => Err(format!("it has waited for only {waited_ms} ms")),
                 }
             }
             _ => Ok(()),
@@ -242,6 +245,7 @@ impl GateHistory {
         }
     }
 
+    /// Checks the value that an operation has returned for its counter, and records it.
     fn take_count(&mut self, begun: Begun, count: u64, past: &mut Past) -> Result<(), String> {
         let counter = begun.operation.counter().ok_or("it has no counter")? as usize;
         if let Operation::IncrementWatched { seen } = begun.operation
@@ -259,7 +263,8 @@ impl GateHistory {
 
     /// A queue for which a client has sent `BLPOP` and has no reply, if there is one.
     pub(crate) fn awaited_queue(&self) -> Option<usize> {
-        // They take turns, since a client may wait for one queue before it comes to the other.
+        // The search begins at another queue after each token. A client may be blocked on one queue while
+        // its `BLPOP` for the other is later in the pipeline, so always choosing the same could starve it.
         let first = self.last_token as usize;
         let mut queues = (first..first + QUEUES.len()).map(|queue| queue % QUEUES.len());
         queues.find(|queue| self.queues[*queue].waiting > 0)
@@ -301,6 +306,7 @@ impl Ending {
         state: &State,
         log: impl Iterator<Item = EntryRef<'a>>,
     ) -> Result<Ending, String> {
+        // The sum of at most one number: an absent counter is 0.
         let count = |words: &[&'static str]| Ok::<u64, String>(read(state, words)?.iter().sum());
         let pair = count(&["GET", PAIR[0]])?;
         if count(&["GET", PAIR[1]])? != pair {

@@ -1,4 +1,4 @@
-//! What the commands of the workers do, written without the node's code.
+//! A model of the Redis commands that the simulator's workers send. It shares no code with the node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,19 +16,20 @@ pub(super) struct Keyspace {
     time: LogTime,
 }
 
-/// A list, or a counter: a string, or a hash with one field.
+/// A list uses only `jobs`. A string, or a hash with its one field, is a counter and uses only `count`.
 #[derive(Clone, Debug, Default)]
 struct Value {
     jobs: VecDeque<Bytes>,
     count: i64,
-    written: Index,
+    mod_index: Index,
     expires_at: Option<LogTime>,
 }
 
 impl Keyspace {
-    /// Goes on to an entry, or to the time of a read.
+    /// Moves the model to an entry, or to the time of a read, and drops the keys that have expired by then.
     pub(super) fn advance(&mut self, index: Index, time: LogTime) {
-        (self.index, self.time) = (index, self.time.max(time));
+        self.index = index;
+        self.time = self.time.max(time);
         self.keys.retain(|_, value| value.expires_at.is_none_or(|end| end > self.time));
     }
 
@@ -42,27 +43,43 @@ impl Keyspace {
         value.count
     }
 
+    /// Runs a single command, or a transaction.
     pub(super) fn call(&mut self, call: &Call) -> Outcome {
         if !call.is_transaction {
-            return self.command(&call.commands[0]).map_or_else(Outcome::Wait, Outcome::Reply);
+            return match self.command(&call.commands[0]) {
+                Ok(reply) => Outcome::Reply(reply),
+                Err(wait) => Outcome::Wait(wait),
+            };
         }
-        if call.watched.iter().any(|it| self.watch(&it.key) != (it.mod_index, it.expires_at)) {
-            return Outcome::Reply(Reply::NullArray);
+        for watched in &call.watched {
+            let has_changed = self.watch(&watched.key) != (watched.mod_index, watched.expires_at);
+            if has_changed {
+                // This is the reply of an aborted `EXEC`.
+                return Outcome::Reply(Reply::NullArray);
+            }
         }
+        // As in Redis, a blocking command doesn't wait inside a transaction.
         let reply = |words: &Vec<Bytes>| self.command(words).unwrap_or(Reply::NullArray);
         Outcome::Reply(Reply::Array(call.commands.iter().map(reply).collect()))
     }
 
+    /// Runs a command. `Err` means that it blocks.
     fn command(&mut self, words: &[Bytes]) -> Result<Reply, Wait> {
         let key = &words[1];
         Ok(match &words[0][..] {
             b"RPUSH" => Reply::count(self.push(key, &words[2..])),
             b"LPOP" => self.pop(key).map_or(Reply::Null, Reply::Bulk),
+            // The last word is the timeout.
             b"BLPOP" => return self.pop_or_wait(&words[1..words.len() - 1]),
-            b"LMOVE" => self.pop(key).map_or(Reply::Null, |job| {
-                self.push(&words[2], std::slice::from_ref(&job));
-                Reply::Bulk(job)
-            }),
+            // Workers move only from the left end to the right end.
+            b"LMOVE" => match self.pop(key) {
+                Some(job) => {
+                    self.push(&words[2], std::slice::from_ref(&job));
+                    Reply::Bulk(job)
+                }
+                None => Reply::Null,
+            },
+            // Workers ask only for the whole list.
             b"LRANGE" => {
                 let jobs = self.keys.get(key).into_iter().flat_map(|list| &list.jobs);
                 Reply::Array(jobs.cloned().map(Reply::Bulk).collect())
@@ -76,25 +93,32 @@ impl Keyspace {
             b"PEXPIRE" => {
                 let ms = String::from_utf8_lossy(&words[2]).parse().expect("it is a number");
                 let end = self.time + Duration::from_millis(ms);
-                let found = self.keys.get_mut(key).map(|value| value.expires_at = Some(end));
-                Reply::Integer(found.is_some().into())
+                let Some(value) = self.keys.get_mut(key) else { return Ok(Reply::Integer(0)) };
+                value.expires_at = Some(end);
+                Reply::Integer(1)
             }
             b"RAFT.WATCH" => {
-                let (written, end) = self.watch(key);
-                Reply::Array([written.0, end.0].map(|it| Reply::Integer(it.cast_signed())).into())
+                let (mod_index, expires_at) = self.watch(key);
+                let numbers = [mod_index.0, expires_at.0];
+                Reply::Array(numbers.map(|number| Reply::Integer(number.cast_signed())).into())
             }
             name => unreachable!("no worker sends {}", name.escape_ascii()),
         })
     }
 
+    /// What `WATCH` compares: the entry that last wrote the key, and when the key expires. Zero stands for
+    /// an absent key, and for no expiry.
     fn watch(&self, key: &[u8]) -> (Index, LogTime) {
-        let value = self.keys.get(key);
-        value.map(|it| (it.written, it.expires_at.unwrap_or_default())).unwrap_or_default()
+        match self.keys.get(key) {
+            Some(value) => (value.mod_index, value.expires_at.unwrap_or_default()),
+            None => (Index::default(), LogTime::default()),
+        }
     }
 
+    /// Returns a value to change, and marks it as written by the current entry. Creates an absent key.
     fn write(&mut self, key: &[u8]) -> &mut Value {
         let value = self.keys.entry(Bytes::copy_from_slice(key)).or_default();
-        value.written = self.index;
+        value.mod_index = self.index;
         value
     }
 
@@ -114,8 +138,12 @@ impl Keyspace {
     }
 
     fn pop_or_wait(&mut self, keys: &[Bytes]) -> Result<Reply, Wait> {
-        let popped = keys.iter().find_map(|key| Some([key.clone(), self.pop(key)?]));
-        let wait = || Wait { kind: MapKind::List, keys: keys.into(), timeout: None, retry: vec![] };
-        popped.map(|pair| Reply::Array(pair.map(Reply::Bulk).into())).ok_or_else(wait)
+        for key in keys {
+            if let Some(job) = self.pop(key) {
+                let key_and_job = [key.clone(), job];
+                return Ok(Reply::Array(key_and_job.map(Reply::Bulk).into()));
+            }
+        }
+        Err(Wait { kind: MapKind::List, keys: keys.into(), timeout: None, retry: vec![] })
     }
 }

@@ -1,8 +1,13 @@
-//! Nothing expires early, by the clock of the world.
+//! Checks that nothing expires early, measured by the simulator's true clock ("world time").
 //!
-//! A lifetime counts from the log time of the entry that grants it, and ends with the first entry whose
-//! log time is that much later. Its client counts from when it sent the request. So no entry may be
-//! further ahead of an acknowledged one in log time than it is ahead of that request in real time.
+//! A lifetime, such as that of a lock, counts from the log time of the entry A that grants it, and ends
+//! with the first entry B whose log time is that much later. But the client counts from when it sent its
+//! request. So for each acknowledged entry A and each later entry B:
+//!
+//! ```text
+//! log time of B - log time of A  <=  world time when B is written - world time when A was requested
+//! ```
+//!
 //! That covers lifetimes of any length, whether or not a client has asked for one.
 
 use std::collections::BTreeMap;
@@ -15,7 +20,7 @@ const MILLION: i128 = 1_000_000;
 /// Each simulated clock rounds to a nanosecond.
 const ROUNDING_NANOS: i128 = 1000;
 
-/// When entries were asked for and made. The world's times are in nanoseconds.
+/// When entries were requested and written. World times are in nanoseconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lifetimes {
     /// Each entry's log time, and when a node first began to write it.
@@ -41,11 +46,13 @@ impl Lifetimes {
         is_committed: impl Fn(LogId) -> bool,
         drift_ppm: u64,
     ) -> Result<(), String> {
+        // How far a log time is ahead of the fastest permitted clock. In these terms, the rule at the top
+        // says that the lead of B at its writing must not exceed the lead of A at its request.
         let lead = |time: LogTime, world_time: u64| {
             let fastest = i128::from(world_time) * (MILLION + i128::from(drift_ppm)) / MILLION;
             i128::from(time.0) - fastest
         };
-        // The acknowledged entry whose log time had the least lead over the world's.
+        // Of the acknowledged entries so far, the one with the least lead sets the limit for later ones.
         let mut strictest: Option<(i128, LogId)> = None;
         for (&id, &(time, written_at)) in self.written.iter().filter(|(id, _)| is_committed(**id)) {
             if let Some((allowed, granted)) = strictest
@@ -57,8 +64,10 @@ impl Lifetimes {
                      has granted {early:?} before its time"
                 ));
             }
-            let own = self.called.get(&id).map(|called_at| (lead(time, *called_at), id));
-            strictest = strictest.into_iter().chain(own).min();
+            if let Some(&called_at) = self.called.get(&id) {
+                let limit = (lead(time, called_at), id);
+                strictest = Some(strictest.map_or(limit, |earlier| earlier.min(limit)));
+            }
         }
         Ok(())
     }

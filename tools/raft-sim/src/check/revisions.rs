@@ -1,6 +1,6 @@
-//! Calls of etcd's API. The committed log is replayed on a store that has no journal and never restarts,
-//! and the keys are noted after each entry. Transactions, reads at earlier revisions and polls must agree
-//! with these notes.
+//! Checks the calls of etcd's API. The committed log is replayed on a store that has no journal and never
+//! restarts, and its keys are recorded after each entry. The answers to transactions, to reads at earlier
+//! revisions, to polls and to watches must agree with these records.
 
 mod watches;
 
@@ -17,10 +17,15 @@ pub(crate) use self::watches::Delivery;
 use super::batches::RequestId;
 use super::etcd_model::{Keys, Model, is_within};
 
-/// How the keys of etcd's clients begin: those that also get plain writes, and the others. All other keys
-/// come before them.
+/// The prefix of the keys that get both etcd's writes and plain ones. The keys of all other simulated
+/// clients sort before it.
 pub(crate) const MIXED: &str = "y";
+
+/// The prefix of the keys that get only etcd's writes.
 pub(crate) const ONLY_ETCD: &str = "z";
+
+/// A closed session is remembered for a while, with this as its lowest request number.
+const CLOSED_SESSION: u64 = u64::MAX;
 
 /// The most characters of an answer that a finding shows.
 const SHOWN_CHARACTERS: usize = 600;
@@ -64,7 +69,9 @@ impl Revisions {
 
     /// Replays all committed entries, which are given in order, and describes the first difference.
     pub(crate) fn check<'a>(&self, log: impl Iterator<Item = EntryRef<'a>>) -> Result<(), String> {
-        let (states, events) = (vec![Keys::new()], vec![Vec::new()]);
+        // Index 0 is the empty state before the first entry.
+        let states = vec![Keys::new()];
+        let events = vec![Vec::new()];
         let mut replay = Replay { machine: Machine::new(), states, events };
         for entry in log {
             self.check_entry(&mut replay, entry)
@@ -81,11 +88,11 @@ impl Revisions {
     fn check_entry(&self, replay: &mut Replay, entry: EntryRef<'_>) -> Result<(), String> {
         let index = entry.id().index;
         let before = replay.apply(entry)?;
-        let (states, revision) = (&replay.states[..], index.0.cast_signed());
+        let states = &replay.states[..];
+        let revision = index.0.cast_signed();
         let after = states.last().expect("it has applied an entry");
         let session = |lease| replay.machine.session(&session_name(lease));
-        // A closed session is remembered for a while, with the highest number.
-        let is_open = |lease| session(lease).is_some_and(|it| it.lowest != u64::MAX);
+        let is_open = |lease| session(lease).is_some_and(|found| found.lowest != CLOSED_SESSION);
         let model = |keys| Model { keys, revision, states, is_open: &is_open };
         let executed = self.executed(entry);
         if let Some((id, answer)) = &executed {
@@ -95,7 +102,8 @@ impl Revisions {
         }
         self.told.get(&index).into_iter().flatten().try_for_each(|told| match told {
             Told::Executed(id, answer) => {
-                same("the reply", &Some((id, answer)), &executed.as_ref().map(|(id, it)| (id, it)))
+                let in_log = executed.as_ref().map(|(id, answer)| (id, answer));
+                same("the reply", &Some((id, answer)), &in_log)
             }
             Told::Read(request, answer) => model(after.clone()).check(request, answer),
             Told::Polled(poll, changes) => replay.check_poll(poll, changes),
@@ -113,28 +121,39 @@ impl Revisions {
 }
 
 impl Replay {
-    /// Applies the next entry. Returns the keys that its command has found: those that hadn't expired.
+    /// Applies the next entry, and records its events and the keys after it. An entry first expires keys and
+    /// then runs its command. Returns the keys between these two steps.
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<Keys, String> {
         let revision = entry.id().index.0.cast_signed();
         self.machine.apply(entry, &mut BytesMut::new()).map_err(|error| error.to_string())?;
         let mut before = self.states.last().expect("there is an empty state").clone();
-        let expired = self.machine.expired().0.filter_map(|key| before.remove(key));
-        let mut events: Vec<Event> = expired.map(|old| event(revision, Some(&old), None)).collect();
+        let mut events: Vec<Event> = Vec::new();
+        let (expired_before_command, _) = self.machine.expired();
+        for key in expired_before_command {
+            if let Some(old) = before.remove(key) {
+                events.push(event(revision, Some(&old), None));
+            }
+        }
         let after = self.keys(&before);
         for key in BTreeSet::from_iter(before.keys().chain(after.keys())) {
-            let (old, new) = (before.get(key), after.get(key));
-            events.extend((old != new).then(|| event(revision, old, new)));
+            let old = before.get(key);
+            let new = after.get(key);
+            if old != new {
+                events.push(event(revision, old, new));
+            }
         }
-        events.sort_by_key(place_of);
+        events.sort_by_key(revision_and_key);
         self.events.push(events);
         self.states.push(after);
         Ok(before)
     }
 
-    /// The keys that the store has now, and that were like this before the last entry.
+    /// The store's current keys, as etcd would return them. `before` has the keys before the last entry:
+    /// a key that existed then keeps its `create_revision`.
     fn keys(&self, before: &Keys) -> Keys {
         let keys = self.machine.range(MIXED.as_bytes()).map(|(key, item)| {
-            let (old, mod_revision) = (before.get(key), item.mod_index.0.cast_signed());
+            let old = before.get(key);
+            let mod_revision = item.mod_index.0.cast_signed();
             let unchanged = old.filter(|old| old.mod_revision == mod_revision).cloned();
             unchanged.unwrap_or_else(|| KeyValue {
                 key: Bytes::copy_from_slice(key),
@@ -145,7 +164,7 @@ impl Replay {
                 lease: lease_of(self.machine.key_end(key).unwrap_or(KeyEnd::Never)),
             })
         });
-        keys.map(|it| (it.key.clone(), it)).collect()
+        keys.map(|kv| (kv.key.clone(), kv)).collect()
     }
 
     /// Checks the answer of a node that has applied as many entries as the replay.
@@ -162,36 +181,43 @@ impl Replay {
         let Some(entries) = entries.or(is_empty.then_some(&[])) else {
             return Err(format!("{what} is ahead of what the node has applied"));
         };
+        // A poll from 0 begins at the earliest entry whose changes the node knows.
         if poll.from != 0 && poll.from != from {
             return Err(format!("{what} begins elsewhere"));
         }
         let is_asked =
             |key: &[u8]| poll.spans.iter().any(|span| is_within(key, &span.key, &span.range_end));
-        let mut expected = entries.iter().flatten().filter(|it| is_asked(&place_of(it).1));
-        if !changes.events.is_sorted_by_key(|it| place_of(it).0) {
+        let mut expected = entries.iter().flatten().filter(|change| {
+            let (_, key) = revision_and_key(change);
+            is_asked(&key)
+        });
+        if !changes.events.is_sorted_by_key(revision_of) {
             return Err(format!("{what} has its changes out of order"));
         }
         let mut found = changes.events.clone();
-        found.sort_by_key(place_of);
-        // For each first byte, a journal may have lost its beginning. After that it has all changes, whoever has
-        // made them.
+        found.sort_by_key(revision_and_key);
+        // Previous values come from the node's journal, which may lack the oldest changes of the keys with
+        // some first byte. But once a change has its previous value, all later changes of keys with that
+        // first byte must have theirs, whoever has made them.
         let mut journaled_since: BTreeMap<u8, i64> = BTreeMap::new();
         for found in found {
-            let (revision, key) = place_of(&found);
+            let (revision, key) = revision_and_key(&found);
             let is_journaled = journaled_since.get(&key[0]).is_some_and(|since| *since < revision);
             if found.prev_kv.is_some() {
                 journaled_since.entry(key[0]).or_insert(revision);
             }
             let has_previous = poll.prev_kv && (is_journaled || found.prev_kv.is_some());
-            let expected = expected.next().cloned();
-            let expected =
-                expected.map(|it| Event { prev_kv: it.prev_kv.filter(|_| has_previous), ..it });
+            let expected = expected
+                .next()
+                .cloned()
+                .map(|change| Event { prev_kv: change.prev_kv.filter(|_| has_previous), ..change });
             same(&format!("a change of {what}"), &Some(found), &expected)?;
         }
         same(&format!("the change after the last one of {what}"), &None, &expected.next())
     }
 }
 
+/// The event for a change of a key from `old` to `new`. `None` means that the key is absent.
 fn event(mod_revision: i64, old: Option<&KeyValue>, new: Option<&KeyValue>) -> Event {
     let kind = if new.is_some() { EventType::Put } else { EventType::Delete };
     let deleted =
@@ -200,10 +226,16 @@ fn event(mod_revision: i64, old: Option<&KeyValue>, new: Option<&KeyValue>) -> E
 }
 
 /// The revision and the key of a change.
-fn place_of(event: &Event) -> (i64, Bytes) {
-    event.kv.as_ref().map(|it| (it.mod_revision, it.key.clone())).unwrap_or_default()
+fn revision_and_key(event: &Event) -> (i64, Bytes) {
+    event.kv.as_ref().map(|kv| (kv.mod_revision, kv.key.clone())).unwrap_or_default()
 }
 
+fn revision_of(event: &Event) -> i64 {
+    let (revision, _) = revision_and_key(event);
+    revision
+}
+
+/// Fails unless both are equal. The text shows them around their first difference.
 pub(super) fn same<T: PartialEq + Debug>(
     what: &str,
     found: &T,
@@ -212,10 +244,10 @@ pub(super) fn same<T: PartialEq + Debug>(
     if found == expected {
         return Ok(());
     }
-    let [found, expected] = [found, expected].map(|it| format!("{it:?}"));
+    let [found, expected] = [found, expected].map(|value| format!("{value:?}"));
     let equal = found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count();
     let [found, expected] =
-        [&found, &expected].map(|it| &it[equal.saturating_sub(SHOWN_CHARACTERS / 2)..]);
+        [&found, &expected].map(|text| &text[equal.saturating_sub(SHOWN_CHARACTERS / 2)..]);
     Err(format!(
         "{what} is {found:.SHOWN_CHARACTERS$}, and in the model {expected:.SHOWN_CHARACTERS$}"
     ))

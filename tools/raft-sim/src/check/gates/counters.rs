@@ -14,13 +14,13 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// A read has returned `count`. An operation that came before it had returned `known`.
+    /// Checks and records that a read has returned `count`. An earlier operation had returned `known`.
     pub(super) fn take_read(&mut self, count: u64, known: u64) -> Result<(), String> {
         self.highest_told = self.highest_told.max(count);
         self.check_bounds(count, known)
     }
 
-    /// The same for an increment.
+    /// Checks and records that an increment has returned `count`, which must be unique and above `known`.
     pub(super) fn take_increment(&mut self, count: u64, known: u64) -> Result<(), String> {
         let is_new = self.returned.insert(count);
         if !is_new {

@@ -1,5 +1,5 @@
-//! Messages of one channel. A subscriber gets a part of the log's messages: without a gap, without a
-//! repetition, and beginning no later than its confirmation.
+//! Checks the messages of one pub/sub channel. A subscriber must get a contiguous run of the log's messages,
+//! each once. The run must include the first message that was sent after its subscription was confirmed.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ pub(super) struct Messages {
 
 #[derive(Debug)]
 struct Subscription {
-    /// This message and all higher ones were sent after the confirmation.
+    /// Messages are numbered as they are sent. This one and all higher ones were sent after the gate had
+    /// confirmed the subscription, so the subscriber must get them.
     first_due: u64,
     received: Vec<u64>,
 }
@@ -78,7 +79,7 @@ impl Messages {
 }
 
 impl Subscription {
-    /// Its first message is at the position `start` of the published ones.
+    /// Compares what the subscriber got with the log. Its first message is `published[start]`.
     fn check(&self, published: &[u64], start: usize) -> Result<(), String> {
         let (before, since) = published.split_at(start);
         if let Some(missed) = before.iter().find(|message| **message >= self.first_due) {

@@ -26,10 +26,10 @@ impl Queue {
         if is_new { Ok(()) } else { Err("that job was popped before".to_owned()) }
     }
 
-    /// `left` are the jobs that the queue has in the end.
-    pub(super) fn check(&self, left: &[u64]) -> Result<(), String> {
+    /// `remaining` are the jobs that the queue has in the end.
+    pub(super) fn check(&self, remaining: &[u64]) -> Result<(), String> {
         let mut found = self.popped.clone();
-        for job in left {
+        for job in remaining {
             let is_new = found.insert(*job);
             if !is_new {
                 return Err(format!("job {job} was pushed twice"));
@@ -42,6 +42,7 @@ impl Queue {
         let acknowledged = self.pushes.iter().filter(|(_, write)| **write == Write::Acknowledged);
         let lost: Vec<u64> =
             acknowledged.map(|(job, _)| *job).filter(|job| !found.contains(job)).collect();
+        // Each pop of unknown outcome may have taken one job, and so excuses one loss.
         if lost.len() > self.unknown_pops {
             let unknown = self.unknown_pops;
             return Err(format!(

@@ -5,7 +5,7 @@
 use raft_gate::simulation::watch::{Filter, WatchCreateRequest, WatchResponse};
 use raft_node::etcd::messages::{Event, EventType};
 
-use super::{place_of, same};
+use super::{revision_and_key, revision_of, same};
 use crate::check::etcd_model::is_within;
 
 /// A response with events, progress or "compacted".
@@ -20,16 +20,18 @@ impl Delivery {
     /// The revision after which the client resumes: that of the last event, or else that of the header.
     pub(crate) fn through(&self) -> i64 {
         match self.response.events.last() {
-            Some(event) => place_of(event).0,
+            Some(event) => revision_of(event),
             None => self.response.header.as_ref().map_or(0, |header| header.revision),
         }
     }
 
-    /// `changes` has those of each entry up to the response's header, ordered by key.
+    /// Checks the response. `changes[r]` has all changes of revision `r`, ordered by key, for each revision
+    /// up to that of the response's header.
     pub(super) fn check(&self, changes: &[Vec<Event>]) -> Result<(), String> {
         let WatchCreateRequest { key, range_end, start_revision: from, .. } = &self.watch;
         let watch = format!("a watch of {key:?} to {range_end:?} that needs revision {from}");
         let compact_revision = self.response.compact_revision;
+        // A node may drop any revision, so "compacted" is right whenever the watch needs an earlier one.
         if compact_revision > *from {
             return Ok(());
         }
@@ -43,14 +45,14 @@ impl Delivery {
         let Some(entries) = changes.get(*from as usize..(through + 1) as usize) else {
             return Err(format!("{told}, which is before its position or after the header"));
         };
-        if !self.response.events.is_sorted_by_key(|event| place_of(event).0) {
+        if !self.response.events.is_sorted_by_key(revision_of) {
             return Err(format!("{told}, out of order"));
         }
         let mut events = self.response.events.clone();
-        events.sort_by_key(place_of);
+        events.sort_by_key(revision_and_key);
         let mut expected = entries.iter().flatten().filter(|change| self.is_wanted(change));
         for event in events {
-            // The check of polls judges when a node may lack a previous value.
+            // A missing previous value is accepted here. `check_poll` finds those that must not be missing.
             let has_previous = self.watch.prev_kv && event.prev_kv.is_some();
             let change = expected
                 .next()
@@ -66,7 +68,7 @@ impl Delivery {
             EventType::Put => Filter::Noput,
             EventType::Delete => Filter::Nodelete,
         };
-        let (_, key) = place_of(change);
+        let (_, key) = revision_and_key(change);
         is_within(&key, &self.watch.key, &self.watch.range_end)
             && !self.watch.filters().any(|filter| filter == hiding_filter)
     }
