@@ -8,9 +8,18 @@ use super::queue::Event;
 use super::{Fault, Phase, Scenario, World};
 
 /// Most of the faults happen within this time, in nanoseconds.
-const TIME: u64 = 2_000_000_000;
+const FAULT_WINDOW: u64 = 2_000_000_000;
 
-/// How long an initial member is away. The others bootstrap the cluster after a second.
+/// In other worlds, all processes start within this time, in nanoseconds.
+const USUAL_START_WINDOW: u64 = 50_000_000;
+
+/// Of a thousand nodes that bootstrap a cluster, how many are then cut off from the others.
+const ABSENCE_PERMILLE: u64 = 800;
+
+/// Of a thousand such absences, how many are a pause of the process. The others are partitions.
+const PAUSE_PERMILLE: u64 = 200;
+
+/// The bounds of such an absence, in nanoseconds. The others bootstrap the cluster after a second.
 const LONG_ABSENCE: (u64, u64) = (2_500_000_000, 8_000_000_000);
 
 const KINDS: [Fault; 4] = [Fault::Cuts, Fault::Crashes, Fault::PowerCuts, Fault::Pauses];
@@ -24,21 +33,23 @@ pub(super) fn initial_begin(scenario: &Scenario) -> Begin {
 }
 
 impl World {
-    /// By when all processes have been started once.
+    /// The time by which all processes have had their first start.
     pub(super) fn all_started_by(&self) -> u64 {
-        if self.scenario.has(Fault::Bootstraps) { TIME / 2 } else { 50_000_000 }
+        if self.scenario.has(Fault::Bootstraps) { FAULT_WINDOW / 2 } else { USUAL_START_WINDOW }
     }
 
+    /// Schedules up to three faults for the time in which the cluster forms.
     pub(super) fn plan_bootstraps(&mut self) {
         if !self.scenario.has(Fault::Bootstraps) {
             return;
         }
         for _ in 0..self.random.between(0, 3) {
-            let at = self.random.below(TIME.min(self.scenario.time.as_nanos() as u64));
+            let at = self.random.below(FAULT_WINDOW.min(self.scenario.time.as_nanos() as u64));
             self.queue.push(at, Event::Bootstrap);
         }
     }
 
+    /// Strikes a random node with a fault from [`KINDS`].
     pub(super) fn trouble_a_bootstrap(&mut self) {
         if self.phase != Phase::Faulty {
             return;
@@ -49,13 +60,14 @@ impl World {
         }
     }
 
-    /// A node bootstraps a cluster. Often it is cut off for so long that others do the same.
+    /// Called when a node bootstraps a cluster. Often cuts the node off for so long that the others
+    /// bootstrap a rival one.
     pub(super) fn bootstraps(&mut self, machine: usize) {
-        if !self.may_strike(Fault::Bootstraps) || !self.faults.random.permille(800) {
+        if !self.may_strike(Fault::Bootstraps) || !self.faults.random.permille(ABSENCE_PERMILLE) {
             return;
         }
         let length = self.faults.random.spread(LONG_ABSENCE.0, LONG_ABSENCE.1);
-        if self.faults.random.permille(200) {
+        if self.faults.random.permille(PAUSE_PERMILLE) {
             return self.strike_for(Fault::Pauses, machine, length);
         }
         self.isolate(machine, self.scenario.nodes, self.now + length);

@@ -86,7 +86,7 @@ impl SharedDispatcher {
         self.dispatcher.read();
         self.dispatcher.time_passed(now);
         while let Some(asked) = self.dispatcher.send(now) {
-            // An earlier socket would come too late.
+            // The dispatcher asks for a new connection, so it has given up the one being dialed.
             self.dialing = None;
             match dial(network, self.party, &asked.address) {
                 Ok(stream) => self.dialing = Some(stream),
@@ -99,7 +99,7 @@ impl SharedDispatcher {
         let Some(stream) = self.dialing.take() else { return };
         match stream.has_connected() {
             Ok(false) => self.dialing = Some(stream),
-            // Without TLS, a token is sent only to the own host.
+            // The peer poses as localhost, since without TLS the client sends its token only there.
             Ok(true) => self.dispatcher.dialed(Ok((stream, Ipv4Addr::LOCALHOST.into()))),
             Err(error) => self.dispatcher.dialed(Err(error)),
         }
@@ -125,7 +125,7 @@ impl World {
         self.run_dispatcher(number);
     }
 
-    /// The time has come that a dispatcher has asked for, unless it has asked for another one since.
+    /// Runs a dispatcher whose alarm has gone off. An alarm that was replaced meanwhile is ignored.
     pub(super) fn dispatcher_is_due(&mut self, number: usize, alarm: u64) {
         if self.dispatchers[number].alarm.number == alarm {
             self.steps += 1;

@@ -1,5 +1,6 @@
 //! Drills: one fault at a time hits a healthy cluster, so it is known what must follow, and how soon.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::process::Death;
@@ -8,13 +9,13 @@ use super::random::Random;
 use super::{Fault, Phase, Scenario, World, journal};
 
 /// For how many election timeouts the fault of a drill lasts.
-const TIMEOUTS: u64 = 8;
+const FAULT_TIMEOUTS: u64 = 8;
 
 /// The time after that in which all connections come back, in nanoseconds.
-const REST: u64 = 5_000_000_000;
+const RECOVERY_TIME: u64 = 5_000_000_000;
 
 /// How long the messages and syncs of an election may take on the slowest disks, in nanoseconds.
-const ELECTION: u64 = 60_000_000;
+const ELECTION_ALLOWANCE: u64 = 60_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
@@ -69,13 +70,21 @@ impl Drills {
     }
 }
 
+/// What a broken link does with packets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Packets {
+    /// They vanish, and the sender notices nothing.
+    Dropped,
+    /// The sender gets an error at once.
+    Rejected,
+}
+
 /// A time in which the link between two machines doesn't work.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outage {
     link: (usize, usize),
     until: u64,
-    /// Whether packets are rejected instead of dropped.
-    rejects: bool,
+    packets: Packets,
 }
 
 impl World {
@@ -89,57 +98,69 @@ impl World {
     /// Ends the present drill and begins the next one.
     pub(super) fn drill(&mut self) {
         self.drills.done.extend(self.drills.present.take());
-        let (now, length) = (self.now, TIMEOUTS * self.faults.election);
+        let now = self.now;
+        let length = FAULT_TIMEOUTS * self.faults.election;
         let has_time = now + length <= self.scenario.time.as_nanos() as u64;
         if self.phase != Phase::Faulty || !has_time || self.scenario.nodes < 3 {
             return;
         }
-        self.plan_drill(length + REST);
+        self.plan_drill(length + RECOVERY_TIME);
         let Some(leader) = self.leader().filter(|_| self.leader_can_commit()) else { return };
         let kind = KINDS[self.drills.random.below(KINDS.len() as u64) as usize];
         let term = self.seen[leader].term.0;
         self.drills.present = Some(Drill { kind, began: now, term, took: None, elections: 0 });
         self.note(Some(leader), || format!("leads at the start of the drill {kind:?}"));
         journal::mark("world", "drill");
-        let others: Vec<usize> = (0..self.scenario.nodes).filter(|it| *it != leader).collect();
+        let others: Vec<usize> = (0..self.scenario.nodes).filter(|node| *node != leader).collect();
         match kind {
             Kind::Crash | Kind::Restart | Kind::Silence => {
-                self.kill(
-                    leader,
-                    if kind == Kind::Crash { Death::Killed } else { Death::PowerCut },
-                );
+                let death = if kind == Kind::Crash { Death::Killed } else { Death::PowerCut };
+                self.kill(leader, death);
                 let at = if kind == Kind::Restart { now } else { now + length };
                 self.queue.push(at, Event::Start { machine: leader });
             }
-            Kind::Firewall => self.plan_outages(leader, &others, (now, now + length), true),
-            Kind::Reset => self.plan_outages(leader, &others, (now, now), true),
+            Kind::Firewall => {
+                self.plan_outages(leader, &others, now..now + length, Packets::Rejected)
+            }
+            // An outage without duration only breaks the existing connections.
+            Kind::Reset => self.plan_outages(leader, &others, now..now, Packets::Rejected),
             Kind::FlappingLink => {
                 let other = others[self.drills.random.below(others.len() as u64) as usize];
                 let rejects = self.drills.random.permille(500);
-                self.flap(leader, &[other], now + length, rejects);
+                let packets = if rejects { Packets::Rejected } else { Packets::Dropped };
+                self.flap(leader, &[other], now + length, packets);
             }
-            Kind::FlappingLeader => self.flap(leader, &others, now + length, false),
+            Kind::FlappingLeader => self.flap(leader, &others, now + length, Packets::Dropped),
         }
     }
 
-    fn flap(&mut self, machine: usize, others: &[usize], end: u64, rejects: bool) {
-        let (election, mut at) = (self.faults.election, self.now);
+    /// Plans outages of the links from `machine` to `others` until `end`, with random lengths and gaps.
+    fn flap(&mut self, machine: usize, others: &[usize], end: u64, packets: Packets) {
+        let election = self.faults.election;
+        let mut at = self.now;
         while at < end {
             let until = end.min(at + self.drills.random.spread(election / 20, 3 * election));
-            self.plan_outages(machine, others, (at, until), rejects);
+            self.plan_outages(machine, others, at..until, packets);
             at = until + self.drills.random.spread(election / 4, 3 * election);
         }
     }
 
-    fn plan_outages(&mut self, machine: usize, others: &[usize], time: (u64, u64), rejects: bool) {
+    fn plan_outages(
+        &mut self,
+        machine: usize,
+        others: &[usize],
+        time: Range<u64>,
+        packets: Packets,
+    ) {
         for other in others {
-            let outage = Outage { link: (machine, *other), until: time.1, rejects };
-            self.queue.push(time.0, Event::Outage(outage));
+            let outage = Outage { link: (machine, *other), until: time.end, packets };
+            self.queue.push(time.start, Event::Outage(outage));
         }
     }
 
-    pub(super) fn begin_outage(&mut self, Outage { link: (one, other), until, rejects }: Outage) {
-        if rejects {
+    pub(super) fn begin_outage(&mut self, outage: Outage) {
+        let Outage { link: (one, other), until, packets } = outage;
+        if packets == Packets::Rejected {
             self.network.borrow_mut().reject(one, other, until);
             self.note(None, || format!("rejects the link of {} and {}", one + 1, other + 1));
         } else {
@@ -153,38 +174,43 @@ impl World {
         let Some(mut drill) = self.drills.present else { return };
         let term = self.seen.iter().map(|seen| seen.term.0).max().unwrap_or_default();
         drill.elections = drill.elections.max(term.saturating_sub(drill.term));
-        let is_new =
-            self.leading().and_then(|raft| raft.leads()).is_some_and(|it| it.0 > drill.term);
+        let leader_term = self.leading().and_then(|raft| raft.leads());
+        let has_new_leader = leader_term.is_some_and(|term| term.0 > drill.term);
         let lasted = self.now - drill.began;
-        if drill.took.is_none() && is_new && self.leader_can_commit() {
+        if drill.took.is_none() && has_new_leader && self.leader_can_commit() {
             drill.took = Some(lasted);
             self.note(None, || format!("a new leader commits after {lasted} ns"));
         }
         self.drills.present = Some(drill);
-        if let Some(text) = self.flaw(drill, lasted) {
+        if let Some(text) = self.violation(drill, lasted) {
             let lasted = Duration::from_nanos(lasted);
             self.found(format!("drill {:?}, after {lasted:?}: {text}", drill.kind));
         }
     }
 
-    fn flaw(&self, drill: Drill, lasted: u64) -> Option<&'static str> {
-        let (election, has_leases) = (self.faults.election, self.scenario.lease_reads);
-        let waits = match drill.kind {
+    /// The rule that the cluster has broken, `lasted` nanoseconds into this drill, if it has broken one.
+    fn violation(&self, drill: Drill, lasted: u64) -> Option<&'static str> {
+        let election = self.faults.election;
+        let has_leases = self.scenario.lease_reads;
+        // How long the followers may wait before they begin an election.
+        let allowed_wait = match drill.kind {
             Kind::FlappingLeader => return None,
             Kind::Reset | Kind::FlappingLink => {
                 return (drill.elections > 0).then_some("a working leader is deposed");
             }
+            // A closed port shows at once that the leader is gone. Only its lease is a reason to wait.
             Kind::Crash | Kind::Firewall if !has_leases => 0,
             Kind::Crash | Kind::Firewall | Kind::Restart | Kind::Silence => election,
         };
-        // The last grant began with the last heartbeat.
-        let granted = election - 2 * self.scenario.heartbeat_interval.as_nanos() as u64;
+        // Followers grant the lease for an election timeout from the last heartbeat. This allows for a
+        // heartbeat that came up to two intervals before the drill.
+        let lease_remaining = election - 2 * self.scenario.heartbeat_interval.as_nanos() as u64;
         if drill.elections > 1 {
             Some("it takes more than one election")
-        } else if drill.elections > 0 && has_leases && lasted < granted {
+        } else if drill.elections > 0 && has_leases && lasted < lease_remaining {
             Some("an election begins while the leader has its lease")
         } else {
-            let is_late = drill.took.is_none() && lasted > waits + ELECTION;
+            let is_late = drill.took.is_none() && lasted > allowed_wait + ELECTION_ALLOWANCE;
             is_late.then_some("no new leader has committed")
         }
     }
@@ -197,7 +223,7 @@ mod tests {
 
     /// The drills of some worlds with the timings of raft.ini. `DRILL_SEEDS=100` runs more.
     fn drills(lease_reads: bool) -> Vec<Drill> {
-        let seeds = std::env::var("DRILL_SEEDS").map_or(2, |it| it.parse().expect("a number"));
+        let seeds = std::env::var("DRILL_SEEDS").map_or(2, |text| text.parse().expect("a number"));
         let run = |seed: u64| {
             let scenario = Scenario {
                 nodes: if seed.is_multiple_of(2) { 3 } else { 5 },
@@ -222,10 +248,12 @@ mod tests {
     fn times(drills: &[Drill], kind: Kind) -> (u64, u64) {
         let drills: Vec<&Drill> = drills.iter().filter(|drill| drill.kind == kind).collect();
         let mut times: Vec<u64> =
-            drills.iter().map(|it| it.took.unwrap_or(0) / 1_000_000).collect();
+            drills.iter().map(|drill| drill.took.unwrap_or(0) / 1_000_000).collect();
         times.sort_unstable();
         let elections: u64 = drills.iter().map(|drill| drill.elections).sum();
-        let (count, median, most) = (times.len(), times[times.len() / 2], times[times.len() - 1]);
+        let count = times.len();
+        let median = times[count / 2];
+        let most = times[count - 1];
         println!("{kind:?}: {count} drills, {elections} elections, {median} ms, at most {most} ms");
         (median, most)
     }
@@ -234,9 +262,12 @@ mod tests {
     fn a_crashed_leader_is_replaced_at_once_and_a_silent_one_after_one_timeout() {
         let drills = drills(false);
         let [crash, restart, silence, ..] = KINDS.map(|kind| times(&drills, kind));
-        assert!(crash.0 <= 30 && crash.1 <= 50, "{crash:?}");
-        assert!(restart.0 <= 50 && restart.1 < 450, "{restart:?}");
-        assert!(silence.0 >= 450 && silence.0 <= 525 && silence.1 <= 550, "{silence:?}");
+        let (median, most) = crash;
+        assert!(median <= 30 && most <= 50, "{crash:?}");
+        let (median, most) = restart;
+        assert!(median <= 50 && most < 450, "{restart:?}");
+        let (median, most) = silence;
+        assert!((450..=525).contains(&median) && most <= 550, "{silence:?}");
     }
 
     #[test]

@@ -54,7 +54,7 @@ struct Gate {
     /// The sockets to the nodes, by the number of their upstream connection.
     sockets: BTreeMap<usize, Socket>,
     clients: Vec<RedisClient>,
-    /// The term of the last leader that there was in one of its turns.
+    /// The highest term of a leader that the gate has seen. It serves only to mark changes of leader.
     term: Term,
     random: Random,
     alarm: Alarm,
@@ -120,7 +120,7 @@ impl Gate {
         self.lookout.feed(leader);
     }
 
-    /// Something has happened to the socket with this number in the network.
+    /// Passes an event of the socket with this number in the network on to the gate.
     fn wake(&mut self, connection: usize) {
         let found = self.sockets.iter_mut().find(|(_, socket)| socket.connection == connection);
         let Some((upstream, socket)) = found else { return };
@@ -183,7 +183,7 @@ impl Gate {
         for client in &mut self.clients {
             client.leave(&mut self.process, context);
         }
-        // Nobody reads the replies any more, and no socket is needed.
+        // One more turn lets the gate clean up. Its outputs are dropped, since no client is left.
         self.process.turn(Time::from_nanos(context.now));
         match self.process.kept_for_clients() {
             Some(what) => Err(format!("it keeps {what} after all its clients have left")),
@@ -203,7 +203,7 @@ impl World {
         self.plan_gate(number);
     }
 
-    /// The turn of a gate has come, unless an earlier one was planned since.
+    /// Gives a gate its turn when its alarm goes off. An alarm that was replaced meanwhile is ignored.
     pub(super) fn gate_is_due(&mut self, number: usize, alarm: u64) {
         if self.gates.all[number].alarm.number != alarm {
             return;
@@ -231,7 +231,7 @@ impl World {
         }
     }
 
-    /// Holds what the gates' clients were told against the log, and the state that all nodes end with.
+    /// Compares the replies of the gates' clients with the log, and with the state that all nodes end with.
     pub(super) fn check_gates(&mut self, state: &State) -> Result<(), Broken> {
         if self.gates.all.is_empty() {
             return Ok(());

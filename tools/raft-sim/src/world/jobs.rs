@@ -1,4 +1,5 @@
-//! The executor thread. Some of its jobs take so long that faults and other entries fall into them.
+//! Simulates a node's executor thread, which runs Redis commands and etcd's calls as *jobs*, and checks
+//! their replies when a world ends. Some jobs take so long that faults and other entries overlap them.
 
 use raft_node::kv::State;
 use raft_node::node::{Job, Report};
@@ -15,23 +16,33 @@ const USUAL: (u64, u64) = (20_000, 2_000_000);
 /// How many of a thousand jobs take long.
 const LONG_PERMILLE: u64 = 30;
 
+/// During how many of a thousand long jobs a fault strikes the leader.
+const UPSET_PERMILLE: u64 = 300;
+
+/// Of a thousand jobs that would end on a deposed leader, how many go on instead.
+const PROLONG_PERMILLE: u64 = 800;
+
 impl World {
-    /// Plans the end of a job.
+    /// Hands a job to the executor of a machine, and schedules its end.
     pub(super) fn give_job(&mut self, machine: usize, job: Job) {
-        let (random, election) = (&mut self.job_times, self.faults.election);
+        let random = &mut self.job_times;
+        let election = self.faults.election;
         let is_long = self.phase == Phase::Faulty && random.permille(LONG_PERMILLE);
         let (least, most) = if is_long { (election / 8, 4 * election) } else { USUAL };
-        let takes = random.spread(least, most);
-        if is_long && random.permille(300) {
-            self.queue.push(self.now + random.below(takes / 2), Event::Upset);
+        let duration = random.spread(least, most);
+        if is_long && random.permille(UPSET_PERMILLE) {
+            self.queue.push(self.now + random.below(duration / 2), Event::Upset);
         }
-        let (host, seen) = (&mut self.hosts[machine], &self.seen[machine]);
-        host.process.job = Some((job, seen.leads));
-        self.queue.push(self.now + takes, Event::JobDone { machine, epoch: host.epoch });
+        let host = &mut self.hosts[machine];
+        let leading_term = self.seen[machine].leads;
+        host.process.job = Some((job, leading_term));
+        self.queue.push(self.now + duration, Event::JobDone { machine, epoch: host.epoch });
     }
 
+    /// Runs a job whose time is over, and reports its result to the node. If the host's `epoch` has changed,
+    /// the process that began the job has died, and nothing happens.
     pub(super) fn job_done(&mut self, machine: usize, epoch: u64) {
-        if self.hosts[machine].epoch == epoch && self.prolongs_job(machine) {
+        if self.hosts[machine].epoch == epoch && self.draw_prolongation(machine) {
             let election = self.faults.election;
             self.queue.push(self.now + self.job_times.below(election), Event::Upset);
             return self.queue.push(self.now + 2 * election, Event::JobDone { machine, epoch });
@@ -50,14 +61,15 @@ impl World {
         self.plan_turn(machine, self.now);
     }
 
-    /// Whether the job of a former leader goes on, while others are upset, so that it may lead again first.
-    fn prolongs_job(&mut self, machine: usize) -> bool {
+    /// Draws whether the job of a deposed leader goes on. The caller then strikes the new leader, so that
+    /// the old one may win again before its job ends. It must then discard the result of the earlier term.
+    fn draw_prolongation(&mut self, machine: usize) -> bool {
         let has_led = matches!(self.hosts[machine].process.job, Some((_, Some(_))));
         let is_deposed = has_led && self.seen[machine].leads.is_none();
-        is_deposed && self.phase == Phase::Faulty && self.job_times.permille(800)
+        is_deposed && self.phase == Phase::Faulty && self.job_times.permille(PROLONG_PERMILLE)
     }
 
-    /// Holds what the workers were told, and the state that all nodes end with, against the model.
+    /// Compares the workers' replies, and the state that all nodes end with, with the model.
     pub(super) fn check_batches(&mut self, state: &State) -> Result<(), Broken> {
         if self.scenario.workers() == 0 {
             return Ok(());
@@ -71,8 +83,8 @@ impl World {
     }
 
     fn check_revisions(&self, revisions: &Revisions) -> Result<(), Broken> {
-        let driver =
-            self.leader().and_then(|it| self.hosts[it].driver()).expect("it has recovered");
+        let driver = self.leader().and_then(|leader| self.hosts[leader].driver());
+        let driver = driver.expect("it has recovered");
         revisions.check(driver.bootstrap().batch().iter().chain(self.committed_entries()))
     }
 }
@@ -91,7 +103,8 @@ mod tests {
 
     #[test]
     fn what_the_log_does_not_explain_is_found() {
-        let (time, faults) = (Some(Duration::from_secs(2)), Some(vec![Fault::Executions]));
+        let time = Some(Duration::from_secs(2));
+        let faults = Some(vec![Fault::Executions]);
         journal::begin(false);
         let scenario = Scenario::draw(4, &Choices { time, faults, ..Choices::default() });
         let mut world = World::new(&scenario, false);
@@ -103,20 +116,22 @@ mod tests {
             batches.check(world.committed_entries()).unwrap_err()
         };
         let last = world.cluster.committed();
-        let early = finding(&|it| it.tell(last.next(), Told::Incremented(1)));
+        let early = finding(&|batches| batches.tell(last.next(), Told::Incremented(1)));
         assert!(early.contains("isn't committed"), "{early}");
-        let refused = finding(&|it| it.refused.extend(it.sent.keys().cloned()));
+        let refused = finding(&|batches| batches.refused.extend(batches.sent.keys().cloned()));
         assert!(refused.contains("although it was refused"), "{refused}");
-        let reordered = finding(&|it| it.sent.values_mut().for_each(|calls| calls.reverse()));
+        let reordered =
+            finding(&|batches| batches.sent.values_mut().for_each(|calls| calls.reverse()));
         assert!(reordered.contains("and the model"), "{reordered}");
         let told = Told::Executed((b"nobody".into(), 1), vec![Outcome::Reply(Reply::OK)]);
-        let invented = finding(&|it| it.tell(last, told.clone()));
+        let invented = finding(&|batches| batches.tell(last, told.clone()));
         assert!(invented.contains("and hasn't"), "{invented}");
     }
 
     #[test]
     fn wrong_revisions_and_missing_changes_are_found() {
-        let (time, faults) = (Some(Duration::from_secs(3)), Some(vec![Fault::Etcd]));
+        let time = Some(Duration::from_secs(3));
+        let faults = Some(vec![Fault::Etcd]);
         journal::begin(false);
         let scenario = Scenario::draw(1, &Choices { time, faults, ..Choices::default() });
         let mut world = World::new(&scenario, false);
@@ -133,11 +148,14 @@ mod tests {
                 changes.events.clear();
             }
         });
-        // Only the answers at earlier revisions differ from the present keys.
+        // Pretends that each read has asked for the present. Then the answers from the past are wrong.
         finds("an answer is Ok", |told| {
             if let revisions::Told::Read(request, Answer { code: 0, .. }) = told {
-                let operations = request.txn.iter_mut().flat_map(|it| &mut it.success);
-                operations.flat_map(|it| &mut it.request_range).for_each(|it| it.revision = 0);
+                for operation in request.txn.iter_mut().flat_map(|txn| &mut txn.success) {
+                    if let Some(range) = &mut operation.request_range {
+                        range.revision = 0;
+                    }
+                }
             }
         });
     }

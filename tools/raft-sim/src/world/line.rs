@@ -1,4 +1,5 @@
-//! What clients, watchers and visitors share: a connection to a node, and the time of their next run.
+//! What all kinds of simulated clients share: a [`Line`], which is a connection to a node, and an
+//! [`Alarm`], which schedules their next run.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,13 +16,14 @@ use super::network::{Party, address, place_of};
 use super::outside::{SharedNetwork, Stream};
 use super::scenario::{Fault, Scenario};
 
-/// How long bytes that a client sent may stay unacknowledged.
+/// How long bytes that a client sent may stay unacknowledged, in nanoseconds.
 const PATIENCE: u64 = 5_000_000_000;
 
 /// The most bytes of one read.
 const READ_BYTES: usize = 64 << 10;
 
-/// When to run a client next, and the number of that run. Runs with an earlier number are cancelled.
+/// When to run a client next. Events can't be removed from the world's queue, so each carries the `number`
+/// that the alarm had when it was set. An event with an older number is ignored.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Alarm {
     pub(super) at: Option<u64>,
@@ -38,7 +40,8 @@ impl Alarm {
         *self = Alarm { at: None, number: self.number + 1 };
     }
 
-    /// Plans a run at this time and returns its number, unless one is planned by then.
+    /// Moves the alarm to `at` and returns its new number. Returns `None` if it is already set to go off
+    /// by then.
     pub(super) fn advance_to(&mut self, at: u64) -> Option<u64> {
         if self.at.is_some_and(|planned| planned <= at) {
             return None;
@@ -48,7 +51,8 @@ impl Alarm {
     }
 }
 
-/// The first address of the node with this number. With `is_named`, no other node may answer there.
+/// The address at which the node with this number, counted from 1, first runs. With `is_named`, the endpoint
+/// includes the node's id, so a client accepts no other node there.
 pub(super) fn endpoint(number: usize, is_named: bool) -> Endpoint {
     let address = address(number - 1);
     let address = Address { host: address.ip().to_string(), port: address.port() };
@@ -62,7 +66,8 @@ pub(super) fn endpoints(scenario: &Scenario) -> Vec<Endpoint> {
     let copies = usize::from(scenario.has(Fault::Clones));
     let places = machines + if moves { copies + FREE_PLACES } else { 0 };
     // If nodes move, any node may answer at an address.
-    (1..=places).map(|at| endpoint(at, !moves)).collect()
+    let is_named = !moves;
+    (1..=places).map(|number| endpoint(number, is_named)).collect()
 }
 
 /// Begins to connect a client's socket. Fails at once if no machine has the address.
@@ -92,12 +97,12 @@ pub(super) struct Line {
 pub(super) enum News {
     Accepted,
     Reply(Reply),
-    /// It is of no more use: [`Event::Unopened`] or [`Event::Lost`].
+    /// The connection has ended, with [`Event::Unopened`] or [`Event::Lost`].
     Ended(Event),
 }
 
 impl Line {
-    /// Calls a node, if a machine has its address.
+    /// Begins to connect to a node. Returns `None` if no machine has its address.
     pub(super) fn open(
         network: &SharedNetwork,
         client: usize,
@@ -105,15 +110,17 @@ impl Line {
         greeting: &Greeting,
     ) -> Option<Line> {
         let stream = dial(network, Party::Client(client), &to.address).ok()?;
-        // The hello has the greeting's token, since nobody can listen in this network.
+        // The peer poses as localhost, since without TLS the client sends its token only there.
         let begun = Connection::begin(greeting, to.node, io::empty(), Ipv4Addr::LOCALHOST.into());
         let channel = begun.expect("tokens are sent to the own host").channel;
         Some(Line { stream, channel, address: to.address, accepted_by: None, read: None })
     }
 
-    /// The next news, if this is the connection with that number. Ask until there is none.
+    /// Handles a wake-up of the network's connection with this number, which may be an earlier one of the
+    /// same client. Returns the next news. Call it until it returns `None`.
     pub(super) fn poll(&mut self, connection: usize) -> Option<News> {
         while self.stream.connection == connection {
+            // First hand out what is already buffered, then read more.
             match self.channel.next_event() {
                 Ok(None) => {}
                 Ok(Some(event)) => return Some(self.news(event)),

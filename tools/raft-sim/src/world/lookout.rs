@@ -1,5 +1,5 @@
-//! The lookout of simulated dispatchers. Real ones have threads that ask the nodes who leads. Here the world
-//! says it.
+//! A lookout tells a dispatcher whose node is silent which node leads now. The real one has threads that ask
+//! the nodes. The simulated one is *fed* the leader by the world, before each turn of its process.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -53,12 +53,15 @@ impl Lookout for FedLookout {
 }
 
 impl World {
-    /// The running leader with the highest term. Like one that nodes name, it may be paused or cut off.
+    /// The running leader with the highest term. It may be paused or cut off, as may a leader that real
+    /// nodes report to a lookout.
     pub(super) fn visible_leader(&self) -> Option<Leader> {
         let machine = self.leader()?;
         let host = &self.hosts[machine];
         let term = host.raft()?.leads()?;
         let place = self.network.borrow().homes.iter().position(|home| *home == Some(machine))?;
+        // Places count from 0, and `endpoint` counts from 1. The node may have moved, so its id is set
+        // here instead of being derived from the place.
         let is_named = false;
         let endpoint = Endpoint { node: Some(host.id), ..endpoint(place + 1, is_named) };
         Some(Leader::new(term, host.id, endpoint))

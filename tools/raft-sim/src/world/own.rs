@@ -40,8 +40,10 @@ pub fn simulate<M: StateMachine>(
     workload: impl FnMut(&mut Random) -> Request + 'static,
     invariant: impl Fn(&M) -> Result<(), String> + 'static,
 ) -> Result<Summary, Failure> {
-    journal::begin(false);
-    let mut world = World::new(&Scenario::for_own(MachineType::of::<M>(), seed), false);
+    let is_verbose = false;
+    journal::begin(is_verbose);
+    let scenario = Scenario::for_own(MachineType::of::<M>(), seed);
+    let mut world = World::new(&scenario, is_verbose);
     let workload = Workload { machine: M::NAME, draw: Box::new(workload), told: BTreeMap::new() };
     let workload = Rc::new(RefCell::new(workload));
     for client in &mut world.clients {
@@ -53,11 +55,14 @@ pub fn simulate<M: StateMachine>(
         world.live();
         if world.finding.is_some() { Ok(()) } else { world.replay::<M>(&workload.borrow()) }
     });
+    // The outer error is a panic, the inner one a difference in the replay.
     if let Err(text) | Ok(Err(text)) = checked {
         world.found(text);
     }
-    let queries = workload.borrow().told.values().flatten().filter(|it| it.query.is_some()).count();
+    let queries =
+        workload.borrow().told.values().flatten().filter(|told| told.query.is_some()).count();
     let marks = journal::take_markers();
+    // The journal counts log events by name and reason. An installation is logged with or without one.
     let count = |event, reason| marks.get(&(event, reason)).copied().unwrap_or_default();
     let outcome = world.outcome();
     let summary = Summary {
@@ -69,7 +74,10 @@ pub fn simulate<M: StateMachine>(
         installed_snapshots: count("snapshot_installed", "")
             + count("snapshot_installed", "nothing was applied"),
     };
-    outcome.finding.map_or(Ok(summary), |finding| Err(Failure { seed, finding }))
+    match outcome.finding {
+        Some(finding) => Err(Failure { seed, finding }),
+        None => Ok(summary),
+    }
 }
 
 /// What a client of [`simulate`] sends, encoded as the machine reads it. For a
@@ -173,13 +181,19 @@ impl World {
     }
 }
 
+/// How many bytes a finding shows on each side of a difference.
+const CONTEXT_BYTES: usize = 20;
+
 /// Shows two answers around the first byte in which they differ.
 fn difference(answer: &[u8], expected: &[u8]) -> String {
-    let [answer, expected] = [answer, expected].map(|it| decode_reply(it).unwrap_or(it));
+    let [answer, expected] = [answer, expected].map(|bytes| decode_reply(bytes).unwrap_or(bytes));
     let same = answer.iter().zip(expected).take_while(|(one, other)| one == other).count();
     let around = |bytes: &[u8]| {
-        bytes[same.saturating_sub(20)..bytes.len().min(same + 20)].escape_ascii().to_string()
+        let start = same.saturating_sub(CONTEXT_BYTES);
+        let end = bytes.len().min(same + CONTEXT_BYTES);
+        bytes[start..end].escape_ascii().to_string()
     };
-    let (answer, expected) = (around(answer), around(expected));
+    let answer = around(answer);
+    let expected = around(expected);
     format!("has \"{answer}\" around byte {same}, and a replay of the log gives \"{expected}\"")
 }

@@ -30,8 +30,15 @@ use crate::world::scenario::Scenario;
 /// How many keys of each prefix etcd's calls write. Plain writes go to twice as many.
 const KEYS: u64 = 5;
 
-/// Several prefixes, one, and a single key.
+/// The `key` and `range_end` of reads and polls: both prefixes, the prefix "y", the prefix "z" (twice, to
+/// draw it more often; "{" follows "z"), and a single key.
 const SPANS: [(&str, &str); 5] = [("y", "\0"), ("y", "z"), ("z", "{"), ("z", "{"), ("z1", "")];
+
+/// Each client numbers its values and leases in a block of its own, of this size.
+const NUMBERS_PER_CLIENT: u64 = 1_000_000;
+
+/// A call that is drawn with a number from this one up to 99 is a numbered write.
+const WRITE_KIND: u64 = 60;
 
 /// What a call asks for, unless it is a numbered write.
 #[derive(Clone, Debug)]
@@ -54,13 +61,14 @@ pub(super) struct EtcdClient {
     padding_bytes: (u64, u64),
     /// The number of its last value. No other client has these numbers.
     values: u64,
-    /// Its last lease, which may have ended, and when that was opened.
-    lease: (i64, LogTime),
+    /// Its last lease, which may have ended.
+    lease_id: i64,
+    lease_opened_at: LogTime,
     /// The log time of the last read.
     log_time: LogTime,
     /// A key that the last read has shown, and its `mod_revision`.
     seen: (Bytes, i64),
-    /// A key that it has given a time to live. Its next write races with that.
+    /// A key that it has given a time to live. Its next write goes to that key, and races with the expiry.
     expiring: Option<Bytes>,
     /// The next page of a list.
     page: Option<RangeRequest>,
@@ -72,8 +80,9 @@ pub(super) struct EtcdClient {
 
 impl EtcdClient {
     pub(super) fn new(scenario: &Scenario, index: usize) -> EtcdClient {
+        // All clients of a world draw the same rates from this stream.
         let mut world = Random::stream(scenario.seed, "calls of etcd");
-        let first = (index as u64 + 1) * 1_000_000;
+        let first = (index as u64 + 1) * NUMBERS_PER_CLIENT;
         // Without compactions, and at times without plain writes, the journal grows long.
         let is_long = scenario.has_long_history();
         EtcdClient {
@@ -82,7 +91,8 @@ impl EtcdClient {
             compaction_permille: if is_long { 0 } else { world.spread(2, 100) },
             padding_bytes: if is_long { (2048, 4096) } else { (1, 64) },
             values: first,
-            lease: (first.cast_signed(), LogTime(0)),
+            lease_id: first.cast_signed(),
+            lease_opened_at: LogTime(0),
             log_time: LogTime(0),
             seen: ("z0".into(), 0),
             expiring: None,
@@ -122,8 +132,9 @@ impl EtcdClient {
     }
 
     fn put(&mut self, key: Bytes) -> RequestOp {
-        let lease = if self.random.permille(250) { self.lease.0 } else { 0 };
-        let (value, prev_kv) = (self.value(), self.random.coin());
+        let lease = if self.random.permille(250) { self.lease_id } else { 0 };
+        let value = self.value();
+        let prev_kv = self.random.coin();
         let put = PutRequest { key, value, lease, prev_kv, ..PutRequest::default() };
         RequestOp { request_put: Some(put), ..RequestOp::default() }
     }
@@ -144,15 +155,18 @@ impl EtcdClient {
                 ..Request::default()
             };
         }
-        let (key, mut txn) = (self.key(), TxnRequest::default());
+        let key = self.key();
+        let mut txn = TxnRequest::default();
         txn.success = match self.random.below(100) {
             0..40 => vec![self.put(key)],
             40..50 => vec![self.delete(key, Bytes::new())],
             50..55 => vec![self.delete(key, "z3".into())],
             55..70 => vec![self.put("z2".into()), self.delete("y2".into(), "y4".into())],
             70..80 => vec![self.put(key), read(self.range(latest))],
+            // An update as Kubernetes makes it: put if the key is unchanged, and else read it.
             _ => {
-                let ((key, mod_revision), target) = (self.seen.clone(), CompareTarget::Mod.into());
+                let (key, mod_revision) = self.seen.clone();
+                let target = CompareTarget::Mod.into();
                 txn.compare =
                     vec![Compare { target, key: key.clone(), mod_revision, ..Compare::default() }];
                 txn.failure =
@@ -163,9 +177,12 @@ impl EtcdClient {
         Request { txn: Some(txn), ..Request::default() }
     }
 
+    /// Draws a write of the store's own API, to keys that etcd's calls also write.
     fn draw_plain(&mut self) -> Ask {
         let key = format!("{MIXED}{}", self.random.below(2 * KEYS));
-        let (key, value) = (key.as_bytes(), &self.value()[..]);
+        let key = key.as_bytes();
+        let value = self.value();
+        let value = &value[..];
         let lifetime = Lifetime::TimeToLive(Duration::from_millis(self.random.spread(1, 100)));
         let operation = match self.random.below(4) {
             0 => Operation::Put { key, value },
@@ -182,18 +199,20 @@ impl EtcdClient {
     fn draw_lease(&mut self) -> Ask {
         let revokes = self.random.permille(300);
         if !revokes {
-            self.lease = (self.lease.0 + 1, self.log_time);
+            self.lease_id += 1;
+            self.lease_opened_at = self.log_time;
         }
-        let id = SessionId { name: &session_name(self.lease.0), opened_at: self.lease.1 };
+        let id = SessionId { name: &session_name(self.lease_id), opened_at: self.lease_opened_at };
         let timeout = Some(Duration::from_millis(self.random.between(1000, 2000)));
         let command =
             if revokes { Command::CloseSession(id) } else { Command::OpenSession { id, timeout } };
         Ask::command(&command).expect("it is short")
     }
 
-    /// Continues with the changes, or goes back to earlier ones.
+    /// Draws a poll. Most continue where the last one has ended, and some go back to an earlier revision.
     fn draw_poll(&mut self, latest: Index) -> Poll {
         let from = match self.random.below(10) {
+            // A poll from 0 begins at the earliest entry whose changes the node knows.
             0 => 0,
             1..4 => self.revision(latest),
             _ => self.from,
@@ -202,20 +221,25 @@ impl EtcdClient {
         Poll { from, spans, prev_kv: self.random.permille(800), is_in_step: self.random.coin() }
     }
 
-    /// Plans the next page, and the next comparison.
+    /// Takes the answer to a read as of entry `index`, and plans the next page and the next comparison.
+    /// `written` is the entry of the last acknowledged write.
     fn told_of_read(&mut self, request: &Request, answer: &Answer, index: Index, written: Index) {
-        let asked = request.txn.as_ref().and_then(|it| it.success[0].request_range.as_ref());
+        let asked = request.txn.as_ref().and_then(|txn| txn.success[0].request_range.as_ref());
         let asked = asked.expect("a read has one range");
         if answer.text == COMPACTED.text {
             journal::mark("world", "a revision is compacted");
         }
-        let found = answer.txn.iter().flat_map(|it| &it.responses).next();
-        let Some(found) = found.and_then(|it| it.response_range.as_ref()) else { return };
-        if (1..written.min(index).0.cast_signed()).contains(&asked.revision) {
+        let found = answer.txn.iter().flat_map(|txn| &txn.responses).next();
+        let Some(found) = found.and_then(|response| response.response_range.as_ref()) else {
+            return;
+        };
+        let last_write = written.min(index).0.cast_signed();
+        if (1..last_write).contains(&asked.revision) {
             journal::mark("world", "an earlier revision is read");
         }
         let Some(last) = found.kvs.last() else { return };
         self.seen = (last.key.clone(), last.mod_revision);
+        // The next page begins just after the last key, and is read at the same revision as this one.
         self.page = found.more.then(|| RangeRequest {
             key: [&last.key[..], &[0]].concat().into(),
             revision: if asked.revision == 0 { index.0.cast_signed() } else { asked.revision },
@@ -224,14 +248,13 @@ impl EtcdClient {
     }
 
     fn told_of_changes(&mut self, changes: &Changes) {
-        let applied = changes.header.as_ref().map_or(0, |it| it.revision.cast_unsigned());
+        let applied = changes.header.as_ref().map_or(0, |header| header.revision.cast_unsigned());
         if changes.compact_revision == 0 && changes.through < applied {
             journal::mark("world", "a poll is cut short");
         }
         self.from = changes.compact_revision.max(changes.through + 1);
-        for (event, previous) in
-            changes.events.iter().filter_map(|it| Some((it, it.prev_kv.as_ref()?)))
-        {
+        for event in &changes.events {
+            let Some(previous) = &event.prev_kv else { continue };
             journal::mark("world", "a previous value is polled");
             if event.r#type() == EventType::Delete && previous.lease != 0 {
                 journal::mark("world", "the end of a leased key is polled");
@@ -245,18 +268,23 @@ impl Client {
         self.worker().etcd.as_mut().expect("it is a client of etcd")
     }
 
+    /// Draws the worker's next call: one for its gate, or else one of its own.
     pub(super) fn draw_etcd(
         &mut self,
         session: Vec<u8>,
         revisions: &mut Revisions,
     ) -> (Ask, Purpose) {
-        let (etcd, latest, mut since) = (self.etcd(), revisions.latest(), Index::ZERO);
+        let etcd = self.etcd();
+        let latest = revisions.latest();
+        // The answer must not be from before this entry.
+        let mut since = Index::ZERO;
         if let Some((ask, call)) = etcd.gate.as_mut().and_then(|gate| gate.next_call(revisions)) {
             return (ask, Purpose::Work { work: Work::Etcd(Asked::ForGate(call)), since });
         }
-        // Below the feature level of etcd's writes, a key may lack its creation index.
+        // Plain writes begin after etcd's first write has succeeded. Until then the cluster may be at a
+        // feature level at which a key lacks its creation index, which the model expects.
         let is_plain = revisions.written > Index::ZERO && etcd.random.permille(etcd.plain_permille);
-        let kind = if etcd.expiring.is_some() { 99 } else { etcd.random.below(100) };
+        let kind = if etcd.expiring.is_some() { WRITE_KIND } else { etcd.random.below(100) };
         let (ask, asked) = match kind {
             _ if is_plain => (etcd.draw_plain(), Asked::Plain),
             0..4 => (etcd.draw_lease(), Asked::Plain),
@@ -264,7 +292,7 @@ impl Client {
                 let poll = etcd.draw_poll(latest);
                 (Ask::poll(&poll), Asked::Poll(poll))
             }
-            20..60 => {
+            20..WRITE_KIND => {
                 let consistency = match kind {
                     20..30 => Consistency::Stale,
                     30..35 => Consistency::Lease,
@@ -278,7 +306,8 @@ impl Client {
             _ => {
                 let request = etcd.draw_write(latest);
                 let ask = self.numbering.ask(|session| Ask::etcd_write(session, &request));
-                let (ask, id) = (ask.expect("it is short"), (session, self.number));
+                let ask = ask.expect("it is short");
+                let id = (session, self.number);
                 self.number += 1;
                 revisions.sent.insert(id.clone(), request);
                 let work = Work::Write { ask: ask.clone(), id, is_repeated: false };
@@ -288,7 +317,7 @@ impl Client {
         (ask, Purpose::Work { work: Work::Etcd(asked), since })
     }
 
-    /// Takes an answer. Returns the entry as of which it is.
+    /// Takes an answer. Returns the index of the entry whose state it shows.
     pub(super) fn told_of_etcd(
         &mut self,
         work: Work,
@@ -301,7 +330,7 @@ impl Client {
                 if is_repeated {
                     journal::mark("world", "a transaction is repeated");
                 }
-                self.worker().may_repeat(ask, &id);
+                self.worker().maybe_plan_repetition(ask, &id);
                 revisions.written = revisions.written.max(at.index);
                 (at.index, Told::Executed(id, decode(answer)?))
             }
@@ -309,7 +338,8 @@ impl Client {
                 Work::Etcd(Asked::Read(request)),
                 ReplyBody::Answer { read_index, log_time, answer, .. },
             ) => {
-                let (etcd, answer) = (self.etcd(), decode(answer)?);
+                let etcd = self.etcd();
+                let answer = decode(answer)?;
                 etcd.log_time = log_time;
                 etcd.told_of_read(&request, &answer, read_index, revisions.written);
                 (read_index, Told::Read(request, answer))

@@ -1,4 +1,5 @@
-//! A client of a program's own machine, which sends the requests of a workload in a session.
+//! A client of a custom state machine. It sends the commands and queries that the user's workload draws,
+//! and records their answers for the check at the end (see `world/own.rs`).
 
 use raft_node::client::{Ask, Failure, Reason};
 use raft_node::model::Index;
@@ -8,6 +9,7 @@ use super::{Client, Purpose};
 use crate::world::own::{Request, Told, Workload};
 
 impl Client {
+    /// Draws the next request. A client without a session first opens one.
     pub(super) fn draw_own(&mut self, workload: &mut Workload) -> (Ask, Purpose) {
         if self.session.is_none() {
             return self.draw_opening();
@@ -19,10 +21,13 @@ impl Client {
                 (Ask::query_bytes(machine, &query, Consistency::Linearizable), Some(query))
             }
         };
+        // Some client has already seen this entry, so a linearizable answer must not be older.
         let since = workload.told.keys().next_back().copied().unwrap_or_default();
         (ask.expect("the workload's request isn't too long"), Purpose::Own { query, since })
     }
 
+    /// Takes the result of a request. `query` is `None` for a command. An answer from before the entry
+    /// `since` is a finding.
     pub(super) fn told_own(
         &mut self,
         now: u64,
@@ -32,7 +37,8 @@ impl Client {
     ) {
         let (index, answer) = match result {
             Ok(ReplyBody::Done { at, answer }) => {
-                self.is_answered(now / 1000);
+                let now_us = now / 1000;
+                self.is_answered(now_us);
                 (at.index, answer)
             }
             Ok(ReplyBody::Answer { read_index, answer, .. }) => (read_index, answer),

@@ -1,7 +1,8 @@
-//! A worker whose `BLPOP` has found nothing. It makes its connection a link, registers with the leader,
-//! and pops when it is woken.
+//! A worker whose `BLPOP` has found nothing waits as a gate does. It turns its connection into a *link*, on
+//! which the leader sends notices. Then it registers as a waiter, and pops when it is woken.
 //!
-//! Its last key is a mailbox, a list that nobody else ever waits for. So a job there must wake it.
+//! The last key of its `BLPOP` is its *mailbox*, a list for which no other client ever waits. So a job
+//! there must wake this worker, and the check at the end reports it if the leader hasn't done so.
 
 use std::time::Duration;
 
@@ -18,17 +19,20 @@ use crate::world::journal;
 /// The shortest and the longest time that a worker waits, in nanoseconds.
 const PATIENCE: (u64, u64) = (20_000_000, 1_000_000_000);
 
+/// A link that is opened at a future entry begins at the present one.
+const FROM_NOW: Index = Index(u64::MAX);
+
 #[derive(Debug)]
 pub(super) struct Waiting {
     waiter: Waiter,
     mailbox: Bytes,
-    /// The request that opens the link. The next one registers.
+    /// The id of the request that opens the link. The next request registers the waiter.
     opening: u64,
     is_registered: bool,
 }
 
 impl Client {
-    /// Begins to wait if one of these outcomes, which the entry `attempt` has given, says so.
+    /// Begins to wait if a command of a batch has blocked. `attempt` is the entry that executed the batch.
     pub(super) fn begin_waiting(
         &mut self,
         now: u64,
@@ -44,7 +48,7 @@ impl Client {
         let ticket = Ticket(attempt, position);
         let waiter = Waiter { ticket, awaited: Awaited::List, attempt, keys };
         batches.mailboxes.push(mailbox.clone());
-        self.update_link(&Update::Open(Index(u64::MAX)));
+        self.update_link(&Update::Open(FROM_NOW));
         self.waiting =
             Some(Waiting { waiter, mailbox, opening: self.request, is_registered: false });
         let patience = self.worker().random.spread(PATIENCE.0, PATIENCE.1);
@@ -54,14 +58,16 @@ impl Client {
     /// Closes the link, if there is one, and plans to pop from the keys.
     pub(super) fn end_waiting(&mut self, batches: &mut Batches) {
         let Some(Waiting { waiter, mailbox, .. }) = self.waiting.take() else { return };
-        batches.mailboxes.retain(|it| *it != mailbox);
+        batches.mailboxes.retain(|other| *other != mailbox);
         self.line = None;
         let pop = |key| Call::one(Database::default(), vec![Bytes::from("LPOP"), key]);
         self.worker().next_calls.extend(waiter.keys.into_iter().map(pop));
     }
 
+    /// Takes a reply on the link. Replies to requests from before the link was opened are ignored.
     pub(super) fn told_on_link(&mut self, now: u64, reply: Reply, batches: &mut Batches) {
-        let Some(waiting) = self.waiting.as_mut().filter(|it| reply.id >= it.opening) else {
+        let Some(waiting) = self.waiting.as_mut().filter(|waiting| reply.id >= waiting.opening)
+        else {
             return;
         };
         match reply.body {
@@ -69,9 +75,13 @@ impl Client {
                 let update = Update::Change(vec![Change::Wait(waiting.waiter.clone())]);
                 return self.update_link(&update);
             }
-            ReplyBody::Answer { .. } => return waiting.is_registered = true,
+            ReplyBody::Answer { .. } => {
+                waiting.is_registered = true;
+                return;
+            }
             ReplyBody::Events { through, events } => match Notice::decode_all(&events).as_deref() {
                 Ok([]) if !waiting.is_registered => return,
+                // The leader has applied `through`, and wakes nobody: the mailbox must be empty there.
                 Ok([]) => return batches.tell(through, Told::NotWoken(waiting.mailbox.clone())),
                 Ok([Notice::Wake(ticket)]) if *ticket == waiting.waiter.ticket => {
                     journal::mark("world", "a worker is woken");
@@ -88,10 +98,12 @@ impl Client {
     fn update_link(&mut self, update: &Update) {
         self.request += 1;
         let Some(line) = &mut self.line else { return };
-        let (consistency, query) = (Consistency::Lease, update.encode().into());
-        let body = RequestBody::Scan { consistency, query };
+        // On the wire, the updates of a link travel as scans.
+        let query = update.encode().into();
+        let body = RequestBody::Scan { consistency: Consistency::Lease, query };
         line.channel.request(self.request, Duration::from_nanos(PATIENCE.1), body);
-        if line.flush().is_some() {
+        let failure = line.flush();
+        if failure.is_some() {
             self.line = None;
         }
     }

@@ -55,7 +55,7 @@ pub(super) struct Worker {
     again: Option<Work>,
     /// What its next batch begins with.
     pub(super) next_calls: Vec<Call>,
-    /// With this, it sends the calls of etcd's API instead.
+    /// If this is set, the worker sends calls of etcd's API instead of batches.
     pub(super) etcd: Option<EtcdClient>,
 }
 
@@ -68,13 +68,14 @@ impl Worker {
     }
 
     /// Now and then plans to send an answered write again, as if its reply had been lost.
-    pub(super) fn may_repeat(&mut self, ask: Ask, id: &RequestId) -> bool {
+    /// Returns whether it has planned that.
+    pub(super) fn maybe_plan_repetition(&mut self, ask: Ask, id: &RequestId) -> bool {
         let again = Work::Write { ask, id: id.clone(), is_repeated: true };
         self.again = self.random.permille(50).then_some(again);
         self.again.is_some()
     }
 
-    fn name(&mut self) -> String {
+    fn unique_name(&mut self) -> String {
         self.names += 1;
         format!("{}.{}", self.index, self.names)
     }
@@ -88,14 +89,18 @@ impl Worker {
         match self.random.below(100) {
             0..30 => {
                 let padding = if self.random.permille(60) { LONG_JOB_BYTES } else { 0 };
-                let mut push = call(&["RPUSH", list, &(self.name() + &"j".repeat(padding))]);
-                if let Some(mailbox) = self.random.pick(mailboxes).filter(|_| self.random.coin()) {
+                let mut push = call(&["RPUSH", list, &(self.unique_name() + &"j".repeat(padding))]);
+                // Half of the jobs go to a waiting worker instead, if there is one. Word 1 is the key.
+                if let Some(mailbox) = self.random.pick(mailboxes)
+                    && self.random.coin()
+                {
                     push.commands[0][1] = mailbox.clone();
                 }
                 push
             }
             30..58 => call(&["LPOP", list]),
-            58..66 => call(&["BLPOP", list, &format!("wm{}", self.name()), "0"]),
+            // The second key is a new mailbox (see `waiting.rs`).
+            58..66 => call(&["BLPOP", list, &format!("wm{}", self.unique_name()), "0"]),
             66..78 => self.draw_move(Vec::new()),
             78..86 => {
                 let ms = self.random.spread(5, 2_000).to_string();
@@ -106,6 +111,7 @@ impl Worker {
         }
     }
 
+    /// Draws a transaction that moves a job to the next list and counts the move.
     fn draw_move(&mut self, watched: Vec<Watched>) -> Call {
         let from = self.random.below(LISTS.len() as u64) as usize;
         let commands = vec![
@@ -126,14 +132,16 @@ impl Worker {
         }
     }
 
-    /// Plans a transaction for each key whose state a read has told.
+    /// Plans a watched transaction for each reply to `RAFT.WATCH`, which is the only array of two integers:
+    /// the key's `mod_index` and its expiry.
     fn watch(&mut self, calls: &[Call], outcomes: &[Outcome]) {
         for (call, outcome) in calls.iter().zip(outcomes) {
             if let Outcome::Reply(Reply::Array(numbers)) = outcome
                 && let [Reply::Integer(written), Reply::Integer(end)] = numbers[..]
             {
                 let key = call.commands[0][1].clone();
-                let (mod_index, expires_at) = (Index(written as u64), LogTime(end as u64));
+                let mod_index = Index(written as u64);
+                let expires_at = LogTime(end as u64);
                 let transaction = self.draw_move(vec![Watched { key, mod_index, expires_at }]);
                 self.next_calls.push(transaction);
             }
@@ -146,15 +154,21 @@ impl Client {
         self.worker.as_mut().expect("it is a worker")
     }
 
+    /// Draws the worker's next call. A planned repetition of a write comes first.
     pub(super) fn draw_work(&mut self, batches: &mut Batches) -> (Ask, Purpose) {
-        if let Some(ref work @ Work::Write { ref ask, .. }) = self.worker().again.take() {
-            return (ask.clone(), Purpose::Work { work: work.clone(), since: Index::ZERO });
+        let repetition = self.worker().again.take();
+        if let Some(Work::Write { ask, id, is_repeated }) = repetition {
+            let work = Work::Write { ask: ask.clone(), id, is_repeated };
+            // The answer may be that of the first attempt, from an entry of any age.
+            return (ask, Purpose::Work { work, since: Index::ZERO });
         }
         let Some((session, _)) = self.session.clone() else { return self.draw_opening() };
         if self.worker().etcd.is_some() {
             return self.draw_etcd(session, &mut batches.revisions);
         }
-        let (worker, mut since) = (self.worker(), batches.latest());
+        let worker = self.worker();
+        // Some worker has already seen this entry, so only a stale read may show an older one.
+        let mut since = batches.latest();
         let count = worker.random.spread(1, 4);
         let (ask, work) = match worker.random.below(100) {
             0..15 => {
@@ -196,7 +210,8 @@ impl Client {
         body: ReplyBody,
         batches: &mut Batches,
     ) -> Result<(), String> {
-        self.is_answered(now / 1000);
+        let now_us = now / 1000;
+        self.is_answered(now_us);
         let index = match self.worker().etcd {
             Some(_) => self.told_of_etcd(work, body, &mut batches.revisions)?,
             None => self.told_of_batch(now, work, body, batches)?,
@@ -209,7 +224,7 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the entry as of which the answer is.
+    /// Records an answer for the check at the end. Returns the index of the entry whose state it shows.
     fn told_of_batch(
         &mut self,
         now: u64,
@@ -222,14 +237,16 @@ impl Client {
         };
         let (index, told) = match (work, &body) {
             (Work::Write { ask, id, is_repeated }, ReplyBody::Done { at, answer }) => {
-                let (outcomes, worker) = (decode(answer)?, self.worker());
+                let outcomes = decode(answer)?;
+                let worker = self.worker();
                 if is_repeated {
                     journal::mark("world", "a batch is repeated");
                 }
-                if !worker.may_repeat(ask, &id) {
-                    worker
-                        .next_calls
-                        .extend(batches.sent[&id].iter().skip(outcomes.len()).cloned());
+                let will_repeat = worker.maybe_plan_repetition(ask, &id);
+                if !will_repeat {
+                    // A node may stop before the end of a batch. The rest goes into the next one.
+                    let unexecuted = batches.sent[&id].iter().skip(outcomes.len());
+                    worker.next_calls.extend(unexecuted.cloned());
                     self.begin_waiting(now, at.index, &outcomes, batches);
                 }
                 (at.index, Told::Executed(id, outcomes))
@@ -249,6 +266,7 @@ impl Client {
         Ok(index)
     }
 
+    /// Takes the failure of a call. A write of unknown outcome is usually sent again, with the same number.
     pub(super) fn work_failed(&mut self, work: Work, failure: &Failure, batches: &mut Batches) {
         if let Failure::Refused(refused) = failure
             && let Reason::Node { code: RefusalCode::Unsupported | RefusalCode::BadRequest, text } =
@@ -263,6 +281,7 @@ impl Client {
         if failure.is_by_end_of_session() {
             self.session = None;
         } else if matches!(failure, Failure::Refused(_)) && !is_repeated {
+            // Only the refusal of a first attempt proves that the write has no effect.
             batches.refused.insert(id);
             self.end_session();
         } else if self.worker().random.permille(800) {
@@ -277,7 +296,10 @@ pub(in crate::world) fn read_all(state: &State, batches: &mut Batches) -> Result
     let pushed = commands.filter(|words| words[0] == "RPUSH").map(|words| &words[1][..]);
     let lists = BTreeSet::from_iter(pushed.chain(LISTS.map(str::as_bytes)));
     let mut calls = vec![call(&["HGET", HASH, "moves"]), call(&["GET", SHARED])];
-    calls.extend(lists.iter().map(|it| call(&["LRANGE", &String::from_utf8_lossy(it), "0", "-1"])));
+    for list in lists {
+        calls.push(call(&["LRANGE", &String::from_utf8_lossy(list), "0", "-1"]));
+    }
+    // Each call is a batch of its own, since a node may stop before the end of a longer one.
     for calls in calls.chunks(1) {
         let time = state.log_time();
         let answer = redis::read(state, time, &batch(calls), &Environment::default(), None)

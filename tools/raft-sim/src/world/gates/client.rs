@@ -26,9 +26,13 @@ const LEAVE_PERMILLE: u64 = 80;
 const SUBSCRIBE_PERMILLE: u64 = 30;
 const WATCH_PERMILLE: u64 = 50;
 
-/// In nanoseconds: the bounds of the time between the two pieces, until it leaves, and for which it listens.
+/// The bounds of the time between the two pieces of a pipeline, in nanoseconds.
 const SPLIT_TIME: (u64, u64) = (20_000, 50_000_000);
+
+/// The bounds of the time from sending a pipeline to leaving, in nanoseconds.
 const LEAVE_TIME: (u64, u64) = (20_000, 1_000_000_000);
+
+/// The bounds of the time for which a client stays subscribed, in nanoseconds.
 const LISTEN_TIME: (u64, u64) = (200_000_000, 6_000_000_000);
 
 /// When the world ends, a producer looks for waiting clients this often, in nanoseconds.
@@ -46,7 +50,7 @@ pub(super) struct RedisClient {
     /// A producer neither waits nor subscribes. At the end it pushes jobs for those that wait.
     is_producer: bool,
     /// The average pause between two pipelines, in nanoseconds.
-    think: u64,
+    mean_pause: u64,
     random: Random,
     connection: Option<Connection>,
     /// The next pipeline, if the last one decides it.
@@ -95,14 +99,14 @@ struct Sent {
 impl RedisClient {
     pub(super) fn new(scenario: &Scenario, gate: usize, index: usize) -> RedisClient {
         let mut random = Random::stream(scenario.seed, &format!("client {index} of gate {gate}"));
-        // Each pipeline has several operations.
-        let think = 2 * scenario.think;
+        // A pipeline has several operations, so this client pauses longer than others.
+        let mean_pause = 2 * scenario.think;
         RedisClient {
             is_producer: index == 0,
-            think,
+            mean_pause,
             connection: None,
             planned: Vec::new(),
-            send_at: Some(random.below(think)),
+            send_at: Some(random.below(mean_pause)),
             leave_at: None,
             served_at: 0,
             random,
@@ -135,7 +139,7 @@ impl RedisClient {
     /// Leaves or sends, if the time for that has come.
     pub(super) fn act(&mut self, gate: &mut RedisGate<Stream>, context: &mut Context<'_>) {
         if context.is_ending {
-            // By leaving, it would hide that it is never answered.
+            // The client stays to the end. If it left, a reply that never comes would go unnoticed.
             self.leave_at = None;
         }
         if self.leave_at.is_some_and(|at| at <= context.now) {
@@ -148,7 +152,9 @@ impl RedisClient {
         if let Some(Connection { number, pipeline, .. }) = &mut self.connection
             && !pipeline.unsent.is_empty()
         {
-            return gate.receive(*number, &take(&mut pipeline.unsent));
+            let second_piece = take(&mut pipeline.unsent);
+            gate.receive(*number, &second_piece);
+            return;
         }
         let operations = self.next_pipeline(context);
         if !operations.is_empty() {
@@ -208,7 +214,8 @@ impl RedisClient {
         let mut pipeline =
             Pipeline { is_split: random.permille(SPLIT_PERMILLE), ..Pipeline::default() };
         if pipeline.is_split {
-            pipeline.unsent = bytes.split_off(random.between(1, bytes.len() as u64 - 1) as usize);
+            let first_piece_bytes = random.between(1, bytes.len() as u64 - 1) as usize;
+            pipeline.unsent = bytes.split_off(first_piece_bytes);
             self.send_at = Some(context.now + random.spread(SPLIT_TIME.0, SPLIT_TIME.1));
         }
         for (operation, commands, end) in ends {
@@ -235,12 +242,14 @@ impl RedisClient {
         for sent in pipeline.open {
             journal::mark("world", "a client leaves before its reply");
             let is_incomplete = sent.is_in_second_piece && !pipeline.unsent.is_empty();
-            // For a client that has gone, the gate sends no further attempt of a command that waits.
+            // The gate doesn't retry the `BLPOP` of a client that has left. So unless an attempt is in
+            // flight right now, it can't have taken a job.
             let waits = matches!(sent.begun.operation, Operation::BlockingPop { .. });
             let is_withdrawn = waits && !gate.has_batch_under_way();
-            match is_incomplete || is_withdrawn {
-                true => context.history.end_without_effect(sent.begun.operation),
-                false => context.history.end_unknown(sent.begun.operation),
+            if is_incomplete || is_withdrawn {
+                context.history.end_without_effect(sent.begun.operation);
+            } else {
+                context.history.end_unknown(sent.begun.operation);
             }
         }
         gate.hang_up(number);
@@ -260,7 +269,7 @@ impl RedisClient {
     fn take_connection(&mut self, now: u64) -> Option<Connection> {
         self.planned.clear();
         self.leave_at = None;
-        self.send_at = Some(now + self.random.below(2 * self.think));
+        self.send_at = Some(now + self.random.below(2 * self.mean_pause));
         self.connection.take()
     }
 
@@ -277,9 +286,8 @@ impl RedisClient {
             match resp::decode(rest) {
                 Ok((value, after)) => {
                     rest = after;
-                    if let Some(Outcome::Count(_) | Outcome::Empty) =
-                        connection.take(value, context)?
-                    {
+                    let outcome = connection.handle_value(value, context)?;
+                    if let Some(Outcome::Count(_) | Outcome::Empty) = outcome {
                         self.served_at = context.now;
                     }
                 }
@@ -299,18 +307,20 @@ impl RedisClient {
     fn plan_after(&mut self, pipeline: &Pipeline, now: u64) -> Result<(), Broken> {
         let pause = match self.is_subscribed() {
             true => self.random.spread(LISTEN_TIME.0, LISTEN_TIME.1),
-            false => self.random.below(2 * self.think),
+            false => self.random.below(2 * self.mean_pause),
         };
         self.send_at = Some(now + pause);
         if let [(Operation::Watch, outcome)] = pipeline.ended[..] {
             match outcome {
                 Outcome::Count(seen) => self.planned.push(Operation::IncrementWatched { seen }),
-                // The key may be watched all the same, and abort any later transaction.
+                // `WATCH` may have taken effect despite the error, and would abort a later transaction.
+                // A new connection has no watch.
                 _ => self.leave_at = Some(now),
             }
             return Ok(());
         }
-        // The gate takes pieces that arrive apart for pipelines of their own, and promises nothing then.
+        // Clients repeat the whole pipeline after `LOADING`, so the gate may send that error only if none
+        // of its commands had an effect. A split pipeline is exempt: to the gate it looks like two.
         if !pipeline.has_loading_error || pipeline.is_split {
             return Ok(());
         }
@@ -322,7 +332,7 @@ impl RedisClient {
                      would be repeated"
                 ));
             }
-            // `EXEC` has ended the watch.
+            // A watched increment isn't repeated: its `EXEC` has ended the watch.
             if !matches!(operation, Operation::IncrementWatched { .. }) {
                 self.planned.push(*operation);
             }
@@ -333,7 +343,11 @@ impl RedisClient {
 
 impl Connection {
     /// Takes a message or a reply. Returns the outcome of the operation that this ends, if it ends one.
-    fn take(&mut self, value: Value, context: &mut Context<'_>) -> Result<Option<Outcome>, Broken> {
+    fn handle_value(
+        &mut self,
+        value: Value,
+        context: &mut Context<'_>,
+    ) -> Result<Option<Outcome>, Broken> {
         if let Some(message) = workload::message_in(&value) {
             let subscription = self.subscription.ok_or("it sends a message to no subscriber")?;
             journal::mark("world", "a subscriber gets a message");

@@ -29,6 +29,7 @@ pub(super) fn draw(random: &mut Random, may_wait: bool, history: &mut GateHistor
             let timeout_ms = random.spread(POP_TIMEOUT_MS.0, POP_TIMEOUT_MS.1);
             Operation::BlockingPop { queue, timeout_ms: (!is_endless).then_some(timeout_ms) }
         }
+        // A client that may not wait pops without blocking instead, so the ranges overlap.
         60..78 => Operation::Pop { queue },
         78..95 => Operation::Publish { message: history.new_token() },
         _ => Operation::Echo(history.new_token()),
@@ -54,6 +55,7 @@ pub(super) fn commands(operation: Operation) -> Vec<String> {
         Operation::Push { queue, job } => vec![format!("RPUSH {} {job}", QUEUES[queue])],
         Operation::Pop { queue } => vec![format!("LPOP {}", QUEUES[queue])],
         Operation::BlockingPop { queue, timeout_ms } => {
+            // Redis takes the timeout in seconds, and 0 means none.
             let ms = timeout_ms.unwrap_or(0);
             vec![format!("BLPOP {} {}.{:03}", QUEUES[queue], ms / 1000, ms % 1000)]
         }
@@ -73,7 +75,7 @@ pub(super) fn outcome(operation: Operation, replies: &[Value]) -> Option<Outcome
         };
     }
     let (last, earlier) = replies.split_last()?;
-    // `MULTI`, `WATCH`, and the commands of a transaction.
+    // Only the last reply has a result. The others acknowledge `MULTI`, `WATCH` or a queued command.
     if !earlier.iter().all(|reply| reply.is("OK") || reply.is("QUEUED")) {
         return None;
     }
@@ -112,12 +114,12 @@ pub(super) fn outcome(operation: Operation, replies: &[Value]) -> Option<Outcome
     }
 }
 
-/// The message, if this is one and no reply.
+/// The published message that this value delivers. `None` if the value is a reply to a command.
 pub(super) fn message_in(value: &Value) -> Option<u64> {
     about_channel(value, "message")?.digits()
 }
 
-/// Of the array `[kind, channel, content]` that subscribers get: the content, if the rest fits.
+/// Subscribers get arrays `[kind, channel, content]`. Returns the content, if kind and channel match.
 fn about_channel<'a>(value: &'a Value, expected_kind: &str) -> Option<&'a Value> {
     let Value::Array(parts) = value else { return None };
     let [kind, channel, content] = &parts[..] else { return None };

@@ -15,7 +15,8 @@ use crate::check::revisions::{Delivery, Revisions, Told};
 use crate::world::journal;
 use crate::world::random::Random;
 
-/// The keys and ranges of watches. Their first bytes differ, so that a feed's poll grows and shrinks.
+/// The `key` and `range_end` of watches. An empty end means a single key, "\0" means no end, and "{"
+/// follows "z". Their first bytes differ, so that a feed's poll grows and shrinks.
 const RANGES: [(&str, &str); 7] =
     [("y", "\0"), ("y", "z"), ("z", "{"), ("y3", "z2"), ("y1", ""), ("z1", ""), ("z2", "")];
 
@@ -30,7 +31,7 @@ type Watch = WatchCreateRequest;
 pub(super) struct WatchClient {
     pub(super) stream: Serial,
     requires_leader: bool,
-    /// How many of a thousand chances to read it takes.
+    /// How often the client reads when it has the chance, in thousandths. A low rate makes it slow.
     read_permille: u64,
     /// The watches that the feed hasn't got yet. The gate checks the first one.
     unsent: VecDeque<Watch>,

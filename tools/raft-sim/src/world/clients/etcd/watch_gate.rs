@@ -39,8 +39,8 @@ const MAX_CLIENTS: u64 = 3;
 /// The least and the most bytes of an outbox. They are small, so that slow clients fall behind.
 const OUTBOX_BYTES: (u64, u64) = (128, 16 << 10);
 
-/// The shortest and the longest time between two calls on the feed's clock, in milliseconds. It only
-/// spaces notifications, so it needn't be the world's clock, and may race to reach their long pauses.
+/// The bounds of how far the feed's clock advances for each call, in milliseconds. That clock only spaces
+/// notifications. It runs faster than the world's, so that a short run reaches their long pauses.
 const STEP_MS: (u64, u64) = (5, 5_000);
 
 /// Something for which the gate must ask the cluster.
@@ -126,7 +126,7 @@ impl WatchGate {
         Some((ask, self.calls))
     }
 
-    /// Takes the answer to a call. Returns the entry as of which it is.
+    /// Takes the answer to a call. Returns the index of the entry whose state it shows.
     pub(super) fn told(
         &mut self,
         call: u64,
@@ -136,6 +136,7 @@ impl WatchGate {
         let ReplyBody::Answer { read_index, answer, .. } = body else {
             return Err(format!("a question of a gate is answered with {body:?}"));
         };
+        // An answer to an earlier call is ignored: its errand has already counted as timed out.
         let Some(errand) = self.in_flight.take_if(|_| call == self.calls) else {
             return Ok(read_index);
         };
@@ -152,7 +153,8 @@ impl WatchGate {
         Ok(read_index)
     }
 
-    /// One thing happens. What causes errands is rare, since the worker carries only one in each call.
+    /// Makes one random thing happen. Actions that cause errands are rare, because each call of the worker
+    /// carries only one errand, and they would pile up.
     fn step(&mut self, revisions: &mut Revisions) {
         let WatchGate { feed, random, clients, .. } = self;
         let chosen = random.below(clients.len() as u64) as usize;
@@ -161,12 +163,12 @@ impl WatchGate {
             0..20 => client.add_watch(random, revisions.latest()),
             20..26 => client.cancel_any(feed, random),
             26..36 => self.unasked.push(Errand::Progress(client.stream)),
-            // Its connection breaks.
+            // The client's connection breaks.
             36..39 => {
                 feed.close(client.stream);
                 client.resume(feed);
             }
-            // It leaves for good, and another client comes.
+            // The client leaves for good, and another one comes.
             39 => {
                 feed.close(client.stream);
                 *client = WatchClient::connect(feed, random);
@@ -274,6 +276,7 @@ fn outcome_of(question: &Question, reply: Result<Reply, Problem>) -> Outcome {
 }
 
 fn take_any<T>(items: &mut Vec<T>, random: &mut Random) -> Option<T> {
+    // The number is drawn even if there are no items.
     let chosen = random.below(items.len() as u64) as usize;
     (!items.is_empty()).then(|| items.swap_remove(chosen))
 }
