@@ -46,7 +46,7 @@ pub use action::Action;
 pub(crate) use answer::has_executed_answer;
 pub use answer::{Answer, is_newer_answer};
 #[cfg(feature = "server")]
-pub(crate) use changes::{BatchChanges, Change, ChangeKind};
+pub(crate) use changes::{BatchChanges, Change, ChangeBuffer, ChangeKind};
 pub use command::{Command, check_command, level_of_command, sets_values};
 pub use condition::{Comparand, Condition, Sign};
 #[doc(hidden)]

@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 use bytes::BytesMut;
 
 use crate::kv::{
-    Applied, ApplyError, BatchChanges, Change, ChangeKind, DetailedEvent, Executed, Machine,
+    Applied, ApplyError, BatchChanges, Change, ChangeBuffer, ChangeKind, DetailedEvent, Executed,
+    Machine,
 };
 use crate::machine::users::command_of;
 use crate::model::{Batch, EntryRef, Index};
@@ -24,7 +25,7 @@ pub(crate) struct History {
     /// The last entry in `batches`, or the one after which the history begins.
     last: Index,
     /// The changes of the entries that are being applied. They aren't in `batches` yet.
-    changes: BatchChanges,
+    changes: ChangeBuffer,
     /// The answer to the last of these entries.
     answer: BytesMut,
 }
@@ -43,7 +44,7 @@ impl History {
             batches: VecDeque::new(),
             bytes: 0,
             last,
-            changes: BatchChanges::default(),
+            changes: ChangeBuffer::default(),
             answer: BytesMut::new(),
         }
     }

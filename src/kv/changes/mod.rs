@@ -3,12 +3,14 @@
 //!
 //! The record isn't replicated state, and is never stored or sent: it exists only in memory.
 
+#[cfg(feature = "server")]
+mod batch;
 mod packed;
 
 use std::borrow::Cow;
 
 #[cfg(feature = "server")]
-pub(crate) use self::packed::BatchChanges;
+pub(crate) use self::batch::{BatchChanges, ChangeBuffer};
 pub(crate) use self::packed::EntryChanges;
 use super::value::ValueRef;
 use super::{DetailedEvent, Event, EventKind, KeyEnd, Written};

@@ -4,14 +4,13 @@
 //! own, and a write points into its entry for the key and the value. Other bytes are copied into a buffer: the key
 //! of a removal, the result of an increment, and the last value that the effects of Redis commands give a key.
 
-use std::mem;
 use std::ops::Range;
 
 use super::{Change, ChangeId, ChangeKind, KeyVersion};
 use crate::kv::KeyEnd;
 use crate::kv::records::Record;
 use crate::kv::value::ValueRef;
-use crate::model::{EntryRef, Index, LogTime};
+use crate::model::{Index, LogTime};
 
 /// A [`Span`] that starts below this offset points into the entry's payload, which is always shorter. Any other
 /// span points into the copied bytes, at `start - COPIES_START`.
@@ -22,13 +21,13 @@ const KEPT_CAPACITY: usize = 1 << 14;
 
 /// A key, a value or the name of a session: a part of the entry's payload, or of the copied bytes.
 #[derive(Clone, Copy, Debug)]
-struct Span {
-    start: u32,
-    length: u32,
+pub(super) struct Span {
+    pub(super) start: u32,
+    pub(super) length: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Packed {
+pub(super) enum Packed {
     Write {
         key: Span,
         value: Span,
@@ -47,7 +46,7 @@ enum Packed {
 
 /// What a write has done to the key's expiry.
 #[derive(Clone, Copy, Debug)]
-enum PackedEnd {
+pub(super) enum PackedEnd {
     Unchanged,
     Never,
     At(LogTime),
@@ -60,32 +59,17 @@ pub(crate) struct EntryChanges {
     index: Index,
     /// The addresses of the entry's payload. They are only compared, to tell whether a slice is a part of it.
     payload: Range<usize>,
-    packed: Vec<Packed>,
-    copied: Vec<u8>,
+    pub(super) packed: Vec<Packed>,
+    pub(super) copied: Vec<u8>,
     /// Whether the entry has effects, and no plain command.
     pub(in crate::kv) is_executed: bool,
 }
 
-/// The changes of consecutive entries. Reading them needs those entries.
-#[derive(Debug, Default)]
-pub(crate) struct BatchChanges {
-    packed: Vec<Packed>,
-    copied: Vec<u8>,
-    /// For each entry, how many elements of `packed` and `copied` belong to it.
-    shares: Vec<Share>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Share {
-    packed: u32,
-    copied_bytes: u32,
-}
-
 /// What the spans of one entry refer to.
 #[derive(Clone, Copy)]
-struct Source<'a> {
-    payload: &'a [u8],
-    copied: &'a [u8],
+pub(super) struct Source<'a> {
+    pub(super) payload: &'a [u8],
+    pub(super) copied: &'a [u8],
 }
 
 impl EntryChanges {
@@ -189,51 +173,6 @@ impl EntryChanges {
     }
 }
 
-impl BatchChanges {
-    /// Moves the changes of the next entry out of the store. Afterwards
-    /// [`Machine::expired`](crate::kv::Machine::expired) and similar methods return no keys for that entry.
-    #[inline]
-    pub(crate) fn append(&mut self, entry: &mut EntryChanges) {
-        let packed = narrow(entry.packed.len());
-        let copied_bytes = narrow(entry.copied.len());
-        self.shares.push(Share { packed, copied_bytes });
-        move_all(&mut entry.packed, &mut self.packed);
-        move_all(&mut entry.copied, &mut self.copied);
-    }
-
-    /// Takes out all changes, so that the next batch can begin.
-    pub(crate) fn take(&mut self) -> BatchChanges {
-        BatchChanges {
-            packed: take_all(&mut self.packed),
-            copied: take_all(&mut self.copied),
-            shares: take_all(&mut self.shares),
-        }
-    }
-
-    /// What they take in memory.
-    pub(crate) fn bytes(&self) -> usize {
-        size_of_val(&*self.packed) + self.copied.len() + size_of_val(&*self.shares)
-    }
-
-    /// Pairs each entry with its changes. `entries` must be those whose changes were appended, in order.
-    pub(crate) fn by_entry<'a>(
-        &'a self,
-        entries: impl Iterator<Item = EntryRef<'a>>,
-    ) -> impl Iterator<Item = (EntryRef<'a>, impl Iterator<Item = Change<'a>>)> {
-        let mut packed_left = &self.packed[..];
-        let mut copied_left = &self.copied[..];
-        entries.zip(&self.shares).map(move |(entry, share)| {
-            let packed = packed_left.split_off(..share.packed as usize).expect("it was counted");
-            let copied = copied_left.split_off(..share.copied_bytes as usize).expect("so was that");
-            let source = Source { payload: entry.payload(), copied };
-            let changes = packed.iter().zip(0..).filter_map(move |(packed, position)| {
-                source.unpack(*packed, ChangeId { index: entry.id().index, position })
-            });
-            (entry, changes)
-        })
-    }
-}
-
 impl<'a> Source<'a> {
     fn bytes(self, span: Span) -> &'a [u8] {
         let start = span.start as usize;
@@ -244,7 +183,7 @@ impl<'a> Source<'a> {
         &from_start[..span.length as usize]
     }
 
-    fn unpack(self, packed: Packed, id: ChangeId) -> Option<Change<'a>> {
+    pub(super) fn unpack(self, packed: Packed, id: ChangeId) -> Option<Change<'a>> {
         match packed {
             Packed::Write { key, value, version, created, end } => {
                 let key = self.bytes(key);
@@ -274,37 +213,6 @@ fn clear<T>(buffer: &mut Vec<T>) {
     buffer.shrink_to(KEPT_CAPACITY);
 }
 
-/// Appends `from` to `to`. A large buffer isn't copied if it can be handed over.
-#[inline]
-fn move_all<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
-    if from.len() > KEPT_CAPACITY && to.is_empty() {
-        mem::swap(from, to);
-    } else if !from.is_empty() {
-        to.append(from);
-    }
-}
-
-/// Moves the elements into a vector without spare capacity. A small buffer keeps its allocation for reuse.
-fn take_all<T: Copy>(buffer: &mut Vec<T>) -> Vec<T> {
-    if buffer.len() > KEPT_CAPACITY {
-        buffer.shrink_to_fit();
-        return mem::take(buffer);
-    }
-    let taken = buffer.clone();
-    buffer.clear();
-    taken
-}
-
-fn narrow(count: usize) -> u32 {
+pub(super) fn narrow(count: usize) -> u32 {
     u32::try_from(count).expect("the work of an entry is bounded")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_change_takes_what_the_docs_say() {
-        assert_eq!(size_of::<Packed>(), 48);
-    }
 }

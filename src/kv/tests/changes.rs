@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::properties::{TICK, Turn, steps};
 use super::*;
-use crate::kv::changes::{BatchChanges, Change, ChangeId, KeyVersion};
+use crate::kv::changes::{Change, ChangeBuffer, ChangeId, KeyVersion};
 use crate::kv::effect::EffectLog;
 
 /// All that is known of each key, as text.
@@ -54,8 +54,9 @@ impl Observed {
         let is_executed = kind == EntryKind::COMMAND && Executed::is_kind_of(payload);
         assert!(!is_executed || machine.rewritten().is_empty());
 
-        let mut batch = BatchChanges::default();
-        batch.append(&mut machine.store_mut().changes);
+        let mut buffer = ChangeBuffer::default();
+        buffer.append(&mut machine.store_mut().changes);
+        let batch = buffer.take();
         let changes: Vec<_> =
             batch.by_entry([entry].into_iter()).flat_map(|(_, all)| all).collect();
         if !is_executed {
@@ -178,9 +179,9 @@ fn a_change_copies_nothing_that_its_entry_has() {
     let bytes_of_record = |length| {
         let mut fed = Fed::default();
         fed.put(&vec![b'k'; length], &vec![b'v'; length]);
-        let mut batch = BatchChanges::default();
-        batch.append(&mut fed.machine.store_mut().changes);
-        batch.bytes()
+        let mut buffer = ChangeBuffer::default();
+        buffer.append(&mut fed.machine.store_mut().changes);
+        buffer.take().bytes()
     };
     assert_eq!(bytes_of_record(4000), bytes_of_record(1));
 }
