@@ -219,7 +219,7 @@ fn with_renewed_leases(recorded: &[u8], received: &[u8]) -> Option<Bytes> {
     };
     for ((name, then), (_, now)) in then.iter_mut().zip(now) {
         if name.starts_with(LEASE_PREFIX) {
-            then.active_at = then.active_at.max(now.active_at);
+            then.active_at = now.active_at;
         }
     }
     let mut bytes = BytesMut::new();

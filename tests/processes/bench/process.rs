@@ -60,6 +60,21 @@ impl Process {
         kill_process(self.pid(), signal).expect("a child of ours takes signals");
     }
 
+    /// Stops it, and waits until all its threads stand still. Some may run on for a while after the signal.
+    #[track_caller]
+    pub(crate) fn freeze(&mut self) {
+        self.signal(Signal::STOP);
+        let threads = format!("/proc/{}/task", self.pid().as_raw_nonzero());
+        wait_for("all threads to stop", || {
+            let mut threads = std::fs::read_dir(&threads).ok()?.flatten();
+            let are_stopped = threads.all(|thread| {
+                let status = std::fs::read_to_string(thread.path().join("status"));
+                status.is_ok_and(|status| status.contains("State:\tT"))
+            });
+            are_stopped.then_some(())
+        });
+    }
+
     /// Kills it as `kill -9` does, and waits until it has ended.
     #[track_caller]
     pub(crate) fn kill(&mut self) {

@@ -257,7 +257,7 @@ fn following_ends_clearly_at_a_gap_or_an_unknown_command_and_can_be_repeated() {
 
     redis.ask("DEL queue visitors");
     let mut import = redis.follow(&cluster, &gate, " --replace --yes");
-    import.signal(Signal::STOP);
+    import.freeze();
     redis.ask("CLIENT KILL TYPE replica");
     (0..100).for_each(|_| drop(redis.ask(&format!("SET filler {}", "x".repeat(10_000)))));
     import.signal(Signal::CONT);
