@@ -1,5 +1,5 @@
 //! Checks the messages of one pub/sub channel. A subscriber must get a contiguous run of the log's messages,
-//! each once. The run must include the first message that was sent after its subscription was confirmed.
+//! each once. The run must not begin after a message of the log that was sent once the subscription was confirmed.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(super) struct Messages {
 #[derive(Debug)]
 struct Subscription {
     /// Messages are numbered as they are sent. This one and all higher ones were sent after the gate had
-    /// confirmed the subscription, so the subscriber must get them.
+    /// confirmed the subscription, so the subscriber's run must not skip those that the log has.
     first_due: u64,
     received: Vec<u64>,
 }
