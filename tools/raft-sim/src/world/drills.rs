@@ -95,6 +95,13 @@ impl World {
         }
     }
 
+    /// Such a cluster isn't healthy yet. The world may slow the transfer down, and a new leader may need that node.
+    fn some_node_needs_snapshot(&self) -> bool {
+        let Some(leader) = self.leading() else { return false };
+        let nodes = &self.seen[..self.scenario.nodes];
+        nodes.iter().any(|node| leader.id(node.last.index).is_none())
+    }
+
     /// Ends the present drill and begins the next one.
     pub(super) fn drill(&mut self) {
         self.drills.done.extend(self.drills.present.take());
@@ -106,6 +113,9 @@ impl World {
         }
         self.plan_drill(length + RECOVERY_TIME);
         let Some(leader) = self.leader().filter(|_| self.leader_can_commit()) else { return };
+        if self.some_node_needs_snapshot() {
+            return;
+        }
         let kind = KINDS[self.drills.random.below(KINDS.len() as u64) as usize];
         let term = self.seen[leader].term.0;
         self.drills.present = Some(Drill { kind, began: now, term, took: None, elections: 0 });
