@@ -1,4 +1,5 @@
-//! `redis.call` and `redis.pcall`, which the node carries out.
+//! `redis.call` and `redis.pcall` in the interpreter. Each sends its command over the pipe to the node, and blocks
+//! until the reply comes. That time doesn't count toward the script's own limit.
 
 use mlua::{Error, Lua, MultiValue, Result, Value};
 
@@ -47,6 +48,7 @@ pub(super) fn try_call(lua: &Lua, state: &State, values: MultiValue) -> Result<V
 
 /// Sends a command to the node, and waits for the answer.
 fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<Answer> {
+    // A script that was aborted sends no further commands.
     if let Some(limit) = state.aborted_by.get() {
         return Err(state.abort(lua, limit));
     }
@@ -67,7 +69,7 @@ fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<Answer> {
     Err(state.abort(lua, Limit::Command))
 }
 
-/// Writes strings and numbers as words.
+/// Writes strings and numbers as the words of a command. Fails if they exceed the size of a message.
 fn put_command(values: &MultiValue, out: &mut Vec<u8>) -> std::result::Result<(), Limit> {
     let mut room = Room::new();
     out.extend((values.len() as u32).to_le_bytes());

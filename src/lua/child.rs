@@ -12,9 +12,9 @@ use rustix::process::{
 };
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use super::instance::{Instance, Outcome};
 use super::limits::{MAX_PROCESS_BYTES, STACK_BYTES};
 use super::link::{HALT, Job, Pipes, READY, REPLY, UNKNOWN};
-use super::machine::{Machine, Outcome};
 use super::sandbox;
 use super::state::State;
 
@@ -35,6 +35,7 @@ pub fn serve_if_child() -> Option<ExitCode> {
     if std::env::args_os().nth(1)? != ARGUMENT {
         return None;
     }
+    // Serving always ends with an error. The end of the input is the normal one: the node has closed the pipe.
     let is_closed = serve_parent().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
     Some(if is_closed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -48,6 +49,7 @@ fn serve_parent() -> io::Result<()> {
     serve(Pipes { input: input.into(), output: output.into() })
 }
 
+/// Ties this process to the node, and limits its resources and system calls.
 fn confine() -> io::Result<()> {
     // Die with the node. A script that is stuck in a C function wouldn't notice that the pipes have closed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
@@ -78,19 +80,19 @@ fn confine() -> io::Result<()> {
 /// Runs scripts until a pipe fails.
 pub(super) fn serve(pipes: Pipes) -> io::Result<()> {
     let state = Rc::new(State::new(pipes));
-    let mut machine = Machine::new(&state).map_err(to_io_error)?;
+    let mut instance = Instance::new(&state).map_err(to_io_error)?;
     state.link.borrow_mut().send(READY, |_| {});
     loop {
         // Between two scripts, the node sends only `RUN`.
         let (_, message) = state.link.borrow_mut().receive(usize::MAX)?;
-        let outcome = Job::read(&message, |job| machine.run(job)).map_err(io::Error::other)?;
+        let outcome = Job::read(&message, |job| instance.run(job)).map_err(io::Error::other)?;
         match outcome {
             Outcome::NeedsText => state.link.borrow_mut().send(UNKNOWN, |_| {}),
             Outcome::Finished(reply) => state.link.borrow_mut().send(REPLY, |out| reply.write(out)),
             Outcome::Aborted(error) => state.link.borrow_mut().send(HALT, |out| error.write(out)),
         }
-        if machine.holds_too_much_memory() {
-            machine = Machine::new(&state).map_err(to_io_error)?;
+        if instance.holds_too_much_memory() {
+            instance = Instance::new(&state).map_err(to_io_error)?;
         }
     }
 }

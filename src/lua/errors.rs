@@ -1,4 +1,5 @@
 //! Converts the errors of Lua: for a script that catches one, and for the client if the script doesn't.
+//! It also recognises the errors that come from a [`Limit`], which no script may catch.
 
 use mlua::{Error, Lua, Result, Value};
 
@@ -45,7 +46,7 @@ pub(super) fn reason(error: &Error) -> String {
     }
 }
 
-/// The limit that has caused an error, if one has.
+/// The limit that has caused an error which Lua passes as a value, if one has.
 pub(super) fn limit_of_value(lua: &Lua, problem: &Value) -> Option<Limit> {
     match problem {
         Value::Error(error) => limit_of_error(lua, error),
@@ -54,6 +55,7 @@ pub(super) fn limit_of_value(lua: &Lua, problem: &Value) -> Option<Limit> {
     }
 }
 
+/// The limit that has caused an error of `mlua`, if one has.
 pub(super) fn limit_of_error(lua: &Lua, error: &Error) -> Option<Limit> {
     match error {
         Error::CallbackError { cause, .. } | Error::BadArgument { cause, .. } => {
@@ -152,6 +154,8 @@ fn truncated(text: &[u8]) -> String {
 fn place(lua: &Lua) -> Option<String> {
     // Lua walks the stack from its top for each level, so an unbounded search would take quadratic time.
     const MAX_LEVELS: usize = 200;
+    // Level 0 is the handler itself. `map_while` ends with the stack, and `flatten` skips the levels that have no
+    // line or are in the prelude.
     (1..MAX_LEVELS)
         .map_while(|level| {
             lua.inspect_stack(level, |frame| {

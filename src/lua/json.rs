@@ -74,11 +74,12 @@ fn new_instance(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -
     Ok(library)
 }
 
-/// `cjson.encode`.
+/// One run of `cjson.encode`. In its methods, `nesting` counts the tables that are open.
 struct Writer<'a> {
     lua: &'a Lua,
     shared: &'a Shared,
     settings: Settings,
+    /// The JSON so far.
     text: Vec<u8>,
 }
 
@@ -97,6 +98,7 @@ impl Writer<'_> {
         Ok(())
     }
 
+    /// Fails if so many more bytes would make the JSON too long. With 0 it checks what is already written.
     fn check_room(&self, bytes: usize) -> Result<()> {
         if self.text.len() + bytes > MAX_TEXT_BYTES { Err(Limit::Text.into()) } else { Ok(()) }
     }
@@ -124,7 +126,8 @@ impl Writer<'_> {
         }
     }
 
-    /// The length of a table that is an array; `None` for others.
+    /// The highest index of a table that is to be written as an array; `None` for an object. An array has only
+    /// positive integers as keys. It may have holes, which become `null`, as far as the settings allow.
     fn array_length(&self, table: &Table) -> Result<Option<usize>> {
         let mut last = 0;
         let mut count = 0;
@@ -233,13 +236,14 @@ fn unsuitable(value: &Value, reason: &str) -> Error {
     Error::runtime(format_args!("Cannot serialise {}: {reason}", value.type_name()))
 }
 
-/// `cjson.decode`.
+/// One run of `cjson.decode`. In its methods, `nesting` counts the arrays and objects that are open.
 struct Reader<'a> {
     lua: &'a Lua,
     settings: Settings,
     /// The metatable of arrays, if they get one.
     array_mark: Option<Table>,
     text: &'a [u8],
+    /// The position in `text` of the first unread byte.
     at: usize,
 }
 

@@ -1,4 +1,5 @@
-//! The functions in Rust that `prelude.lua` offers to scripts, or uses.
+//! The functions in Rust that `prelude.lua` offers to scripts, or uses itself. That file, the *prelude*, runs once
+//! in each instance of Lua, and builds what scripts see. It gets all these functions in one table, `native`.
 
 use std::rc::Rc;
 
@@ -25,6 +26,7 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     native.set("redis", redis(lua, state)?)?;
     add_errors(&native, lua, state)?;
     add_limits(&native, lua)?;
+    // The prelude calls this when a script first uses `coroutine`. The memory limit is then never lifted for it.
     let note = |lua: &Lua, ()| {
         lua.set_app_data(UsesCoroutines);
         Ok(())
@@ -32,6 +34,7 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     native.set("note_coroutines", lua.create_function(note)?)?;
     native.set("random", state.function(lua, random)?)?;
     let seed = |_: &Lua, state: &State, seed: f64| {
+        // Going through `i64` wraps a negative or huge seed, where a direct cast would saturate.
         state.seed(seed as i64 as u32);
         Ok(())
     };
@@ -62,6 +65,7 @@ fn add_errors(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
         Ok(())
     };
     native.set("fatal", state.function(lua, on_fatal)?)?;
+    // The prelude asks this before it calls a script's own handler of errors.
     let is_aborted = state.function(lua, |_, state, ()| Ok(state.aborted_by.get().is_some()))?;
     native.set("has_ended", is_aborted)
 }

@@ -10,8 +10,8 @@ pub(super) const MAX_SCRIPT_BYTES: usize = 512 << 10;
 /// After how many instructions Lua checks its time.
 pub(super) const INSTRUCTIONS_PER_CHECK: u32 = 1000;
 
-/// How long the node waits for the scripts of a call, if Lua may compute for `max_time`. After that it kills
-/// the interpreter. This catches one that gets no processor, or spends its time on sending commands.
+/// How long the node waits for the scripts of a command or transaction, if Lua may compute for `max_time`. After
+/// that it kills the interpreter. This catches one that gets no processor, or spends its time on sending commands.
 pub(super) fn max_wait(max_time: Duration) -> Duration {
     const LEAST: Duration = Duration::from_secs(2);
     const FACTOR: u32 = 5;
@@ -22,7 +22,7 @@ pub(super) fn max_wait(max_time: Duration) -> Duration {
 pub(super) const MAX_PROCESS_BYTES: u64 = 512 << 20;
 pub(super) const STACK_BYTES: usize = 8 << 20;
 
-/// The memory of Lua.
+/// The most bytes that Lua itself may allocate.
 pub(super) const MAX_MEMORY: usize = 64 << 20;
 
 /// If Lua holds more than this after a script, the interpreter replaces it with a new instance. Otherwise the
@@ -48,8 +48,10 @@ pub(super) const MAX_JSON_NESTING: usize = 1000;
 /// A limit that ends a script, whether it catches errors or not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Limit {
+    /// Lua has computed for longer than this.
     #[error("the script was ended after {0:?} (MaxScriptTime)")]
     Time(Duration),
+    /// The node has waited for the interpreter for longer than this; see [`max_wait`].
     #[error("the script was ended after {0:?} in all")]
     Wait(Duration),
     /// The node has aborted the script during a command. The client gets the node's reason, not this text.

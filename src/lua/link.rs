@@ -1,5 +1,15 @@
-//! The messages between a node and its interpreter. Each is a four-byte length, a one-byte kind, and a payload.
-//! Both ends are the same program, so the format can change at any time.
+//! The messages between a node and its *interpreter*, the child process that runs scripts. Each is a four-byte
+//! length, a one-byte kind, and a payload. Both ends are the same program, so the format can change at any time.
+//!
+//! ```text
+//! node                      interpreter
+//!      <-- READY ---------  once, at its start
+//!      --- RUN ---------->  a script
+//!      <-- LOG -----------  for each redis.log
+//!      <-- CALL ----------  for each redis.call
+//!      --- REPLY | HALT -->
+//!      <-- REPLY | HALT --  the end of the script; or UNKNOWN, if it needs the script's text
+//! ```
 
 use std::convert::Infallible;
 use std::io::{self, BufReader, PipeReader, PipeWriter, Read, Write};
@@ -165,14 +175,18 @@ pub(super) fn read_words(
 /// A script that is to be compiled, and perhaps run.
 #[derive(Debug)]
 pub(super) struct Job<'a> {
-    /// Whether this is the first script of its call, which resets the time limit. Later scripts of the same
-    /// transaction get only the time that is left.
+    /// Whether this is the first script of a client's command or transaction, which resets the time limit. Later
+    /// scripts of the same transaction get only the time that is left.
     pub(super) begins_call: bool,
+    /// Whether the script is only checked for errors of syntax, and not run.
     pub(super) only_compiles: bool,
+    /// The seed of `math.random`.
     pub(super) seed: u32,
+    /// How long Lua may compute for all scripts of the command or transaction.
     pub(super) max_time: Duration,
+    /// The name under which the interpreter keeps the compiled script.
     pub(super) digest: &'a [u8],
-    /// `None` if it is the one that was last sent with this digest.
+    /// The script's code; `None` if it is the text that was last sent with this digest.
     pub(super) text: Option<&'a [u8]>,
     pub(super) keys: &'a [Bytes],
     pub(super) arguments: &'a [Bytes],
@@ -189,7 +203,7 @@ impl Job<'_> {
         put_words(self.arguments, out);
     }
 
-    /// Decodes a job, and lends it to `then`.
+    /// Decodes a job, and lends it to `then`. It can't be returned, since it borrows the decoded lists of words.
     pub(super) fn read<T>(
         message: &Bytes,
         then: impl FnOnce(&Job<'_>) -> T,

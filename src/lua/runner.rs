@@ -1,4 +1,17 @@
-//! The node's side: starts the interpreter, gives it scripts, and kills it. Its messages aren't trusted.
+//! The node's side of scripts: it starts the *interpreter*, the child process that runs Lua, gives it scripts, and
+//! kills it. The executor thread calls it through [`Scripts`]. The interpreter's messages aren't trusted.
+//!
+//! The life of a script:
+//!
+//! 1. The runner starts an interpreter if it has none, and sends it the script as a `Job`.
+//! 2. The interpreter sends each `redis.call` back. The runner has the executor carry it out, and replies.
+//! 3. The interpreter sends the script's reply, or the limit that has aborted the script.
+//!
+//! If the interpreter crashes, times out or sends nonsense, the runner kills it. That script fails, and the next
+//! one starts a new interpreter.
+//!
+//! Time is counted over two spans. A *call* is a client's command or transaction; its scripts share one time limit.
+//! A *turn* is one job of the executor thread, which may have many calls; it ends early if scripts take long.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -20,15 +33,15 @@ use crate::model::ByteReader;
 use crate::redis::{Halt, Invocation, Reply, Scripts};
 
 /// Once scripts have run for so long, the executor ends its batch, so that other work gets a turn.
-const TURN: Duration = Duration::from_millis(15);
+const TIME_PER_TURN: Duration = Duration::from_millis(15);
 
 /// How long an interpreter may compute to start.
-const MAX_START: Duration = Duration::from_secs(2);
+const MAX_START_TIME: Duration = Duration::from_secs(2);
 
 /// The most lines of `redis.log` that are kept for a batch.
 const MAX_LOG_LINES: usize = 64;
 
-/// The memory that an entry of `Peer::texts` needs in addition to its digest and text.
+/// The memory that an entry of `Handle::texts` needs in addition to its digest and text.
 const TEXT_OVERHEAD_BYTES: usize = 128;
 
 /// Runs scripts in a child process. The child is started for the first script, and dies with the thread that
@@ -41,14 +54,17 @@ pub type Interpreter = Runner<false>;
 /// A [`Process`] or an [`Interpreter`].
 #[derive(Debug, Default)]
 pub struct Runner<const IS_PROCESS: bool> {
-    peer: Option<Peer>,
+    /// `None` before the first script, and after a failure until the next script.
+    interpreter: Option<Handle>,
     /// How long scripts and their commands have run since the last [`Scripts::end_turn`].
     time_in_turn: Duration,
+    /// Keeps this thread and the interpreter on one processor, from the first script of a turn to its end.
     pinned: Option<Pinned>,
-    /// How long the scripts of this call have made the node wait; `None` before the first.
-    waited: Option<Duration>,
+    /// How long the node has waited for the scripts of this call; `None` until one of them has run.
+    waited_in_call: Option<Duration>,
+    /// The lines of `redis.log` since the last [`Scripts::take_log`].
     log: Vec<Bytes>,
-    /// See [`Scripts::take_slowest`].
+    /// The digest and the time of the slowest script since the last [`Scripts::take_slowest`].
     slowest: Option<(String, Duration)>,
 }
 
@@ -77,11 +93,11 @@ impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
     }
 
     fn has_had_its_turn(&self) -> bool {
-        IS_PROCESS && self.time_in_turn > TURN
+        IS_PROCESS && self.time_in_turn > TIME_PER_TURN
     }
 
     fn begin_call(&mut self) {
-        self.waited = None;
+        self.waited_in_call = None;
     }
 
     fn run(&mut self, invocation: &Invocation<'_>, execute: Commands<'_>) -> Result<Reply, Halt> {
@@ -93,7 +109,7 @@ impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
         let took = began.elapsed();
         self.time_in_turn += took;
         // A script that is shorter than a turn isn't worth reporting as slow.
-        let longest = self.slowest.as_ref().map_or(TURN, |(_, longest)| *longest);
+        let longest = self.slowest.as_ref().map_or(TIME_PER_TURN, |(_, longest)| *longest);
         if took > longest {
             self.slowest = Some((String::from_utf8_lossy(invocation.digest).into_owned(), took));
         }
@@ -117,35 +133,35 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
     ) -> io::Result<Result<Reply, Halt>> {
         // If the interpreter has died since the last script, sending fails. This script hasn't run yet, so a
         // new interpreter gets it below.
-        if let Some(peer) = &mut self.peer {
-            let sent = peer.send_script(invocation, self.waited);
+        if let Some(interpreter) = &mut self.interpreter {
+            let sent = interpreter.send_script(invocation, self.waited_in_call);
             if sent.is_err() {
-                self.peer = None;
+                self.interpreter = None;
             }
         }
-        let peer = match &mut self.peer {
-            Some(peer) => peer,
+        let interpreter = match &mut self.interpreter {
+            Some(interpreter) => interpreter,
             absent => {
-                // Unpin this thread first. Otherwise the watchdog thread that `Peer::start` spawns would
+                // Unpin this thread first. Otherwise the watchdog thread that `Handle::start` spawns would
                 // inherit the affinity, and share one processor with a script that it may have to kill.
                 self.pinned = None;
                 let is_process = IS_PROCESS && CAN_BE_CHILD.load(Ordering::Relaxed);
-                let peer = absent.insert(Peer::start(is_process)?);
-                peer.send_script(invocation, self.waited)?;
-                peer
+                let interpreter = absent.insert(Handle::start(is_process)?);
+                interpreter.send_script(invocation, self.waited_in_call)?;
+                interpreter
             }
         };
         if self.pinned.is_none() {
-            self.pinned = peer.child.as_ref().and_then(Pinned::with);
+            self.pinned = interpreter.child.as_ref().and_then(Pinned::with);
         }
-        let ran = peer.serve_script(invocation, execute, &mut self.log);
-        self.waited = Some(peer.link.stream().waited);
+        let ran = interpreter.serve_script(invocation, execute, &mut self.log);
+        self.waited_in_call = Some(interpreter.link.stream().waited);
         ran
     }
 
     /// Kills the interpreter after this error, and returns the reply to its script.
     fn kill_interpreter(&mut self, error: io::Error) -> Reply {
-        let status = self.peer.take().and_then(|mut peer| peer.kill());
+        let status = self.interpreter.take().and_then(|mut interpreter| interpreter.kill());
         let cause = match status {
             // After a timeout, the status would show only the node's own signal.
             Some(status) if error.kind() != ErrorKind::TimedOut => status.to_string(),
@@ -163,19 +179,21 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
 
 /// The node's handle on a running interpreter.
 #[derive(Debug)]
-struct Peer {
+struct Handle {
     /// `None` for a thread.
     child: Option<Child>,
     link: Link<Timed>,
     /// The text that was last sent with each digest. Nodes don't verify digests, so a user could send another
     /// text under a known digest. Therefore a compiled script is reused only if the texts are equal.
     texts: HashMap<Box<[u8]>, Box<[u8]>>,
+    /// The memory that was added to `texts` since it was last cleared.
     text_bytes: usize,
 }
 
-impl Peer {
-    fn start(is_process: bool) -> io::Result<Peer> {
-        let (timed, other_ends) = Timed::new(MAX_START)?;
+impl Handle {
+    /// Starts an interpreter in a child process, or else in a thread, and waits until it is ready.
+    fn start(is_process: bool) -> io::Result<Handle> {
+        let (timed, other_ends) = Timed::new(MAX_START_TIME)?;
         let child = if is_process {
             Some(spawn(other_ends)?)
         } else {
@@ -183,14 +201,15 @@ impl Peer {
             thread.spawn(move || serve(other_ends))?;
             None
         };
-        let mut peer = Peer { child, link: Link::new(timed), texts: HashMap::new(), text_bytes: 0 };
-        if let Some(child) = &peer.child {
-            peer.link.stream().start_watchdog(child)?;
+        let mut interpreter =
+            Handle { child, link: Link::new(timed), texts: HashMap::new(), text_bytes: 0 };
+        if let Some(child) = &interpreter.child {
+            interpreter.link.stream().start_watchdog(child)?;
         }
         // Wait for the interpreter's first message, `READY`, which has no payload.
         let max_payload_bytes = 0;
-        peer.link.receive(max_payload_bytes)?;
-        Ok(peer)
+        interpreter.link.receive(max_payload_bytes)?;
+        Ok(interpreter)
     }
 
     /// Starts a script. `waited` is the time of the earlier scripts of its call, if there were any.
@@ -202,14 +221,14 @@ impl Peer {
         let stream = self.link.stream();
         stream.max_time = invocation.max_time;
         stream.waited = waited.unwrap_or_default();
-        let job = Job { begins_call: waited.is_none(), ..self.job_for(invocation) };
-        self.link.send(RUN, |out| job.write(out));
+        let begins_call = waited.is_none();
+        self.queue_job(invocation, begins_call);
         // This fails if the interpreter has died.
         self.link.flush()
     }
 
-    /// The job that runs a script within the present call. It has the text, unless that was sent before.
-    fn job_for<'a>(&mut self, invocation: &Invocation<'a>) -> Job<'a> {
+    /// Queues the message that runs a script. It has the script's text, unless that was sent before.
+    fn queue_job(&mut self, invocation: &Invocation<'_>, begins_call: bool) {
         let &Invocation { digest, text, keys, arguments, seed, max_time, only_compiles } =
             invocation;
         let is_new = self.texts.get(digest).is_none_or(|known| **known != *text);
@@ -217,7 +236,8 @@ impl Peer {
             self.remember(digest, text);
         }
         let text = is_new.then_some(text);
-        Job { begins_call: false, only_compiles, seed, max_time, digest, text, keys, arguments }
+        let job = Job { begins_call, only_compiles, seed, max_time, digest, text, keys, arguments };
+        self.link.send(RUN, |out| job.write(out));
     }
 
     /// Notes the text of a digest. A full table is cleared, which only means that texts are sent again.
@@ -257,8 +277,9 @@ impl Peer {
                 // Lua to free memory, or the text didn't compile the last time.
                 UNKNOWN => {
                     self.texts.remove(invocation.digest);
-                    let job = self.job_for(invocation);
-                    self.link.send(RUN, |out| job.write(out));
+                    // The call has begun by now, at the latest with the job that lacked the text.
+                    let begins_call = false;
+                    self.queue_job(invocation, begins_call);
                 }
                 LOG if message.len() <= MAX_LINE_BYTES => keep_line(message, log),
                 _ => return Err(ErrorKind::InvalidData.into()),
@@ -274,18 +295,20 @@ impl Peer {
             match kind {
                 CALL => self.link.send(HALT, |_| {}),
                 LOG => {}
+                // Any other message is the script's last one.
                 _ => return Ok(()),
             }
         }
     }
 
+    /// Kills the child, and returns its exit status. A thread can't be killed; it exits when the pipes close.
     fn kill(&mut self) -> Option<std::process::ExitStatus> {
         let mut child = self.child.take()?;
         child.kill().and_then(|()| child.wait()).ok()
     }
 }
 
-impl Drop for Peer {
+impl Drop for Handle {
     fn drop(&mut self) {
         self.kill();
     }

@@ -45,9 +45,10 @@ const PROTECTION_ARGUMENT: u8 = 2;
 /// Confines the calling thread permanently. It must be the only thread, since others would stay unconfined.
 pub(super) fn enter() -> io::Result<()> {
     drop_capabilities()?;
-    // Scripts also run on a processor or a kernel for which there is no filter.
+    // On a processor for which no filter can be built, scripts run without one.
     let Ok(architecture) = TargetArch::try_from(std::env::consts::ARCH) else { return Ok(()) };
     match seccompiler::apply_filter(&filter(architecture).map_err(io::Error::other)?) {
+        // They also do so on a kernel without seccomp filters, which answers `EINVAL`.
         Err(seccompiler::Error::Prctl(error)) if error.kind() == io::ErrorKind::InvalidInput => {
             Ok(())
         }

@@ -1,4 +1,14 @@
-//! The state of the running script: the time that it has used, why it was aborted, and its settings.
+//! The interpreter's state for the running script: the time that it has used, why it was aborted, and its settings.
+//! All functions in Rust that Lua calls share it, which is why its fields are cells.
+//!
+//! [`State::begin`] resets it for each script. The time is the exception: the scripts of a *call*, a client's command
+//! or transaction, share one limit. Two clocks measure them:
+//!
+//! - A *stopwatch* counts real time. It is paused while the node executes a `redis.call`, and between scripts.
+//! - The thread's processor time is compared with a reading from the beginning of the call.
+//!
+//! A Lua hook checks both regularly. At this or any other limit, [`State::abort`] records the limit, and replaces
+//! the hook with one that fails at every instruction, so that the script unwinds whatever it catches.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -35,23 +45,25 @@ pub(super) struct Failure {
 
 #[derive(Debug)]
 pub(super) struct State {
+    /// The pipes to the node.
     pub(super) link: RefCell<Link<Pipes>>,
     /// The clocks when the call began. The scripts of a call share their time.
     call_start: Cell<Clocks>,
-    /// How long those scripts had run at the last pause, without their commands.
-    ran: Cell<Duration>,
-    /// When the last pause ended.
-    resumed: Cell<Instant>,
+    /// What the stopwatch showed when it was last paused; zero at the beginning of a call.
+    time_at_pause: Cell<Duration>,
+    /// When the stopwatch was last started.
+    resumed_at: Cell<Instant>,
+    /// How long the scripts of the call may compute.
     max_time: Cell<Duration>,
     /// The limit that has aborted the script, if any.
     pub(super) aborted_by: Cell<Option<Limit>>,
     /// The settings of the library `cjson`.
     pub(super) json: Rc<Cell<Settings>>,
-    /// The version of the protocol whose types the script uses.
+    /// The version of RESP whose types the script uses, as `redis.setresp` chooses it.
     pub(super) version: Cell<Version>,
     /// The state of the random number generator.
     random: Cell<u64>,
-    /// The uncaught error that has ended the script, if any.
+    /// The uncaught error that has ended the script. The error handler sets it, and it is taken for the reply.
     pub(super) failure: RefCell<Option<Failure>>,
 }
 
@@ -60,8 +72,8 @@ impl State {
         State {
             link: RefCell::new(Link::new(pipes)),
             call_start: Cell::new(Clocks { processor: processor_time(), real: Instant::now() }),
-            ran: Cell::default(),
-            resumed: Cell::new(Instant::now()),
+            time_at_pause: Cell::default(),
+            resumed_at: Cell::new(Instant::now()),
             max_time: Cell::new(Duration::MAX),
             aborted_by: Cell::new(None),
             json: Rc::default(),
@@ -91,18 +103,19 @@ impl State {
         })
     }
 
-    /// Begins a script.
+    /// Resets the state for a new script, and starts the stopwatch.
     pub(super) fn begin(self: &Rc<State>, lua: &Lua, job: &Job<'_>) -> Result<()> {
         /// Reading the processor time costs a system call. A reading that is at most this old is reused.
         const PRECISION: Duration = Duration::from_micros(200);
         let now = Instant::now();
         if job.begins_call {
-            if now > self.call_start.get().real + PRECISION {
+            let is_reading_stale = now > self.call_start.get().real + PRECISION;
+            if is_reading_stale {
                 self.call_start.set(Clocks { processor: processor_time(), real: now });
             }
-            self.ran.set(Duration::ZERO);
+            self.time_at_pause.set(Duration::ZERO);
         }
-        self.resumed.set(now);
+        self.resumed_at.set(now);
         self.max_time.set(job.max_time);
         self.version.set(Version::default());
         self.json.set(Settings::default());
@@ -112,16 +125,21 @@ impl State {
         if previous_abort.is_some() { self.install_time_check(lua) } else { Ok(()) }
     }
 
-    /// Stops the script's stopwatch. Setting `resumed` starts it again.
+    /// Pauses the stopwatch. Setting `resumed_at` starts it again.
     pub(super) fn pause(&self) {
-        self.ran.set(self.ran.get() + self.resumed.get().elapsed());
+        self.time_at_pause.set(self.read_stopwatch());
+    }
+
+    /// What the stopwatch shows, while it is running.
+    fn read_stopwatch(&self) -> Duration {
+        self.time_at_pause.get() + self.resumed_at.get().elapsed()
     }
 
     /// Does work that doesn't count as the script's time, such as a command. Only the node's watchdog limits it.
     pub(super) fn untimed<T>(&self, work: impl FnOnce() -> T) -> T {
         self.pause();
         let result = work();
-        self.resumed.set(Instant::now());
+        self.resumed_at.set(Instant::now());
         result
     }
 
@@ -131,8 +149,7 @@ impl State {
     /// of sending commands. So both must be over the limit. The second costs a system call, and comes last.
     pub(super) fn is_out_of_time(&self) -> bool {
         let max_time = self.max_time.get();
-        let real_time = self.ran.get() + self.resumed.get().elapsed();
-        real_time > max_time && self.processor_time_of_call() > max_time
+        self.read_stopwatch() > max_time && self.processor_time_of_call() > max_time
     }
 
     /// The limit to report for a script that is out of time.

@@ -2,6 +2,10 @@
 //!
 //! A timeout would cost a system call and two readings of the clock for each message. So reads and writes
 //! block, and a watchdog thread samples them. At a limit it kills the interpreter, which unblocks them.
+//!
+//! 1. Before a read or write, the executor thread puts a [`Wait`] where the watchdog finds it.
+//! 2. With each sample the watchdog adds to the time of that wait. At a limit it notes which one, and kills.
+//! 3. When the read or write returns, the executor thread takes the wait back, and fails if a limit is noted.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::process::Child;
@@ -16,13 +20,14 @@ use super::link::Pipes;
 
 /// The time between two samples. Each sample adds exactly this to the waiting time, even if it comes late.
 /// So a pause of the node itself isn't blamed on the script.
-const TICK: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Pipes with a limit on the time for which they block.
 #[derive(Debug)]
 pub(super) struct Timed {
     pipes: Pipes,
-    /// How long they have blocked so far.
+    /// How long the pipes have blocked for the scripts of one command or transaction. The runner sets this and
+    /// `max_time` before each script.
     pub(super) waited: Duration,
     /// How long the interpreter may compute. [`max_wait`] derives the limit for `waited` from it.
     pub(super) max_time: Duration,
@@ -33,9 +38,11 @@ pub(super) struct Timed {
 /// A read or a write that hasn't returned.
 #[derive(Debug, Default)]
 struct Wait {
+    /// It begins as [`Timed::waited`], grows with each sample, and is copied back at the end.
     waited: Duration,
+    /// A copy of [`Timed::max_time`].
     max_time: Duration,
-    /// The interpreter's processor time at the first sample.
+    /// The interpreter's processor time at the first sample of this wait.
     first_processor_time: Option<Duration>,
     /// Why the interpreter was killed, if it was.
     exceeded: Option<Limit>,
@@ -57,7 +64,7 @@ impl Timed {
         let child = Pid::from_child(child);
         let watchdog = move || {
             while let Some(current) = shared.upgrade() {
-                thread::sleep(TICK);
+                thread::sleep(SAMPLE_INTERVAL);
                 if let Some(wait) = &mut *lock(&current) {
                     wait.sample(child);
                 }
@@ -86,7 +93,7 @@ impl Timed {
 impl Wait {
     /// Takes a sample, and kills the interpreter if it has passed a limit.
     fn sample(&mut self, child: Pid) {
-        self.waited += TICK;
+        self.waited += SAMPLE_INTERVAL;
         let computed = self.measure_processor_time(child);
         let max_wait = max_wait(self.max_time);
         // Lua normally aborts a slow script itself, but can't check the time inside a C function.
@@ -118,6 +125,7 @@ fn lock(wait: &Mutex<Option<Wait>>) -> MutexGuard<'_, Option<Wait>> {
 fn processor_time(process: Pid) -> Option<Duration> {
     /// The number of fields between the program's name and `utime` and `stime`; see proc_pid_stat(5).
     const SKIPPED_FIELDS: usize = 11;
+    /// These fields count clock ticks, of which Linux reports 100 a second (`USER_HZ`).
     const MILLISECONDS_PER_TICK: u64 = 10;
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The name is in parentheses, and may contain spaces.

@@ -1,4 +1,5 @@
-//! Replies as values of Lua, and values of Lua as replies.
+//! Converts between replies of Redis and values of Lua, by Redis' rules: a command's reply for the script that has
+//! called it, and a script's result for its client.
 
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 

@@ -1,4 +1,8 @@
-//! The instance of Lua that compiles and runs all scripts, one after the other.
+//! The instance of Lua that compiles and runs all scripts, one after the other. The interpreter's main loop gives
+//! it each job that the node sends, and replaces it when it holds too much memory.
+//!
+//! The *prelude* (`prelude.lua`) is loaded first. It builds what scripts see of Lua, and returns the two functions
+//! through which they are compiled and run.
 
 use std::rc::Rc;
 
@@ -26,28 +30,29 @@ pub(super) enum Outcome {
 }
 
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(super) struct Instance {
     lua: Lua,
-    /// The function of `prelude.lua` that compiles a script.
+    /// The function of `prelude.lua` that compiles a script. It returns a function, or nil and an error.
     compile: Function,
-    /// The function of `prelude.lua` that runs a compiled script.
-    start: Function,
+    /// The function of `prelude.lua` that runs a compiled script. Like `xpcall`, it returns whether the script
+    /// has succeeded, and a value.
+    run_compiled: Function,
     /// The scripts that were compiled, by their digests.
     compiled: Table,
     state: Rc<State>,
 }
 
-impl Machine {
-    pub(super) fn new(state: &Rc<State>) -> Result<Machine> {
+impl Instance {
+    pub(super) fn new(state: &Rc<State>) -> Result<Instance> {
         let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         let native = library::native(&lua, state)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name(format!("={PRELUDE}"));
-        let (compile, start) = prelude.call(native)?;
+        let (compile, run_compiled) = prelude.call(native)?;
         let compiled = lua.create_table()?;
         limit_memory(&lua)?;
         state.install_time_check(&lua)?;
-        Ok(Machine { lua, compile, start, compiled, state: Rc::clone(state) })
+        Ok(Instance { lua, compile, run_compiled, compiled, state: Rc::clone(state) })
     }
 
     /// Whether this instance should be replaced, so that the next script has enough memory.
@@ -58,12 +63,12 @@ impl Machine {
     pub(super) fn run(&mut self, job: &Job<'_>) -> Outcome {
         let ran = self.state.begin(&self.lua, job).and_then(|()| self.try_run(job));
         self.state.pause();
+        // A recorded limit comes first: whatever the script has returned or raised since is only its consequence.
         if let Some(limit) = self.state.aborted_by.get() {
             return Outcome::Aborted(limit.into());
         }
         match ran {
-            Ok(Some(reply)) => Outcome::Finished(reply),
-            Ok(None) => Outcome::NeedsText,
+            Ok(outcome) => outcome,
             Err(error) => match limit_of_error(&self.lua, &error) {
                 Some(limit) => Outcome::Aborted(limit.into()),
                 None => Outcome::Aborted(Reply::error(reason(&error))),
@@ -71,8 +76,8 @@ impl Machine {
         }
     }
 
-    /// Compiles the job's text, if it has one, and runs the script. Returns `None` if the digest is unknown.
-    fn try_run(&mut self, job: &Job<'_>) -> Result<Option<Reply>> {
+    /// Compiles the job's text, if it has one, and runs the script.
+    fn try_run(&mut self, job: &Job<'_>) -> Result<Outcome> {
         let digest = without_limit_if_safe(&self.lua, job.digest.len(), || {
             self.lua.create_string(job.digest)
         })?;
@@ -83,24 +88,28 @@ impl Machine {
                 self.compile.call((self.lua.create_string(text)?, SCRIPT))?;
             let Some(function) = function else {
                 let text = format!("{COMPILE_ERROR} (new function): {}", problem.to_string()?);
-                return Ok(Some(Reply::error(text)));
+                return Ok(Outcome::Finished(Reply::error(text)));
             };
             self.compiled.raw_set(&digest, function)?;
         }
         match self.compiled.raw_get(digest)? {
-            None => Ok(None),
+            None => Ok(Outcome::NeedsText),
+            // Compiling, or the earlier scripts of the transaction, may have used up the time.
             Some(_) if self.state.is_out_of_time() => Err(self.state.time_limit().into()),
-            Some(_) if job.only_compiles => Ok(Some(Reply::Null)),
-            Some(function) => self.call(function, job).map(Some),
+            Some(_) if job.only_compiles => Ok(Outcome::Finished(Reply::Null)),
+            Some(function) => self.run_script(function, job).map(Outcome::Finished),
         }
     }
 
-    fn call(&self, function: Function, job: &Job<'_>) -> Result<Reply> {
+    /// Runs a compiled script. Its own error is a reply; `Err` is for limits and failures of Lua.
+    fn run_script(&self, function: Function, job: &Job<'_>) -> Result<Reply> {
         self.state.seed(job.seed);
+        // The previous script may have left this marker.
         self.lua.remove_app_data::<UsesCoroutines>();
         let keys = self.strings(job.keys)?;
         let arguments = self.strings(job.arguments)?;
-        let (has_succeeded, value): (bool, Value) = self.start.call((function, keys, arguments))?;
+        let (has_succeeded, value): (bool, Value) =
+            self.run_compiled.call((function, keys, arguments))?;
         if has_succeeded {
             // The reply is made in Rust, and takes no memory of Lua.
             return without_limit_if_safe(&self.lua, 0, || {
