@@ -2,8 +2,6 @@
 
 use std::collections::HashSet;
 
-use prost::encoding::{WireType, decode_key, decode_varint};
-
 use super::key_set::KeySet;
 use super::messages::{PutRequest, RequestOp, TxnRequest};
 use super::problem::{
@@ -86,13 +84,16 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// Refuses operations that put a key twice, or put and delete it.
+/// Refuses operations that put a key twice, or put and delete it. Returns what they may change, for the check of
+/// an enclosing transaction.
 fn check_changes(operations: &[RequestOp]) -> Result<Changes<'_>, Problem> {
     let mut changes = Changes::default();
-    for delete in operations.iter().filter_map(|step| step.request_delete_range.as_ref()) {
+    // Only a put is checked against what was collected before it. So the deletions come first, and the puts last.
+    let deletes = operations.iter().filter_map(|operation| operation.request_delete_range.as_ref());
+    for delete in deletes {
         changes.deletes.add(&range_of(&delete.key, &delete.range_end));
     }
-    for txn in operations.iter().filter_map(|step| step.request_txn.as_ref()) {
+    for txn in operations.iter().filter_map(|operation| operation.request_txn.as_ref()) {
         let success = check_changes(&txn.success)?;
         let failure = check_changes(&txn.failure)?;
         // Only one of the two lists is carried out, so both may put the same key.
@@ -102,24 +103,8 @@ fn check_changes(operations: &[RequestOp]) -> Result<Changes<'_>, Problem> {
         changes.deletes.add_all(success.deletes);
         changes.deletes.add_all(failure.deletes);
     }
-    for put in operations.iter().filter_map(|step| step.request_put.as_ref()) {
+    for put in operations.iter().filter_map(|operation| operation.request_put.as_ref()) {
         changes.put(&put.key)?;
     }
     Ok(changes)
-}
-
-/// Splits an encoded protobuf message into its fields, without decoding them. Yields the number and the bytes of
-/// each field; the bytes of a varint are skipped. Stops at the first malformed field.
-pub(super) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
-    std::iter::from_fn(move || {
-        let (tag, kind) = decode_key(&mut message).ok()?;
-        let length = match kind {
-            WireType::LengthDelimited => usize::try_from(decode_varint(&mut message).ok()?).ok()?,
-            WireType::Varint => decode_varint(&mut message).map(|_| 0).ok()?,
-            WireType::SixtyFourBit => 8,
-            WireType::ThirtyTwoBit => 4,
-            WireType::StartGroup | WireType::EndGroup => 0,
-        };
-        Some((tag, message.split_off(..length)?))
-    })
 }

@@ -1,4 +1,11 @@
-//! Runs a request: on the state of the next entry, or as a read.
+//! The entry points by which a node runs a gate's etcd request.
+//!
+//! - [`execute`] is for a request that may write. The leader runs it on the executor thread, on a clone of its
+//!   state. The request's *effects*, its elementary writes, become the next entry of the log.
+//! - [`read`] is for a request that changes nothing. It runs on the event loop with a small budget of work. If
+//!   that isn't enough, it runs again on the executor thread with the whole budget.
+//!
+//! Both return an encoded [`Answer`]. A request that fails has changed nothing, and its answer has the problem.
 
 use prost::Message;
 
@@ -13,8 +20,8 @@ use crate::kv::{Execution, KeyRange, SessionPart, State, UserCommand};
 use crate::machine::state::Common;
 use crate::model::{LogId, LogTime};
 
-/// Once a request has logged this many bytes of effects, the job ends, to let other writes in. Even a short request
-/// can log that much, such as the deletion of a range.
+/// After a request with more bytes of effects than this, the executor thread ends its job, to let other writes in.
+/// Even a short request can have that many, such as the deletion of a range.
 const ENOUGH_BYTES: usize = 1 << 20;
 
 /// The most expired keys that are checked against the ranges of a read. If more have expired, the read is assumed
@@ -29,12 +36,14 @@ type Outcome = (Result<Answer, Problem>, Budget);
 pub struct Environment {
     /// The longest value of a put.
     pub max_value_bytes: u64,
-    /// How large the store may become, without and with the reserve for locks.
+    /// How large the store may become.
     pub max_bytes: u64,
+    /// The same for a put that may belong to a lock: `max_bytes` plus a reserve.
     pub max_bytes_for_locks: u64,
 }
 
-/// Executes a request as the entry `at`. `state` becomes what every node has after that entry.
+/// Executes a request as the entry `at`. `state` becomes what every node has after that entry. `sender` has the
+/// request's session, if any, and its user, if permissions are on.
 pub fn execute(
     state: &mut State,
     at: (LogId, LogTime),
@@ -42,9 +51,9 @@ pub fn execute(
     request: &Request,
     environment: &Environment,
 ) -> Execution {
-    state.execute(at, sender, |store, context, log, _| {
+    state.execute(at, sender, |store, context, log, _session_room| {
         // If an operation fails, the earlier ones are rolled back by restoring a clone of the store. While the
-        // clone exists, each change must copy what it touches, so a lone operation runs without one.
+        // clone exists, each change must copy what it touches, so a single operation runs without one.
         let mut transactions = request.txn.iter().flat_map(TxnRequest::with_nested);
         let has_several = |txn: &TxnRequest| txn.success.len().max(txn.failure.len()) > 1;
         let may_need_rollback = transactions.any(has_several);
@@ -55,6 +64,7 @@ pub fn execute(
             *store = before;
             *log = EffectLog::default();
         }
+        // After so much work, the job ends.
         let is_enough = budget.has_spent_more_than_quick() || log.len() > ENOUGH_BYTES;
         (encode(answer, context.common), is_enough)
     })
@@ -105,9 +115,10 @@ pub(super) fn read_with(
     Some(encode(answer, state))
 }
 
+/// Runs a request within a budget.
 fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -> Outcome {
     let is_lone = request.is_lone;
-    let mut run = Run { target, common, budget, is_lone, is_partial: false, deleted: 0 };
+    let mut run = Run { target, common, budget, is_lone, is_partial: false, deleted_keys: 0 };
     let answer = answer(&mut run, request);
     (answer, run.budget)
 }

@@ -1,4 +1,4 @@
-//! The union of ranges of keys.
+//! The union of ranges of keys. The check of a transaction uses it to find a put of a key that is also deleted.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};

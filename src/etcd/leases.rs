@@ -11,6 +11,7 @@ use crate::kv::{KeyEnd, LEASE_PREFIX, State};
 use crate::model::LogTime;
 
 crate::messages! {
+    /// A question about one lease.
     LeaseQuery {
         1 id: i64 [int64],
         /// Whether the answer has the lease's keys.
@@ -23,7 +24,9 @@ crate::messages! {
         1 log_time: u64 [uint64],
         /// The opening time of its session, if there is such a lease.
         2 opened_at: Option<u64> [uint64, optional],
+        /// The time to live that each renewal grants.
         3 timeout_nanos: u64 [uint64],
+        /// The time until it expires, counted from `log_time`.
         4 left_nanos: u64 [uint64],
         5 keys: Vec<Bytes> [bytes = "bytes", repeated],
         /// The longest lease that the cluster grants at its feature level.
@@ -40,7 +43,7 @@ impl Request {
 }
 
 /// Answers a query for one lease, or for the ids of all. With an `owner`, the list has only that user's leases.
-/// Returns `None` in the same case as [`read`](super::read).
+/// Returns `None` if it is too much work for the event loop, like [`read`](super::read).
 #[must_use]
 pub fn read_leases(
     (state, now): (&State, LogTime),
@@ -92,7 +95,7 @@ fn ids(state: &State, owner: Option<&str>, budget: &mut Budget) -> Result<Vec<i6
     let mut ids = Vec::new();
     let sessions = state.sessions.states_after(LEASE_PREFIX);
     for (name, session) in sessions.take_while(|(name, _)| name.starts_with(LEASE_PREFIX)) {
-        budget.spend(1, 0)?;
+        budget.spend_steps(1)?;
         let id = lease_of(KeyEnd::WithSession(name));
         let is_shown = owner.is_none() || owner == state.session_owner(name);
         // Another client may have opened a session with this prefix whose name is no lease id.

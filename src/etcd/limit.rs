@@ -1,6 +1,7 @@
-//! How many operations a transaction may have.
+//! How many operations a transaction may have. A gate sends its `MaxTxnOps` with each transaction, and the
+//! node keeps that within fixed bounds.
 
-use super::check::fields;
+use super::encoded::fields;
 
 /// The limit of a transaction's comparisons, and of the operations in each of its branches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +23,7 @@ impl TxnLimit {
     /// The highest limit, whatever a gate asks for. It bounds the memory of a decoded request.
     pub const HIGHEST: TxnLimit = TxnLimit(16_384);
 
-    /// The nearest limit that nodes grant.
+    /// This limit, or the nearest one that nodes grant.
     #[must_use]
     pub fn new(operations: u64) -> TxnLimit {
         let operations = u32::try_from(operations).unwrap_or(u32::MAX);

@@ -108,7 +108,7 @@ macro_rules! kv_messages {
                 64 range_end: Bytes [bytes = "bytes"],
             }
 
-            /// One of its fields is there.
+            /// A `oneof`: a valid message has exactly one of these fields.
             RequestOp {
                 1 request_range: Option<RangeRequest> [message, optional],
                 2 request_put: Option<PutRequest> [message, optional],
@@ -116,7 +116,7 @@ macro_rules! kv_messages {
                 4 request_txn: Option<TxnRequest> [message, optional],
             }
 
-            /// One of its fields is there.
+            /// A `oneof`: a valid message has exactly one of these fields.
             ResponseOp {
                 1 response_range: Option<RangeResponse> [message, optional],
                 2 response_put: Option<PutResponse> [message, optional],

@@ -2,6 +2,7 @@
 //! executes them: writes at the leader, into [effects](crate::kv::Effect), and reads at any node.
 
 mod check;
+mod encoded;
 mod executor;
 mod key_set;
 mod leases;

@@ -1,4 +1,9 @@
-//! Reads of ranges, at the present revision or an earlier one.
+//! Answers etcd's `Range`, at the present revision or an earlier one, and has the [`Budget`] that limits the work of
+//! every request.
+//!
+//! A key is *hidden* if it has expired but is still stored, because too many keys have expired at once. [`Living`]
+//! is the view of the store without such keys. An earlier revision is read by undoing the store's *journal* of old
+//! values.
 
 use bytes::Bytes;
 
@@ -10,10 +15,10 @@ use crate::kv::{KeyRange, KeyVersion};
 use crate::model::Index;
 
 /// What a key takes in an answer, and in memory before that, beside its own bytes and its value.
-const KEY_BYTES: usize = 160;
+const OVERHEAD_BYTES_PER_KEY: usize = 160;
 
 /// Comparing so many bytes takes as long as looking at a key.
-pub(super) const STEP_BYTES: usize = 4096;
+pub(super) const BYTES_PER_STEP: usize = 4096;
 
 /// Passing so many hidden keys takes as long as looking at a key.
 const HIDDEN_KEYS_PER_STEP: usize = 16;
@@ -33,7 +38,7 @@ pub(super) struct Budget {
     /// One step is the work of looking at one key.
     steps: usize,
     answer_bytes: usize,
-    /// Whether the request has asked for more than was left.
+    /// Set for good once the request has asked for more than was left.
     pub(super) is_exhausted: bool,
 }
 
@@ -64,6 +69,15 @@ impl Budget {
         Ok(())
     }
 
+    /// Deducts work that adds nothing to the answer.
+    pub(super) fn spend_steps(&mut self, steps: usize) -> Result<(), Problem> {
+        self.spend(steps, 0)
+    }
+
+    fn spend_answer_bytes(&mut self, answer_bytes: usize) -> Result<(), Problem> {
+        self.spend(0, answer_bytes)
+    }
+
     /// Whether a budget that began as [`Budget::WHOLE`] has spent more than [`Budget::QUICK`] allows.
     pub(super) const fn has_spent_more_than_quick(&self) -> bool {
         Budget::WHOLE.steps - self.steps > Budget::QUICK.steps
@@ -72,11 +86,11 @@ impl Budget {
 
     /// Converts a key for the answer, and deducts its bytes.
     pub(super) fn show(&mut self, key: KeyVersion<'_>, shown: Shown) -> Result<KeyValue, Problem> {
-        self.spend(0, KEY_BYTES + key.key.len())?;
+        self.spend_answer_bytes(OVERHEAD_BYTES_PER_KEY + key.key.len())?;
         match shown {
             Shown::KeyOnly => Ok(key_only(key)),
             Shown::WithValue => {
-                self.spend(0, key.value.bytes().len())?;
+                self.spend_answer_bytes(key.value.bytes().len())?;
                 Ok(key_value(key))
             }
         }
@@ -119,8 +133,9 @@ pub(super) fn present<'a>(
     }
     if count > 0 {
         // The iterator must step over the hidden keys to find the visible ones.
-        budget.spend(hidden / HIDDEN_KEYS_PER_STEP, 0)?;
+        budget.spend_steps(hidden / HIDDEN_KEYS_PER_STEP)?;
     }
+    // This iterator yields a hidden key without an item, and runs past the end of the range; `take` ends it there.
     let keys = living.from(range.from());
     let keys = keys.filter_map(move |(key, item)| item.and_then(|_| living.store.version_of(key)));
     Ok((count, Box::new(keys.take(count))))
@@ -137,7 +152,7 @@ fn past<'a>(
     if count_hidden(living, range, budget)? > 0 {
         return Err(COMPACTED);
     }
-    budget.spend(living.store.changes_to_undo(range, index) / CHANGES_PER_STEP, 0)?;
+    budget.spend_steps(living.store.changes_to_undo(range, index) / CHANGES_PER_STEP)?;
     let revision = living.store.past(range, index).ok_or(COMPACTED)?;
     Ok((revision.count, Box::new(revision.keys())))
 }
@@ -147,7 +162,7 @@ fn count_hidden(
     range: &KeyRange,
     budget: &mut Budget,
 ) -> Result<usize, Problem> {
-    living.count_hidden(range, |keys| budget.spend(keys / HIDDEN_KEYS_PER_STEP, 0))
+    living.count_hidden(range, |keys| budget.spend_steps(keys / HIDDEN_KEYS_PER_STEP))
 }
 
 /// Answers a range request, without a header. The caller has checked that its revision isn't in the future.
@@ -173,12 +188,12 @@ pub(super) fn range(
     };
     // One key beyond the limit tells whether there are more.
     let needed = if needs_only_first(request) { limit.saturating_add(1) } else { usize::MAX };
-    budget.spend(needed.min(count), 0)?;
+    budget.spend_steps(needed.min(count))?;
     let mut found: Vec<_> =
         keys.take(needed).filter(|key| is_within_revision_bounds(request, key)).collect();
     if request.sort_target() == SortTarget::Value {
         let bytes: usize = found.iter().map(|key| key.value.bytes().len()).sum();
-        budget.spend(COMPARISONS_IN_SORT * bytes / STEP_BYTES, 0)?;
+        budget.spend_steps(COMPARISONS_IN_SORT * bytes / BYTES_PER_STEP)?;
     }
     sort(request, &mut found);
     response.more = found.len() > limit;

@@ -1,10 +1,16 @@
-//! What the gate asks of a node, and the answers.
+//! The protobuf messages between a gate and a node, for etcd's API.
+//!
+//! - A [`Request`] has a client's transaction, compaction or query about leases, and gets an [`Answer`]. The gate
+//!   wraps a plain `Range`, `Put` or `DeleteRange` in a transaction; such an operation is called *lone*.
+//! - A [`Poll`] asks for the events that the gate's watches need, and gets [`Changes`].
+//!
+//! A revision is the index of a log entry. A lease is a session, whose name has the lease's id.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::TxnLimit;
-use super::check::fields;
+use super::encoded::{field, fields};
 use super::leases::{Lease, LeaseQuery};
 use super::messages::{
     CompactionRequest, Event, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
@@ -16,7 +22,8 @@ use crate::kv::{KeyEnd, KeyRange, LEASE_PREFIX, MAX_KEY_BYTES};
 /// The longest request of a client, as in etcd.
 pub const MAX_REQUEST_BYTES: usize = 1536 << 10;
 
-/// A longer request isn't decoded on the event loop, since it may have tens of thousands of operations.
+/// A request that is longer than this isn't decoded on the event loop, since it may have tens of thousands of
+/// operations.
 pub const QUICK_REQUEST_BYTES: usize = 32 << 10;
 
 /// The field number of `txn` in a [`Request`].
@@ -49,7 +56,8 @@ crate::messages! {
     Request {
         1 txn: Option<TxnRequest> [message, optional],
         2 compaction: Option<CompactionRequest> [message, optional],
-        /// Whether it is a lone operation. Such a deletion, if too large for one entry, deletes only its first keys.
+        /// Whether the client has sent a lone operation, and no transaction. A lone deletion that is too large for
+        /// one entry deletes only its first keys.
         3 is_lone: bool [bool],
         /// A query about one lease, in place of a transaction or a compaction.
         10 lease: Option<LeaseQuery> [message, optional],
@@ -59,17 +67,21 @@ crate::messages! {
         12 max_txn_ops: u32 [uint32],
     }
 
+    /// The answer to a [`Request`].
     Answer {
         /// The revision and the term of the entry, or of the state that was read.
         1 header: Option<ResponseHeader> [message, optional],
         /// The code of a [`Problem`], or 0. After a problem nothing has changed.
         2 code: u32 [uint32],
+        /// The text of that problem.
         3 text: String [string],
-        /// It has no header of its own. Those of its operations have only a revision, as in etcd.
+        /// The response to a transaction. It has no header of its own. The headers of its operations have only a
+        /// revision, as in etcd.
         4 txn: Option<TxnResponse> [message, optional],
-        /// Whether a deletion was split, and has left keys.
+        /// Whether a lone deletion has left keys. Then the gate sends it again.
         5 is_partial: bool [bool],
         10 lease: Option<Lease> [message, optional],
+        /// The ids of the leases, for `lists_leases`.
         11 leases: Vec<i64> [int64, repeated],
     }
 
@@ -80,6 +92,7 @@ crate::messages! {
         1 from: u64 [uint64],
         /// The keys, of which the node leaves out those that the user may not read.
         2 spans: Vec<Span> [message, repeated],
+        /// Whether each event is to have the previous value of its key.
         3 prev_kv: bool [bool],
         /// Whether the watches that the poll serves are up to date. Then the node ignores compactions, since
         /// one may have happened between two polls, and must not cancel such watches.
@@ -99,7 +112,8 @@ crate::messages! {
         /// All changes from `from` through `through`, in order.
         2 events: Vec<Event> [message, repeated],
         3 from: u64 [uint64],
-        /// The next poll begins after it. It is `from - 1` if there is no new entry.
+        /// The last entry that the events cover; the next poll begins after it. It is `from - 1` if there is no
+        /// new entry.
         4 through: u64 [uint64],
         /// If it isn't 0, the node doesn't know the changes that were asked for, only those from this entry on.
         5 compact_revision: u64 [uint64],
@@ -206,11 +220,6 @@ impl Answer {
     pub fn checked(self) -> Result<Answer, Problem> {
         if self.code == 0 { Ok(self) } else { Err(Problem::numbered(self.code, self.text)) }
     }
-}
-
-/// The content of the first field with this number in an encoded message.
-fn field(message: &[u8], wanted: u32) -> Option<&[u8]> {
-    fields(message).find_map(|(tag, content)| (tag == wanted).then_some(content))
 }
 
 impl From<Problem> for Answer {

@@ -1,4 +1,14 @@
-//! Transactions: which operations they carry out, and the effects of those.
+//! Runs etcd's transactions and compactions on the store. A client's plain `Range`, `Put` or `DeleteRange` arrives
+//! as a transaction, too, and is called *lone*.
+//!
+//! A transaction has three phases:
+//!
+//! 1. *Plan*: evaluate all comparisons, also the nested ones, and so choose the operations.
+//! 2. *Check* the keys and leases that the chosen puts need, and the revisions that the ranges ask for.
+//! 3. *Carry out* the operations in order. Each change is an [`Effect`]. It is applied to the store at once, and
+//!    added to the [`EffectLog`], which becomes the entry. That entry's index is the new revision.
+//!
+//! A key is *hidden* if it has expired but is still stored. It counts as absent.
 
 use super::executor::Environment;
 use super::messages::{
@@ -9,7 +19,7 @@ use super::messages::{
 use super::problem::{
     COMPACTED, Code, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
 };
-use super::range::{Budget, STEP_BYTES, Shown, present, range};
+use super::range::{BYTES_PER_STEP, Budget, Shown, present, range};
 use super::{lease_of, range_of, session_name};
 use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
 use crate::kv::{Effect, Expiration, KEY_BYTES, KeyEnd, KeyVersion, Store};
@@ -17,10 +27,10 @@ use crate::machine::state::Common;
 use crate::model::Index;
 
 /// The most keys that one entry deletes. Applying it takes each node a few microseconds for each.
-const MAX_DELETED: usize = 100_000;
+const MAX_DELETED_KEYS: usize = 100_000;
 
-/// What an effect takes in an entry beside its key and value.
-const EFFECT_BYTES: usize = 64;
+/// What the effect of a put takes in an entry beside its key and value.
+const PUT_EFFECT_BYTES: usize = 64;
 
 /// What the effect of a deletion takes in an entry beside its key.
 const DELETE_EFFECT_BYTES: usize = 8;
@@ -31,21 +41,22 @@ const LOCK_BYTES: u64 = 4 << 10;
 /// The store that a transaction sees.
 pub(super) enum Target<'a> {
     Read(&'a Store),
+    /// The store that the transaction changes, its effects so far, and the limits on what it may add.
     Write(&'a mut Store, &'a mut EffectLog, &'a Environment),
 }
 
-/// A transaction under way. An operation that fails has changed nothing; those before it may have.
+/// A request under way. An operation that fails has changed nothing; the caller rolls back those before it.
 pub(super) struct Run<'a> {
     pub(super) target: Target<'a>,
     /// The sessions and settings. For a write, `common.applied()` is already the entry that is being made.
     pub(super) common: &'a Common,
     pub(super) budget: Budget,
-    /// See [`Request::is_lone`](super::Request::is_lone).
+    /// Whether the client has sent a lone operation, and no transaction.
     pub(super) is_lone: bool,
-    /// Whether a deletion has stopped at the limit of an entry.
+    /// Set if a lone deletion has stopped at the limit of an entry, and has left keys for the next request.
     pub(super) is_partial: bool,
-    /// How many keys its deletions have found so far.
-    pub(super) deleted: usize,
+    /// How many keys all deletions of the request have found so far; see [`MAX_DELETED_KEYS`].
+    pub(super) deleted_keys: usize,
 }
 
 /// The branch that a transaction's comparisons have chosen. As in etcd, all branches, also those of nested
@@ -91,7 +102,7 @@ impl Run<'_> {
             Some(put) => self.check_put(put),
             None => Ok(()),
         })?;
-        // A revision of 0 or less means the present one.
+        // The revision of the last compaction is still readable. One of 0 or less means the present one.
         let compacted = 1..self.target.store().journal.compacted.0.cast_signed();
         plan.check(&|operation| match &operation.request_range {
             Some(range) if range.revision > self.revision() => Err(FUTURE_REVISION),
@@ -123,8 +134,8 @@ impl Run<'_> {
             succeeded = succeeded && self.holds(compare)?;
         }
         let operations = if succeeded { &txn.success } else { &txn.failure };
-        // Each takes a look-up, even if it finds no key.
-        self.budget.spend(txn.compare.len() + operations.len(), 0)?;
+        // Each comparison and operation takes a look-up, even if it finds no key.
+        self.budget.spend_steps(txn.compare.len() + operations.len())?;
         let nested = operations.iter().filter_map(|operation| operation.request_txn.as_ref());
         let nested = nested.map(|txn| self.plan(txn)).collect::<Result<_, _>>()?;
         Ok(Plan { succeeded, operations, nested })
@@ -135,8 +146,8 @@ impl Run<'_> {
         let range = range_of(&compare.key, &compare.range_end);
         let living = self.target.store().living(self.common);
         let (count, mut keys) = present(living, &range, &mut self.budget)?;
-        let steps_per_key = 1 + compare.value.len() / STEP_BYTES;
-        self.budget.spend(count * steps_per_key, 0)?;
+        let steps_per_key = 1 + compare.value.len() / BYTES_PER_STEP;
+        self.budget.spend_steps(count * steps_per_key)?;
         Ok(match count {
             0 => holds_for_key(compare, None),
             _ => keys.all(|key| holds_for_key(compare, Some(key))),
@@ -177,6 +188,7 @@ impl Run<'_> {
             } else {
                 let nested_plan = nested.next().expect("every other one is a transaction");
                 let done = self.carry_out(nested_plan)?;
+                // As in etcd, a nested transaction has an empty header.
                 let header = Some(ResponseHeader::default());
                 response.response_txn = Some(TxnResponse { header, ..done });
             }
@@ -185,6 +197,7 @@ impl Run<'_> {
         Ok(TxnResponse { header: None, succeeded: plan.succeeded, responses })
     }
 
+    /// Writes a key. All checks come before the first effect, so a put that fails has changed nothing.
     fn put(&mut self, put: &PutRequest) -> Result<PutResponse, Problem> {
         let Target::Write(store, _, environment) = &self.target else {
             unreachable!("a read has no put");
@@ -195,10 +208,12 @@ impl Run<'_> {
             Some(previous) if put.ignore_value => previous.value.shared(),
             _ => put.value.clone(),
         };
-        let logged_bytes = self.target.logged_bytes() + put.key.len() + value.len() + EFFECT_BYTES;
+        let logged_bytes =
+            self.target.logged_bytes() + put.key.len() + value.len() + PUT_EFFECT_BYTES;
         if put.value.len() as u64 > environment.max_value_bytes || logged_bytes > MAX_EFFECT_BYTES {
             return Err(TOO_LARGE);
         }
+        // In the store, a lease is a session, and a key with a lease ends with that session.
         let expiration = match previous {
             Some(previous) if put.ignore_lease => Expiration::of(previous.end),
             _ if put.lease != 0 => Expiration::of(KeyEnd::WithSession(&session_name(put.lease))),
@@ -246,9 +261,11 @@ impl Run<'_> {
         let mut found = Vec::new();
         let mut logged_bytes = self.target.logged_bytes();
         for key in keys {
-            self.deleted += 1;
+            self.deleted_keys += 1;
             logged_bytes += key.key.len() + DELETE_EFFECT_BYTES;
-            if self.deleted > MAX_DELETED || logged_bytes > MAX_EFFECT_BYTES {
+            let is_entry_full =
+                self.deleted_keys > MAX_DELETED_KEYS || logged_bytes > MAX_EFFECT_BYTES;
+            if is_entry_full {
                 // The gate repeats a lone deletion until all keys are gone. That won't do for a transaction,
                 // which must be atomic, or with `prev_kv`, whose answer must have all keys.
                 self.is_partial = self.is_lone && !request.prev_kv;
@@ -256,19 +273,21 @@ impl Run<'_> {
                     break;
                 }
                 let text = format!(
-                    "a transaction, or a deletion with prev_kv, deletes at most {MAX_DELETED} keys \
+                    "a transaction, or a deletion with prev_kv, deletes at most {MAX_DELETED_KEYS} keys \
                      of 8 MB in all; nothing was deleted"
                 );
                 return Err(Problem::new(Code::ResourceExhausted, text));
             }
-            self.budget.spend(1, 0)?;
+            self.budget.spend_steps(1)?;
             found.push(self.budget.show(key, shown)?);
         }
         Ok(found)
     }
 
+    /// Makes the revisions before this one unreadable.
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), Problem> {
         let compacted = self.target.store().journal.compacted.0.cast_signed();
+        // `compacted` is 0 before the first compaction, so a request for 0 repeats none.
         let is_repeated = revision == compacted && revision != 0;
         if revision < compacted || is_repeated {
             return Err(COMPACTED);
@@ -276,6 +295,7 @@ impl Run<'_> {
         if revision > self.revision() {
             return Err(FUTURE_REVISION);
         }
+        // This effect has no key.
         self.apply(b"", Effect::Compact(Index(revision.cast_unsigned())));
         Ok(())
     }
