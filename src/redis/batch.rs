@@ -1,4 +1,10 @@
 //! What a gate sends to the nodes, and what they answer. docs/state-machine.md has the encodings.
+//!
+//! The gate gathers the *calls* of many clients, each a command or a transaction, into a [`Batch`]. The node's
+//! *answer* has an [`Outcome`] for each call that it has run, and then the lines of `redis.log`, if the gate wants
+//! them. A "key in the cluster" is a key with the prefix of its database.
+//!
+//! Decoders take the whole message as `source`, so that what they return can share its memory.
 
 use std::time::Duration;
 
@@ -21,6 +27,13 @@ const COUNT_BYTES: usize = size_of::<u32>();
 const COMMAND: u8 = 0;
 const TRANSACTION: u8 = 1;
 const NEWCOMER: u8 = 2;
+
+/// The first byte of a [`Wait`]. No reply begins with it.
+const WAIT: u8 = b'W';
+
+/// In an answer, the first byte of a line of `redis.log`; no reply begins with it either. As the optional last
+/// byte of a batch, it encodes [`Batch::wants_log`].
+const LOG_LINE: u8 = b'L';
 
 /// Calls of any number of clients, which are executed in order. The node may stop after any of them, but
 /// executes at least one. Then it answers fewer outcomes, and the gate sends the rest again.
@@ -48,6 +61,7 @@ pub struct Script {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Call {
     pub database: Database,
+    /// If it is false, the call has exactly one command.
     pub is_transaction: bool,
     /// Whether this is the first attempt of a blocking command, such as `BLPOP`. It must leave one element
     /// for each client that is already waiting, so that clients are served in order of arrival.
@@ -84,7 +98,7 @@ pub struct Wait {
     pub kind: MapKind,
     /// The keys in the cluster.
     pub keys: Vec<Bytes>,
-    /// `None` is for ever.
+    /// How long the client waits; `None` means without a limit.
     pub timeout: Option<Duration>,
     /// The command for the next attempt; empty if it is the same again. `XREAD` needs this to replace `$`
     /// with the id that was the last one at its first attempt.
@@ -236,13 +250,7 @@ impl Outcome {
     }
 }
 
-/// The first byte of a [`Wait`]. No reply begins with it.
-const WAIT: u8 = b'W';
-
-/// In an answer, the first byte of a line of `redis.log`; no reply begins with it either. As the optional last
-/// byte of a batch, it encodes [`Batch::wants_log`].
-const LOG_LINE: u8 = b'L';
-
+/// Appends a line of `redis.log` to an answer.
 pub(super) fn put_line(line: &[u8], answer: &mut Vec<u8>) {
     answer.put_u8(LOG_LINE);
     answer.put_long_bytes(line);

@@ -1,4 +1,5 @@
-//! Exports a collection as a list of elements, and restores it from them.
+//! Exports a collection as a list of elements, and restores it from them. A typed scan reads
+//! elements, and `raft-ctl import` writes them.
 //!
 //! An element is a few words (byte strings), and doesn't depend on how its type is stored. A collection is
 //! restored by ordinary Redis commands, so no input can produce an invalid map.
@@ -23,8 +24,12 @@ pub type Element = Vec<Bytes>;
 
 /// The id of a temporary stream entry. Claiming an entry is the only way to set a consumer's "time active".
 /// The id has the highest possible time and an arbitrary sequence, so no real pending entry has it.
-const SPARE_ID: &[u8] = b"18446744073709551615-7046029254386353131";
+const TEMPORARY_ID: &[u8] = b"18446744073709551615-7046029254386353131";
 
+/// The `min-idle-time` with which `XCLAIM` takes any entry.
+const NO_MIN_IDLE: &[u8] = b"0";
+
+/// Whether each element of this kind of collection is one word.
 pub const fn has_single_words(kind: MapKind) -> bool {
     matches!(kind, MapKind::List | MapKind::Set)
 }
@@ -69,22 +74,43 @@ pub(super) fn data<'a>(map: Map<'a>) -> Box<dyn Iterator<Item = Element> + 'a> {
 
 /// Checks the form of an element. The commands check what its words say.
 pub fn check(kind: MapKind, element: &[Bytes]) -> Result<(), &'static str> {
-    let are_times = |words: &[Bytes]| {
-        words.iter().all(|word| integer(word).is_some_and(|time| (-1..=MAX_WALL).contains(&time)))
-    };
-    let (is_valid, problem) = match (kind, element.first().map(|word| &word[..]), element.len()) {
-        (MapKind::List | MapKind::Set, _, words) => (words == 1, "expected one value"),
-        (MapKind::Hash, _, words) => (words == 2, "expected a field and its value"),
-        (MapKind::SortedSet, _, words) => {
-            (words == 2 && double(&element[1]).is_some(), "expected a member and its score")
+    match kind {
+        MapKind::List | MapKind::Set => require(element.len() == 1, "expected one value"),
+        MapKind::Hash => require(element.len() == 2, "expected a field and its value"),
+        MapKind::SortedSet => {
+            let is_valid = matches!(element, [_member, score] if double(score).is_some());
+            require(is_valid, "expected a member and its score")
         }
-        // The rest are elements of streams. The documentation of this module lists their words.
-        (_, Some(b"pending"), 6) => (are_times(&element[4..5]), "the time is invalid"),
-        (_, Some(b"consumer"), 5) => (are_times(&element[3..]), "a time is invalid"),
-        (_, Some(b"group" | b"end"), 4) => (true, ""),
-        (_, Some(b"entry"), words @ 4..) => (words % 2 == 0, "a field has no value"),
-        _ => (false, "expected a group, pending, consumer, entry or end with all its words"),
-    };
+        MapKind::Stream => check_stream_element(element),
+    }
+}
+
+fn check_stream_element(element: &[Bytes]) -> Result<(), &'static str> {
+    const UNKNOWN_FORM: &str =
+        "expected a group, pending, consumer, entry or end with all its words";
+    let Some((label, words)) = element.split_first() else { return Err(UNKNOWN_FORM) };
+    match (&label[..], words) {
+        (b"group", [_name, _last_id, _entries_read]) => Ok(()),
+        (b"pending", [_group, _id, _consumer, delivered_at, _deliveries]) => {
+            require(is_time(delivered_at), "the time is invalid")
+        }
+        (b"consumer", [_group, _name, seen_at, active_at]) => {
+            require(is_time(seen_at) && is_time(active_at), "a time is invalid")
+        }
+        (b"entry", [_id, fields_and_values @ ..]) if fields_and_values.len() >= 2 => {
+            require(fields_and_values.len().is_multiple_of(2), "a field has no value")
+        }
+        (b"end", [_last_id, _entries_added, _max_deleted_id]) => Ok(()),
+        _ => Err(UNKNOWN_FORM),
+    }
+}
+
+/// Whether a word is a time of the wall clock, or -1 for an unknown one.
+fn is_time(word: &[u8]) -> bool {
+    integer(word).is_some_and(|time| (-1..=MAX_WALL).contains(&time))
+}
+
+fn require(is_valid: bool, problem: &'static str) -> Result<(), &'static str> {
     if is_valid { Ok(()) } else { Err(problem) }
 }
 
@@ -98,45 +124,47 @@ pub struct Target {
 }
 
 impl Target {
-    /// The batches that add elements which have passed [`check`]. Each is one transaction. The first
-    /// elements replace whatever the key holds.
+    /// The batches that add elements which have passed [`check`]. Each is one transaction. A large collection
+    /// is restored in parts; `is_first` marks the first part, which replaces whatever the key holds.
     pub fn restore(&self, elements: &[Element], is_first: bool) -> Vec<Batch> {
-        let mut steps = Steps { target: self, batches: Vec::new() };
-        steps.set_clock(0);
+        let mut builder = Builder { target: self, batches: Vec::new() };
+        // This begins the first batch. Only the commands for streams depend on the clock, and they set it again.
+        builder.set_clock(0);
         if is_first {
-            steps.add("DEL", &[]);
+            builder.add("DEL", &[]);
         }
         let words: Vec<&[u8]> = elements.iter().flatten().map(|word| &word[..]).collect();
         match self.kind {
             _ if elements.is_empty() => {}
-            MapKind::Hash => steps.add("HSET", &words),
-            MapKind::List => steps.add("RPUSH", &words),
-            MapKind::Set => steps.add("SADD", &words),
+            MapKind::Hash => builder.add("HSET", &words),
+            MapKind::List => builder.add("RPUSH", &words),
+            MapKind::Set => builder.add("SADD", &words),
             MapKind::SortedSet => {
                 // `ZADD` takes the score before the member.
                 let pairs = words.chunks_exact(2).flat_map(|pair| [pair[1], pair[0]]);
-                steps.add("ZADD", &pairs.collect::<Vec<_>>());
+                builder.add("ZADD", &pairs.collect::<Vec<_>>());
             }
             MapKind::Stream => {
                 if is_first {
                     // This creates the stream without an entry.
-                    steps.add("XGROUP CREATE", &[b"", b"0", b"MKSTREAM"]);
-                    steps.add("XGROUP DESTROY", &[b""]);
+                    builder.add("XGROUP CREATE", &[b"", b"0", b"MKSTREAM"]);
+                    builder.add("XGROUP DESTROY", &[b""]);
                 }
-                elements.iter().for_each(|element| steps.add_to_stream(element));
+                elements.iter().for_each(|element| builder.add_to_stream(element));
             }
         }
-        steps.batches
+        builder.batches
     }
 }
 
 /// The commands that restore a collection, as they are gathered.
-struct Steps<'a> {
+struct Builder<'a> {
     target: &'a Target,
+    /// Each has one transaction. Commands are added to the last one.
     batches: Vec<Batch>,
 }
 
-impl Steps<'_> {
+impl Builder<'_> {
     /// Makes the following commands run at this wall-clock time, in a new batch if necessary. No command
     /// takes a consumer's times as arguments, so they can only be restored through the clock.
     fn set_clock(&mut self, wall: i64) {
@@ -166,6 +194,7 @@ impl Steps<'_> {
         self.add("XSETID", &[b"0-0", b"ENTRIESADDED", b"0"]);
     }
 
+    /// Adds the commands that restore one element of a stream.
     fn add_to_stream(&mut self, element: &Element) {
         let time = |word| integer(word).unwrap_or(0);
         match element.iter().map(|word| &word[..]).collect::<Vec<_>>()[..] {
@@ -178,7 +207,7 @@ impl Steps<'_> {
                 let claim = [
                     group,
                     consumer,
-                    b"0",
+                    NO_MIN_IDLE,
                     id,
                     b"TIME",
                     delivered,
@@ -187,25 +216,27 @@ impl Steps<'_> {
                     b"FORCE",
                     b"JUSTID",
                 ];
-                self.with_temporary_entry(id, |steps| steps.add("XCLAIM", &claim));
+                self.with_temporary_entry(id, |builder| builder.add("XCLAIM", &claim));
             }
             [b"consumer", group, name, seen, active] => {
                 // The time is -1 if the consumer has never got an entry.
                 if time(active) >= 0 {
                     self.set_clock(time(active));
-                    self.with_temporary_entry(SPARE_ID, |steps| {
-                        steps.add("XCLAIM", &[group, name, b"0", SPARE_ID, b"FORCE", b"JUSTID"]);
-                        steps.add("XACK", &[group, SPARE_ID]);
+                    let claim = [group, name, NO_MIN_IDLE, TEMPORARY_ID, b"FORCE", b"JUSTID"];
+                    self.with_temporary_entry(TEMPORARY_ID, |builder| {
+                        builder.add("XCLAIM", &claim);
+                        builder.add("XACK", &[group, TEMPORARY_ID]);
                     });
                 }
                 // A claim that gets nothing creates the consumer, and counts as seen.
                 self.set_clock(time(seen));
-                self.add("XCLAIM", &[group, name, b"0", b"0-0"]);
+                self.add("XCLAIM", &[group, name, NO_MIN_IDLE, b"0-0"]);
             }
             [b"entry", ref words @ ..] => self.add("XADD", words),
             [b"end", last, added, deleted] => {
                 self.add("XSETID", &[last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted]);
             }
+            // `check` admits no other element.
             _ => {}
         }
     }

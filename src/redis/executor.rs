@@ -1,4 +1,16 @@
-//! Runs a batch: on the state of the next entry, or as a read.
+//! Runs a gate's *batch*: a list of *calls*, each of which is one client's command or transaction.
+//!
+//! - [`execute`] is for a batch that may write. The leader runs it on the executor thread, on a clone of its state.
+//!   The batch's *effects*, its elementary writes, become the next entry of the log.
+//! - [`read`] is for a batch that changes nothing. It runs on the event loop with a small budget of work. If that
+//!   isn't enough for its first call, it runs again on the executor thread with the full budget.
+//!
+//! The calls run in order, and each ends in one of three ways:
+//!
+//! 1. It has an outcome: a reply, perhaps an error, or the keys for which its client waits. Its effects are kept.
+//! 2. It is *halted*, for example by a limit. Its effects are rolled back, and its outcome is an error.
+//! 3. It is *deferred*, because the batch has done enough or has no budget left for it. It leaves neither effects nor
+//!    an outcome, nor do the calls after it, and the gate sends them all again. The first call is never deferred.
 
 mod memory;
 
@@ -22,7 +34,7 @@ use crate::kv::execution::can_remember;
 use crate::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
 use crate::model::{Index, LogId, LogTime};
 
-/// What a single call may use. That takes about a second, and no more than 64 MiB for its reply.
+/// What a batch may use on the executor thread, and so the most for one call. It is about a second of work.
 const FULL_BUDGET: Budget =
     Budget { steps: 20_000_000, reply_bytes: 64 << 20, changes: MAX_CHANGES };
 
@@ -38,15 +50,19 @@ const ENOUGH_BYTES: usize = 1 << 20;
 pub struct Environment {
     /// The user's roles; `None` if permissions are off.
     pub roles: Option<Vec<Arc<Role>>>,
+    /// `MaxValueSize`.
     pub max_value_bytes: u64,
     /// How long Lua may compute for the scripts of a call.
     pub max_script_time: Duration,
+    /// How large the store may become.
     pub spare: Spare,
+    /// How many clients of all gates subscribe to each channel and pattern.
     pub subscriptions: Subscriptions,
     /// How many clients wait for an element of each key, or were woken for one.
     pub waiting: Counts,
+    /// The node's cache for the cursors of `SCAN`.
     pub cursors: super::Cursors,
-    /// Set when a call is denied.
+    /// An output: it is set when a call lacks a permission. The caller takes it, to report the denial.
     pub has_denied: Cell<bool>,
 }
 
@@ -68,6 +84,7 @@ impl Default for Environment {
 /// A batch that is to become an entry.
 #[derive(Debug)]
 pub struct Request<'a> {
+    /// The session that remembers the answer, in case the gate repeats the batch.
     pub session: Option<SessionPart<'a>>,
     /// The user who has sent the batch, if permissions are on. Only the user counts, not the command in it.
     pub sent: Option<UserCommand<'a>>,
@@ -85,14 +102,15 @@ pub fn execute(
 ) -> Execution {
     let mut script_log = Vec::new();
     let sender = (request.session, request.sent);
-    let mut done = state.execute((id, time), sender, |store, context, log, room| {
+    let mut done = state.execute((id, time), sender, |store, context, log, session_room| {
         let before = store.clone();
         let target = Target::Write(store, log, id.index);
         let mut keyspace =
             Keyspace::new(target, context.time(), request.batch, environment, scripts, FULL_BUDGET);
         keyspace.supports_patches = context.common.feature_level() >= PATCH_LEVEL;
-        let outcomes =
-            keyspace.run_batch(Some(&before), room).expect("only reads are left unanswered");
+        let mode = Mode::Write { before: &before, session_room };
+        let outcomes = keyspace.run_batch(mode).expect("only reads are left unanswered");
+        // After so much work, the executor thread also ends its job, to let other writes in.
         let is_enough = keyspace.has_done_enough(FULL_BUDGET, outcomes.len());
         keyspace.put_script_log(&mut script_log);
         (outcomes, is_enough)
@@ -122,16 +140,31 @@ pub fn read(
     environment: &Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> std::result::Result<Vec<u8>, Unanswered> {
+    let mode = if scripts.is_some() { Mode::Read } else { Mode::ReadOnEventLoop };
     let budget = if scripts.is_some() { FULL_BUDGET } else { EVENT_LOOP_BUDGET };
     let living = state.living();
     let target = Target::Read(living.store);
     let mut keyspace = Keyspace::new(target, now, batch, environment, scripts, budget);
+    // A read may call a key absent only if it had expired by the last applied entry.
     keyspace.hidden_until = living.time;
-    // No session remembers the answer to a read, so any length fits.
-    let session_room = usize::MAX;
-    let mut answer = keyspace.run_batch(None, session_room)?;
+    let mut answer = keyspace.run_batch(mode)?;
     keyspace.put_script_log(&mut answer);
     Ok(answer)
+}
+
+/// How a batch is run.
+#[derive(Clone, Copy)]
+enum Mode<'a> {
+    Write {
+        /// A clone of the store from before the batch, for rolling back a call.
+        before: &'a Store,
+        /// The longest answer that the batch's session can remember for a retry.
+        session_room: usize,
+    },
+    /// A read on the executor thread, which has the full budget.
+    Read,
+    /// A first attempt at a read, which gives up if its small budget runs out.
+    ReadOnEventLoop,
 }
 
 impl<'a> Keyspace<'a> {
@@ -166,24 +199,18 @@ impl<'a> Keyspace<'a> {
 
     /// Runs calls in order until the batch has done enough work, and returns their encoded outcomes. The
     /// gate sends the other calls again.
-    ///
-    /// `before` is a clone of the store for rolling back a call; `None` for a read. `session_room` is the
-    /// longest answer that the client's session can remember for a retry.
-    fn run_batch(
-        &mut self,
-        before: Option<&Store>,
-        session_room: usize,
-    ) -> std::result::Result<Vec<u8>, Unanswered> {
+    fn run_batch(&mut self, mode: Mode<'_>) -> std::result::Result<Vec<u8>, Unanswered> {
         let mut answer = vec![EXECUTED_ANSWER];
         let initial_budget = self.budget.get();
-        // Only `EVENT_LOOP_BUDGET` allows no changes.
-        let is_on_event_loop = initial_budget.changes == 0;
+        let is_on_event_loop = matches!(mode, Mode::ReadOnEventLoop);
         for (at, call) in self.batch.calls.iter().enumerate() {
             // The first call must get its outcome, or the gate would send the same batch for ever.
             let may_defer = at > 0;
             let mark = self.mark();
             let ran = self.run_within_limits(call, mark);
-            if let (Err(_), Some(before)) = (&ran, before) {
+            if let Mode::Write { before, .. } = mode
+                && ran.is_err()
+            {
                 self.undo(before, mark);
             }
             let outcome = match ran {
@@ -206,7 +233,7 @@ impl<'a> Keyspace<'a> {
             // A session remembers an answer whole or not at all. If this reply makes the answer too long, a
             // retry after a fail-over would lose the replies to the earlier calls, too. So the call is rolled
             // back and left to the next batch.
-            if let Some(before) = before
+            if let Mode::Write { before, session_room } = mode
                 && may_defer
                 && !can_remember(answer.len(), self.effect_bytes(), session_room)
             {
@@ -249,6 +276,7 @@ impl<'a> Keyspace<'a> {
         if let Target::Write(_, log, _) = &self.target { log.len() } else { 0 }
     }
 
+    /// Whether the batch should defer its other calls, so that other clients get their turn.
     fn has_done_enough(&self, initial_budget: Budget, answer_bytes: usize) -> bool {
         initial_budget.steps - self.budget.get().steps > ENOUGH_STEPS
             || answer_bytes + self.effect_bytes() > ENOUGH_BYTES
@@ -273,6 +301,7 @@ impl<'a> Keyspace<'a> {
                 store.apply_effect(key, effect, *index);
                 replayed += 1;
             }
+            // The replay counts as work, but must not fail.
             let budget = self.budget.get();
             let steps = budget.steps.saturating_sub(EFFECT_STEPS * replayed);
             self.budget.set(Budget { steps, ..budget });
@@ -289,6 +318,7 @@ impl<'a> Keyspace<'a> {
         self.allows_oom = false;
         self.removals = Removals::default();
         if self.supports_patches {
+            // A few calls, chosen at random, use no patches; the constant says why.
             let logs_whole_values = self.random_below(CALLS_PER_UNPATCHED_CALL) == 0;
             self.patch_budget = if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES };
         }
@@ -297,6 +327,7 @@ impl<'a> Keyspace<'a> {
         }
     }
 
+    /// Runs a call. After an `Err`, the caller must roll it back.
     fn run_call(&mut self, call: &Call) -> std::result::Result<Outcome, Halt> {
         self.begin_call(call);
         let ran = match call.is_transaction {
@@ -311,9 +342,12 @@ impl<'a> Keyspace<'a> {
         }
     }
 
+    /// `EXEC`: checks the watched keys, and runs the commands. As in Redis, an ordinary error of one command is just
+    /// its reply, and the others still run.
     fn run_transaction(&mut self, call: &Call) -> Result {
         for watched in &call.watched {
-            if self.watch(&watched.key)? != (watched.mod_index, watched.expires_at) {
+            let has_changed = self.watch(&watched.key)? != (watched.mod_index, watched.expires_at);
+            if has_changed {
                 return Ok(Reply::NullArray);
             }
         }
@@ -335,7 +369,7 @@ impl<'a> Keyspace<'a> {
         Ok(Reply::Array(replies))
     }
 
-    /// What `WATCH` compares of a key: the entry that wrote it, and when it expires.
+    /// What `WATCH` compares of a key: the entry that wrote it, and when it expires. Both are 0 for an absent key.
     pub(super) fn watch(&self, key: &[u8]) -> Result<(Index, LogTime)> {
         self.permit(Right::Read, key)?;
         Ok(match self.peek(key)? {
@@ -360,7 +394,8 @@ impl<'a> Keyspace<'a> {
         let effect_bytes_before = self.effect_bytes();
         let ran = run(self, &mut Words::new(&words[1..], self.database));
         let has_effects = self.effect_bytes() != effect_bytes_before;
-        // A published message is an effect, too, but changes no key.
+        // The first command that changes a key decides which memory limit the call has. A published message is
+        // an effect, too, but changes no key.
         if has_effects && !matches!(entry.name, "publish" | "spublish") {
             self.first_writer.get_or_insert(entry.name);
         }

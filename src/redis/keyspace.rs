@@ -1,8 +1,13 @@
 //! The store as commands see it. It checks the user's rights, hides expired keys, records each change as an
 //! effect, and counts work, so that no command has to.
 //!
-//! An *effect* is one elementary write, such as "set this field". The log entry of a batch consists of its
-//! effects. Work is counted in two units, and a [`Budget`] limits both:
+//! The executor makes one `Keyspace` for each *batch* that a gate sends. A batch is a list of *calls*, and a call is
+//! one client's command or transaction. Every collection is a [`Map`] of ordered *fields*.
+//!
+//! An *effect* is one elementary write, such as "set this field". A command's effects are applied to the store at
+//! once, and collected in an [`EffectLog`], which becomes the batch's entry in the Raft log.
+//!
+//! Work is counted in two units, and a [`Budget`] limits both:
 //!
 //! - *Steps* measure the time that the leader needs to execute the commands.
 //! - *Changes* measure the time that every node needs to apply the effects.
@@ -28,6 +33,9 @@ use crate::model::{Index, LogTime};
 
 /// The most changes of an entry. Every node applies them in one turn, in less than 0.1 s.
 pub(super) const MAX_CHANGES: usize = 150_000;
+
+/// The cost of an ordinary effect, in changes.
+const ONE_CHANGE: usize = 1;
 
 /// The cost of looking up a key.
 const LOOKUP_STEPS: usize = 4;
@@ -88,6 +96,7 @@ pub(super) struct Budget {
     pub(super) steps: usize,
     /// The bytes of the values in replies, also of those that only a script sees.
     pub(super) reply_bytes: usize,
+    /// A change is about the work of applying one small effect.
     pub(super) changes: usize,
 }
 
@@ -104,32 +113,39 @@ pub(super) struct Keyspace<'a> {
     pub(super) environment: &'a Environment,
     /// Commands that take or return a date, such as `EXPIREAT`, use the wall clock of this batch.
     pub(super) batch: &'a Batch,
+    /// The runner of scripts. It is `None` on the event loop, and while a script is running.
     pub(super) scripts: Option<&'a mut dyn super::Scripts>,
     /// Log time, by which keys expire.
     pub(super) now: LogTime,
     /// Keys that have expired by this time count as absent. For a write this is `now`, and for a read it is
     /// the log time of the last applied entry.
     pub(super) hidden_until: LogTime,
+    /// Whether the cluster's feature level allows patches in entries.
+    pub(super) supports_patches: bool,
+    /// What is left for the whole batch. It is a cell, since reads count their work through `&self`.
+    pub(super) budget: Cell<Budget>,
+    /// The state of [`Keyspace::random_below`].
+    pub(super) random: Cell<u64>,
+
+    // The executor resets the remaining fields at the beginning of each call.
+    /// The client's database. `SELECT` changes it for the rest of a transaction or script.
     pub(super) database: Database,
     /// Whether a command may wait: not in a transaction or script.
     pub(super) may_wait: bool,
-    /// See [`Call::is_newcomer`](super::Call::is_newcomer).
+    /// Whether this is the first attempt of a blocking command; see [`Keyspace::has_spare_element`].
     pub(super) is_newcomer: bool,
     /// Whether the call has written a field, or a new key that doesn't expire soon. Such a call isn't just
     /// taking a lock, so it may not use the memory reserve for locks.
     pub(super) adds_lasting_data: bool,
-    /// The name of the first command of the call that has changed a key.
+    /// The name of the first command of the call that has changed a key. If that command consumes a queue, the
+    /// call may use the memory reserve for consumers.
     pub(super) first_writer: Option<&'static str>,
-    /// Whether a script of the call has the flag `allow-oom`.
+    /// Whether a script of the call has the flag `allow-oom`, which also admits it to that reserve.
     pub(super) allows_oom: bool,
-    /// Whether the cluster's feature level allows patches in entries.
-    pub(super) supports_patches: bool,
     /// How many bytes of values the call may still patch; see [`PATCH_BUDGET_BYTES`].
     pub(super) patch_budget: usize,
-    pub(super) budget: Cell<Budget>,
+    /// The call's effects that remove fields. They count toward the limits of an entry only when the call ends.
     pub(super) removals: Removals,
-    /// The state of [`Keyspace::random_below`].
-    pub(super) random: Cell<u64>,
 }
 
 /// Work and replies.
@@ -150,13 +166,20 @@ impl Keyspace<'_> {
     /// A copy of stored bytes, which counts as work and as part of a reply.
     pub(super) fn copy(&self, bytes: &[u8]) -> Result<Bytes> {
         self.visit(bytes.len())?;
-        let budget = self.budget.get();
-        let remaining = budget.reply_bytes.checked_sub(bytes.len() + REPLY_OVERHEAD_BYTES);
-        let reply_bytes = remaining.ok_or(Halt::Exhausted("reads or answers too many bytes"))?;
-        self.budget.set(Budget { reply_bytes, ..budget });
+        self.count_reply_bytes(bytes.len() + REPLY_OVERHEAD_BYTES)?;
         Ok(Bytes::copy_from_slice(bytes))
     }
 
+    /// Subtracts so many bytes from the budget for replies.
+    pub(super) fn count_reply_bytes(&self, bytes: usize) -> Result<()> {
+        let budget = self.budget.get();
+        let remaining = budget.reply_bytes.checked_sub(bytes);
+        let reply_bytes = remaining.ok_or(Halt::Exhausted("reads or answers too many bytes"))?;
+        self.budget.set(Budget { reply_bytes, ..budget });
+        Ok(())
+    }
+
+    /// A [copy](Keyspace::copy) of stored bytes, as a reply.
     pub(super) fn bulk(&self, bytes: &[u8]) -> Result {
         self.copy(bytes).map(Reply::Bulk)
     }
@@ -216,6 +239,7 @@ impl Keyspace<'_> {
         }
     }
 
+    /// Halts the call unless the user has this right to the key. Without roles, permissions are off.
     pub(super) fn permit(&self, right: Right, key: &[u8]) -> Result<()> {
         let Some(roles) = &self.environment.roles else { return Ok(()) };
         let is_permitted = roles.iter().any(|role| role.permits_key(right, key));
@@ -228,6 +252,7 @@ impl Keyspace<'_> {
         if is_permitted { Ok(()) } else { Err(Halt::Denied.into()) }
     }
 
+    /// The store without the keys that have expired by `hidden_until`.
     pub(super) fn living(&self) -> Living<'_> {
         Living { store: self.store(), time: self.hidden_until }
     }
@@ -257,6 +282,7 @@ impl Keyspace<'_> {
         Ok(if found.is_some() && self.has_expired(key)? { None } else { found })
     }
 
+    /// The value of a key of any type; `None` if the key is absent or has expired.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Typed<'_>>> {
         self.permit(Right::Read, key)?;
         Ok(self.peek(key)?.map(|(value, _)| value))
@@ -309,7 +335,7 @@ impl Keyspace<'_> {
         if !existed && !may_be_lock {
             self.adds_lasting_data = true;
         }
-        self.record(key, Effect::Put(value), 1)?;
+        self.record(key, Effect::Put(value), ONE_CHANGE)?;
         self.set_time_to_live(key, time_to_live)
     }
 
@@ -332,14 +358,14 @@ impl Keyspace<'_> {
         }
         self.patch_budget -= value.len();
         let effect = Effect::Patch { offset: changed.start as u32, bytes: &value[changed] };
-        self.record(key, effect, 1)
+        self.record(key, effect, ONE_CHANGE)
     }
 
     /// Deletes a key of any type, and returns whether it existed.
     pub(super) fn delete(&mut self, key: &[u8]) -> Result<bool> {
         let existed = self.prepare_write(key)?;
         if existed {
-            self.record(key, Effect::Delete, 1)?;
+            self.record(key, Effect::Delete, ONE_CHANGE)?;
         }
         Ok(existed)
     }
@@ -350,8 +376,8 @@ impl Keyspace<'_> {
         match time_to_live {
             Left::Kept => Ok(()),
             Left::Unlimited if self.store().end_of(key) == KeyEnd::Never => Ok(()),
-            Left::Unlimited => self.record(key, Effect::SetEnd(None), 1),
-            Left::Time(time) => self.record(key, Effect::SetEnd(Some(self.now + time)), 1),
+            Left::Unlimited => self.record(key, Effect::SetEnd(None), ONE_CHANGE),
+            Left::Time(time) => self.record(key, Effect::SetEnd(Some(self.now + time)), ONE_CHANGE),
             Left::Nothing => self.delete(key).map(drop),
         }
     }
@@ -370,7 +396,7 @@ impl Keyspace<'_> {
         self.prepare_write(key)?;
         self.adds_lasting_data = true;
         let bytes_before = self.store().bytes();
-        self.record(key, Effect::SetField { kind, field, value }, 1)?;
+        self.record(key, Effect::SetField { kind, field, value }, ONE_CHANGE)?;
         // Overwriting a long value costs extra. Measuring how much the store has shrunk saves a look-up of
         // the old value.
         let freed_bytes = bytes_before.saturating_sub(self.store().bytes()) as usize;
@@ -397,7 +423,8 @@ impl Keyspace<'_> {
         self.permit(Right::Write, key)?;
         let map = self.map(key, kind)?;
         let mut fields = map.range(ranks).map(|(field, _)| field);
-        if fields.len() == map.len() {
+        let removes_all = fields.len() == map.len();
+        if removes_all {
             return self.delete(key).map(drop);
         }
         let changes = 1 + fields.len() / RANGE_FIELDS_PER_CHANGE;
@@ -414,10 +441,11 @@ impl Keyspace<'_> {
             self.delete(to)?;
             return self.put(to, &value, time_to_live);
         }
+        // The value is a map, which a single effect copies.
         self.delete(to)?;
         self.adds_lasting_data = true;
         let bytes_before = self.store().bytes();
-        self.record(to, Effect::CopyMap(from), 1)?;
+        self.record(to, Effect::CopyMap(from), ONE_CHANGE)?;
         let copied_bytes = self.store().bytes() - bytes_before;
         let changes = (copied_bytes / COPY_BYTES_PER_CHANGE).min(MAX_COPY_CHANGES);
         self.count_changes(changes as usize)?;
@@ -427,7 +455,7 @@ impl Keyspace<'_> {
     /// Sends a message to the subscribers of a channel, once the entry is committed.
     pub(super) fn publish(&mut self, channel: &Topic, message: &[u8]) -> Result<()> {
         self.permit(Right::Write, &channel.name)?;
-        self.record(&channel.in_entry(), Effect::Publish(message), 1)
+        self.record(&channel.in_entry(), Effect::Publish(message), ONE_CHANGE)
     }
 
     /// Refuses a value that is longer than `MaxValueSize`.
@@ -459,7 +487,7 @@ impl Keyspace<'_> {
         }
         let has_expired = self.has_expired(key)?;
         if has_expired {
-            self.record(key, Effect::Expire, 1)?;
+            self.record(key, Effect::Expire, ONE_CHANGE)?;
         }
         Ok(!has_expired)
     }

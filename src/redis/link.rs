@@ -3,6 +3,14 @@
 //!
 //! A *link* is a gate's connection for this purpose. The gate sends an [`Update`] when its clients subscribe
 //! or block. The leader sends a [`Notice`] to deliver a published message or to wake a blocked client.
+//!
+//! The gate opens a link with [`Update::Open`], repeats what an earlier leader knew with [`Update::Restore`], and
+//! from then on sends [`Update::Change`]. A client that blocks in `BLPOP` goes through these steps:
+//!
+//! 1. Its *attempt*, a run of the command, finds no element. The gate sends [`Change::Wait`] with a [`Ticket`].
+//! 2. When a key gets an element, the leader sends [`Notice::Wake`] for the oldest ticket that waits for the key.
+//! 3. The gate makes another attempt. Then it sends [`Change::Forget`], or [`Change::Wait`] with the same ticket if
+//!    the client must go on waiting.
 
 use bytes::{BufMut, Bytes};
 
@@ -81,7 +89,7 @@ pub enum Awaited {
 pub struct Waiter {
     pub ticket: Ticket,
     pub awaited: Awaited,
-    /// The entry of its last attempt.
+    /// The index of the entry in which its command has last run, and found nothing.
     pub attempt: Index,
     /// The keys in the cluster.
     pub keys: Vec<Bytes>,
@@ -125,6 +133,7 @@ pub enum Notice {
     WaitRefused(Ticket, Refusal),
 }
 
+/// Why the leader has refused a subscription or a waiting client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// The user may not read the channel or key.
@@ -277,6 +286,7 @@ impl Change {
 }
 
 impl Update {
+    /// Whether the query of a scan is an update.
     pub fn is_kind_of(query: &[u8]) -> bool {
         query.first() == Some(&LINK)
     }
@@ -374,7 +384,7 @@ fn read_changes(reader: &mut ByteReader<'_>) -> Result<Vec<Change>, Malformed> {
     Ok(changes)
 }
 
-/// A copy, since the name is kept for longer than the buffer that it came in.
+/// Reads a channel, pattern or key. It is copied, since it is kept for longer than the buffer that it came in.
 fn read_name(reader: &mut ByteReader<'_>) -> Result<Bytes, Malformed> {
     reader.long_bytes("name", MAX_KEY_BYTES).map(Bytes::copy_from_slice)
 }

@@ -31,6 +31,7 @@ impl Local {
         local
     }
 
+    /// Lets time pass: advances the log time and the wall clock.
     pub fn pass(&mut self, time: Duration) {
         self.log_time = self.log_time + time;
         self.wall += time.as_millis() as i64;
@@ -52,6 +53,7 @@ impl Local {
     }
 
     /// Executes a batch and applies its entry, which must give the state that the execution has left.
+    /// Returns the entry's id and the answer.
     pub fn execute(&mut self, session: Option<SessionPart<'_>>, batch: &Batch) -> (LogId, Bytes) {
         let mut state = self.machine.view();
         let at = (self.next_id(), self.log_time);
@@ -60,17 +62,18 @@ impl Local {
             super::execute(&mut state, at, &request, &self.environment, Some(&mut *self.scripts));
         let (id, answer) = self.apply(EntryKind::COMMAND, &done.command);
         assert_eq!(self.machine.state_hash(), state.state_hash(), "the effects aren't all");
+        // A batch that its session repeats or refuses isn't executed. Then the answer is that of applying the entry.
         (id, done.answer.map_or(answer, Bytes::from))
     }
 
     /// Answers a batch as a leader does: first as its event loop, and if that gives up, as its executor.
     pub fn read(&mut self, batch: &Batch) -> Bytes {
-        let mut is_slow = false;
+        let mut is_on_executor = false;
         loop {
-            let scripts = is_slow.then_some(&mut *self.scripts);
+            let scripts = is_on_executor.then_some(&mut *self.scripts);
             match super::read(&self.machine, self.log_time, batch, &self.environment, scripts) {
                 Ok(answer) => return answer.into(),
-                Err(Unanswered::Slow) => is_slow = true,
+                Err(Unanswered::Slow) => is_on_executor = true,
                 // An entry with the present log time deletes the key.
                 Err(Unanswered::Expired) => drop(self.apply(EntryKind::NOOP, &[])),
             }

@@ -36,7 +36,8 @@ pub enum Reply {
     Array(Vec<Reply>),
     /// Pairs, such as members with their scores. Version 3 has an array for each, version 2 one for all.
     Pairs(Vec<(Reply, Reply)>),
-    /// A map in version 3, and an array for each pair in version 2.
+    /// Lists with their names, such as the entries of each stream in `XREAD`. Version 3 has a map, and version 2
+    /// an array for each pair.
     Groups(Vec<(Reply, Reply)>),
     /// Data that answers no request, such as a message for a subscriber. Version 2 has an array.
     Push(Vec<Reply>),

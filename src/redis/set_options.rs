@@ -20,7 +20,7 @@ pub struct Set {
 /// The reply that a form of `SET` gives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SetAnswer {
-    /// `OK`, or nothing if the condition didn't hold.
+    /// `OK`, or null if the condition didn't hold.
     Done,
     /// 1, or 0 if the condition didn't hold.
     Number,
@@ -109,6 +109,7 @@ fn condition_option(words: &mut Words<'_>) -> Parsed<Option<Condition>> {
 /// The option that says when a key expires. Redis lets clients repeat it, and the last time counts.
 #[derive(Default)]
 pub(super) struct ExpiryOption {
+    /// The option in upper case, such as `EX`; `None` until one was read.
     name: Option<&'static str>,
     /// The option's argument. It is parsed after all options, so that errors come in the same order as in Redis.
     time: Bytes,

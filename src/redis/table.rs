@@ -1,4 +1,5 @@
-//! The commands, as `COMMAND` describes them.
+//! The table of commands. The executor finds a command's handler in it, and the gate what it needs to check and
+//! route a request, and to answer `COMMAND`. The rows are in the modules of `commands`, next to their handlers.
 
 use std::sync::LazyLock;
 
@@ -16,9 +17,10 @@ pub const VERSION: &str = "7.2.4";
 /// The same, with a byte for each part.
 pub const VERSION_NUMBER: u32 = 0x0007_0204;
 
+/// The handler of a command. It gets the words after the command's name.
 pub(super) type Run = fn(&mut Keyspace<'_>, &mut Words<'_>) -> Result;
 
-/// A command.
+/// A row of the table: one command.
 #[derive(Debug)]
 pub struct Entry {
     /// Its name, in lower case.
@@ -27,7 +29,7 @@ pub struct Entry {
     pub arity: i8,
     pub mode: Mode,
     pub keys: Keys,
-    /// What follows its name.
+    /// The syntax of its arguments.
     pub usage: &'static str,
     pub summary: &'static str,
     /// `None` for a command of the gate itself.
@@ -66,6 +68,7 @@ pub const ALL: Keys = Keys::Range(1, -1, 1);
 /// [`Entry::usage`] and [`Entry::summary`].
 type Docs = (&'static str, &'static str);
 
+/// The row of a command with [`Mode::Read`]. `write` and `wait` make those of the other modes.
 pub(super) const fn read(name: &'static str, arity: i8, keys: Keys, run: Run, docs: Docs) -> Entry {
     Entry { run: Some(run), ..Entry::of_gate(name, arity, keys, docs) }
 }
@@ -153,6 +156,7 @@ impl Entry {
             words.iter().skip(at + 1).take(usize::try_from(count).unwrap_or(0))
         };
         match self.keys {
+            // This is `NO`: word 0 is the name, and never a key.
             Keys::Range(0, ..) => Vec::new(),
             Keys::Range(first, last, step) => {
                 let counted_from = if last < 0 { words.len() as i64 } else { 0 };

@@ -1,5 +1,12 @@
 //! A scan that tells the type and size of each key, and the [elements](super::elements) of collections.
 //! docs/state-machine.md has the encodings.
+//!
+//! The answer is a series of *pages*, and a page is a list of *records*. A string is one record. A large collection
+//! takes many, so a page can end in the middle of one.
+//!
+//! The node keeps no state between two pages other than a query: [`TypedScan::put_page`] writes one page, and returns
+//! the query for the rest. That query begins at the first unfinished key, and its [`Resume`] says how many elements
+//! of that key were already sent.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -41,8 +48,10 @@ pub enum Detail {
 /// The query. It can only be asked as a scan, since the answer may have many pages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TypedScan<'a> {
+    /// The keys. Its `limit` counts keys, not records.
     pub scan: Scan<'a>,
     pub detail: Detail,
+    /// Where to continue within a collection. The default, with an empty key, resumes nothing.
     pub resume: Resume,
 }
 
@@ -51,7 +60,9 @@ pub struct TypedScan<'a> {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Resume {
     pub key: Vec<u8>,
+    /// The entry that had last written the key when that page was made.
     pub mod_index: Index,
+    /// How many of its elements the earlier records had.
     pub offset: u64,
 }
 
@@ -94,6 +105,7 @@ pub struct Collection {
 }
 
 impl<'a> TypedScan<'a> {
+    /// Whether the query of a scan is a typed scan.
     pub fn is_kind_of(query: &[u8]) -> bool {
         query.first() == Some(&TYPED_SCAN)
     }
@@ -130,10 +142,10 @@ impl<'a> TypedScan<'a> {
         max_bytes: u32,
         out: &mut BytesMut,
     ) -> Option<Vec<u8>> {
+        // The iterator borrows this copy, while `self` turns into the query for the rest.
         let scan = self.scan;
         out.put_u8(TYPED_PAGE);
-        let start = out.len();
-        let max_bytes = scan.max_bytes.clamp(1, max_bytes) as usize;
+        let full_length = out.len() + scan.max_bytes.clamp(1, max_bytes) as usize;
         let mut previous_key = scan.to;
         let mut expired_keys = 0;
         let store = state.living().store;
@@ -152,28 +164,41 @@ impl<'a> TypedScan<'a> {
                 }
             };
             let map = collection_of(store, key, item);
-            let is_resumed = self.resume.key == key && self.resume.mod_index == item.mod_index;
-            if !is_resumed {
-                self.resume.offset = 0;
-            }
-            // A collection may take many records, and the page may end between them.
-            loop {
-                if self.scan.limit == 0 || out.len() - start >= max_bytes {
-                    self.resume =
-                        Resume { key: key.into(), mod_index: item.mod_index, ..self.resume };
-                    return self.end_page(cursor, out);
-                }
-                let next_offset = self.put_record(key, item, map, out);
-                self.resume.offset = next_offset.unwrap_or(0);
-                if next_offset.is_none() {
-                    break;
-                }
+            let is_finished = self.put_records_of_key(key, item, map, full_length, out);
+            if !is_finished {
+                return self.end_page(cursor, out);
             }
             previous_key = key;
             self.scan.limit -= 1;
         }
         out.put_u8(LAST);
         None
+    }
+
+    /// Appends the remaining records of a key, and returns whether it has finished the key. It stops early if the
+    /// scan's limit is used up, or `out` has reached `full_length`. Then `resume` says where to continue.
+    fn put_records_of_key(
+        &mut self,
+        key: &[u8],
+        item: Item<'_>,
+        map: Option<Map<'_>>,
+        full_length: usize,
+        out: &mut BytesMut,
+    ) -> bool {
+        let is_resumed = self.resume.key == key && self.resume.mod_index == item.mod_index;
+        if !is_resumed {
+            self.resume.offset = 0;
+        }
+        while self.scan.limit > 0 && out.len() < full_length {
+            let Some(next_offset) = self.put_record(key, item, map, out) else {
+                self.resume.offset = 0;
+                return true;
+            };
+            self.resume.offset = next_offset;
+        }
+        self.resume.key = key.to_vec();
+        self.resume.mod_index = item.mod_index;
+        false
     }
 
     /// Appends the end of a page that isn't the last. Returns the query for the others, if any are wanted.
@@ -184,7 +209,8 @@ impl<'a> TypedScan<'a> {
         (rest.scan.limit > 0).then(|| rest.encode())
     }
 
-    /// Appends a record, and returns the offset of the key's next record, if one follows.
+    /// Appends the record of a string, or that of a collection at `resume.offset`. Returns the offset of the key's
+    /// next record, if one follows.
     fn put_record(
         &self,
         key: &[u8],
@@ -205,7 +231,11 @@ impl<'a> TypedScan<'a> {
         let offset = self.resume.offset;
         let (included, has_more) = match self.detail {
             Detail::Nothing => (Vec::new(), false),
-            Detail::First => (one_record(elements::data(map)).0, false),
+            Detail::First => {
+                // No second record follows, even if the collection has more elements.
+                let (first_elements, _) = one_record(elements::data(map));
+                (first_elements, false)
+            }
             Detail::All => one_record(elements::all(map, offset.try_into().unwrap_or(usize::MAX))),
         };
         out.put_u8(map.kind() as u8);

@@ -1,4 +1,7 @@
 //! The commands that list, count or delete the keys of a database, and those that only gates send.
+//!
+//! All databases share one ordered store. A *key* of the store is its database's prefix followed by the *name* that
+//! clients use, and a [`KeySpan`] is a range of such keys. A key is *living* unless it has expired.
 
 use bytes::Bytes;
 
@@ -250,6 +253,7 @@ fn flush(keyspace: &mut Keyspace<'_>, words: &Words<'_>, span: &KeySpan) -> Resu
         [mode] if mode.eq_ignore_ascii_case(b"ASYNC") || mode.eq_ignore_ascii_case(b"SYNC") => {}
         _ => return Err(Mistake::Syntax.into()),
     }
+    // Each page deletes its keys, so the next one begins at the first name again.
     loop {
         let next_key = delete_page(keyspace, span, FIRST_NAME)?;
         if next_key.is_none() {

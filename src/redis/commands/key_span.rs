@@ -21,7 +21,8 @@ const MAX_SEARCHED_KEYS: usize = 2_000_000;
 /// The work of finding both ends of a span in the store.
 const RANK_STEPS: usize = 8;
 
-/// A node checks the rights to the name of a cursor, so all users can share its cursors.
+/// The user under which a node caches all cursors. They can be shared, since a scan resumes only at a name
+/// within a span that its user may read.
 pub(super) const ANY_USER: u64 = 0;
 
 /// The name that sorts before all others.
@@ -50,6 +51,8 @@ impl KeySpan {
         // Database 0 has no prefix. It has an end instead, at which the keys of the other databases
         // begin.
         let end = database.end();
+        // In database 0, an empty prefix would cover those keys, too. So would one that begins at or after `end`,
+        // for which `between` gives an empty range.
         let reaches_other_databases = !end.is_empty() && (start.is_empty() || start >= end);
         let range = if reaches_other_databases {
             KeyRange::between(&start, &end)
@@ -101,6 +104,7 @@ impl KeySpan {
         name: &[u8],
     ) -> Result<impl Iterator<Item = &'a [u8]> + use<'a>> {
         let ranks = self.ranks_from(keyspace, name)?;
+        // The walk must step over expired keys without yielding them, so that work is charged in advance.
         keyspace.spend(keyspace.living().most_hidden(&self.range))?;
         let first_key = keyspace.store().nth(ranks.start).unwrap_or_default();
         let range = self.range.clone();

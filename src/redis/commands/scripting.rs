@@ -2,13 +2,16 @@
 //!
 //! Nodes don't store scripts. The gate does, and sends the text of each one with the batch that
 //! calls it.
+//!
+//! `EVALSHA` finds the text by its digest, reads the flags in its header, and hands it to [`Scripts::run`]. Each
+//! `redis.call` of the script comes back to `run_command`, and runs on the same keyspace as any other command.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::script_header::{Header, split_header};
-use crate::redis::keyspace::{Budget, Keyspace};
+use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, Keys, NO, find, read, write};
 use crate::redis::{Halt, Mistake, Reply, Script, Words, integer, quoted};
@@ -49,15 +52,16 @@ pub struct Invocation<'a> {
     pub arguments: &'a [Bytes],
     /// The seed of the script's random numbers.
     pub seed: u32,
-    /// How long Lua may compute for the scripts of this call.
+    /// How long Lua may compute for all scripts of this command or transaction.
     pub max_time: Duration,
-    /// Then the reply is [`Reply::Null`], or the error of the compiler.
+    /// Whether the script is only compiled, and not run. Then the reply is [`Reply::Null`], or the compiler's error.
     pub only_compiles: bool,
 }
 
-/// Runs Lua. It alone knows how long that takes. `()` stands for a node without it.
+/// Runs Lua scripts for the executor. It also measures their time, since the executor has no clock. `()` is the
+/// implementation for a node that was built without Lua.
 pub trait Scripts: Send {
-    /// The executor has finished a piece of work.
+    /// Ends a *turn*: the executor thread has finished a job, which may have had several batches.
     fn end_turn(&mut self) {}
 
     /// Takes the first lines of `redis.log` since the last time. Each is a level, a space and a text.
@@ -70,7 +74,7 @@ pub trait Scripts: Send {
         None
     }
 
-    /// Whether scripts have run for so long since then that other work should have its turn.
+    /// Whether scripts have run for so long in this turn that the executor should let other work in.
     fn has_had_its_turn(&self) -> bool {
         false
     }
@@ -111,6 +115,7 @@ fn evaluate(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, allowed: Access)
     let seed = keyspace.random_below(u32::MAX as usize) as u32;
     let (invocation, header) = parse_invocation(keyspace, words.rest(), seed)?;
     keyspace.allows_oom |= header.is_some_and(|header| header.allows_oom);
+    // A script with a header counts as writing unless it says `no-writes`, so `EVALSHA_RO` refuses it at once.
     let access = match header {
         None => allowed,
         Some(header) if header.is_read_only => Access::ReadOnly,
@@ -189,16 +194,18 @@ fn find_script<'a>(keyspace: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script>
     }
 }
 
+/// Runs a script, and the commands that it calls.
 fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: Access) -> Result {
     keyspace.visit(invocation.text.len())?;
     // The interpreter is taken out, because the script's commands need the rest of the keyspace
-    // meanwhile.
+    // meanwhile. The event loop has none: there, `Exhausted` moves the read to the executor thread.
     let interpreter = keyspace.scripts.take().ok_or(Halt::Exhausted("has a script"))?;
     // A script can't block, and its `SELECT` doesn't outlast it.
     let outer_database = keyspace.database;
     let outer_may_wait = keyspace.may_wait;
     keyspace.may_wait = false;
 
+    // Set if a command fails that Redis would have run, for example because its key is too long here.
     let mut was_refused = false;
     let result =
         interpreter.run(invocation, &mut |words| match run_command(keyspace, words, access) {
@@ -221,17 +228,8 @@ fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: 
         // Undo its changes.
         return Err(Halt::Limit(reply).into());
     }
-    charge_reply(keyspace, &reply)?;
+    keyspace.count_reply_bytes(reply.bytes())?;
     Ok(reply)
-}
-
-fn charge_reply(keyspace: &Keyspace<'_>, reply: &Reply) -> Result<()> {
-    let budget = keyspace.budget.get();
-    let Some(reply_bytes) = budget.reply_bytes.checked_sub(reply.bytes()) else {
-        return Err(Halt::Exhausted("reads or answers too many bytes").into());
-    };
-    keyspace.budget.set(Budget { reply_bytes, ..budget });
-    Ok(())
 }
 
 /// Runs a command that a script has called.

@@ -1,7 +1,8 @@
 //! Which calls may make the store larger while memory is short.
 //!
 //! Two reserves lie above the normal limit, so that a full cluster can be emptied again: workers can still
-//! take locks, and consume their queues.
+//! take locks, and consume their queues. A *call*, which is a client's command, script or transaction, is checked
+//! after it has run, and rolled back if it has passed its limit.
 
 use crate::redis::keyspace::Keyspace;
 use crate::redis::{Halt, MEMORY_FULL, Reply};

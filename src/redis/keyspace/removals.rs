@@ -2,6 +2,13 @@
 //!
 //! Logged one by one, these removals wouldn't fit into an entry. So they count toward its limits only when the
 //! call has ended. If they are too many then, neighbours are merged into ranges.
+//!
+//! A *call* is a client's command, script or transaction, and a *removal* is an effect that removes fields of a
+//! map. The *log* here is the list of effects that becomes the entry. For a script that pops 200,000 elements:
+//!
+//! 1. Each pop logs a removal, which [`Removals`] counts.
+//! 2. At the end of the call, `count_removals` finds that they are more changes than an entry may have.
+//! 3. [`merge_removals`] rewrites the call's effects. No field is left between those elements, so one range remains.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -49,7 +56,8 @@ impl Keyspace<'_> {
     pub(in crate::redis) fn count_removals(&mut self, mark: usize) -> Result<(), Halt> {
         let mut changes = mem::take(&mut self.removals).count;
         let Target::Write(store, log, _) = &mut self.target else { return Ok(()) };
-        if changes > self.budget.get().changes || log.len() > MAX_EFFECT_BYTES {
+        let needs_merge = changes > self.budget.get().changes || log.len() > MAX_EFFECT_BYTES;
+        if needs_merge {
             changes = merge_removals(log, mark, store);
         }
         if log.len() > MAX_EFFECT_BYTES {
@@ -74,6 +82,7 @@ fn merge_removals(log: &mut EffectLog, mark: usize, store: &Store) -> usize {
                 removed.entry(key).or_default().push(Gap { first, last, effects: 1 });
             }
             _ => {
+                // A removal that can't be moved costs one change. Other effects were charged when they were logged.
                 changes += usize::from(matches!(effect, Effect::RemoveFields { .. }));
                 log.push(key, effect);
             }

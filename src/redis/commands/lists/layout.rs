@@ -71,6 +71,8 @@ fn decode(field: &[u8]) -> impl Iterator<Item = i64> {
 }
 
 /// A short position between those in two fields. An empty field stands for an end of the list.
+///
+/// For example, between 5 and 9 it is 7, between 5 and 6 it is 5.0, and between 5.0 and 6 it is 5.1.
 fn position_between(before: &[u8], after: &[u8]) -> Vec<i64> {
     let mut before = decode(before);
     let mut after = decode(after);
@@ -122,7 +124,8 @@ struct Section {
 }
 
 /// The smallest section around a position that has few elements for its height. The height is how
-/// many numbers of the position the section's prefix leaves out.
+/// many numbers of the position the section's prefix leaves out, and "few" means at most 2^height. The position
+/// must have more than `MAX_HEIGHT` numbers.
 fn sparse_section(list: Map<'_>, position: &[i64]) -> Option<Section> {
     (2..=MAX_HEIGHT).find_map(|height| {
         let prefix = encode(&position[..position.len() - height]);

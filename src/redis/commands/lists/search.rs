@@ -15,8 +15,9 @@ const UNLIMITED: usize = usize::MAX;
 struct Search<'a> {
     wanted: &'a [u8],
     from: End,
-    /// It ends after so many elements, or so many matches.
+    /// The search ends after it has compared so many elements.
     max_compared: usize,
+    /// It also ends when it has found so many.
     max_matches: usize,
 }
 

@@ -53,6 +53,7 @@ impl Interval {
             By::Score => Bound::parse_score,
             By::Lex => Bound::parse_member,
         };
+        // To exclude its own value, a minimum lies after the members with that value, and a maximum before them.
         let min = parse_bound(min, if is_exclusive(min) { Side::After } else { Side::Before })?;
         let max = parse_bound(max, if is_exclusive(max) { Side::Before } else { Side::After })?;
         Ok(Interval::Between { min, max })

@@ -32,7 +32,7 @@ struct AddOptions {
 }
 
 impl AddOptions {
-    /// Consumes options until the next word is none.
+    /// Consumes options up to the first word that isn't one, and adds them to those that are set.
     fn parse_more(&mut self, words: &mut Words<'_>) {
         loop {
             if words.takes("NX") {
@@ -111,6 +111,7 @@ fn add(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, mut options: AddOptio
     keyspace.permit(Right::Write, &key)?;
 
     let mut count = 0;
+    // The reply with `INCR`, which allows only one member.
     let mut last_score = None;
     for (given, member) in pairs {
         keyspace.visit(member.len())?;

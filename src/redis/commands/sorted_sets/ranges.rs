@@ -135,6 +135,7 @@ impl RangeQuery {
     fn parse(words: &mut Words<'_>, variant: Variant) -> Result<RangeQuery> {
         let key = words.key()?;
         let bounds = [words.next()?, words.next()?];
+        // `BYSCORE`, `BYLEX` and `REV` are accepted only while these are `None`: once, and not in an older command.
         let (mut by, mut from) = match variant {
             Variant::Fixed(by, from) => (Some(by), Some(from)),
             Variant::Range | Variant::Store => (None, None),

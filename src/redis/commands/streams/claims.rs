@@ -34,6 +34,7 @@ struct Claim {
     /// `JUSTID`: the reply has only ids, and the claim doesn't count as a delivery.
     wants_only_ids: bool,
 
+    /// The entries that were claimed so far, or their ids with `JUSTID`.
     claimed: Vec<Reply>,
     /// The ids that were pending, but whose entries have been deleted from the stream.
     dropped: Vec<Reply>,
@@ -88,6 +89,7 @@ impl Claim {
         id: Id,
     ) -> Result<()> {
         let Some(entry) = stream.entry(keyspace, id)? else {
+            // The entry has been deleted, so nobody can process it. If it is still pending, that ends here.
             let was_pending = group.acknowledge(keyspace, id)?;
             if was_pending {
                 self.dropped.push(id.reply());
@@ -98,7 +100,9 @@ impl Claim {
             Some(old) if idle_milliseconds(keyspace, old.delivered_at) >= self.min_idle => {
                 old.deliveries
             }
+            // As in Redis, an entry that `FORCE` makes pending begins with one delivery.
             None if self.is_forced => 1,
+            // The entry isn't pending, or hasn't been idle for long enough.
             _ => return Ok(()),
         };
         if self.wants_only_ids {

@@ -63,6 +63,7 @@ fn element(field: &[u8], value: &[u8]) -> Vec<Bytes> {
             words.extend(entry.words().map(copy));
             words
         }
+        // Only the head is left.
         _ => {
             let head = Head::decode(value);
             let last_id = head.last_id.text().into();

@@ -23,7 +23,7 @@ pub(super) struct Group {
     /// The key of its stream.
     key: Bytes,
     pub(super) name: Bytes,
-    /// A change of it is written by [`Group::save`].
+    /// How far the group has read. This is a copy; after changing it, call [`Group::save`].
     pub(super) progress: Progress,
 }
 
@@ -39,6 +39,7 @@ pub(super) enum Owner<'a> {
 pub(super) enum Activity {
     /// It has asked for entries, but no entry has become pending for it.
     Asked,
+    /// An entry has become pending for it.
     Received,
 }
 

@@ -3,6 +3,9 @@
 //! Ranks in the map would always give the exact lag. But this follows Redis, which derives it from
 //! counters, and reports it as unknown when `XDEL` has left gaps that the counters can't account
 //! for.
+//!
+//! The counters are the stream's `entries_added` and the group's `entries_read`, and the lag is their difference.
+//! Of the deleted entries, the stream remembers only the greatest id, `max_deleted_id`.
 
 use super::id::Id;
 use super::layout::Progress;

@@ -52,11 +52,12 @@ struct ReadRequest<'a> {
     ids: &'a [Bytes],
     /// The most entries of each stream. 0 or less is the same as no `COUNT`.
     count: i64,
-    /// 0 waits for ever.
+    /// `BLOCK`: 0 waits for ever. Without the option, the request doesn't wait.
     block_milliseconds: Option<u64>,
     group: Option<GroupOption>,
     /// `NOACK`: delivered entries don't become pending.
     skips_pending: bool,
+    /// Whether the request has the option [`RETRIED`]: its client has already waited, and was woken.
     is_retry: bool,
 }
 
@@ -113,7 +114,7 @@ impl<'a> ReadRequest<'a> {
             return Ok(Reply::Groups(found));
         }
         let Some(milliseconds) = self.block_milliseconds else { return Ok(Reply::NullArray) };
-        // An empty command lets the gate repeat the one that it has.
+        // Only the first attempt rewrites the command. A retry leaves it empty, so the gate sends the same again.
         let mut retry = Vec::new();
         if !self.is_retry {
             retry.extend([self.command, RETRIED].map(Bytes::from));

@@ -1,4 +1,5 @@
-//! Reads and changes the entries and the head of a stream.
+//! Reads and changes the entries and the head of a stream. The *head* is the field with the stream's counters, such
+//! as its last id; [`layout`](super::layout) describes all fields.
 
 use std::ops::RangeInclusive;
 
@@ -17,14 +18,14 @@ use crate::redis::stop::Result;
 const ENTRY_PREFIX: &[u8] = &[tag::ENTRY];
 
 /// A handle to a stream, with what was read when it was opened. It borrows nothing, so that the
-/// store can change.
+/// store can change. Only [`Stream::append`] updates `len`; `exists` and `first_id` always stay as they were read.
 pub(super) struct Stream {
     pub(super) key: Bytes,
     pub(super) exists: bool,
     pub(super) len: usize,
     /// The id of the first entry; 0-0 if there is none.
     pub(super) first_id: Id,
-    /// A change of it is written by [`Stream::save_head`].
+    /// A copy of the stored head. After changing it, call [`Stream::save_head`].
     pub(super) head: Head,
 }
 
