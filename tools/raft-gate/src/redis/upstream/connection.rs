@@ -1,7 +1,19 @@
-//! A connection to the cluster, which carries one question or one batch of changes at a time.
+//! One connection to the cluster. It carries one piece of [`Work`] at a time: a batch of clients' commands,
+//! or a check of logins.
 //!
-//! Changes are numbered within a session, so that a retry takes effect once. If the connection has no
-//! session, it first asks for the log time, then opens a session, and only then sends the batch.
+//! The event loop passes work to [`Upstream::begin`], and then reports what happens with `dialed`, `ready`
+//! and `time_passed`. Each of these four methods returns the work with its result once that has ended, and
+//! `None` until then. The client library's [`Dispatcher`] finds the leader, and retries each request.
+//!
+//! A batch of changes (commands that need a log entry) is sent with a session and a sequence number, so that
+//! it takes effect once despite retries. Other requests may have to prepare that, one after the other:
+//!
+//! | Work | Requests, by their [`Purpose`] |
+//! |---|---|
+//! | reads, logins | `Work` |
+//! | changes, while the connection's own session is usable | `Work` |
+//! | changes otherwise | `ReadLogTime`, `OpenSession`, `Work` |
+//! | a command of `RAFT.ONCE`, whose client chooses session and number | `ReadClientSession`, `Work` |
 
 use std::time::Duration;
 
@@ -15,83 +27,134 @@ use raft_node::wire::{Consistency, LONG_CALLS_LEVEL, RefusalCode, ReplyBody};
 
 use super::dialer::Dialer;
 use super::transport::{Dialed, Dispatchers, Io, Transport};
-use crate::redis::gate::{self, Batch, Work};
+use crate::redis::gate::{Batch, Kind, Work};
 
-/// A session that wasn't used for so long isn't used again: the cluster evicts it when it was idle
-/// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
-const FRESH_SESSION: Duration = Duration::from_secs(600);
+/// A session that was idle for this long is replaced by a new one, because the cluster may have evicted it.
+/// The cluster does that after an hour, unless it was bootstrapped with another timeout.
+const MAX_SESSION_IDLE: Duration = Duration::from_secs(600);
 
 /// The shortest timeout of a request, even if its work has used up its time while it was queued.
-const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
+const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// What an upstream connection carries.
+/// Which work a connection carries. That never changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(super) enum Traffic {
+    /// Batches that need a log entry.
     Changes,
+    /// Batches that only read, and checks of logins.
     Reads,
 }
 
-/// A piece of work that has ended.
+/// A piece of work that has ended, with the cluster's reply or the reason why there is none.
 pub(crate) type Ended = (Work, Result<ReplyBody, Failure>);
 
-/// One question or one batch of changes at a time.
+/// A connection to the cluster, and the work that it carries.
 #[derive(Debug)]
 pub(crate) struct Upstream<T: Transport = Dialer> {
-    pub(crate) kind: Kind,
-    number: usize,
+    pub(super) traffic: Traffic,
+    /// The connection's position in the pool. The result of a dial carries it, and so finds its way back.
+    pool_index: usize,
+    /// Identifies the connection's socket in the events of mio.
     token: Token,
+    /// The configured timeout of a command, which error messages name. The work has a deadline of its own.
     timeout: Duration,
+    /// Owns the socket. It has one request while there is work, and none otherwise.
     pub(super) dispatcher: Dispatcher<T::Socket, Purpose>,
-    /// When it last began something.
-    pub(super) used: Time,
-    /// The number of the latest attempt to connect. Sockets from earlier attempts are dropped.
-    attempt: u64,
+    /// When the latest work began. The pool goes by this when it reassigns or closes idle connections.
+    pub(super) last_used: Time,
+    /// Counts the dials. A socket that an earlier dial delivers late is dropped.
+    dial_attempt: u64,
+    /// Set by `begin`, and taken by `end_work`. `None` while the connection is idle.
     work: Option<Work>,
-    /// Whether the work itself was submitted, rather than a request that prepares its session.
-    is_submitted: bool,
-    numbering: Numbering,
-    /// What the names of the connection's sessions begin with.
-    name: String,
-    /// How many sessions were begun. It is part of each session's name: if a name were reused, the cluster
-    /// could mistake a new batch for the retry of an old one with the same number.
-    sessions: u64,
-    /// When the session was used last; `None` if none is open.
-    session_used: Option<Time>,
+    /// How far `work` has come. Each `submit` sets it, and it has no meaning without work.
+    phase: Phase,
+    /// A connection for reads never opens it.
+    own_session: OwnSession,
 }
 
-/// What a request is for.
+/// Which request of a piece of work the dispatcher has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    /// A request that prepares a session. Nothing of the work itself was sent.
+    Preparing,
+    /// The request with the work itself.
+    Submitted,
+}
+
+/// What a request is for. The dispatcher returns this tag with the outcome, and it decides the next step.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// It asks for the log time, with which a session can begin.
-    AskSession,
+    /// Reads the cluster's log time. A session is identified by its name and the log time of its opening.
+    ReadLogTime,
+    /// Opens this session, which then becomes the connection's own.
     OpenSession(Session),
-    /// It asks for what the cluster remembers of a session that a client uses.
-    AskNumber,
+    /// Reads what the cluster remembers of the session that a client has named in `RAFT.ONCE`.
+    ReadClientSession,
+    /// Carries the work itself.
     Work,
 }
 
+/// The session in which a connection numbers its batches. It is replaced when it may have been evicted.
+#[derive(Debug)]
+struct OwnSession {
+    /// The random first part of the name, which sets it apart from other connections and gates.
+    name_prefix: String,
+    /// The second part of the name. It rises with each replacement: if a name were reused, the cluster
+    /// could mistake a new batch for the retry of an old one with the same sequence number.
+    generation: u64,
+    /// Gives each batch the session's next sequence number.
+    numbering: Numbering,
+    /// When the session was opened, or last numbered a batch. `None` before the first opening, and after
+    /// the cluster has reported the session's end.
+    last_used: Option<Time>,
+}
+
+impl OwnSession {
+    fn new(random_id: u64) -> OwnSession {
+        OwnSession {
+            name_prefix: format!("gate-{random_id:016x}"),
+            generation: 0,
+            numbering: Numbering::default(),
+            last_used: None,
+        }
+    }
+
+    fn name(&self) -> Vec<u8> {
+        format!("{}-{}", self.name_prefix, self.generation).into_bytes()
+    }
+
+    /// Whether the session is open, and was used so recently that the cluster should still have it.
+    fn is_usable(&self, now: Time) -> bool {
+        self.last_used.is_some_and(|last_used| now.since(last_used) < MAX_SESSION_IDLE)
+    }
+
+    /// Stops using the present session, which the cluster evicts by itself, and takes the next name.
+    fn retire(&mut self) {
+        self.numbering.end();
+        self.generation += 1;
+    }
+}
+
 impl<T: Transport> Upstream<T> {
+    /// Creates an idle connection. It opens a socket only when it gets work.
     pub(super) fn new(
-        kind: Kind,
-        number: usize,
+        traffic: Traffic,
+        pool_index: usize,
         token: Token,
         greeting: Greeting,
         dispatchers: &mut Dispatchers,
     ) -> Upstream<T> {
         Upstream {
-            kind,
-            number,
+            traffic,
+            pool_index,
             token,
             timeout: dispatchers.timeout(),
             dispatcher: dispatchers.make(greeting),
-            used: Time::ZERO,
-            attempt: 0,
+            last_used: Time::ZERO,
+            dial_attempt: 0,
             work: None,
-            is_submitted: false,
-            numbering: Numbering::default(),
-            name: format!("gate-{:016x}", dispatchers.random_number()),
-            sessions: 0,
-            session_used: None,
+            phase: Phase::Preparing,
+            own_session: OwnSession::new(dispatchers.random_number()),
         }
     }
 
@@ -104,21 +167,31 @@ impl<T: Transport> Upstream<T> {
         if let Some(Work::Batch(batch)) = &self.work { Some(batch) } else { None }
     }
 
-    /// Whether it connects as this user.
+    /// Whether the connection presents these credentials to the nodes.
     pub(super) fn acts_as(&self, access: &Access) -> bool {
         self.dispatcher.access() == access
     }
 
-    /// Connects as this user from now on. The connection must be idle. Its session can be used by all.
+    /// Presents these credentials from now on, over a new socket if they differ. The connection must be idle.
+    /// It keeps its session, which every user may use.
     pub(super) fn act_as(&mut self, access: &Access) {
         if !self.acts_as(access) {
+            // The process now holds a user's token, so it must not leave a core dump.
             daemon::keep_secrets();
             self.dispatcher.set_access(access);
         }
     }
 
+    /// Closes the socket. The next work opens a new one.
     pub(super) fn disconnect(&mut self) {
         self.dispatcher.disconnect();
+    }
+
+    /// The credentials and the name with which the gate closes the own session when it shuts down. `None`
+    /// if no session is open.
+    pub(crate) fn open_session(&self) -> Option<(Access, Vec<u8>)> {
+        let is_open = self.own_session.last_used.is_some();
+        is_open.then(|| (self.dispatcher.access().clone(), self.own_session.name()))
     }
 
     /// When [`Upstream::time_passed`] has something to do.
@@ -126,42 +199,49 @@ impl<T: Transport> Upstream<T> {
         self.dispatcher.timer()
     }
 
-    /// Lets `withdraw` remove calls from the batch, unless an attempt to send it may have taken effect.
-    /// `withdraw` returns whether it has removed any.
+    /// Lets `withdraw` remove commands from the batch under way, as long as that has certainly had no
+    /// effect. `withdraw` returns whether it has removed any.
+    ///
+    /// The event loop calls this before each step that may send the batch again. It withdraws the blocking
+    /// commands of clients that have left, so that a `BLPOP` doesn't pop an element for nobody.
     pub(crate) fn revise(&mut self, withdraw: impl FnOnce(&mut Batch) -> bool) {
-        let Some(Work::Batch(batch @ Batch { once: None, .. })) = &mut self.work else { return };
-        if self.kind == Kind::Reads || (self.is_submitted && self.dispatcher.has_doubt()) {
+        let Some(Work::Batch(batch)) = &mut self.work else { return };
+        let never_blocks = self.traffic == Traffic::Reads || batch.once.is_some();
+        let is_submitted = self.phase == Phase::Submitted;
+        if never_blocks || (is_submitted && self.dispatcher.has_doubt()) {
             return;
         }
         let has_shrunk = withdraw(batch);
-        if has_shrunk && self.is_submitted {
-            // Its length was accepted when it was submitted.
-            let may_be_long = true;
-            let ask = change(batch, &mut self.numbering, may_be_long);
+        // The dispatcher has an encoded copy of a submitted batch, which must be replaced.
+        if has_shrunk && is_submitted {
+            // The length needs no second check: the batch passed it when it was longer.
+            let may_exceed_entry = true;
+            let ask = change_request(batch, &mut self.own_session.numbering, may_exceed_entry);
             self.dispatcher.replace(ask.expect("it was longer before"));
         }
     }
 
-    /// Begins a piece of work. Returns it if it has ended already.
+    /// Begins a piece of work with its first request. Returns the work if it has failed at once.
     pub(crate) fn begin(&mut self, work: Work, io: &Io<'_, T>) -> Option<Ended> {
         assert!(self.is_idle(), "it carries one piece of work at a time");
         self.work = Some(work);
-        self.used = io.now;
-        let is_fresh = |used: Time| io.now.since(used) < FRESH_SESSION;
-        if let Some(Work::Batch(Batch { once: Some((session, _)), .. })) = &self.work {
-            return self.submit(Session::ask(session), Purpose::AskNumber, io);
+        self.last_used = io.now;
+        if let Some(Batch { once: Some((session_name, _)), .. }) = self.batch() {
+            let ask = Session::ask(session_name);
+            return self.submit(ask, Purpose::ReadClientSession, io);
         }
-        if self.kind == Kind::Changes && !self.session_used.is_some_and(is_fresh) {
-            self.numbering.end();
-            self.sessions += 1;
-            return self.submit(Session::ask(&self.session_name()), Purpose::AskSession, io);
+        if self.traffic == Traffic::Changes && !self.own_session.is_usable(io.now) {
+            self.own_session.retire();
+            // This asks about a session that doesn't exist yet. Only the answer's log time is of interest.
+            let ask = Session::ask(&self.own_session.name());
+            return self.submit(ask, Purpose::ReadLogTime, io);
         }
-        self.begin_work(io)
+        self.submit_work(io)
     }
 
-    /// A socket is open, or couldn't be opened.
+    /// Takes the result of a dial: a new socket, or an error.
     pub(crate) fn dialed(&mut self, dialed: Dialed<T::Connected>, io: &Io<'_, T>) -> Option<Ended> {
-        if dialed.attempt != self.attempt {
+        if dialed.attempt != self.dial_attempt {
             return None;
         }
         let socket = dialed.result.and_then(|socket| T::register(io.registry, socket, self.token));
@@ -169,35 +249,66 @@ impl<T: Transport> Upstream<T> {
         self.advance(io)
     }
 
-    /// Something has happened on the socket.
+    /// Continues after the socket has become readable or writable.
     pub(crate) fn ready(&mut self, io: &Io<'_, T>) -> Option<Ended> {
         self.dispatcher.read();
         self.advance(io)
     }
 
-    /// The [deadline](Upstream::deadline) has come.
+    /// Continues after the [deadline](Upstream::deadline) has come.
     pub(crate) fn time_passed(&mut self, io: &Io<'_, T>) -> Option<Ended> {
         self.dispatcher.time_passed(io.now);
         self.advance(io)
     }
 
-    /// Sends the work itself.
-    fn begin_work(&mut self, io: &Io<'_, T>) -> Option<Ended> {
-        let may_be_long = io.cluster.has_level(LONG_CALLS_LEVEL);
+    /// Lets the dispatcher send or dial. If its request has ended, takes the next step of the work.
+    fn advance(&mut self, io: &Io<'_, T>) -> Option<Ended> {
+        if let Some(dial) = self.dispatcher.send(io.now) {
+            self.dial_attempt += 1;
+            let within = dial.until.since(io.now);
+            io.dialer.dial(self.pool_index, self.dial_attempt, dial.address, within);
+        }
+        match self.dispatcher.take_ended()? {
+            (Purpose::ReadLogTime, Ok(ReplyBody::Answer { log_time, .. })) => {
+                let session = Session::new(&self.own_session.name(), log_time);
+                self.submit(session.open(), Purpose::OpenSession(session), io)
+            }
+            (Purpose::OpenSession(session), Ok(_)) => {
+                self.own_session.numbering.begin(session);
+                self.own_session.last_used = Some(io.now);
+                self.submit_work(io)
+            }
+            (Purpose::ReadClientSession, Ok(ReplyBody::Answer { answer, log_time, .. })) => {
+                let ask = self.once_request(&answer, log_time, io);
+                self.submit(ask, Purpose::Work, io)
+            }
+            (
+                Purpose::ReadLogTime | Purpose::OpenSession(_) | Purpose::ReadClientSession,
+                Err(failure),
+            ) => self.end_work(Err(self.refusal_of_unsent_work(failure)), io),
+            // This is the outcome of the work itself.
+            (_, result) => self.end_work(result, io),
+        }
+    }
+
+    /// Submits the work itself, unless it is a command of `RAFT.ONCE`. Changes need the own session open.
+    fn submit_work(&mut self, io: &Io<'_, T>) -> Option<Ended> {
+        let may_exceed_entry = io.cluster.has_level(LONG_CALLS_LEVEL);
         let ask = match self.work.as_ref().expect("it has work") {
-            Work::Batch(batch) if self.kind == Kind::Reads => {
-                let encoded = calls(batch, may_be_long);
+            Work::Batch(batch) if self.traffic == Traffic::Reads => {
+                let encoded = encode_calls(batch, may_exceed_entry);
                 encoded.and_then(|encoded| Ask::execute_read(&encoded, Consistency::Lease))
             }
             Work::Batch(batch) => {
-                self.session_used = Some(io.now);
-                change(batch, &mut self.numbering, may_be_long)
+                self.own_session.last_used = Some(io.now);
+                change_request(batch, &mut self.own_session.numbering, may_exceed_entry)
             }
             Work::Logins(logins) => Ok(Ask::known_users(&logins.query, Consistency::Lease)),
         };
         self.submit(ask, Purpose::Work, io)
     }
 
+    /// Gives the dispatcher the next request of the work. If that couldn't be built, the work fails.
     fn submit(
         &mut self,
         ask: Result<Ask, Failure>,
@@ -206,80 +317,66 @@ impl<T: Transport> Upstream<T> {
     ) -> Option<Ended> {
         let ask = match ask {
             Ok(ask) => ask,
-            Err(failure) => return self.end(Err(failure), io),
+            Err(failure) => return self.end_work(Err(failure), io),
         };
-        // What has waited for its turn has less time left.
-        let left = self.work.as_ref().map_or(self.timeout, |work| work.deadline().since(io.now));
-        self.is_submitted = matches!(purpose, Purpose::Work);
-        self.dispatcher.submit(ask, purpose, io.now, left.max(LEAST_TIMEOUT));
+        // The time in the gate's queue, and all requests of the work, count against one deadline.
+        let deadline = self.work.as_ref().map(Work::deadline);
+        let time_left = deadline.map_or(self.timeout, |deadline| deadline.since(io.now));
+        let is_work = matches!(purpose, Purpose::Work);
+        self.phase = if is_work { Phase::Submitted } else { Phase::Preparing };
+        self.dispatcher.submit(ask, purpose, io.now, time_left.max(MIN_TIMEOUT));
         self.advance(io)
     }
 
-    /// Sends what is due, and continues after a request that has ended. Returns the work if it has ended.
-    fn advance(&mut self, io: &Io<'_, T>) -> Option<Ended> {
-        if let Some(dial) = self.dispatcher.send(io.now) {
-            self.attempt += 1;
-            io.dialer.dial(self.number, self.attempt, dial.address, dial.until.since(io.now));
-        }
-        match self.dispatcher.take_ended()? {
-            (Purpose::AskSession, Ok(ReplyBody::Answer { log_time, .. })) => {
-                let session = Session::new(&self.session_name(), log_time);
-                self.submit(session.open(), Purpose::OpenSession(session), io)
-            }
-            (Purpose::OpenSession(session), Ok(_)) => {
-                self.numbering.begin(session);
-                self.session_used = Some(io.now);
-                self.begin_work(io)
-            }
-            (Purpose::AskNumber, Ok(ReplyBody::Answer { answer, log_time, .. })) => {
-                self.submit(self.number(&answer, log_time, io), Purpose::Work, io)
-            }
-            // Nothing of the work itself was sent.
-            (Purpose::AskSession | Purpose::AskNumber | Purpose::OpenSession(_), Err(failure)) => {
-                self.end(Err(self.nothing_sent(failure)), io)
-            }
-            (_, result) => self.end(result, io),
-        }
-    }
-
-    fn end(&mut self, result: Result<ReplyBody, Failure>, io: &Io<'_, T>) -> Option<Ended> {
+    /// Returns the work with this result, and leaves the connection idle. But work that has failed only
+    /// because the own session has ended begins again in a new session, if that is safe.
+    fn end_work(&mut self, result: Result<ReplyBody, Failure>, io: &Io<'_, T>) -> Option<Ended> {
         let work = self.work.take()?;
-        let uses_own_session = !matches!(work, Work::Batch(Batch { once: Some(_), .. }));
+        let uses_client_session = matches!(work, Work::Batch(Batch { once: Some(_), .. }));
         if let Err(failure) = &result
-            && uses_own_session
+            && !uses_client_session
             && failure.is_by_end_of_session()
         {
-            // The cluster has evicted the session, or was restored from an earlier backup. If that was
-            // the answer to the first attempt, nothing was done, so the work can begin again in a new session.
-            self.session_used = None;
+            // The cluster has evicted the session, or was restored from an earlier backup.
+            self.own_session.last_used = None;
+            // `tried` lists the attempts before the one with this answer. One of those may have taken effect
+            // while the session still existed, and a new session wouldn't recognise the repetition.
+            let was_first_attempt = failure.tried().is_empty();
             let has_time = io.now < work.deadline();
-            if failure.tried().is_empty() && has_time {
+            if was_first_attempt && has_time {
                 return self.begin(work, io);
             }
         }
         Some((work, result))
     }
 
-    /// Gives a client's command the number that the client has chosen. `answer` says what the cluster
-    /// remembers of the session.
-    fn number(&self, answer: &[u8], log_time: LogTime, io: &Io<'_, T>) -> Result<Ask, Failure> {
-        let Some(Work::Batch(batch @ Batch { once: Some((session, number)), .. })) = &self.work
-        else {
+    /// Builds the request for a command of `RAFT.ONCE`, with the session and the sequence number that its
+    /// client has chosen. `answer` and `log_time` are the reply to [`Purpose::ReadClientSession`].
+    fn once_request(
+        &self,
+        answer: &[u8],
+        log_time: LogTime,
+        io: &Io<'_, T>,
+    ) -> Result<Ask, Failure> {
+        let Some(batch @ Batch { once: Some((session_name, number)), .. }) = self.batch() else {
             panic!("{:?} has no number", self.work)
         };
+        // Without a state the session is unknown to the cluster. Then number 1 opens it, and others fail.
         let state = match Answer::decode(answer) {
             Ok(Answer::Session(state)) => state,
             _ => None,
         };
-        // Only the log time and the session's state matter for the number.
+        // `number_next` reads only the log time and the state. The other fields are placeholders.
         let seen = Seen { read_index: Index::ZERO, log_time, heard_ago: None, answer: state };
         let mut numbering = Numbering::default();
-        numbering.number_next(session, *number, &seen)?;
-        change(batch, &mut numbering, io.cluster.has_level(LONG_CALLS_LEVEL))
+        numbering.number_next(session_name, *number, &seen)?;
+        let may_exceed_entry = io.cluster.has_level(LONG_CALLS_LEVEL);
+        change_request(batch, &mut numbering, may_exceed_entry)
     }
 
-    /// The failure of work that was never sent, because no session could be opened.
-    fn nothing_sent(&self, failure: Failure) -> Failure {
+    /// Turns the failure of a preparing request into that of the work. Even if the outcome of that request
+    /// is unknown, the work was never sent. So it counts as refused, and its clients may safely retry.
+    fn refusal_of_unsent_work(&self, failure: Failure) -> Failure {
         match failure {
             Failure::Unknown(unknown) => {
                 let reason = Reason::TimedOut(self.timeout);
@@ -288,37 +385,36 @@ impl<T: Transport> Upstream<T> {
             refused => refused,
         }
     }
+}
 
-    fn session_name(&self) -> Vec<u8> {
-        format!("{}-{}", self.name, self.sessions).into_bytes()
-    }
-
-    /// The name of the session that is open, and how to reach it.
-    pub(crate) fn open_session(&self) -> Option<(Access, Vec<u8>)> {
-        self.session_used.map(|_| (self.dispatcher.access().clone(), self.session_name()))
+/// Builds the request for a batch of changes, with the next sequence number of `numbering`. A direct batch
+/// is a transaction of the store. Any other has *calls*: Redis commands that the leader executes.
+fn change_request(
+    batch: &Batch,
+    numbering: &mut Numbering,
+    may_exceed_entry: bool,
+) -> Result<Ask, Failure> {
+    if batch.kind == Kind::Direct {
+        let transaction = batch.transaction.transaction().map_err(|error| too_large(&error))?;
+        numbering.transact(&transaction)
+    } else {
+        numbering.execute(&encode_calls(batch, may_exceed_entry)?)
     }
 }
 
-/// The request for a batch of changes, with the next number.
-fn change(batch: &Batch, numbering: &mut Numbering, may_be_long: bool) -> Result<Ask, Failure> {
-    if batch.kind != gate::Kind::Direct {
-        return numbering.execute(&calls(batch, may_be_long)?);
-    }
-    numbering.transact(&batch.transaction.transaction().map_err(|error| too_large(&error))?)
-}
-
-/// Encodes the calls of a batch. They may be longer than an entry only if all nodes read such requests.
-fn calls(batch: &Batch, may_be_long: bool) -> Result<Vec<u8>, Failure> {
+/// Encodes the calls of a batch. `may_exceed_entry` says that all nodes have [`LONG_CALLS_LEVEL`], and so
+/// accept calls that are longer than the command of a log entry. An older node would close the connection.
+fn encode_calls(batch: &Batch, may_exceed_entry: bool) -> Result<Vec<u8>, Failure> {
     let encoded = batch.calls.encode();
-    if may_be_long || encoded.len() <= MAX_COMMAND_BYTES {
+    if may_exceed_entry || encoded.len() <= MAX_COMMAND_BYTES {
         return Ok(encoded);
     }
     let reason = Reason::TooLarge { bytes: encoded.len() };
     Err(Failure::Refused(Box::new(Refused { reason, tried: Vec::new() })))
 }
 
-/// The failure of changes that no transaction can hold. Each step was checked when it was added, so they
-/// are too many or too long together.
+/// The failure of a direct batch whose transaction is invalid. Each step was checked when it was added, so
+/// the steps must be too many or too long together.
 fn too_large(error: &Malformed) -> Failure {
     let text = format!("{error}; nothing was changed");
     let reason = Reason::Node { code: RefusalCode::TooLarge, text };

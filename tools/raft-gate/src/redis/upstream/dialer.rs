@@ -1,4 +1,6 @@
-//! Opens connections on threads of their own, since looking up a name can block.
+//! The real [`Transport`]. It opens each socket on a thread of its own, since looking up a name can block.
+//!
+//! The thread puts its result into a channel and wakes the event loop, which calls [`Dialer::take`].
 
 use std::io;
 use std::net::{IpAddr, TcpStream};
@@ -42,13 +44,14 @@ impl Transport for Dialer {
         let sender = self.sender.clone();
         let waker = Arc::clone(&self.waker);
         let deadline = Instant::now() + within;
-        let begun = thread::Builder::new().name("connect".to_owned()).spawn(move || {
+        let spawned = thread::Builder::new().name("connect".to_owned()).spawn(move || {
             let result = rules::dial(&address, deadline);
             // Sending fails only if the event loop has ended, and then the socket isn't needed.
             let _ = sender.send(Dialed { upstream, attempt, result });
             let _ = waker.wake();
         });
-        if let Err(error) = begun {
+        // If no thread can be started, the dial fails like any other.
+        if let Err(error) = spawned {
             let _ = self.sender.send(Dialed { upstream, attempt, result: Err(error) });
             let _ = self.waker.wake();
         }

@@ -1,4 +1,16 @@
-//! The links to the leader: one connection for each user whose clients wait or subscribe.
+//! The *links*: one connection to the leader for each user whose clients block or subscribe.
+//!
+//! Over a link the gate sends *updates*, which register its blocked clients and subscriptions. The leader
+//! sends *notices*, which wake a client or deliver a message. This file only moves them: the [`Gate`] builds
+//! the updates and acts on the notices. The event loop calls [`Links::read`] early in each turn, and
+//! [`Links::write`] at its end.
+//!
+//! ```text
+//!         clients need it               a leader accepts it
+//! Closed -----------------> Searching ---------------------> Open
+//!    ^--- the search fails -----'                              |
+//!    '--- the socket fails, or the leader is silent or replaced
+//! ```
 
 use std::io;
 use std::time::Duration;
@@ -16,55 +28,66 @@ use super::dialer::Dialer;
 use super::transport::{Dialed, Dispatchers, Io, Transport};
 use crate::redis::gate::{Gate, UserId};
 
-/// The tokens of links, which are also their numbers for the dialer, begin here: above those of clients.
+/// A link's mio token is this plus its index in `Links::all`, far above the tokens of clients. The dialer
+/// knows the link by the same number.
 pub(crate) const FIRST_LINK: usize = usize::MAX / 2;
 
 /// After this time without waiting or subscribed clients, a link is closed.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The least time between two searches for the leader.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The leader may be silent for at least this long, whatever the election timeout is.
-const LEAST_PATIENCE: Duration = Duration::from_secs(1);
+const MIN_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A leader that isn't silent has this long to answer an update. It first sends the messages before it.
+/// A leader that isn't silent has this long to answer an update. The answer may queue after many messages.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long notices are read from a link in one turn. The last reply can take longer.
+/// How long notices are read from a link in one turn. The time is checked after each reply.
 const TURN_TIME: Duration = Duration::from_millis(2);
 
-/// The id of all updates. They go one at a time.
-const UPDATE: u64 = u64::MAX;
+/// The request id of every update. One id is enough, because only one update is in flight at a time.
+const UPDATE_ID: u64 = u64::MAX;
 
+/// The leader sends eight heartbeats within the silence that it allows. So after that silence divided by
+/// this, two heartbeats are missing.
+const LOOKOUT_DIVISOR: u32 = 4;
+
+/// The links of all users.
 #[derive(Debug)]
 pub(crate) struct Links<T: Transport = Dialer> {
     all: Slab<Link<T>>,
     dispatchers: Dispatchers,
+    /// The handshake, to which each link adds the credentials of its user.
     greeting: Greeting,
-    /// The number of the last socket that was dialed.
+    /// Counts the dials of all links together, so that a link never takes the late socket of an earlier
+    /// link with the same index.
     attempts: u64,
 }
 
 #[derive(Debug)]
 struct Link<T: Transport> {
     user: UserId,
-    /// Finds the leader, and opens the link there.
+    /// Finds the leader, and opens the link there. It then hands its connection over to [`Stage::Open`].
     dispatcher: Dispatcher<T::Socket, ()>,
     stage: Stage<T>,
-    /// The number of its latest attempt to connect. Sockets from earlier attempts are dropped.
+    /// The value of `Links::attempts` at its latest dial. Sockets from earlier dials are dropped.
     attempt: u64,
     /// When the next search may begin.
     search_at: Time,
-    /// When it was last needed.
-    used: Time,
-    /// Whether its socket may have something to read.
+    /// When its user last had a blocked or subscribed client.
+    last_needed: Time,
+    /// Whether its socket may have something to read. An event of mio sets this, and so does a read that the
+    /// end of the turn has cut short, because no further event would follow.
     is_ready: bool,
 }
 
 #[derive(Debug)]
 enum Stage<T: Transport> {
+    /// The link is new, or was lost. A search begins at `search_at` if clients need the link.
     Closed,
+    /// The dispatcher carries the request that opens the link.
     Searching,
     Open(Box<Open<T>>),
 }
@@ -73,16 +96,16 @@ enum Stage<T: Transport> {
 #[derive(Debug)]
 struct Open<T: Transport> {
     connection: Connection<T::Socket>,
-    /// When the leader was heard last.
-    heard: Time,
+    /// When the leader last sent anything.
+    heard_at: Time,
     /// After this silence the link counts as lost.
-    patience: Duration,
-    /// After this silence the other nodes are asked who leads.
+    silence_timeout: Duration,
+    /// After this shorter silence the dispatcher's lookout asks the other nodes who leads.
     look_after: Duration,
-    /// When that is done next.
+    /// When the lookout is consulted next. Each reply of the leader puts this off.
     look_at: Time,
-    /// When the update was sent that isn't answered yet.
-    asked: Option<Time>,
+    /// When the update in flight was sent; `None` if the last one is answered.
+    update_sent_at: Option<Time>,
 }
 
 /// Why the reading of a link has stopped.
@@ -108,14 +131,14 @@ impl<T: Transport> Links<T> {
         Links { all: Slab::new(), dispatchers, greeting: greeting.clone(), attempts: 0 }
     }
 
-    /// Something has happened on the socket with this token.
+    /// Notes that the socket with this token has become readable or writable.
     pub(crate) fn ready(&mut self, token: usize) {
         if let Some(link) = self.all.get_mut(token - FIRST_LINK) {
             link.is_ready = true;
         }
     }
 
-    /// A socket is open, or couldn't be opened.
+    /// Takes the result of a dial: a new socket, or an error.
     pub(crate) fn dialed(&mut self, dialed: Dialed<T::Connected>, registry: &T::Registry) {
         let token = Token(dialed.upstream);
         let link = self.all.get_mut(token.0 - FIRST_LINK);
@@ -128,10 +151,11 @@ impl<T: Transport> Links<T> {
     /// When [`Links::read`] or [`Links::write`] has something to do.
     pub(crate) fn deadline(&self, gate: &Gate) -> Option<Time> {
         let deadline = |link: &Link<T>| match &link.stage {
+            // A time in the past makes the event loop go on at once.
             _ if link.is_ready => Some(Time::ZERO),
             Stage::Closed => gate.needs_link(link.user).then_some(link.search_at),
             Stage::Searching => link.dispatcher.timer(),
-            Stage::Open(open) => Some(open.look_at.min(open.heard + open.patience)),
+            Stage::Open(open) => Some(open.look_at.min(open.heard_at + open.silence_timeout)),
         };
         self.all.iter().filter_map(|(_, link)| deadline(link)).min()
     }
@@ -140,12 +164,13 @@ impl<T: Transport> Links<T> {
     pub(crate) fn read(&mut self, gate: &mut Gate, now: Time) {
         self.all.retain(|_, link| {
             if gate.needs_link(link.user) {
-                link.used = now;
+                link.last_needed = now;
             }
-            let is_kept = gate.has_user(link.user) && now.since(link.used) < IDLE;
-            match is_kept {
-                true => link.read(gate, now),
-                false => gate.link_closed(link.user),
+            let is_kept = gate.has_user(link.user) && now.since(link.last_needed) < IDLE_TIMEOUT;
+            if is_kept {
+                link.read(gate, now);
+            } else {
+                gate.link_closed(link.user);
             }
             is_kept
         });
@@ -155,7 +180,7 @@ impl<T: Transport> Links<T> {
     pub(crate) fn write(&mut self, gate: &mut Gate, io: &Io<'_, T>) {
         self.add_new(gate, io.now);
         for (number, link) in self.all.iter_mut() {
-            // Its last client may have gone in this turn.
+            // The user's last client may have gone in this turn. The next `read` removes the link.
             if !gate.has_user(link.user) {
                 continue;
             }
@@ -182,7 +207,7 @@ impl<T: Transport> Links<T> {
                 stage: Stage::Closed,
                 attempt: 0,
                 search_at: now,
-                used: now,
+                last_needed: now,
                 is_ready: false,
             });
         }
@@ -190,6 +215,7 @@ impl<T: Transport> Links<T> {
 }
 
 impl<T: Transport> Link<T> {
+    /// Reads an open link, and closes it if its leader is lost. Otherwise lets the search go on.
     fn read(&mut self, gate: &mut Gate, now: Time) {
         let is_ready = std::mem::take(&mut self.is_ready);
         let Stage::Open(open) = &mut self.stage else {
@@ -200,18 +226,20 @@ impl<T: Transport> Link<T> {
         };
         // If the gate itself was paused, the leader only seems silent. So the socket is read before the
         // link is given up.
-        let end = match is_ready || open.is_silent(now) {
-            true => open.read(self.user, gate, now),
-            false => ReadEnd::Drained,
+        let end = if is_ready || open.is_silent(now) {
+            open.read(self.user, gate, now)
+        } else {
+            ReadEnd::Drained
         };
         if open.look_at <= now {
-            match self.dispatcher.look_beyond(&open.connection, now.since(open.heard)) {
+            match self.dispatcher.look_beyond(&open.connection, now.since(open.heard_at)) {
                 Some(pause) => open.look_at = now + pause,
                 // Another node leads.
                 None => return self.lose(gate),
             }
         }
-        let is_stuck = open.asked.is_some_and(|asked| now.since(asked) >= UPDATE_TIMEOUT);
+        let is_stuck =
+            open.update_sent_at.is_some_and(|sent_at| now.since(sent_at) >= UPDATE_TIMEOUT);
         if end == ReadEnd::Lost || open.is_silent(now) || is_stuck {
             return self.lose(gate);
         }
@@ -237,6 +265,8 @@ impl<T: Transport> Link<T> {
         }
     }
 
+    /// Takes the outcome of the search, if it has ended. After a success the link is open, and otherwise
+    /// closed.
     fn end_search(&mut self, gate: &mut Gate, now: Time) {
         let Some(((), result)) = self.dispatcher.take_ended() else { return };
         self.stage = Stage::Closed;
@@ -251,6 +281,7 @@ impl<T: Transport> Link<T> {
         }
     }
 
+    /// Closes an open link. The next `write` searches again, if clients still need it.
     fn lose(&mut self, gate: &mut Gate) {
         self.stage = Stage::Closed;
         gate.link_lost(self.user);
@@ -258,24 +289,23 @@ impl<T: Transport> Link<T> {
 }
 
 impl<T: Transport> Open<T> {
-    /// The leader's `answer` says for how many milliseconds it may be silent.
+    /// `answer` is the leader's answer to the opening request: the milliseconds for which it may be silent.
     fn new(connection: Connection<T::Socket>, answer: &[u8], now: Time) -> Open<T> {
         let milliseconds = answer.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
         let allowed = Duration::from_millis(milliseconds.into());
-        // The leader reports eight times within that, so this is after two missing reports.
-        let look_after = allowed / 4;
+        let look_after = allowed / LOOKOUT_DIVISOR;
         Open {
             connection,
-            heard: now,
-            patience: allowed.max(LEAST_PATIENCE),
+            heard_at: now,
+            silence_timeout: allowed.max(MIN_SILENCE_TIMEOUT),
             look_after,
             look_at: now + look_after,
-            asked: None,
+            update_sent_at: None,
         }
     }
 
     fn is_silent(&self, now: Time) -> bool {
-        now.since(self.heard) >= self.patience
+        now.since(self.heard_at) >= self.silence_timeout
     }
 
     /// Gives the gate the leader's notices and confirmations.
@@ -291,15 +321,16 @@ impl<T: Transport> Open<T> {
                 Ok(None) => return ReadEnd::Drained,
                 Err(_) => return ReadEnd::Lost,
             };
-            self.heard = now;
+            self.heard_at = now;
             self.look_at = now + self.look_after;
             match reply.body {
+                // The leader has now sent all messages up to the entry `through`.
                 ReplyBody::Events { through, events } => {
                     let Ok(notices) = Notice::decode_all(&events) else { return ReadEnd::Lost };
                     gate.notified(user, through, notices);
                 }
-                ReplyBody::Answer { .. } if self.asked.is_some() => {
-                    self.asked = None;
+                ReplyBody::Answer { .. } if self.update_sent_at.is_some() => {
+                    self.update_sent_at = None;
                     gate.updated(user);
                 }
                 // A refusal, for example because the node no longer leads.
@@ -311,13 +342,15 @@ impl<T: Transport> Open<T> {
         }
     }
 
+    /// Sends the gate's next update, unless one is in flight, and flushes the socket.
     fn write(&mut self, user: UserId, gate: &mut Gate, now: Time) -> io::Result<()> {
-        if self.asked.is_none()
+        if self.update_sent_at.is_none()
             && let Some((update, consistency)) = gate.next_update(user)
         {
+            // On the wire, an update is the query of a scan.
             let body = RequestBody::Scan { consistency, query: update.encode().into() };
-            self.connection.channel.request(UPDATE, UPDATE_TIMEOUT, body);
-            self.asked = Some(now);
+            self.connection.channel.request(UPDATE_ID, UPDATE_TIMEOUT, body);
+            self.update_sent_at = Some(now);
         }
         self.connection.write().map(drop)
     }

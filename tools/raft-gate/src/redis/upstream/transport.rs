@@ -1,5 +1,6 @@
-//! What the upstream connections need from outside: sockets, the time, randomness and a lookout. The
-//! program gives them real ones, and the simulator its own.
+//! What the upstream connections and links need from outside: sockets, the time, randomness, and a *lookout*,
+//! which tells them of a new leader while their own is silent. The program gives them real ones, and the
+//! simulator its own.
 
 use std::fmt::Debug;
 use std::io::{self, Read, Write};
@@ -27,7 +28,8 @@ pub(crate) trait Transport: Debug {
     /// What the event loop watches sockets with.
     type Registry;
 
-    /// Begins to open a socket for the connection of this number. The result arrives as a [`Dialed`].
+    /// Begins to open a socket, and gives up after `within`. The event loop later gets the result as a
+    /// [`Dialed`] with the same `upstream` and `attempt`.
     fn dial(&self, upstream: usize, attempt: u64, address: Address, within: Duration);
 
     /// Lets the event loop watch a new socket. Also returns the address that it is connected to.
@@ -44,7 +46,9 @@ pub(crate) trait Transport: Debug {
 /// The result of [`Transport::dial`].
 #[derive(Debug)]
 pub(crate) struct Dialed<S> {
+    /// The number of the connection or link that has asked for the socket.
     pub(crate) upstream: usize,
+    /// Which of its dials this was. It drops the result of any but the latest.
     pub(crate) attempt: u64,
     pub(crate) result: io::Result<S>,
 }
@@ -53,6 +57,7 @@ pub(crate) struct Dialed<S> {
 pub(crate) struct Io<'a, T: Transport = Dialer> {
     pub(crate) registry: &'a T::Registry,
     pub(crate) dialer: &'a T,
+    /// Tells which feature level all nodes have.
     pub(crate) cluster: &'a Cluster,
     pub(crate) now: Time,
 }
@@ -89,12 +94,13 @@ impl Dispatchers {
         self.random.random()
     }
 
+    /// Makes a dispatcher with a seed of its own.
     pub(super) fn make<S: Read + Write, Tag>(&mut self, greeting: Greeting) -> Dispatcher<S, Tag> {
         let options = self.options.clone();
         let seed = self.random_number();
         match self.lookout.clone() {
             None => Dispatcher::new(options, greeting, seed),
-            given => Dispatcher::with_lookout(options, greeting, seed, given),
+            lookout @ Some(_) => Dispatcher::with_lookout(options, greeting, seed, lookout),
         }
     }
 }
