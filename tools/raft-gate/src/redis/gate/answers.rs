@@ -1,4 +1,9 @@
-//! What happens when the cluster has answered.
+//! Turns the cluster's answer to a batch into the replies to its clients.
+//!
+//! The event loop calls [`Gate::answered`]. A *direct* batch is a transaction of the store, and gets an
+//! answer for each step. Any other batch has *calls*, Redis commands that the leader executes, and gets
+//! an outcome for each. If the batch has failed, its commands get an error. Replies leave through
+//! [`Gate::finish`].
 
 use std::collections::BTreeSet;
 
@@ -10,7 +15,7 @@ use raft_node::redis::link::Ticket;
 use raft_node::redis::{ErrorCode, Outcome, Reply};
 use raft_node::wire::{RefusalCode, ReplyBody};
 
-use super::batch::{Batch, Kind, Part, Then};
+use super::batch::{Batch, Command, Kind, ReplySource};
 use super::clients::{ClientId, Stage};
 use super::once::{earlier_reply, other_command};
 use super::parts::{Origin, may_concern_one_command};
@@ -40,12 +45,14 @@ impl Gate {
     pub(crate) fn answered(&mut self, work: Work, result: Result<ReplyBody, Failure>, now: Now) {
         self.now = now;
         match (work, result) {
+            // A batch of changes was applied.
             (Work::Batch(batch), Ok(ReplyBody::Done { answer, at })) => match batch.kind {
-                Kind::Direct => self.changed(batch, &answer, now),
-                _ => self.executed(batch, &answer, at.index, now),
+                Kind::Direct => self.reply_to_direct_batch(batch, &answer, now),
+                _ => self.reply_to_calls(batch, &answer, at.index, now),
             },
+            // A batch of reads was answered.
             (Work::Batch(batch), Ok(ReplyBody::Answer { answer, read_index, .. })) => {
-                self.executed(batch, &answer, read_index, now);
+                self.reply_to_calls(batch, &answer, read_index, now);
             }
             (Work::Logins(logins), Ok(ReplyBody::Answer { answer, .. })) => {
                 self.checked(logins, &answer);
@@ -58,7 +65,8 @@ impl Gate {
             }
             (work, Err(failure)) => {
                 let error = failed(&failure, work.user());
-                // Only an operator can make room on the disks, so further attempts are useless.
+                // Blocking commands such as `BLPOP` are usually retried after a refusal. But only an operator
+                // can make room on the disks, so here they get the error.
                 if let Work::Batch(batch) = &work
                     && is_by_full_disk(&failure)
                 {
@@ -74,7 +82,7 @@ impl Gate {
         match work {
             Work::Batch(batch) => {
                 for slot in &batch.slots {
-                    self.note_unknown_user(slot.client, error);
+                    self.audit_unknown_user(slot.client, error);
                 }
                 self.fail(batch, error, now);
             }
@@ -86,26 +94,27 @@ impl Gate {
     /// their replies.
     pub(super) fn fail(&mut self, batch: Batch, error: &Reply, now: Now) {
         if batch.kind != Kind::Direct {
-            for (id, part) in batch.into_parts() {
-                match part {
-                    Part::Say(reply) => self.finish(id, &reply),
-                    Part::Job(job) => self.replied(id, job, error.clone(), now),
+            for (id, command) in batch.into_commands() {
+                match command {
+                    Command::Answered(reply) => self.finish(id, &reply),
+                    Command::Job(job) => self.finish_call(id, job, error.clone(), now),
                 }
             }
             return;
         }
         for slot in &batch.slots {
-            match &slot.then {
-                Then::Say(reply) => self.finish(slot.client, reply),
+            match &slot.source {
+                ReplySource::Known(reply) => self.finish(slot.client, reply),
                 _ => self.finish(slot.client, error),
             }
         }
+        // If the batch is a half of a refused one, the next half follows.
         if let Some(rest) = batch.rest {
             self.send_half(*rest);
         }
     }
 
-    /// Replies to the client, and lets its next commands begin.
+    /// Replies to a client, unless it has disconnected, and lets its next commands begin.
     pub(super) fn finish(&mut self, id: ClientId, reply: &Reply) {
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
         let now = self.now.time;
@@ -116,7 +125,7 @@ impl Gate {
             client.refuse_rest(not_ready());
         }
         client.stage = Stage::Free;
-        client.answered = now;
+        client.answered_at = now;
         client.was_denied = reply.is_key_denied();
         self.deliver(id.place, reply);
         self.wake(id);
@@ -131,7 +140,7 @@ impl Gate {
 
     /// Replies to the commands of a direct batch that was applied. `answer` has one answer for each step
     /// of the transaction, and each command takes as many of them as it has added steps.
-    fn changed(&mut self, batch: Batch, answer: &Bytes, now: Now) {
+    fn reply_to_direct_batch(&mut self, batch: Batch, answer: &Bytes, now: Now) {
         let Ok(Answer::Transacted { answers, .. }) = Answer::decode(answer) else {
             return self.handle_mismatch(batch, answer, now);
         };
@@ -139,16 +148,17 @@ impl Gate {
         for slot in &batch.slots {
             let (own, later) = remaining.split_at(slot.steps().min(remaining.len()));
             remaining = later;
-            match &slot.then {
-                Then::Say(reply) => self.finish(slot.client, reply),
-                Then::Steps(steps) => self.finish(slot.client, &(steps.reply)(own)),
-                Then::Numbered(expected) => match expected.reply(&answers) {
+            match &slot.source {
+                ReplySource::Known(reply) => self.finish(slot.client, reply),
+                ReplySource::Steps(steps) => self.finish(slot.client, &(steps.reply)(own)),
+                ReplySource::Numbered(expected) => match expected.reply(&answers) {
                     Some(reply) => self.finish(slot.client, &reply),
                     None => return self.handle_mismatch(batch, answer, now),
                 },
-                Then::Call(..) => unreachable!("a direct batch has no calls"),
+                ReplySource::Call(..) => unreachable!("a direct batch has no calls"),
             }
         }
+        // If the batch is a half of a refused one, the next half follows.
         if let Some(rest) = batch.rest {
             self.send_half(*rest);
         }
@@ -156,41 +166,44 @@ impl Gate {
 
     /// Replies to the calls that the leader has executed at entry `index`. It may have stopped before the
     /// end of the batch: then the remaining calls are sent again.
-    fn executed(&mut self, batch: Batch, answer: &Bytes, index: Index, now: Now) {
-        let count = batch.calls.calls.len();
+    fn reply_to_calls(&mut self, batch: Batch, answer: &Bytes, index: Index, now: Now) {
+        let sent_calls = batch.calls.calls.len();
+        // The leader executes at least one call.
         let mut outcomes = match Outcome::decode_with_log(answer) {
-            Ok((outcomes, lines)) if (1..=count).contains(&outcomes.len()) => {
+            Ok((outcomes, lines)) if (1..=sent_calls).contains(&outcomes.len()) => {
                 lines.iter().for_each(|line| log_line(line));
                 outcomes.into_iter()
             }
             _ => return self.handle_mismatch(batch, answer, now),
         };
         let executed_calls = outcomes.len();
-        let is_whole = executed_calls == count;
+        let is_whole = executed_calls == sent_calls;
         let origin = Origin { user: batch.user, kind: batch.kind, deadline: batch.deadline };
-        let mut parts = batch.into_parts();
+        let mut commands = batch.into_commands();
         // The clients that have got a reply. Only needed if the rest must be sent again.
         let mut served = BTreeSet::new();
-        while let Some((id, part)) = parts.next() {
-            let job = match part {
-                Part::Say(reply) => {
+        while let Some((id, command)) = commands.next() {
+            let job = match command {
+                Command::Answered(reply) => {
                     self.finish(id, &reply);
                     continue;
                 }
-                Part::Job(job) => job,
+                Command::Job(job) => job,
             };
             match outcomes.next() {
-                Some(Outcome::Reply(reply)) => self.replied(id, job, reply, now),
+                Some(Outcome::Reply(reply)) => self.finish_call(id, job, reply, now),
+                // A blocking command has found nothing.
                 Some(Outcome::Wait(wait)) if job.waits_since().is_some() => {
-                    // Blocked clients are served in the order of their tickets.
+                    // Blocked clients are served in the order of their tickets: by entry, and then by the
+                    // position of the call in it, counted from 1.
                     let position = (executed_calls - outcomes.len()) as u32;
-                    self.wait(id, job, wait, Ticket(index, position));
+                    self.block(id, job, wait, Ticket(index, position));
                 }
                 // After `RAFT.ONCE`, a command never waits.
                 Some(Outcome::Wait(_)) => self.finish(id, &Reply::NullArray),
                 // The leader has stopped before this call.
                 None => {
-                    let rest = [(id, Part::Job(job))].into_iter().chain(parts).collect();
+                    let rest = [(id, Command::Job(job))].into_iter().chain(commands).collect();
                     return self.send_rest(origin, rest, &served, now);
                 }
             }
@@ -203,11 +216,13 @@ impl Gate {
     /// Handles an answer that doesn't fit the batch. That happens if a client reuses a number of
     /// `RAFT.ONCE`: the cluster then executes nothing, and repeats its answer to the earlier command.
     fn handle_mismatch(&mut self, batch: Batch, answer: &Bytes, now: Now) {
+        // The command may be the same after all, if an older gate has sent it in another form.
         if let Ok(Answer::Transacted { answers, .. }) = Answer::decode(answer)
             && let Some(reply) = earlier_reply(&batch, &answers)
         {
             return self.finish(batch.slots[0].client, &reply);
         }
+        // A well-formed answer to calls, or to a command of the store, belongs to another command.
         let has_outcomes = Outcome::decode_all(answer).is_ok_and(|outcomes| !outcomes.is_empty());
         let is_of_other_command = has_outcomes
             || Answer::decode(answer).is_ok_and(|answer| !matches!(answer, Answer::Refused(_)));

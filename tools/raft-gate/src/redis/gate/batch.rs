@@ -1,10 +1,18 @@
-//! Commands of many clients of one user that go to the cluster together.
+//! A batch: commands of many clients of one user that go to the cluster together.
 //!
-//! One entry of the log, synced once, carries many changes, and one question all reads that have arrived
+//! One entry of the log, synced once, carries many changes, and one request all reads that have arrived
 //! meanwhile. That is where the speed comes from.
 //!
 //! A *direct* batch is one transaction of the store, to which each command adds *steps*. All other batches
 //! consist of *calls*: Redis commands that the leader executes.
+//!
+//! A batch grows in its user's outbox until it is sent. It keeps a [`Slot`] for each command. The cluster
+//! answers steps and calls in their order, so the slots tell which answer is for which client:
+//!
+//! ```text
+//! slots:   client 1: Call | client 1: Known | client 2: Call
+//! calls:   GET a          |                 | GET b
+//! ```
 
 use std::collections::BTreeSet;
 use std::iter::successors;
@@ -42,26 +50,33 @@ pub(crate) enum Kind {
 
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
+    /// Identifies the batch, so that a client can add further commands to it.
     pub(super) number: u64,
     pub(super) user: UserId,
+    /// When its oldest command times out.
     pub(super) deadline: Time,
     pub(crate) kind: Kind,
-    /// The session and the number, if a client has chosen them with `RAFT.ONCE`.
+    /// The session's name and the sequence number, if a client has chosen them with `RAFT.ONCE`. Such a
+    /// batch has only that command.
     pub(crate) once: Option<(Bytes, u64)>,
     /// What is sent if the batch is direct.
     pub(crate) transaction: TransactionBuilder,
     /// What is sent otherwise.
     pub(crate) calls: redis::Batch,
+    /// One for each command, in the order in which they were added.
     pub(super) slots: Vec<Slot>,
     /// Whether nothing else may be added.
     pub(super) is_closed: bool,
-    /// The number of the last change of subscriptions that must be confirmed before it is sent.
+    /// Changes of subscriptions are numbered. The batch isn't sent until the leader has confirmed those up to
+    /// this number. The outbox sets it once, when it finds unconfirmed ones.
     pub(super) awaited_confirmation: Option<u64>,
     /// The later commands of a batch that was halved. They are sent when these are answered.
     pub(super) rest: Option<Box<Batch>>,
     /// The digests of the scripts in `calls`, so that each script is sent once.
     digests: BTreeSet<Bytes>,
+    /// How many steps were added to `transaction`.
     steps: usize,
+    /// About how long the added commands, scripts and known replies are together.
     bytes: usize,
 }
 
@@ -69,35 +84,40 @@ pub(crate) struct Batch {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) client: ClientId,
-    pub(super) then: Then,
+    pub(super) source: ReplySource,
 }
 
 /// Where the reply to a command comes from.
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum ReplySource {
     /// The gate has the reply already, but must send it after the replies to the client's earlier commands.
-    Say(Reply),
-    /// From the answers to the next steps.
+    Known(Reply),
+    /// From the answers to the next steps of the transaction.
     Steps(Steps),
-    /// From the answers to all steps, unless the number of `RAFT.ONCE` belongs to another command.
+    /// From the answers to all steps, for a command of `RAFT.ONCE`. The gate first checks that they are as
+    /// expected, because the client may have used the number for another command before.
     Numbered(Expected),
-    /// From the outcome of the next call, which needs these scripts.
+    /// From the outcome of the next call. Its scripts are kept, in case the call must go into another batch.
     Call(After, Vec<Script>),
 }
 
-/// One command of a batch of calls: a reply that only keeps its place in the order, or a call.
+/// A command as it is added to a batch of calls, or taken out of one.
 #[derive(Debug)]
-pub(super) enum Part {
-    Say(Reply),
+pub(super) enum Command {
+    /// The gate has answered it. Nothing is sent, and the reply only keeps its place in the order.
+    Answered(Reply),
+    /// A call for the leader, with what the gate needs to handle its outcome.
     Job(Job),
 }
 
 impl Slot {
     /// How many of the answers to a transaction belong to it.
     pub(super) const fn steps(&self) -> usize {
-        match &self.then {
-            Then::Steps(steps) | Then::Numbered(Expected { steps, .. }) => steps.count,
-            Then::Say(_) | Then::Call(..) => 0,
+        match &self.source {
+            ReplySource::Steps(steps) | ReplySource::Numbered(Expected { steps, .. }) => {
+                steps.count
+            }
+            ReplySource::Known(_) | ReplySource::Call(..) => 0,
         }
     }
 }
@@ -114,8 +134,8 @@ impl Batch {
 
     /// The clients of all commands, also of those that are sent later.
     pub(super) fn clients(&self) -> impl Iterator<Item = ClientId> {
-        let parts = successors(Some(self), |part| part.rest.as_deref());
-        parts.flat_map(|part| &part.slots).map(|slot| slot.client)
+        let batches = successors(Some(self), |batch| batch.rest.as_deref());
+        batches.flat_map(|batch| &batch.slots).map(|slot| slot.client)
     }
 
     /// Whether a command with so many steps and bytes still fits.
@@ -150,20 +170,20 @@ impl Batch {
     }
 
     /// Adds a command whose steps are in the transaction already.
-    pub(super) fn add_steps(&mut self, client: ClientId, then: Then, size: Size) {
-        self.slots.push(Slot { client, then });
+    pub(super) fn add_steps(&mut self, client: ClientId, source: ReplySource, size: Size) {
+        self.slots.push(Slot { client, source });
         self.steps += size.steps;
         self.bytes += size.bytes;
     }
 
     /// Adds a call, or a reply that must follow those to the client's earlier commands.
-    pub(super) fn add(&mut self, client: ClientId, part: Part) {
-        let then = match part {
-            Part::Say(reply) => {
+    pub(super) fn add(&mut self, client: ClientId, command: Command) {
+        let source = match command {
+            Command::Answered(reply) => {
                 self.bytes += reply.bytes();
-                Then::Say(reply)
+                ReplySource::Known(reply)
             }
-            Part::Job(Job { call, scripts, after }) => {
+            Command::Job(Job { call, scripts, after }) => {
                 self.bytes += self.bytes_of(call.bytes(), &scripts);
                 for script in &scripts {
                     let is_new = self.digests.insert(script.digest.clone());
@@ -172,41 +192,45 @@ impl Batch {
                     }
                 }
                 self.calls.calls.push(call);
-                Then::Call(after, scripts)
+                ReplySource::Call(after, scripts)
             }
         };
-        self.slots.push(Slot { client, then });
+        self.slots.push(Slot { client, source });
     }
 
-    /// The clients whose last call here is one that may wait.
-    pub(super) fn waiting(&self) -> Vec<ClientId> {
-        let may_wait = |slot: &&Slot| matches!(slot.then, Then::Call(After::Wait(_), _));
+    /// The clients that have a blocking command, such as `BLPOP`, here. It is always the client's last call.
+    pub(super) fn blocking_clients(&self) -> Vec<ClientId> {
+        let may_wait = |slot: &&Slot| matches!(slot.source, ReplySource::Call(After::Wait(_), _));
         self.slots.iter().filter(may_wait).map(|slot| slot.client).collect()
     }
 
-    /// Removes the last call of a client, and returns whether it was here.
+    /// Removes a client's last command, which must be a call. Returns false if the client has none here.
     pub(super) fn withdraw(&mut self, client: ClientId) -> bool {
         let Some(at) = self.slots.iter().rposition(|slot| slot.client == client) else {
             return false;
         };
         // Slots with a known reply have no call, so the call's position may be lower than the slot's.
-        let earlier_calls =
-            self.slots[..at].iter().filter(|slot| matches!(slot.then, Then::Call(..))).count();
+        let earlier_calls = self.slots[..at]
+            .iter()
+            .filter(|slot| matches!(slot.source, ReplySource::Call(..)))
+            .count();
         self.slots.remove(at);
         self.calls.calls.remove(earlier_calls);
         true
     }
 
     /// Takes a batch of calls apart.
-    pub(super) fn into_parts(self) -> impl Iterator<Item = (ClientId, Part)> {
+    pub(super) fn into_commands(self) -> impl Iterator<Item = (ClientId, Command)> {
         let mut calls = self.calls.calls.into_iter();
-        self.slots.into_iter().map(move |Slot { client, then }| match then {
-            Then::Say(reply) => (client, Part::Say(reply)),
-            Then::Call(after, scripts) => {
+        self.slots.into_iter().map(move |Slot { client, source }| match source {
+            ReplySource::Known(reply) => (client, Command::Answered(reply)),
+            ReplySource::Call(after, scripts) => {
                 let call = calls.next().expect("each slot has its call");
-                (client, Part::Job(Job { call, scripts, after }))
+                (client, Command::Job(Job { call, scripts, after }))
             }
-            Then::Steps(_) | Then::Numbered(_) => unreachable!("a batch of calls has no steps"),
+            ReplySource::Steps(_) | ReplySource::Numbered(_) => {
+                unreachable!("a batch of calls has no steps")
+            }
         })
     }
 
@@ -216,7 +240,8 @@ impl Batch {
         with_steps > 1 && self.transaction.transaction().is_ok()
     }
 
-    /// Cuts a direct batch in two halves. The second one becomes the rest of the first.
+    /// Cuts a direct batch in two halves, to find the command for which the cluster has refused it. Returns
+    /// the first half, with the second one as its `rest`. The batch must pass [`Batch::can_be_halved`].
     pub(super) fn halve(self) -> Batch {
         let Batch { number, user, kind, deadline, transaction, mut slots, rest, .. } = self;
         let empty_half = || Batch { is_closed: true, ..Batch::new(number, user, kind, deadline) };

@@ -1,16 +1,25 @@
-//! Commands that nodes execute: what is sent for them, and what becomes of their replies.
+//! *Calls*, the commands that the leader executes: what is sent for them, and what becomes of their replies.
+//!
+//! 1. [`Gate::begin_call`] rewrites a client's command for the nodes, and wraps it in a [`Job`].
+//! 2. [`Gate::submit`] adds the job to a batch.
+//! 3. When that batch has ended, [`Gate::finish_call`] does with the reply what the job's [`After`] says.
+//!
+//! A client's *place* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_node::model::Time;
 use raft_node::redis::table::{Entry, Mode};
 use raft_node::redis::{Call, Database, ErrorCode, Mistake, Reply, Script, Words};
 
-use super::batch::{Batch, Kind, Part};
+use super::batch::{Batch, Command, Kind};
 use super::clients::{ClientId, Stage};
 use super::requests::{Handled, Outcome};
 use super::transactions::Own;
 use super::{Gate, Now};
 use crate::redis::command::mode;
+
+/// The cursor of `RAFT.FLUSH` that stands for the beginning in a command, and for the end in a reply.
+const FLUSH_CURSOR_ZERO: &str = "0";
 
 /// A command or transaction that the leader executes, and what the gate does with its reply.
 #[derive(Debug)]
@@ -29,7 +38,7 @@ pub(super) enum After {
     /// Passes the reply on, or blocks the client if the command has found nothing. Its timeout counts
     /// from this time, at which the command arrived.
     Wait(Time),
-    /// Replaces the long cursor in a page of `SCAN` by a number, as clients expect.
+    /// Replaces the cursor in a page of `SCAN`, which has the next key, by a number, as clients expect.
     Scan,
     /// Continues `FLUSHDB` or `FLUSHALL` at the cursor in the reply.
     Flush,
@@ -53,8 +62,8 @@ impl Job {
         if let After::Wait(since) = self.after { Some(since) } else { None }
     }
 
-    /// Whether the client's next commands depend on its end, and can't go in the same batch.
-    const fn is_last(&self) -> bool {
+    /// Whether the client's next commands depend on its end, and so can't go in the same batch.
+    const fn is_barrier(&self) -> bool {
         !matches!(self.after, After::Reply | After::Scan)
     }
 }
@@ -65,7 +74,7 @@ pub(super) const NO_SCRIPT: Reply =
 
 impl Gate {
     /// Begins a command that nodes execute.
-    pub(super) fn call(
+    pub(super) fn begin_call(
         &mut self,
         place: usize,
         entry: &Entry,
@@ -81,6 +90,7 @@ impl Gate {
         }
         match entry.name {
             "scan" => {
+                // Replaces the client's numeric cursor by the key that it stands for, if the gate knows that.
                 self.cursors.lengthen(self.clients[place].user.number(), &mut words[1]);
                 job.after = After::Scan;
             }
@@ -90,16 +100,17 @@ impl Gate {
                     return Err(Mistake::Syntax);
                 }
                 let scope = if entry.name == "flushall" { "all" } else { "db" };
-                // The last word is a cursor. 0 stands for the beginning, and in the reply for the end.
-                *words = ["raft.flush", scope, "0"].map(Bytes::from).into();
+                *words = ["raft.flush", scope, FLUSH_CURSOR_ZERO].map(Bytes::from).into();
                 job.after = After::Flush;
             }
             _ if mode == Mode::Wait => {
                 job.after = After::Wait(now.time);
+                // This first attempt must leave the elements that are due to clients which wait already.
                 job.call.is_newcomer = true;
             }
             _ => {}
         }
+        // `own_kind` would do for the command alone. In a mixed pipeline, a read joins an executed batch.
         let own_kind = if mode == Mode::Read { Kind::Read } else { Kind::Executed };
         let kind = self.kind_for(place, own_kind);
         Ok(self.submit(place, kind, job, now))
@@ -136,29 +147,32 @@ impl Gate {
         Ok(true)
     }
 
-    /// Adds a call to the batch that has the client's earlier commands, or else to the next one of this kind.
-    /// Only a client that has commands in a batch may have to wait.
+    /// Adds a call to the batch that has the client's earlier commands, or if it has none, to the next batch
+    /// of this kind. Returns `Outcome::Wait` if the call can't join the earlier commands.
     pub(super) fn submit(&mut self, place: usize, kind: Kind, job: Job, now: Now) -> Outcome {
         let id = self.clients[place].id;
         let bytes = job.call.bytes();
-        let is_last = job.is_last();
+        let is_barrier = job.is_barrier();
         let fits = |batch: &Batch| batch.has_room_for_call(batch.bytes_of(bytes, &job.scripts));
-        let Some(batch) = self.join(place, kind, fits, now) else { return Outcome::Wait };
-        batch.add(id, Part::Job(job));
-        if is_last {
+        let Some(batch) = self.join_batch(place, kind, fits, now) else { return Outcome::Wait };
+        batch.add(id, Command::Job(job));
+        if is_barrier {
             self.clients[place].stage = Stage::Awaiting;
         }
         Outcome::Begun
     }
 
-    /// Puts a call of a client that has no other commands under way into the next executed batch.
-    pub(super) fn execute(&mut self, place: usize, job: Job, now: Now) {
+    /// Sends a client's call again: the next attempt of a blocking command, or the next step of a flush. The
+    /// client has no other commands under way.
+    pub(super) fn resubmit(&mut self, place: usize, job: Job, now: Now) {
+        // A free client always finds a batch, so `submit` can't tell it to wait.
         self.clients[place].stage = Stage::Free;
         self.submit(place, Kind::Executed, job, now);
     }
 
-    /// Takes the reply to a call, or the error of its batch.
-    pub(super) fn replied(&mut self, id: ClientId, job: Job, mut reply: Reply, now: Now) {
+    /// Handles the reply to a call, or the error of its batch. That ends the client's command, unless it is
+    /// a flush that goes on or a blocking command that is retried.
+    pub(super) fn finish_call(&mut self, id: ClientId, job: Job, mut reply: Reply, now: Now) {
         if !job.scripts.is_empty() {
             self.evict_broken_scripts(&job.call, &reply);
         }
@@ -167,9 +181,9 @@ impl Gate {
         }
         match job.after {
             After::Reply => {}
-            After::Wait(_) => return self.attempted(id, job, &reply),
+            After::Wait(_) => return self.retry_or_end_wait(id, job, &reply),
             After::Scan => self.cursors.shorten(self.clients[id.place].user.number(), &mut reply),
-            After::Flush => return self.flushed(id, job, reply, now),
+            After::Flush => return self.continue_flush(id, job, reply, now),
             After::Watch(keys) => reply = self.clients[id.place].watch(keys, reply),
             After::Info(sections) => reply = self.info(&sections, Some(&reply), now),
             After::Admin(words) => {
@@ -198,18 +212,19 @@ impl Gate {
         }
     }
 
-    /// One step of `FLUSHDB` or `FLUSHALL` has ended.
-    fn flushed(&mut self, id: ClientId, mut job: Job, reply: Reply, now: Now) {
+    /// Takes the reply to one step of `FLUSHDB` or `FLUSHALL`, and sends the next step or replies to the
+    /// client.
+    fn continue_flush(&mut self, id: ClientId, mut job: Job, reply: Reply, now: Now) {
         // Its words are `raft.flush scope cursor`.
         let cursor = &mut job.call.commands[0][2];
         match reply {
-            Reply::Bulk(next) if next == "0" => self.finish(id, &Reply::OK),
+            Reply::Bulk(next) if next == FLUSH_CURSOR_ZERO => self.finish(id, &Reply::OK),
             Reply::Bulk(next) => {
                 *cursor = next;
-                self.execute(id.place, job, now);
+                self.resubmit(id.place, job, now);
             }
             // The first step has failed, so nothing was deleted.
-            error if *cursor == "0" => self.finish(id, &error),
+            error if *cursor == FLUSH_CURSOR_ZERO => self.finish(id, &error),
             // The client must not be told that nothing was done.
             error => {
                 let (code, _) = error.split_error().unwrap_or_default();

@@ -1,11 +1,14 @@
-//! What the gate knows of each connection.
+//! What the gate knows of each client's connection. The other files of `gate` work on this state.
+//!
+//! A request moves from `Client::input` into a batch for the cluster, unless the gate answers it itself, and
+//! its reply is added to `Client::output`. [`Stage`] says whether the client's next request can begin.
 
 use bytes::Bytes;
 use raft_node::model::Time;
 use raft_node::redis::link::Ticket;
 use raft_node::redis::{Database, Reply, Version};
 
-use super::batch::{Kind, Part};
+use super::batch::{Command, Kind};
 use super::login::Login;
 use super::pipeline::Pipeline;
 use super::pubsub::Subscriber;
@@ -22,9 +25,15 @@ pub(crate) struct ClientId {
     pub(crate) number: u64,
 }
 
-/// When a blocked client retries or times out, or a change of subscriptions times out. The ticket orders
-/// timers with the same time, so that the client that has blocked first is served first.
-pub(super) type Timer = (Time, Ticket, ClientId);
+/// When a blocked client retries or times out, or a change of subscriptions times out. Timers sort by their
+/// fields, in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Timer {
+    pub(super) due: Time,
+    /// Among timers that are due together, this lets the client that has blocked first be served first.
+    pub(super) ticket: Ticket,
+    pub(super) client: ClientId,
+}
 
 /// A connection, without its socket.
 #[derive(Debug, Default)]
@@ -39,42 +48,48 @@ pub(crate) struct Client {
     pub(super) is_admin: bool,
     /// Whether it must log in first.
     pub(super) needs_login: bool,
+    /// What it has sent, as far as the gate has read and not yet begun it.
     pub(crate) input: Reader,
+    /// The encoded replies that aren't written to its socket yet.
     pub(crate) output: Buffer,
+    /// RESP2 or RESP3.
     pub(super) version: Version,
     pub(super) database: Database,
+    /// The name that it has given itself; empty if none.
     pub(super) name: Bytes,
-    /// The library that the client uses, and its version, as it says.
-    pub(super) library: (Bytes, Bytes),
+    /// What it has reported with `CLIENT SETINFO`.
+    pub(super) library_name: Bytes,
+    pub(super) library_version: Bytes,
     /// The name of the command that it has sent last.
     pub(super) last_command: &'static str,
-    /// The commands after `MULTI`.
+    /// Its transaction. `Some` from `MULTI` until `EXEC` or `DISCARD`.
     pub(super) queue: Option<Queue>,
     pub(super) watched: Watches,
     pub(super) stage: Stage,
-    /// When it last got a reply from the cluster.
-    pub(super) answered: Time,
+    /// When it last got a reply from the cluster. Its calls that are sent again time out from then on.
+    pub(super) answered_at: Time,
     /// Its blocking command, such as `BLPOP`, while that waits.
     pub(super) blocked: Option<Box<Blocked>>,
     pub(super) subscriber: Subscriber,
+    /// Its entry in `Gate::timers`, if it has one. `Gate::set_timer` keeps the two in step.
     pub(super) timer: Option<Timer>,
     /// Whether it has closed its side of the connection. What it has sent may still be unread.
     pub(super) has_hung_up: bool,
-    /// The next request, which waits until those before it are done.
-    pub(super) held: Option<Request>,
-    /// Whether the held request waits because it needs another kind of batch than the earlier ones.
+    /// A request that was parsed, but must wait until those before it are done. It begins before `input`.
+    pub(super) deferred: Option<Request>,
+    /// Whether the deferred request needs another kind of batch than the earlier ones. That shows a pipeline
+    /// which mixes kinds, whose rest then goes into one executed batch.
     pub(super) has_changed_kind: bool,
     pub(crate) backlog: Backlog,
     pub(super) pipeline: Pipeline,
-    /// `Some` once the client has sent too much without reading: all its further requests are refused. The
-    /// number counts those that were discarded and are still owed their error.
-    pub(super) dropped: Option<usize>,
+    /// Set, and never cleared, once the client has sent too much without reading its replies.
+    pub(super) discarding: Option<Discarding>,
     /// Whether its last command was denied. Then others don't share an entry with its next changes: if
     /// the cluster refuses one command of an entry, all of them must be sent again.
     pub(super) was_denied: bool,
-    /// About how much memory the requests take that are under way.
+    /// About how much memory its requests under way take. It is reset when the client is free again.
     pub(super) begun_bytes: usize,
-    /// About how much memory the connection took when it was weighed last.
+    /// Its share of `Gate::held_bytes`: the last result of [`Client::weigh`], plus later published messages.
     pub(super) held_bytes: usize,
     /// The memory that its socket takes.
     pub(crate) socket_bytes: usize,
@@ -83,6 +98,13 @@ pub(crate) struct Client {
     pub(crate) is_ending: bool,
     /// Whether it ends at once, because of `CLIENT KILL` or since it would miss messages.
     pub(crate) is_killed: bool,
+}
+
+/// The state of a client whose further requests are all refused, and dropped as they arrive.
+#[derive(Debug, Default)]
+pub(super) struct Discarding {
+    /// How many requests were dropped, and haven't got their error yet.
+    pub(super) owed_errors: usize,
 }
 
 /// What is left in a connection's input after its turn.
@@ -97,7 +119,7 @@ pub(crate) enum Backlog {
     Waits,
 }
 
-/// What a connection does.
+/// What a connection has under way. `Gate::finish` gives it a reply, and sets it back to `Free`.
 #[derive(Debug, Default)]
 pub(super) enum Stage {
     /// Nothing: the next request can begin.
@@ -105,11 +127,12 @@ pub(super) enum Stage {
     Free,
     /// Its commands are in the batch of this number. More may be added before that is sent.
     InBatch(u64),
-    /// Its commands are in a batch, and its next ones wait for their end.
+    /// Its next requests wait, and can't join a batch. It is blocked, changes its subscriptions, or has a
+    /// command under way that later ones must not accompany.
     Awaiting,
-    /// The client has too many unread replies. Once it has read them, these remaining commands are sent in
-    /// a batch of this kind.
-    Unread(Kind, Vec<Part>),
+    /// The leader has executed only some of its commands, and the client has too many unread replies. Once
+    /// it has read them, the remaining `commands` are sent in a batch of this `kind`.
+    Unread { kind: Kind, commands: Vec<Command> },
     /// The cluster is asked who the client is.
     Login(Box<Login>),
 }
@@ -138,8 +161,9 @@ impl Client {
         }
     }
 
+    /// Adds a reply to the output. An error gets another code if a retry of the pipeline would be unsafe.
     pub(super) fn reply(&mut self, reply: &Reply) {
-        self.pipeline.screen(reply).encode(self.version, &mut self.output);
+        self.pipeline.prevent_unsafe_retry(reply).encode(self.version, &mut self.output);
     }
 
     pub(super) const fn is_free(&self) -> bool {
@@ -148,7 +172,7 @@ impl Client {
 
     /// Whether nothing of this connection is under way or waits to begin.
     pub(crate) fn is_done(&self) -> bool {
-        self.is_free() && self.held.is_none() && self.backlog == Backlog::Empty
+        self.is_free() && self.deferred.is_none() && self.backlog == Backlog::Empty
     }
 
     /// Frees the memory of what was parsed and sent, and returns about how much the connection takes.
@@ -156,10 +180,10 @@ impl Client {
         self.input.release();
         self.output.release();
         let queue = self.queue.as_ref().map_or(0, |queue| queue.bytes);
-        let held = self.held.as_ref().map_or(0, Request::held_bytes);
+        let deferred = self.deferred.as_ref().map_or(0, Request::held_bytes);
         let buffers = self.input.held_bytes() + self.output.held_bytes() + self.socket_bytes;
         buffers
-            + held
+            + deferred
             + self.begun_bytes
             + queue
             + self.watched.bytes

@@ -1,4 +1,8 @@
-//! Commands about the connection and the server.
+//! The commands about the connection and the server, such as `HELLO`, `CLIENT` and `CONFIG`. The gate carries
+//! them out itself, and answers as Redis does.
+//!
+//! `place` is the index in `Gate::clients` of the client that has sent the command, and `words` are the
+//! arguments after its name. Subcommands have the names that Redis gives them, such as `client|kill`.
 
 use std::collections::HashSet;
 
@@ -9,7 +13,7 @@ use raft_node::redis::{Database, Mistake, Reply, Version, Words, glob, integer, 
 
 use super::calls::take_flush_mode;
 use super::clients::Client;
-use super::info::about;
+use super::info::client_line;
 use super::login::{HELLO_NEEDS_LOGIN, Hello};
 use super::pubsub::subscription_command;
 use super::requests::{Handled, Outcome};
@@ -18,11 +22,13 @@ use crate::redis::command::{about_commands, help, subcommand};
 use crate::redis::resp::Reader;
 use crate::redis::scripts::Scripts;
 
+/// The reply to a command, or the mistake in it, which the client gets as an error.
 type Answered = Result<Reply, Mistake>;
 
 impl Gate {
-    /// Carries out a command of the gate itself. The client's earlier commands are done.
-    pub(super) fn other(
+    /// Carries out a command of the gate itself. The client's earlier commands are done. Logins, `INFO`,
+    /// `RAFT.ONCE` and subscriptions may need the cluster, and then reply later.
+    pub(super) fn run_own_command(
         &mut self,
         place: usize,
         name: &str,
@@ -48,13 +54,13 @@ impl Gate {
             "raft.once" => self.once(place, words, now),
             _ => match subscription_command(name) {
                 Some(command) => self.subscribe(place, command, words.rest()),
-                None => self.answer(place, name, words, now).map(Outcome::Reply),
+                None => self.answer_at_once(place, name, words, now).map(Outcome::Reply),
             },
         }
     }
 
-    /// Carries out a command that the gate answers at once.
-    pub(super) fn answer(
+    /// Carries out a command that needs nothing of the cluster. `EXEC` also calls this for queued commands.
+    pub(super) fn answer_at_once(
         &mut self,
         place: usize,
         name: &str,
@@ -100,8 +106,8 @@ impl Gate {
         let role = self.hello_role();
         let client = &mut self.clients[place];
         let no_number = Mistake::Other("Protocol version is not an integer or out of range");
-        let asked = (!words.is_empty()).then(|| words.integer().map_err(|_| no_number));
-        let version = match asked.transpose()? {
+        let asked_version = (!words.is_empty()).then(|| words.integer().map_err(|_| no_number));
+        let version = match asked_version.transpose()? {
             None => client.version,
             Some(2) => Version::Two,
             Some(3) => Version::Three,
@@ -127,6 +133,7 @@ impl Gate {
         }
     }
 
+    /// Carries out the subcommands of `CLIENT`.
     fn about_client(&mut self, place: usize, words: &mut Words<'_>) -> Answered {
         let subcommand = subcommand("client", words)?;
         let client = &mut self.clients[place];
@@ -134,7 +141,9 @@ impl Gate {
             "client|getname" if client.name.is_empty() => return Ok(Reply::Null),
             "client|getname" => return Ok(Reply::Bulk(client.name.clone())),
             "client|id" => return Ok(Reply::Integer(client.id.number.cast_signed())),
-            "client|info" => return Ok(Reply::text(about(client, &self.users[client.user].name))),
+            "client|info" => {
+                return Ok(Reply::text(client_line(client, &self.users[client.user].name)));
+            }
             "client|kill" => return self.kill_clients(place, words),
             "client|list" => return self.list_clients(place, words),
             "client|unblock" => return self.unblock_client(place, words),
@@ -161,7 +170,7 @@ impl Gate {
         let mut address = None;
         let mut local_address = None;
         let mut user = None;
-        let mut is_of_kind = ANY_KIND;
+        let mut has_type = ANY_TYPE;
         let mut skips_own = !is_old_form;
         if is_old_form {
             address = Some(words.next()?);
@@ -174,16 +183,16 @@ impl Gate {
                 }
                 b"addr" => address = Some(words.next()?),
                 b"laddr" => local_address = Some(words.next()?),
-                b"type" => is_of_kind = kind_of_clients(&words.next()?)?,
+                b"type" => has_type = type_filter(&words.next()?)?,
                 b"user" => user = Some(words.next()?),
                 b"skipme" if words.takes("YES") => skips_own = true,
                 b"skipme" if words.takes("NO") => skips_own = false,
                 _ => return Err(Mistake::Syntax),
             }
         }
-        let is_meant = |client: &&Client| {
+        let matches_filters = |client: &&Client| {
             let is_skipped = client.is_killed || (skips_own && client.id == own);
-            is_of_kind(client)
+            has_type(client)
                 && self.may_manage(place, client)
                 && user.as_ref().is_none_or(|user| *user == self.users[client.user].name)
                 && !is_skipped
@@ -191,47 +200,49 @@ impl Gate {
                 && address.as_ref().is_none_or(|address| *address == client.address)
                 && local_address.as_ref().is_none_or(|address| *address == client.local_address)
         };
-        let meant = self.clients.iter().map(|(_, client)| client).filter(is_meant);
-        let meant: Vec<_> = meant.map(|client| client.id).collect();
-        for id in &meant {
-            match *id == own {
+        let victims = self.clients.iter().map(|(_, client)| client).filter(matches_filters);
+        let victims: Vec<_> = victims.map(|client| client.id).collect();
+        for id in &victims {
+            if *id == own {
                 // The client that kills itself still gets the reply.
-                true => self.clients[place].quit(),
-                false => self.clients[id.place].is_killed = true,
+                self.clients[place].quit();
+            } else {
+                self.clients[id.place].is_killed = true;
             }
+            // The event loop closes the connection when it next serves the client.
             self.wake(*id);
         }
         match is_old_form {
-            true if meant.is_empty() => Err(Mistake::Other("No such client")),
+            true if victims.is_empty() => Err(Mistake::Other("No such client")),
             true => Ok(Reply::OK),
-            false => Ok(Reply::count(meant.len())),
+            false => Ok(Reply::count(victims.len())),
         }
     }
 
     /// Carries out `CLIENT LIST [TYPE type | ID id ...]`.
     fn list_clients(&self, place: usize, words: &mut Words<'_>) -> Answered {
-        let mut is_of_kind = ANY_KIND;
+        let mut has_type = ANY_TYPE;
         let mut ids = None;
         if words.takes("TYPE") {
-            is_of_kind = kind_of_clients(&words.next()?)?;
+            has_type = type_filter(&words.next()?)?;
         } else if words.takes("ID") {
-            let mut some = HashSet::with_capacity(words.len());
+            let mut listed = HashSet::with_capacity(words.len());
             while !words.is_empty() {
                 let id = words.integer().map_err(|_| Mistake::Other("Invalid client ID"))?;
-                some.insert(id.cast_unsigned());
+                listed.insert(id.cast_unsigned());
             }
-            ids = Some(some);
+            ids = Some(listed);
         }
         if !words.is_empty() {
             return Err(Mistake::Syntax);
         }
         let is_wanted = |client: &&Client| {
-            is_of_kind(client)
+            has_type(client)
                 && self.may_manage(place, client)
                 && ids.as_ref().is_none_or(|ids| ids.contains(&client.id.number))
         };
         let clients = self.clients.iter().map(|(_, client)| client).filter(is_wanted);
-        let lines = clients.map(|client| about(client, &self.users[client.user].name));
+        let lines = clients.map(|client| client_line(client, &self.users[client.user].name));
         Ok(Reply::text(lines.collect::<String>()))
     }
 
@@ -254,10 +265,11 @@ impl Gate {
     }
 }
 
-const ANY_KIND: fn(&Client) -> bool = |_| true;
+/// The filter if no `TYPE` is given.
+const ANY_TYPE: fn(&Client) -> bool = |_| true;
 
 /// The filter for a `TYPE` of `CLIENT KILL` or `CLIENT LIST`.
-fn kind_of_clients(kind: &[u8]) -> Result<fn(&Client) -> bool, Mistake> {
+fn type_filter(kind: &[u8]) -> Result<fn(&Client) -> bool, Mistake> {
     match &kind.to_ascii_lowercase()[..] {
         b"normal" => Ok(|client| !client.subscriber.is_subscribed()),
         b"pubsub" => Ok(|client| client.subscriber.is_subscribed()),
@@ -276,6 +288,7 @@ const SETTINGS: [(&str, &str); 6] = [
     ("save", ""),
 ];
 
+/// Carries out `CONFIG GET pattern ...` or `CONFIG HELP`.
 fn about_settings(words: &mut Words<'_>) -> Answered {
     if subcommand("config", words)? == "config|help" {
         return Ok(help("config"));
@@ -302,13 +315,15 @@ fn plain_name(words: &mut Words<'_>, what: &str) -> Result<Bytes, Mistake> {
     }
 }
 
+/// The longest name of a client or its library.
 const MAX_NAME_BYTES: usize = 256;
 
+/// Carries out `CLIENT SETINFO LIB-NAME name` or `CLIENT SETINFO LIB-VER version`.
 fn set_library(client: &mut Client, words: &mut Words<'_>) -> Result<(), Mistake> {
     let option = quoted(&words.next()?);
     let field = match option.to_ascii_lowercase().as_str() {
-        "lib-name" => &mut client.library.0,
-        "lib-ver" => &mut client.library.1,
+        "lib-name" => &mut client.library_name,
+        "lib-ver" => &mut client.library_version,
         _ => return Err(Mistake::Unrecognized(option)),
     };
     *field = plain_name(words, &option)?;

@@ -1,6 +1,8 @@
-//! How the commands of Redis show that a client can't write through this gate.
+//! How `PING`, `INFO`, `ROLE` and `HELLO` show that a client can't write through this gate.
 //!
-//! The gate then looks like a replica that has lost its master. Clients and load balancers know that state.
+//! A thread probes the leader regularly, and `Gate::health` has its verdict: fine, or an [`Obstacle`].
+//! With an obstacle the gate looks like a replica that has lost its master. Clients and load balancers
+//! know that state.
 
 use raft_node::redis::{Mistake, Reply, Words};
 
@@ -11,6 +13,7 @@ use crate::cluster::Obstacle;
 const EXPORTER_NAME: &str = "redis_exporter";
 
 impl Gate {
+    /// Answers `PING [message]` of the client at this index of `Gate::clients`.
     pub(super) fn ping(&self, place: usize, words: &mut Words<'_>) -> Result<Reply, Mistake> {
         if words.len() > 1 {
             return Err(Mistake::Count("ping"));

@@ -1,4 +1,8 @@
 //! What the gate says of itself: `INFO` and its metrics.
+//!
+//! The gate has no data. So for the section `Keyspace` it first asks the nodes with the internal command
+//! `RAFT.KEYSPACE`, and leaves the section out if that fails. A client's *place* is its index in
+//! `Gate::clients`.
 
 use bytes::Bytes;
 use raft_node::daemon;
@@ -15,6 +19,8 @@ use crate::audit;
 use crate::files::certificate_metrics;
 use crate::metrics::prometheus;
 
+const SECONDS_PER_DAY: u64 = 86_400;
+
 /// What the gate has done since it started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counters {
@@ -23,7 +29,9 @@ pub(crate) struct Counters {
     pub(crate) refused_logins: u64,
     pub(crate) commands: u64,
     pub(crate) errors: u64,
+    /// Batches of changes that were sent.
     pub(crate) changes: u64,
+    /// Batches of reads, and checks of logins, that were sent.
     pub(crate) reads: u64,
     pub(crate) input_bytes: u64,
     pub(crate) output_bytes: u64,
@@ -36,6 +44,7 @@ impl Gate {
             return error.into();
         }
         let client = &self.clients[place];
+        // While the rest of a failed pipeline is refused, nothing of it goes to the cluster.
         if !is_wanted(wanted, "Keyspace") || client.pipeline.refusal().is_some() {
             return self.info(wanted, None, now).into();
         }
@@ -44,11 +53,12 @@ impl Gate {
         self.submit(place, Kind::Info, job, now)
     }
 
-    /// The answer to `INFO`, given the reply to `RAFT.KEYSPACE`. Clients look for some of its lines.
+    /// The reply to `INFO` for the `wanted` sections. `counted` is the reply to `RAFT.KEYSPACE`, if the nodes
+    /// were asked. The constant lines are there because clients look for them.
     pub(super) fn info(&self, wanted: &[Bytes], counted: Option<&Reply>, now: Now) -> Reply {
-        let (dataset, keyspace) = counted.and_then(keyspace).unzip();
-        let dataset =
-            dataset.map_or_else(String::new, |bytes| format!("used_memory_dataset:{bytes}\r\n"));
+        let (dataset_bytes, keyspace_lines) = counted.and_then(keyspace).unzip();
+        let dataset = dataset_bytes
+            .map_or_else(String::new, |bytes| format!("used_memory_dataset:{bytes}\r\n"));
         let Counters { connections, commands, errors, input_bytes, output_bytes, .. } =
             self.counters;
         let seconds = now.time.since(self.started).as_secs();
@@ -64,7 +74,7 @@ impl Gate {
                     env!("CARGO_PKG_VERSION"),
                     std::process::id(),
                     self.settings.port,
-                    seconds / 86_400,
+                    seconds / SECONDS_PER_DAY,
                 ),
             ),
             (
@@ -88,7 +98,7 @@ impl Gate {
             ("Cluster", "cluster_enabled:0\r\n".to_owned()),
             ("Etcd", self.settings.etcd.as_ref().map_or_else(String::new, |etcd| etcd.lines())),
         ];
-        let sections = sections.into_iter().chain(keyspace.map(|lines| ("Keyspace", lines)));
+        let sections = sections.into_iter().chain(keyspace_lines.map(|lines| ("Keyspace", lines)));
         let sections = sections.filter(|(name, _)| is_wanted(wanted, name));
         let texts: Vec<_> = sections.map(|(name, lines)| format!("# {name}\r\n{lines}")).collect();
         Reply::text(texts.join("\r\n"))
@@ -170,11 +180,12 @@ fn human(bytes: u64) -> String {
 }
 
 /// A client, as a line of `CLIENT LIST`.
-pub(super) fn about(client: &Client, user: &str) -> String {
+pub(super) fn client_line(client: &Client, user: &str) -> String {
     let text = String::from_utf8_lossy;
     // The number of queued commands. Redis shows -1 outside a transaction.
     let multi = client.queue.as_ref().map_or(-1, |queue| queue.len() as i64);
     let [sub, psub, ssub] = TopicKind::ALL.map(|kind| client.subscriber.count(kind));
+    // Redis' flags: `P` subscribed, `x` inside `MULTI`, `b` blocked, and `N` for none of these.
     let flags =
         [(client.subscriber.is_subscribed(), 'P'), (multi >= 0, 'x'), (client.is_blocked(), 'b')];
     let flags: String =
@@ -191,7 +202,7 @@ pub(super) fn about(client: &Client, user: &str) -> String {
         client.watched.keys.len(),
         client.last_command,
         client.version as u8,
-        text(&client.library.0),
-        text(&client.library.1),
+        text(&client.library_name),
+        text(&client.library_version),
     )
 }

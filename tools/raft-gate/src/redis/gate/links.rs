@@ -1,5 +1,14 @@
 //! The gate's interface for links. A *link* is one user's connection to the leader, over which the gate
 //! registers blocked clients and subscriptions, and receives wake-ups and published messages.
+//!
+//! The event loop owns the connections (`upstream/link.rs`), and each user's *registry* has what the leader
+//! must know. The event loop calls these methods in the life of a link:
+//!
+//! 1. `next_new_link` asks for a link, and `opening` gives the request with which it looks for the leader.
+//! 2. `link_opened` or `link_failed` reports the result.
+//! 3. While the link is open, `next_update` and `updated` send the registry's changes, one request at a time,
+//!    and `notified` takes what the leader sends.
+//! 4. After `link_lost` it goes on with `opening`. After `link_closed` the link is gone.
 
 use raft_node::client::{Access, Failure};
 use raft_node::model::{Index, Time};
@@ -31,21 +40,24 @@ impl Gate {
         Some((id, &self.users[id].access))
     }
 
-    /// The event loop no longer has a link for this user.
+    /// The event loop has removed this user's link, because no client has needed it for some time.
     pub(crate) fn link_closed(&mut self, user: UserId) {
         if let Some(user) = self.users.get_mut(user) {
             user.registry = Default::default();
         }
     }
 
+    /// The request that asks a leader to accept this user's link.
     pub(crate) fn opening(&self, user: UserId) -> Update {
         self.users[user].registry.opening()
     }
 
+    /// A leader has accepted the link. The next updates tell it the whole registry.
     pub(crate) fn link_opened(&mut self, user: UserId) {
         self.users[user].registry.opened();
     }
 
+    /// The open link has broken. Its clients notice nothing, and wait for the next one.
     pub(crate) fn link_lost(&mut self, user: UserId) {
         self.users[user].registry.lost();
     }
@@ -59,7 +71,7 @@ impl Gate {
         }
         let waiting: Vec<ClientId> = self.users[user].registry.waiting().collect();
         for id in waiting {
-            self.note_unknown_user(id, &error);
+            self.audit_unknown_user(id, &error);
             self.unblock(id.place, error.clone());
         }
         for topic in self.topics_of(user) {
@@ -67,18 +79,20 @@ impl Gate {
         }
     }
 
+    /// The next request for the open link, if the leader doesn't know everything yet.
     pub(crate) fn next_update(&mut self, user: UserId) -> Option<(Update, Consistency)> {
         self.users[user].registry.next_update()
     }
 
-    /// The leader has answered the last update.
+    /// The leader has answered the last update. Replies to the `SUBSCRIBE`s and `UNSUBSCRIBE`s that this
+    /// confirms.
     pub(crate) fn updated(&mut self, user: UserId) {
         while let Some(id) = self.users[user].registry.next_confirmed() {
             self.confirm(id);
         }
     }
 
-    /// Handles notices of the leader. They complete the messages up to the entry `through`.
+    /// Handles notices of the leader. With them, the gate has all messages up to the entry `through`.
     pub(crate) fn notified(&mut self, user: UserId, through: Index, notices: Vec<Notice>) {
         self.users[user].registry.through = through;
         for notice in notices {
@@ -106,6 +120,7 @@ impl Gate {
         }
     }
 
+    /// The channels and patterns to which clients of this user subscribe, or are subscribing.
     fn topics_of(&self, user: UserId) -> Vec<Topic> {
         self.users[user].registry.all_topics().collect()
     }
@@ -116,11 +131,12 @@ impl Gate {
         let members = self.users[user].registry.topics(topic.kind).get(&topic.name);
         let joining = members.map(|members| members.joining.clone()).unwrap_or_default();
         for id in joining {
-            self.note_unknown_user(id, error);
+            self.audit_unknown_user(id, error);
             self.give_up_subscribing(id, error);
         }
     }
 
+    /// Disconnects the subscribers of a topic. Redis has no other way to tell them that they miss messages.
     fn expel_listeners(&mut self, user: UserId, topic: &Topic, reason: &str) {
         let members = self.users[user].registry.topics(topic.kind).get(&topic.name);
         for id in members.into_iter().flat_map(|members| &members.listening) {
@@ -140,6 +156,7 @@ impl Gate {
     }
 }
 
+/// The error for a client whose subscription or wait the leader has refused.
 fn refused(why: Refusal) -> Reply {
     match why {
         Refusal::Denied => Reply::Error(NOT_PERMITTED.into()),

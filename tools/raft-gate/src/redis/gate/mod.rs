@@ -1,11 +1,18 @@
-//! The gate without sockets: requests of clients in, questions for the cluster out.
+//! The gate without sockets or clocks: it takes the requests of clients, and makes [`Work`] for the cluster.
 //!
-//! The commands of a connection take effect in their order. Those that can go together are gathered
-//! with the commands of other connections in a [batch]; the next ones begin when the batch is
-//! answered.
+//! The event loop drives a command through these steps:
+//!
+//! 1. [`Gate::receive`] reads a client's bytes, and [`Gate::serve`] begins its requests. The gate answers
+//!    some itself. The others join a [batch], with the commands of other clients of the same user.
+//! 2. [`Gate::next_change`] or [`Gate::next_read`] hands the batch to a connection to the cluster.
+//! 3. [`Gate::answered`] takes the result, writes each reply into its client's output, and lists the client
+//!    in `woken`, so that the event loop serves it again.
+//!
+//! The commands of a client take effect in their order, because it has commands in only one batch at a time.
+//! Its next ones begin when that batch is answered.
 //!
 //! Throughout this module, a client's *place* is its index in `Gate::clients`, and a *change* is a command
-//! that needs an entry of the log.
+//! that needs an entry of the log. To *hold* bytes is to keep them in memory.
 
 mod answers;
 mod batch;
@@ -110,6 +117,7 @@ impl Work {
     }
 }
 
+/// All that the gate knows of its Redis clients. The files of this folder add its methods, by subject.
 #[derive(Debug)]
 pub(crate) struct Gate {
     settings: Settings,
@@ -118,7 +126,7 @@ pub(crate) struct Gate {
     /// The number of the next connection.
     next_client: u64,
     pub(crate) users: Users,
-    /// The connections that log in, and their deadlines.
+    /// The clients whose login waits to be sent, each with its deadline, the oldest first.
     logins: VecDeque<(ClientId, Time)>,
     /// Whether a check of logins is in flight. Later logins wait for it, so that a client that guesses
     /// passwords can't flood the cluster.
@@ -127,12 +135,14 @@ pub(crate) struct Gate {
     timers: BTreeSet<Timer>,
     /// Whether the gate is shutting down. Commands such as `BLPOP` then no longer block.
     is_stopping: bool,
+    /// The number of the next batch. A client finds the batch with its earlier commands by that number.
     next_batch: u64,
     scripts: Scripts,
+    /// The keys for which the numeric cursors of `SCAN` stand.
     cursors: Cursors,
-    /// Connections for which something was answered, so that they can go on.
+    /// The clients that have new output, or can go on. The event loop empties this list.
     pub(crate) woken: Vec<ClientId>,
-    /// About how much memory all connections take.
+    /// About how much memory all clients take: the sum of their `Client::held_bytes`.
     held_bytes: usize,
     pub(crate) counters: Counters,
     started: Time,
@@ -187,6 +197,7 @@ impl Gate {
         kept.into_iter().find_map(|(is_kept, what)| is_kept.then_some(what))
     }
 
+    /// Adds a client that has connected from this address.
     pub(crate) fn connect(&mut self, address: String) -> ClientId {
         let entry = self.clients.vacant_entry();
         let id = ClientId { place: entry.key(), number: self.next_client };
@@ -203,6 +214,7 @@ impl Gate {
         self.unsubscribe_all(place);
         let client = self.clients.remove(place);
         self.held_bytes -= client.held_bytes;
+        // The client had commands under way. An unsent batch that now serves nobody is dropped.
         if !client.is_free() {
             let clients = &self.clients;
             let is_connected =
@@ -217,7 +229,8 @@ impl Gate {
         self.settings.timeout
     }
 
-    /// The next changes of this user for the cluster, given how many batches of each kind are under way.
+    /// Takes the user's next batch of changes that is due. `under_way` counts the user's batches of a kind
+    /// that are in flight.
     pub(crate) fn next_change(
         &mut self,
         user: UserId,
@@ -227,6 +240,7 @@ impl Gate {
         loop {
             let mut batch = self.users[user].outbox.next_change(&under_way, unconfirmed)?;
             self.withdraw_unwanted(&mut batch);
+            // If all its commands were withdrawn, the next batch is tried.
             if batch.commands() > 0 {
                 self.counters.changes += 1;
                 return Some(self.seal(batch));
@@ -234,7 +248,7 @@ impl Gate {
         }
     }
 
-    /// The next question of this user for the cluster: the one that has waited longest.
+    /// Takes the user's oldest batch of reads. For the gate's own user, waiting logins come first.
     pub(crate) fn next_read(&mut self, user: UserId) -> Option<Work> {
         let logins = if user == UserId::GATE { self.next_logins() } else { None };
         let work = match logins {
@@ -259,7 +273,8 @@ impl Gate {
     /// Fails the logins and batches that have timed out before they were sent, and fires the due timers.
     pub(crate) fn expire(&mut self, now: Now) {
         self.now = now;
-        while let Some(&(id, _)) = self.logins.front().filter(|(_, deadline)| *deadline <= now.time)
+        while let Some(&(id, deadline)) = self.logins.front()
+            && deadline <= now.time
         {
             self.logins.pop_front();
             self.finish(id, &not_ready());
@@ -267,17 +282,18 @@ impl Gate {
         while let Some(batch) = self.users.take_late(now.time) {
             self.fail(batch, &not_ready(), now);
         }
-        while let Some(&(due, _, id)) = self.timers.first()
+        while let Some(&Timer { due, client, .. }) = self.timers.first()
             && due <= now.time
         {
-            self.fire_timer(id);
+            // This also removes the timer.
+            self.fire_timer(client);
         }
     }
 
     /// When [`Gate::expire`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let users = self.users.iter().filter_map(|user| user.outbox.deadline());
-        let timer = self.timers.first().map(|(due, _, _)| *due);
+        let timer = self.timers.first().map(|timer| timer.due);
         let login = self.logins.front().map(|(_, deadline)| *deadline);
         users.chain(login).chain(timer).min()
     }
@@ -317,6 +333,7 @@ fn failed(failure: &Failure, user: UserId) -> Reply {
             Reason::Door { code: HelloRefusal::AUTHENTICATION, text } if user != UserId::GATE => {
                 Reply::Error(format!("NOAUTH {text}").into())
             }
+            // Nothing was done, and a later attempt may succeed. `LOADING` makes Redis clients retry.
             _ => Reply::Error(format!("LOADING {refused}").into()),
         },
         Failure::Unknown(unknown) => Reply::Error(format!("UNKNOWN {unknown}").into()),
@@ -326,4 +343,5 @@ fn failed(failure: &Failure, user: UserId) -> Reply {
 /// The reply to a client that must log in first, in the words of Redis.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 
+/// The reply to `RAFT.ONCE` in another user's session.
 const NOT_OWN_SESSION: &str = "NOPERM the session belongs to another user; nothing was done";

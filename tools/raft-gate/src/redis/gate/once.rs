@@ -1,17 +1,22 @@
 //! `RAFT.ONCE`: a command that another process can repeat, and that still takes effect once.
+//!
+//! The client names a session and a sequence number. The cluster stores the answer under these, and
+//! repeats it when they come again. A request has only one number, so the command goes in a batch of its
+//! own. A client's *place* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_node::kv::{Answer, MAX_SESSION_NAME_BYTES, TransactionBuilder};
 use raft_node::redis::{Mistake, Reply, Words};
 
-use super::batch::{Batch, Kind, Part, Slot, Then};
+use super::batch::{Batch, Command, Kind, ReplySource, Slot};
 use super::calls::{After, Job, NO_SCRIPT, is_call};
 use super::requests::{Handled, Outcome};
+use super::transactions::EndedTransaction;
 use super::{Gate, Now};
 use crate::redis::command::{Expected, Numbered, find};
 
 /// The error for a command that can't follow `RAFT.ONCE`.
-const UNFIT: Mistake =
+const UNSUPPORTED_COMMAND: Mistake =
     Mistake::Other("RAFT.ONCE takes commands that use keys, scripts, and EXEC after MULTI");
 
 impl Gate {
@@ -19,8 +24,9 @@ impl Gate {
     pub(super) fn once(&mut self, place: usize, words: &mut Words<'_>, now: Now) -> Handled {
         let id = self.clients[place].id;
         let once = session_and_number(words)?;
+        // `command` keeps the inner command's name, while `words` goes on to its arguments.
         let command = words.rest();
-        let entry = find(&words.next()?).ok_or(UNFIT)?;
+        let entry = find(&words.next()?).ok_or(UNSUPPORTED_COMMAND)?;
         if !entry.takes(command.len()) {
             return Err(Mistake::Count(entry.name));
         }
@@ -34,13 +40,13 @@ impl Gate {
             let expected = added.map_err(|error| Mistake::Text(error.to_string()))?;
             let batch = self.batch_once(place, Kind::Direct, once, now);
             batch.transaction = transaction;
-            batch.slots.push(Slot { client: id, then: Then::Numbered(expected) });
+            batch.slots.push(Slot { client: id, source: ReplySource::Numbered(expected) });
             return Ok(Outcome::Begun);
         }
         let job = if entry.name == "exec" {
             match self.take_transaction(place)? {
-                Ok(job) => job,
-                Err(reply) => return Ok(reply.into()),
+                EndedTransaction::Ready(job) => job,
+                EndedTransaction::Aborted(reply) => return Ok(reply.into()),
             }
         } else if is_call(entry, command) && !matches!(entry.name, "select" | "script") {
             let mut job = Job::new(words.database(), command.to_vec(), After::Reply);
@@ -50,14 +56,14 @@ impl Gate {
             }
             job
         } else {
-            return Err(UNFIT);
+            return Err(UNSUPPORTED_COMMAND);
         };
         let batch = self.batch_once(place, Kind::Executed, once, now);
-        batch.add(id, Part::Job(job));
+        batch.add(id, Command::Job(job));
         Ok(Outcome::Begun)
     }
 
-    /// A batch for one command, with a session and a number of the client's own choice.
+    /// Queues an empty batch that no other command can join. `once` has the session's name and the number.
     fn batch_once(&mut self, place: usize, kind: Kind, once: (Bytes, u64), now: Now) -> &mut Batch {
         let batch = self.new_batch(place, kind, now);
         batch.once = Some(once);
@@ -66,6 +72,7 @@ impl Gate {
     }
 }
 
+/// Reads the first two arguments: the session's name, and the sequence number.
 fn session_and_number(words: &mut Words<'_>) -> Result<(Bytes, u64), Mistake> {
     let session = words.next()?;
     if !(1..=usize::from(MAX_SESSION_NAME_BYTES)).contains(&session.len()) {

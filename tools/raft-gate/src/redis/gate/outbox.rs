@@ -1,4 +1,12 @@
-//! What waits to be sent to the cluster for the clients of one user, and which batch a command joins.
+//! The batches of one user that aren't sent yet: which batch a command joins, and when a batch leaves.
+//!
+//! A client's command joins a batch with [`Gate::join_batch`]. Its further commands can only join the same
+//! batch, which keeps them in order. The batch leaves when a connection to the cluster is idle. But a small
+//! batch of *changes*, commands that need a log entry, waits while another one is in flight, so that more
+//! commands share its entry.
+//!
+//! A *direct* batch is a transaction of the store, and takes only simple writes. In an *executed* batch the
+//! leader runs any commands. A client's *place* is its index in `Gate::clients`.
 
 use std::collections::VecDeque;
 
@@ -6,6 +14,7 @@ use raft_node::model::Time;
 
 use super::batch::{Batch, Kind};
 use super::clients::{ClientId, Stage};
+use super::registry::Unconfirmed;
 use super::{Gate, Now};
 
 /// While this many batches of its kind are in flight, a small batch waits for more commands.
@@ -39,26 +48,20 @@ impl Outbox {
     ///
     /// Changes also wait for the `unconfirmed` subscriptions that came before them. Celery subscribes to a
     /// result and sends its job on another connection at once, and a new leader might get the job first.
-    /// `unconfirmed` has the numbers of the first and the last such subscription.
     pub(super) fn next_change(
         &mut self,
         under_way: impl Fn(Kind) -> usize,
-        unconfirmed: Option<(u64, u64)>,
+        unconfirmed: Option<Unconfirmed>,
     ) -> Option<Batch> {
-        if let Some((_, last)) = unconfirmed {
-            for batch in &mut self.changes {
-                if batch.awaited_confirmation.is_none() {
-                    batch.awaited_confirmation = Some(last);
-                    // A command that joined later might have to wait for later subscriptions.
-                    batch.is_closed = true;
-                }
-            }
+        if let Some(unconfirmed) = unconfirmed {
+            self.await_confirmation(unconfirmed.last);
         }
         let is_due = |(at, batch): (usize, &Batch)| {
-            if let Some((first_unconfirmed, _)) = unconfirmed
+            if let Some(unconfirmed) = unconfirmed
                 && let Some(awaited) = batch.awaited_confirmation
-                && first_unconfirmed <= awaited
+                && unconfirmed.first <= awaited
             {
+                // A subscription that the batch waits for isn't confirmed yet.
                 return false;
             }
             // New commands join only the last batch of their kind.
@@ -73,13 +76,26 @@ impl Outbox {
         self.changes.remove(at)
     }
 
+    /// Lets each batch of changes wait for the subscriptions up to this number, unless it has a number
+    /// already.
+    fn await_confirmation(&mut self, number: u64) {
+        for batch in &mut self.changes {
+            if batch.awaited_confirmation.is_none() {
+                batch.awaited_confirmation = Some(number);
+                // A command that joined later might have to wait for later subscriptions.
+                batch.is_closed = true;
+            }
+        }
+    }
+
     /// Removes the batches whose clients have all disconnected.
     pub(super) fn drop_abandoned(&mut self, is_connected: impl Fn(ClientId) -> bool) {
         self.changes.retain(|batch| batch.clients().any(&is_connected));
         self.reads.retain(|batch| batch.clients().any(&is_connected));
     }
 
-    /// Takes back the only call of a client, unless it was sent. Returns whether it was there.
+    /// Takes back the retry of a client's blocking command, which is its only call. Returns false if that
+    /// was sent already.
     pub(super) fn withdraw(&mut self, id: ClientId) -> bool {
         let mut was_there = false;
         for batch in &mut self.changes {
@@ -110,7 +126,7 @@ impl Outbox {
 
 impl Gate {
     /// The batch that has the client's earlier commands, if it wasn't sent yet.
-    pub(super) fn open_batch(&mut self, place: usize) -> Option<&mut Batch> {
+    pub(super) fn unsent_batch(&mut self, place: usize) -> Option<&mut Batch> {
         let Stage::InBatch(number) = self.clients[place].stage else { return None };
         let Outbox { changes, reads } = &mut self.users[self.clients[place].user].outbox;
         changes.iter_mut().rev().chain(reads.iter_mut().rev()).find(|batch| batch.number == number)
@@ -120,15 +136,16 @@ impl Gate {
     /// takes all commands, so the rest of a pipeline that mixes kinds goes there, in one round trip.
     pub(super) fn kind_for(&mut self, place: usize, own: Kind) -> Kind {
         let client = &self.clients[place];
+        // The client's last command had to wait for another kind of batch, and more commands follow.
         let is_mixed = client.has_changed_kind && client.input.buffered() > 0;
         let is_executed =
-            self.open_batch(place).map_or(is_mixed, |batch| batch.kind == Kind::Executed);
+            self.unsent_batch(place).map_or(is_mixed, |batch| batch.kind == Kind::Executed);
         if is_executed { Kind::Executed } else { own }
     }
 
     /// The batch to which a client adds its next command: that with its earlier commands, or if it has none,
     /// the last one of this kind in which the command `fits`. `None` if the client must wait.
-    pub(super) fn join(
+    pub(super) fn join_batch(
         &mut self,
         place: usize,
         kind: Kind,
@@ -136,11 +153,12 @@ impl Gate {
         now: Now,
     ) -> Option<&mut Batch> {
         if let Stage::InBatch(_) = self.clients[place].stage {
-            let batch = self.open_batch(place)?;
+            let batch = self.unsent_batch(place)?;
             let is_same_kind = batch.kind == kind;
             let has_room = fits(batch);
             self.clients[place].has_changed_kind = !is_same_kind;
-            return self.open_batch(place).filter(|_| is_same_kind && has_room);
+            // The batch is looked up again, because the line above has ended its borrow.
+            return self.unsent_batch(place).filter(|_| is_same_kind && has_room);
         }
         let client = &mut self.clients[place];
         client.has_changed_kind = false;

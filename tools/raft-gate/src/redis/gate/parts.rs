@@ -1,10 +1,11 @@
-//! Batches that go to the cluster in several parts.
+//! Batches that go to the cluster in several parts. The handler of the cluster's answer calls this.
 //!
-//! If the cluster refuses one command of a direct batch, it refuses all. They are sent again in halves, one
-//! after the other, until the refused command is alone. So one client's denied command doesn't fail the
-//! commands of other clients of the same user.
+//! A *direct* batch is one transaction of the store, so if the cluster refuses one command, it refuses all.
+//! They are sent again in halves, one after the other, until the refused command is alone. So one client's
+//! denied command doesn't fail the commands of other clients of the same user.
 //!
-//! Of a batch of calls, the leader may execute only the first ones, and the others are sent again.
+//! Any other batch has *calls*, which the leader executes. It may stop after the first ones, for example when
+//! their replies are long. The others are the *rest*, and are sent again.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use raft_node::model::Time;
 use raft_node::redis::ErrorCode;
 use raft_node::wire::RefusalCode;
 
-use super::batch::{Batch, Kind, Part};
+use super::batch::{Batch, Command, Kind};
 use super::clients::{ClientId, Stage};
 use super::users::UserId;
 use super::{Gate, Now};
@@ -43,7 +44,8 @@ pub(super) fn may_concern_one_command(failure: &Failure) -> bool {
 }
 
 impl Gate {
-    /// Sends a half of a direct batch next.
+    /// Puts a half of a direct batch at the front of its user's outbox, unless all the user's clients
+    /// have gone.
     pub(super) fn send_half(&mut self, half: Batch) {
         for id in half.clients() {
             // A reply from the first half has marked the client as free, but it still has commands here.
@@ -64,11 +66,12 @@ impl Gate {
     /// Only a reply renews a client's deadline, so none waits for longer than the timeout.
     pub(super) fn send_rest(
         &mut self,
-        Origin { user, kind, deadline }: Origin,
-        mut rest: Vec<(ClientId, Part)>,
+        origin: Origin,
+        mut rest: Vec<(ClientId, Command)>,
         served: &BTreeSet<ClientId>,
         now: Now,
     ) {
+        let Origin { user, kind, .. } = origin;
         // The sort is stable, so the calls of each client stay in order.
         rest.sort_by_key(|(id, _)| served.contains(id));
         let mut batch = Batch::new(self.number_batch(), user, kind, now.time + self.timeout());
@@ -76,60 +79,63 @@ impl Gate {
         batch.is_closed = true;
         let max_output = self.max_output();
         let timeout = self.timeout();
-        let earliest_deadline = now.time + timeout / MIN_TIME_DIVISOR;
+        let min_useful_deadline = now.time + timeout / MIN_TIME_DIVISOR;
         // The clients that have a call left, which their later replies must follow.
-        let mut waiting = BTreeSet::new();
+        let mut with_calls_left = BTreeSet::new();
         // The clients whose call was refused for lack of time. None of their later ones may run.
         let mut late = BTreeSet::new();
-        for (id, part) in rest {
+        for (id, command) in rest {
             let Some(client) = self.client(id) else { continue };
-            // The client was unblocked while its attempt was under way, so the attempt isn't repeated.
-            if let Some(reply) = client.take_last_reply() {
+            // The command is the attempt of a blocked client, such as a `BLPOP`, whose wait was ended
+            // meanwhile. So it isn't repeated.
+            if let Some(reply) = client.take_final_reply() {
                 self.end_wait(id, &reply);
                 continue;
             }
-            let deadline = deadline.max(client.answered + timeout);
-            match (part, &mut client.stage) {
+            let deadline = origin.deadline.max(client.answered_at + timeout);
+            match (command, &mut client.stage) {
                 // No earlier call of the client is left, so its known reply can go out now.
-                (Part::Say(reply), _) if !waiting.contains(&id) => {
+                (Command::Answered(reply), _) if !with_calls_left.contains(&id) => {
                     self.finish(id, &reply);
                     continue;
                 }
-                (Part::Job(job), _) if deadline < earliest_deadline || late.contains(&id) => {
+                // Too little time is left, so the call is refused.
+                (Command::Job(job), _) if deadline < min_useful_deadline || late.contains(&id) => {
                     late.insert(id);
-                    self.replied(id, job, ErrorCode::Loading.reply(TOO_LATE), now);
+                    self.finish_call(id, job, ErrorCode::Loading.reply(TOO_LATE), now);
                     continue;
                 }
                 // The client must read first. `send_unread` continues with these commands.
-                (part, Stage::Unread(_, parts)) => parts.push(part),
-                (part, stage) if client.output.len() >= max_output => {
-                    *stage = Stage::Unread(kind, vec![part]);
+                (command, Stage::Unread { commands, .. }) => commands.push(command),
+                (command, stage) if client.output.len() >= max_output => {
+                    *stage = Stage::Unread { kind, commands: vec![command] };
                 }
-                (part, stage) => {
+                (command, stage) => {
                     *stage = Stage::Awaiting;
-                    batch.add(id, part);
+                    batch.add(id, command);
                     batch.deadline = batch.deadline.min(deadline);
                 }
             }
-            waiting.insert(id);
+            with_calls_left.insert(id);
         }
         if batch.commands() > 0 {
             self.users[user].outbox.queue(kind).push_back(batch);
         }
     }
 
-    /// Sends what had to wait until the client has read its replies.
+    /// Sends the commands that `send_rest` has set aside, if the client has read enough of its replies by
+    /// now. `place` is the client's index in `Gate::clients`.
     pub(super) fn send_unread(&mut self, place: usize, now: Now) {
         let has_read = self.clients[place].output.len() < self.max_output();
         let client = &mut self.clients[place];
-        if has_read && let Stage::Unread(kind, parts) = &mut client.stage {
+        if has_read && let Stage::Unread { kind, commands } = &mut client.stage {
             let id = client.id;
             let kind = *kind;
-            let parts = std::mem::take(parts);
+            let commands = std::mem::take(commands);
             let batch = self.new_batch(place, kind, now);
             batch.is_closed = true;
-            for part in parts {
-                batch.add(id, part);
+            for command in commands {
+                batch.add(id, command);
             }
         }
     }

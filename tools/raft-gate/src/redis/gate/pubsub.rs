@@ -1,6 +1,15 @@
 //! Subscribers. A change of subscriptions takes effect when the leader confirms it. The leader sends
 //! confirmations and messages in order, so a client gets exactly the messages that were published between
 //! the confirmations of its `SUBSCRIBE` and its `UNSUBSCRIBE`.
+//!
+//! A *topic* is a channel, a pattern or a shard channel. A command that changes topics takes these steps:
+//!
+//! 1. [`Gate::subscribe`] enters the client as joining or leaving in its user's *registry*, which the gate
+//!    sends to the leader. The client's next commands wait.
+//! 2. When the leader has answered, [`Gate::confirm`] makes the change and replies. If the leader refuses, or
+//!    doesn't answer in time, [`Gate::give_up_subscribing`] ends the command.
+//!
+//! [`Gate::pass_on`] delivers the messages. A client's *place* is its index in `Gate::clients`.
 
 use std::collections::BTreeSet;
 
@@ -17,34 +26,48 @@ use super::users::UserId;
 const COMMANDS: [[&str; 2]; TopicKind::ALL.len()] =
     [["subscribe", "unsubscribe"], ["psubscribe", "punsubscribe"], ["ssubscribe", "sunsubscribe"]];
 
-/// The number of a request that changes nothing, and so needs no confirmation. Real numbers begin with 1.
-const NO_CONFIRMATION: u64 = 0;
-
+/// The subscriptions of one client.
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
-    /// What it subscribes to, by kind.
+    /// The names of its confirmed topics, indexed by `TopicKind`.
     names: [BTreeSet<Bytes>; TopicKind::ALL.len()],
-    /// About how much memory that takes.
+    /// About how much memory they take. It is 0 only if there are none.
     bytes: usize,
+    /// Its command that waits for the leader's confirmation.
     request: Option<Box<Request>>,
     /// Encoded messages that are held back until the client's commands under way are answered.
-    held: BytesMut,
+    delayed: BytesMut,
 }
 
 /// A command that waits for the leader's confirmation.
 #[derive(Debug)]
 struct Request {
-    number: u64,
+    /// The registry's number for that confirmation. `None` if the command changes nothing, and needs none.
+    confirmation: Option<u64>,
     kind: TopicKind,
-    subscribes: bool,
+    action: Action,
     topics: Vec<Topic>,
 }
 
-/// The kind of topic of a command that changes subscriptions, and whether it adds some.
-pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
+/// One of the [`COMMANDS`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SubscriptionCommand {
+    kind: TopicKind,
+    action: Action,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Action {
+    Subscribe,
+    Unsubscribe,
+}
+
+/// The command of this name, if it changes subscriptions.
+pub(super) fn subscription_command(name: &str) -> Option<SubscriptionCommand> {
     let kind = TopicKind::ALL.into_iter().find(|kind| COMMANDS[*kind as usize].contains(&name))?;
     let [subscribe, _] = COMMANDS[kind as usize];
-    Some((kind, name == subscribe))
+    let action = if name == subscribe { Action::Subscribe } else { Action::Unsubscribe };
+    Some(SubscriptionCommand { kind, action })
 }
 
 impl Subscriber {
@@ -57,7 +80,7 @@ impl Subscriber {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.bytes + self.held.capacity()
+        self.bytes + self.delayed.capacity()
     }
 
     fn has(&self, topic: &Topic) -> bool {
@@ -68,9 +91,9 @@ impl Subscriber {
         self.names[kind as usize].iter().map(move |name| Topic { kind, name: name.clone() })
     }
 
-    fn set(&mut self, topic: &Topic, subscribes: bool) {
+    fn apply(&mut self, action: Action, topic: &Topic) {
         let names = &mut self.names[topic.kind as usize];
-        if subscribes {
+        if action == Action::Subscribe {
             let is_new = names.insert(topic.name.clone());
             if is_new {
                 self.bytes += topic.weight();
@@ -90,7 +113,7 @@ impl Subscriber {
             _ => self.count(TopicKind::Channel) + self.count(TopicKind::Pattern),
         };
         let [subscribe, unsubscribe] = COMMANDS[request.kind as usize];
-        let command = if request.subscribes { subscribe } else { unsubscribe };
+        let command = if request.action == Action::Subscribe { subscribe } else { unsubscribe };
         Reply::Push(vec![Reply::bulk(command), name, Reply::count(count)])
     }
 }
@@ -116,23 +139,25 @@ impl Client {
     }
 
     /// Whether messages are held back until the client's commands are answered. As in Redis, a client that
-    /// publishes to its own channel must get the reply to `PUBLISH` before the message.
+    /// publishes to its own channel must get the reply to `PUBLISH` before the message. Messages don't wait
+    /// for a blocked command or a change of subscriptions.
     const fn holds_messages(&self) -> bool {
         !self.is_free() && self.blocked.is_none() && self.subscriber.request.is_none()
     }
 
     /// Sends the messages that have waited for its commands, if these are done.
     pub(super) fn release_messages(&mut self) {
-        if !self.subscriber.held.is_empty() && !self.holds_messages() {
-            self.output.append(&std::mem::take(&mut self.subscriber.held));
+        if !self.subscriber.delayed.is_empty() && !self.holds_messages() {
+            self.output.append(&std::mem::take(&mut self.subscriber.delayed));
         }
     }
 
     fn add_message(&mut self, bytes: &[u8]) {
         self.release_messages();
-        match self.holds_messages() {
-            true => self.subscriber.held.extend_from_slice(bytes),
-            false => self.output.append(bytes),
+        if self.holds_messages() {
+            self.subscriber.delayed.extend_from_slice(bytes);
+        } else {
+            self.output.append(bytes);
         }
     }
 
@@ -150,9 +175,11 @@ impl Gate {
     pub(super) fn subscribe(
         &mut self,
         place: usize,
-        (kind, subscribes): (TopicKind, bool),
+        command: SubscriptionCommand,
         names: &[Bytes],
     ) -> Handled {
+        let SubscriptionCommand { kind, action } = command;
+        let subscribes = action == Action::Subscribe;
         let Client { id, user, subscriber, stage, .. } = &mut self.clients[place];
         let topics = names.iter().map(|name| Topic::new(kind, Bytes::copy_from_slice(name)));
         let topics = match names {
@@ -163,6 +190,7 @@ impl Gate {
         let id = *id;
         let registry = &mut self.users[*user].registry;
         let mut is_changed = false;
+        // Only the topics that the client doesn't have yet, or still has, concern the leader.
         for topic in topics.iter().filter(|topic| subscriber.has(topic) != subscribes) {
             registry.edit(topic, |members| {
                 if subscribes {
@@ -173,12 +201,13 @@ impl Gate {
             });
             is_changed = true;
         }
-        let number = if is_changed { registry.confirm(id) } else { NO_CONFIRMATION };
-        subscriber.request = Some(Box::new(Request { number, kind, subscribes, topics }));
+        let confirmation = is_changed.then(|| registry.ask_for_confirmation(id));
+        subscriber.request = Some(Box::new(Request { confirmation, kind, action, topics }));
         *stage = Stage::Awaiting;
-        match is_changed {
-            true => self.set_timer(place, Some(self.now.time + self.settings.timeout)),
-            false => self.confirm(id),
+        if is_changed {
+            self.set_timer(place, Some(self.now.time + self.settings.timeout));
+        } else {
+            self.confirm(id);
         }
         Ok(Outcome::Begun)
     }
@@ -195,11 +224,12 @@ impl Gate {
                     members.listening.remove(&id);
                 }
             });
-            client.subscriber.set(topic, request.subscribes);
+            client.subscriber.apply(request.action, topic);
             let name = Reply::Bulk(topic.name.clone());
             let confirmation = client.subscriber.confirmation(&request, name);
             client.reply(&confirmation);
         }
+        // As in Redis, an `UNSUBSCRIBE` of a client without subscriptions still gets one reply.
         if request.topics.is_empty() {
             client.reply(&client.subscriber.confirmation(&request, Reply::Null));
         }
@@ -211,7 +241,7 @@ impl Gate {
     /// Unsubscribing succeeds all the same, since the gate only has to stop passing messages on.
     pub(super) fn give_up_subscribing(&mut self, id: ClientId, error: &Reply) {
         let pending = self.clients[id.place].subscriber.request.as_ref();
-        if pending.is_some_and(|request| !request.subscribes) {
+        if pending.is_some_and(|request| request.action == Action::Unsubscribe) {
             return self.confirm(id);
         }
         let Some(request) = self.take_request(id.place) else { return };
@@ -224,10 +254,13 @@ impl Gate {
         self.finish(id, error);
     }
 
+    /// Takes the client's pending command, and cancels its confirmation and its timeout.
     fn take_request(&mut self, place: usize) -> Option<Box<Request>> {
         let client = &mut self.clients[place];
         let request = client.subscriber.request.take()?;
-        self.users[client.user].registry.cancel(request.number);
+        if let Some(number) = request.confirmation {
+            self.users[client.user].registry.cancel_confirmation(number);
+        }
         self.set_timer(place, None);
         Some(request)
     }
@@ -251,6 +284,7 @@ impl Gate {
 
     /// Gives a message to its subscribers among the clients of this user.
     pub(super) fn pass_on(&mut self, user: UserId, channel: &Bytes, message: &Bytes) {
+        // In the log, a shard channel has a prefix, which clients don't see.
         let (kind, name) = Topic::of_entry(channel);
         let max_output = self.max_output();
         for (pattern, receivers) in self.users[user].registry.receivers(kind, name) {
@@ -262,10 +296,11 @@ impl Gate {
             parts.extend([channel.slice_ref(name), message.clone()].map(Reply::Bulk));
             let push = Reply::Push(parts);
             // The message is encoded at most once for RESP2, and once for RESP3.
-            let mut encoded = [None, None];
+            let mut resp2 = None;
+            let mut resp3 = None;
             for id in receivers {
                 let client = &mut self.clients[id.place];
-                let unread = client.output.len() + client.subscriber.held.len();
+                let unread = client.output.len() + client.subscriber.delayed.len();
                 if unread >= max_output {
                     client.expel("it doesn't read its messages");
                 } else if self.held_bytes > self.settings.max_held_bytes {
@@ -278,12 +313,13 @@ impl Gate {
                 if client.is_killed {
                     continue;
                 }
-                let bytes = encoded[usize::from(client.version == Version::Three)]
-                    .get_or_insert_with(|| {
-                        let mut bytes = BytesMut::new();
-                        push.encode(client.version, &mut bytes);
-                        bytes
-                    });
+                let encoded =
+                    if client.version == Version::Three { &mut resp3 } else { &mut resp2 };
+                let bytes = encoded.get_or_insert_with(|| {
+                    let mut bytes = BytesMut::new();
+                    push.encode(client.version, &mut bytes);
+                    bytes
+                });
                 client.add_message(bytes);
                 // The memory is counted now, not at the next weighing: one message can go to thousands of
                 // clients, and exceed the budget within this loop.

@@ -1,7 +1,14 @@
-//! What the leader must know of one user's waiting and subscribed clients, and how much of it was sent.
+//! What the leader must know of one user's blocked and subscribed clients, and how much of it was sent.
 //!
-//! The gate sends this over a *link*, a connection to the leader. A new leader knows nothing of it, so each
-//! new link first restores the whole registry. A *topic* is a channel, a pattern or a shard channel.
+//! A *topic* is a channel, a pattern or a shard channel. A *waiter* is a client that is blocked in a command
+//! such as `BLPOP`, and its *ticket* identifies it.
+//!
+//! The gate sends the registry over a *link*, a connection to the leader, in *updates*. One update is in
+//! flight at a time. A new leader knows nothing, so each new link first restores the whole registry.
+//! After that, each edit queues an [`Item`] for the next update.
+//!
+//! `SUBSCRIBE` and `UNSUBSCRIBE` may reply only when the leader knows of them. So each gets a *confirmation*
+//! number, which is queued after its topics. The answer to the update with that number confirms the command.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -26,12 +33,21 @@ pub(super) struct Registry {
     unconfirmed: BTreeMap<u64, ClientId>,
     /// The number of the latest change of subscriptions. Numbers begin with 1.
     last_number: u64,
-    /// All messages up to this entry were received.
+    /// All published messages up to this log entry were received. The next link continues after it.
     pub(super) through: Index,
     /// Whether the event loop has a link for it, open or not.
     pub(super) has_link: bool,
     /// `None` unless the link is open.
     progress: Option<Progress>,
+}
+
+/// The confirmation numbers that are outstanding.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Unconfirmed {
+    /// The lowest number that a client still waits for.
+    pub(super) first: u64,
+    /// The highest number that was given out.
+    pub(super) last: u64,
 }
 
 /// The subscribers of one topic.
@@ -51,8 +67,8 @@ struct Progress {
     unsent: VecDeque<Item>,
     /// Whether the link is still sending what the previous leader knew.
     is_restoring: bool,
-    /// The answer to the update in flight confirms the changes of subscriptions up to this number.
-    confirms: u64,
+    /// The highest confirmation number that was sent. The answer to the latest update confirms all up to it.
+    sent_number: u64,
 }
 
 /// Something to tell the leader. An item only names a topic or waiter, whose state is looked up when the
@@ -84,7 +100,7 @@ impl Registry {
         })
     }
 
-    /// Changes the members of a topic.
+    /// Changes the members of a topic. The leader knows only their count, so it is told if that differs now.
     pub(super) fn edit(&mut self, topic: &Topic, change: impl FnOnce(&mut Members)) {
         let topics = &mut self.topics[topic.kind as usize];
         let members = topics.entry(topic.name.clone()).or_default();
@@ -116,31 +132,32 @@ impl Registry {
     }
 
     /// Asks for the confirmation of all changes so far, and returns its number.
-    pub(super) fn confirm(&mut self, client: ClientId) -> u64 {
+    pub(super) fn ask_for_confirmation(&mut self, client: ClientId) -> u64 {
         self.last_number += 1;
         self.unconfirmed.insert(self.last_number, client);
         self.queue(Item::Confirm(self.last_number));
         self.last_number
     }
 
-    /// The first and the last number that aren't confirmed yet.
-    pub(super) fn unconfirmed(&self) -> Option<(u64, u64)> {
+    /// `None` if no client waits for a confirmation.
+    pub(super) fn unconfirmed(&self) -> Option<Unconfirmed> {
         let (first, _) = self.unconfirmed.first_key_value()?;
-        Some((*first, self.last_number))
+        Some(Unconfirmed { first: *first, last: self.last_number })
     }
 
     /// Stops waiting for the confirmation with this number.
-    pub(super) fn cancel(&mut self, number: u64) {
+    pub(super) fn cancel_confirmation(&mut self, number: u64) {
         self.unconfirmed.remove(&number);
     }
 
-    /// The next client whose changes the last answer has confirmed.
+    /// Takes the next client that is confirmed now. Call this only after the latest update was answered.
     pub(super) fn next_confirmed(&mut self) -> Option<ClientId> {
-        let confirms = self.progress.as_ref()?.confirms;
+        let sent_number = self.progress.as_ref()?.sent_number;
         let oldest = self.unconfirmed.first_entry()?;
-        if *oldest.key() <= confirms { Some(oldest.remove()) } else { None }
+        if *oldest.key() <= sent_number { Some(oldest.remove()) } else { None }
     }
 
+    /// Asks the leader to wake this client when one of its keys is ready.
     pub(super) fn wait(&mut self, client: ClientId, waiter: Waiter) {
         self.queue(Item::Waiter(waiter.ticket));
         self.waiters.insert(waiter.ticket, (client, waiter));
@@ -152,6 +169,7 @@ impl Registry {
         self.waiters.remove(&ticket).map(|(client, _)| client)
     }
 
+    /// Removes a waiter whose command has ended, and tells the leader.
     pub(super) fn forget(&mut self, ticket: Ticket) {
         self.waiters.remove(&ticket);
         self.queue(Item::Waiter(ticket));
@@ -173,15 +191,18 @@ impl Registry {
         let topics = self.all_topics().map(Item::Topic);
         let all = self.waiters.keys().copied().map(Item::Waiter).chain(topics);
         let unsent = all.chain([Item::Restored, Item::Confirm(self.last_number)]).collect();
-        self.progress = Some(Progress { unsent, is_restoring: true, confirms: 0 });
+        self.progress = Some(Progress { unsent, is_restoring: true, sent_number: 0 });
     }
 
+    /// The link has broken. Unsent items are dropped, since the next link restores everything.
     pub(super) fn lost(&mut self) {
         self.progress = None;
     }
 
-    /// The next request for the open link, with as many unsent items as fit.
+    /// Takes the next update for the open link, with as many unsent items as fit. The consistency says
+    /// whether the node must make sure that it still leads before it answers.
     pub(super) fn next_update(&mut self) -> Option<(Update, Consistency)> {
+        // `progress` is taken out while the loop borrows the rest of the registry, and put back at the end.
         let mut progress = self.progress.take_if(|progress| !progress.unsent.is_empty())?;
         let is_restoring = progress.is_restoring;
         let mut consistency = Consistency::Stale;
@@ -198,12 +219,13 @@ impl Registry {
                     None => Change::Forget(*ticket),
                 },
                 Item::Confirm(number) => {
-                    progress.confirms = *number;
+                    progress.sent_number = *number;
                     // A deposed leader must not confirm: it would miss the messages of its successor.
                     consistency = Consistency::Lease;
                     continue;
                 }
                 Item::Restored => {
+                    // An update either restores or changes, so this one ends here.
                     progress.is_restoring = false;
                     break;
                 }

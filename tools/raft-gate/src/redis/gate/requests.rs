@@ -1,10 +1,17 @@
 //! Begins a client's request: checks it, and then answers it, queues it after `MULTI`, or adds it to a batch.
+//!
+//! A client may pipeline requests, and must get the replies in their order. So while it has commands under
+//! way, a further request either joins their batch, if that isn't sent yet, or is given back to the caller,
+//! who begins it again later. A client is *free* if it has nothing under way.
+//!
+//! A client's *place* is its index in `Gate::clients`. An `Entry` is a command's row in the table of
+//! commands.
 
 use bytes::Bytes;
 use raft_node::redis::table::Entry;
 use raft_node::redis::{Mistake, QUOTED_BYTES, Reply, Words, quoted};
 
-use super::batch::{Batch, Kind, Part, Then};
+use super::batch::{Batch, Command, Kind, ReplySource};
 use super::calls::is_call;
 use super::rights::depends_on_admin;
 use super::{Gate, NOT_LOGGED_IN, Now};
@@ -39,9 +46,11 @@ impl Gate {
         let outcome = match &request {
             Request::Words(words) => self.carry_out(place, words, now),
             Request::TooLarge => {
-                self.give_up_transaction(place);
-                let has_dropped = self.clients[place].dropped.is_some();
-                let error = if has_dropped { Reply::error(UNREAD) } else { too_large() };
+                self.break_transaction(place);
+                // This variant also stands for each discarded request of a pipeline that is too long.
+                let is_discarded = self.clients[place].discarding.is_some();
+                let error =
+                    if is_discarded { Reply::error(PIPELINE_TOO_LONG) } else { too_large() };
                 Ok(error.into())
             }
             Request::Malformed(error) => {
@@ -50,10 +59,10 @@ impl Gate {
         };
         let reply = match outcome {
             Ok(Outcome::Reply(reply)) => reply,
-            Ok(Outcome::Begun) => return self.begun(place, &request),
+            Ok(Outcome::Begun) => return self.count_under_way(place, &request),
             Ok(Outcome::Wait) => return Err(request),
             Err(mistake) => {
-                self.give_up_transaction(place);
+                self.break_transaction(place);
                 mistake.into()
             }
         };
@@ -73,7 +82,7 @@ impl Gate {
         }
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
         client.reply(&reply);
-        self.note_refusal(place, &reply);
+        self.audit_denial(place, &reply);
         Ok(())
     }
 
@@ -81,32 +90,32 @@ impl Gate {
     /// Gives the request back if that batch was sent, or if the request will end the connection.
     fn reply_later(&mut self, place: usize, request: Request, reply: Reply) -> Begun {
         let id = self.clients[place].id;
-        match self.open_batch(place) {
+        match self.unsent_batch(place) {
             Some(batch) if !matches!(request, Request::Malformed(_)) => {
-                batch.add(id, Part::Say(reply));
-                self.begun(place, &request)
+                batch.add(id, Command::Answered(reply));
+                self.count_under_way(place, &request)
             }
             _ => Err(request),
         }
     }
 
-    /// Counts the memory of a request that is now under way.
-    fn begun(&mut self, place: usize, request: &Request) -> Begun {
+    /// Counts the memory of a request that is now under way. It always returns `Ok`.
+    fn count_under_way(&mut self, place: usize, request: &Request) -> Begun {
         self.clients[place].begun_bytes += request.held_bytes();
         Ok(())
     }
 
     /// If the client is inside `MULTI`, makes its `EXEC` fail, because one of the commands was refused.
-    pub(super) fn give_up_transaction(&mut self, place: usize) {
+    pub(super) fn break_transaction(&mut self, place: usize) {
         if let Some(queue) = &mut self.clients[place].queue {
             queue.is_broken = true;
         }
     }
 
-    /// Checks whether a command may run now, and if so, begins it.
+    /// Checks whether a command may run now, and if so, begins it. `words` has its name and its arguments.
     fn carry_out(&mut self, place: usize, words: &[Bytes], now: Now) -> Handled {
         let Some(entry) = find(&words[0]) else {
-            self.give_up_transaction(place);
+            self.break_transaction(place);
             return Ok(unknown_command(words).into());
         };
         if !entry.takes(words.len()) {
@@ -117,15 +126,18 @@ impl Gate {
             return Ok(login_needed(entry.name).into());
         }
         client.last_command = entry.name;
+        // In RESP2, a subscribed client may use only a few commands.
         if let Some(reply) = client.reply_as_subscriber(entry.name, &words[1..]) {
             return Ok(reply.into());
         }
+        // This comes before the queueing below: the command is queued or run when the nodes have answered.
         if depends_on_admin(entry.name, words) {
             return Ok(self.ask_about_admin(place, words, now));
         }
         // `RAFT.ONCE session number EXEC` ends a transaction, too.
         let is_exec = entry.name == "exec"
             || (entry.name == "raft.once" && words[3].eq_ignore_ascii_case(b"exec"));
+        // After `MULTI`, commands are only queued.
         if client.queue.is_some() && !is_exec && !is_immediate(entry.name) {
             return self.queue(place, entry, words);
         }
@@ -145,12 +157,12 @@ impl Gate {
         let ends_watches = is_exec || matches!(entry.name, "discard" | "unwatch" | "reset");
         if ends_watches && client.pipeline.has_failed_watch {
             client.pipeline.has_failed_watch = false;
-            self.give_up_transaction(place);
+            self.break_transaction(place);
         }
         let outcome = self.dispatch(place, entry, words, now);
         if matches!(outcome, Ok(Outcome::Begun)) {
             let may_change = entry.writes() || is_exec;
-            self.clients[place].pipeline.begin(may_change);
+            self.clients[place].pipeline.note_sent(may_change);
         }
         outcome
     }
@@ -160,43 +172,47 @@ impl Gate {
         let client = &self.clients[place];
         let is_free = client.is_free();
         let rest = &mut Words::new(&words[1..], client.database);
+        // `SET`, `INCR`, `DEL` and `EXPIRE` become steps of a transaction of the store, unless the rest of
+        // the pipeline goes to the executor anyway.
         if let Some(command) = Direct::parse(entry.name, rest)?
             && self.kind_for(place, Kind::Direct) == Kind::Direct
         {
-            return self.change(place, &command, now);
+            return self.begin_direct(place, &command, now);
         }
         match entry.name {
             "multi" => self.multi(place),
             "exec" => self.exec(place, now),
             "discard" => self.discard(place),
             "watch" => self.watch(place, &words[1..], now),
+            // These needn't wait for the client's earlier commands. `begin` puts their replies in order.
             "ping" | "echo" | "select" => {
-                self.answer(place, entry.name, rest, now).map(Outcome::Reply)
+                self.answer_at_once(place, entry.name, rest, now).map(Outcome::Reply)
             }
+            // `RAFT.ONCE` needs a batch of its own, so it is among the commands of the gate below.
             _ if needs_cluster(entry, words) && entry.name != "raft.once" => {
-                self.call(place, entry, words, now)
+                self.begin_call(place, entry, words, now)
             }
             // The gate's other commands may change the connection, so its earlier ones must be done.
             _ if !is_free => Ok(Outcome::Wait),
-            name => self.other(place, name, rest, now),
+            name => self.run_own_command(place, name, rest, now),
         }
     }
 
-    /// Adds a command to a direct batch.
-    fn change(&mut self, place: usize, command: &Direct, now: Now) -> Handled {
+    /// Adds a command to a direct batch, as steps of its transaction.
+    fn begin_direct(&mut self, place: usize, command: &Direct, now: Now) -> Handled {
         command.check_value(self.settings.max_value_bytes)?;
         let id = self.clients[place].id;
         let size = command.size();
         let fits = |batch: &Batch| batch.has_room(size.steps, size.bytes);
-        let Some(batch) = self.join(place, Kind::Direct, fits, now) else {
+        let Some(batch) = self.join_batch(place, Kind::Direct, fits, now) else {
             return Ok(Outcome::Wait);
         };
-        let then = match command.add(now.wall, &mut batch.transaction) {
-            Ok(steps) => Then::Steps(steps),
+        let source = match command.add(now.wall, &mut batch.transaction) {
+            Ok(steps) => ReplySource::Steps(steps),
             // A value that is longer than any entry.
-            Err(error) => Then::Say(Reply::error(error)),
+            Err(error) => ReplySource::Known(Reply::error(error)),
         };
-        batch.add_steps(id, then, size);
+        batch.add_steps(id, source, size);
         Ok(Outcome::Begun)
     }
 }
@@ -215,7 +231,7 @@ fn login_needed(name: &str) -> Reply {
 }
 
 /// The error for the requests of a client that has sent too much without reading.
-const UNREAD: &str = "the pipeline is too long; this command and all later ones of this connection \
+const PIPELINE_TOO_LONG: &str = "the pipeline is too long; this command and all later ones of this connection \
                       were not carried out. Read the replies before you send more";
 
 fn is_watch(words: &[Bytes]) -> bool {

@@ -3,6 +3,8 @@
 //! `SCRIPT FLUSH` needs an admin. `CLIENT KILL`, `LIST` and `UNBLOCK` reach all connections for an admin,
 //! and for other users only their own. Only the nodes know a user's roles, which may change at any time.
 //! So before each of these commands the gate asks them, with the internal command `RAFT.ADMIN`.
+//!
+//! A client's *place* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_node::model::IncidentKind;
@@ -26,7 +28,8 @@ const NO_LOGIN: &str = "a Redis client hasn't logged in";
 /// The reply to `RAFT.ADMIN` if the user is an admin.
 const USER_IS_ADMIN: Reply = Reply::Integer(1);
 
-/// Whether the result of a command depends on whether the user is an admin.
+/// Whether the result of a command depends on whether the user is an admin. The caller has checked the
+/// number of `words`, so a subcommand is there.
 pub(super) fn depends_on_admin(name: &str, words: &[Bytes]) -> bool {
     let subcommands: &[&str] = match name {
         "client" => &["kill", "list", "unblock"],
@@ -73,7 +76,7 @@ impl Gate {
             self.queue(place, entry, words)
         } else {
             let words = &mut Words::new(&words[1..], client.database);
-            self.answer(place, entry.name, words, now).map(Outcome::Reply)
+            self.answer_at_once(place, entry.name, words, now).map(Outcome::Reply)
         };
         let reply = match outcome {
             Ok(Outcome::Reply(reply)) => reply,
@@ -81,7 +84,7 @@ impl Gate {
             Err(mistake) => mistake.into(),
         };
         if matches!(reply, Reply::Error(_)) {
-            self.give_up_transaction(place);
+            self.break_transaction(place);
         }
         reply
     }
@@ -99,7 +102,7 @@ impl Gate {
 
     /// Records an audit event if this reply denies the client a permission. A script may have written the
     /// reply, so the event has a fixed reason and never quotes the reply.
-    pub(super) fn note_refusal(&self, place: usize, reply: &Reply) {
+    pub(super) fn audit_denial(&self, place: usize, reply: &Reply) {
         let Reply::Error(text) = reply else { return };
         let client = &self.clients[place];
         let user = self.login_of(client);
@@ -116,7 +119,7 @@ impl Gate {
 
     /// Records an audit event if `error` says that the nodes don't know the client's user. Pass only errors
     /// that the gate has made from a failure: a script could forge a `NOAUTH` reply.
-    pub(super) fn note_unknown_user(&mut self, id: ClientId, error: &Reply) {
+    pub(super) fn audit_unknown_user(&mut self, id: ClientId, error: &Reply) {
         if error.error_code() != Some(ErrorCode::NoAuth) || self.client(id).is_none() {
             return;
         }

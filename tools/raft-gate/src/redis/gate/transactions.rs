@@ -1,4 +1,13 @@
 //! `MULTI`, `EXEC` and `WATCH`.
+//!
+//! The gate queues a client's commands after `MULTI`. `EXEC` sends them as one *call*, which the leader
+//! executes at once. Commands of the gate itself, such as `CLIENT`, stay behind: they run when the call's
+//! reply has come, and their replies are inserted into it.
+//!
+//! Nodes keep nothing for `WATCH`. The gate reads the versions of the keys, and sends them with the call. The
+//! leader aborts the transaction if one of them differs.
+//!
+//! A client's *place* is its index in `Gate::clients`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,10 +70,25 @@ pub(super) struct Own {
 /// The keys that must not change before `EXEC`.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
-    /// For each key, the index of its last change and its expiry, as `WATCH` has found them.
-    pub(super) keys: BTreeMap<Bytes, (Index, LogTime)>,
+    pub(super) keys: BTreeMap<Bytes, KeyVersion>,
     /// About how much memory they take.
     pub(super) bytes: usize,
+}
+
+/// A key as `WATCH` has found it.
+#[derive(Debug)]
+pub(super) struct KeyVersion {
+    /// The entry of its last change.
+    mod_index: Index,
+    expires_at: LogTime,
+}
+
+/// What `EXEC` makes of a transaction.
+pub(super) enum EndedTransaction {
+    /// This call carries it out.
+    Ready(Job),
+    /// It can't be carried out, and the client gets this reply.
+    Aborted(Reply),
 }
 
 impl Queue {
@@ -111,6 +135,7 @@ impl Gate {
         // The words are copied, because the originals would keep the whole input buffer alive.
         let mut words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         let mut scripts = Vec::new();
+        // `prepare` replaces a script's text by its digest, and returns false for a digest that is unknown.
         let has_script =
             if is_call { self.prepare(entry, &mut words, &mut scripts)? } else { true };
         let queue = self.clients[place].queue.as_mut().expect("MULTI was called");
@@ -123,15 +148,18 @@ impl Gate {
             }
         }
         queue.text_bytes += text_bytes;
+        // `Own` is the larger form of a queued command, so its size serves as the overhead of both.
         queue.bytes += text_bytes + size_of::<Own>() + words.len() * size_of::<Bytes>();
         queue.lacks_script |= !has_script;
         queue.writes |= mode(entry, &words) != Mode::Read;
         queue.selects |= name == "select";
-        match is_call {
-            true => queue.commands.push(words),
-            false => queue.own.push(Own { at: queue.len(), name, words }),
+        if is_call {
+            queue.commands.push(words);
+        } else {
+            queue.own.push(Own { at: queue.len(), name, words });
         }
         if queue.is_too_long() {
+            // This frees the memory. The caller marks the queue as broken, as after any mistake.
             *queue = Queue::default();
             return Err(Mistake::Other("the transaction is too long"));
         }
@@ -145,6 +173,8 @@ impl Gate {
         Ok(Reply::OK.into())
     }
 
+    /// Begins `WATCH` for the keys in `words`: asks the nodes for their versions. [`Client::watch`] takes
+    /// the reply.
     pub(super) fn watch(&mut self, place: usize, words: &[Bytes], now: Now) -> Handled {
         let Client { queue, watched, database, .. } = &self.clients[place];
         if queue.is_some() {
@@ -153,7 +183,8 @@ impl Gate {
         let mut seen = BTreeSet::new();
         // The internal command that asks for the versions of the keys that aren't watched yet.
         let mut asked = vec![Bytes::from("raft.watch")];
-        let mut new = Vec::new();
+        // The same keys under their names in the store, which include the database.
+        let mut new_keys = Vec::new();
         for word in words {
             // The word is copied, because the original would keep the whole input buffer alive.
             let key = database.key(&Bytes::copy_from_slice(word))?;
@@ -163,22 +194,24 @@ impl Gate {
             let is_first_mention = seen.insert(word);
             if is_first_mention {
                 asked.push(word.clone());
-                new.push(key);
+                new_keys.push(key);
             }
         }
-        if watched.bytes + new.iter().map(Watches::bytes_of).sum::<usize>() > MAX_WATCHED_BYTES {
+        let new_bytes: usize = new_keys.iter().map(Watches::bytes_of).sum();
+        if watched.bytes + new_bytes > MAX_WATCHED_BYTES {
             return Err(Mistake::Other("a connection can watch at most 8 MiB of keys"));
         }
-        if new.is_empty() {
+        if new_keys.is_empty() {
             return Ok(Reply::OK.into());
         }
         // `WATCH` is always a read, never part of an entry. If one call of an entry wrote the key before
         // `WATCH` and another one after it, both writes would have the same index, and `EXEC` would miss
         // the second one.
-        let job = Job::new(*database, asked, After::Watch(new));
+        let job = Job::new(*database, asked, After::Watch(new_keys));
         Ok(self.submit(place, Kind::Read, job, now))
     }
 
+    /// Begins `EXEC`: adds the transaction to a batch, as one call.
     pub(super) fn exec(&mut self, place: usize, now: Now) -> Handled {
         let client = &self.clients[place];
         let queue = client.queue.as_ref().ok_or(Mistake::Other("EXEC without MULTI"))?;
@@ -187,44 +220,47 @@ impl Gate {
         // `take_transaction` can't be undone. So if the client has earlier commands in a batch, first make
         // sure that the transaction can join them.
         if !self.clients[place].is_free() {
-            let batch = self.join(place, kind, |batch| batch.has_room_for_call(bytes), now);
+            let batch = self.join_batch(place, kind, |batch| batch.has_room_for_call(bytes), now);
             if batch.is_none() {
                 return Ok(Outcome::Wait);
             }
         }
         Ok(match self.take_transaction(place)? {
             // An empty transaction without watched keys doesn't need the cluster.
-            Ok(Job { call, after: After::Reply, .. })
+            EndedTransaction::Ready(Job { call, after: After::Reply, .. })
                 if call.commands.is_empty() && call.watched.is_empty() =>
             {
                 Reply::Array(Vec::new()).into()
             }
-            Ok(job) => self.submit(place, kind, job, now),
-            Err(reply) => reply.into(),
+            EndedTransaction::Ready(job) => self.submit(place, kind, job, now),
+            EndedTransaction::Aborted(reply) => reply.into(),
         })
     }
 
-    /// Ends the client's transaction. The inner error is the reply if it can't be carried out.
-    pub(super) fn take_transaction(&mut self, place: usize) -> Result<Result<Job, Reply>, Mistake> {
+    /// Takes the client's queued commands and watched keys, so that it is no longer in a transaction.
+    pub(super) fn take_transaction(&mut self, place: usize) -> Result<EndedTransaction, Mistake> {
         let client = &mut self.clients[place];
         let queue = client.queue.take().ok_or(Mistake::Other("EXEC without MULTI"))?;
         let watches = std::mem::take(&mut client.watched);
         if queue.is_broken {
             let text = "EXECABORT Transaction discarded because of previous errors.";
-            return Ok(Err(Reply::Error(text.into())));
+            return Ok(EndedTransaction::Aborted(Reply::Error(text.into())));
         }
         if queue.lacks_script {
             // Clients look for the error in the place of their command.
-            return Ok(Err(Reply::Array(vec![NO_SCRIPT; queue.len()])));
+            return Ok(EndedTransaction::Aborted(Reply::Array(vec![NO_SCRIPT; queue.len()])));
         }
         client.begun_bytes += queue.bytes + watches.bytes;
         let watched = watches.keys.into_iter();
-        let watched =
-            watched.map(|(key, (mod_index, expires_at))| Watched { key, mod_index, expires_at });
+        let watched = watched.map(|(key, KeyVersion { mod_index, expires_at })| Watched {
+            key,
+            mod_index,
+            expires_at,
+        });
         let Queue { commands, own, scripts, selects, .. } = queue;
         let database = client.database;
         let watched = watched.collect();
-        Ok(Ok(Job {
+        Ok(EndedTransaction::Ready(Job {
             call: Call { database, is_transaction: true, is_newcomer: false, watched, commands },
             scripts: scripts.into_values().collect(),
             after: if selects || !own.is_empty() { After::Exec(own) } else { After::Reply },
@@ -253,7 +289,7 @@ impl Gate {
         }
         for Own { at, name, words } in own {
             let words = &mut Words::new(&words[1..], call.database);
-            let reply = self.answer(place, name, words, now).unwrap_or_else(Reply::from);
+            let reply = self.answer_at_once(place, name, words, now).unwrap_or_else(Reply::from);
             replies.insert(at.min(replies.len()), reply);
         }
     }
@@ -271,8 +307,9 @@ impl Client {
         for (key, state) in keys.into_iter().zip(states.chunks(2)) {
             if let [Reply::Integer(index), Reply::Integer(time)] = state {
                 self.watched.bytes += Watches::bytes_of(&key);
-                let state = (Index(index.cast_unsigned()), LogTime(time.cast_unsigned()));
-                self.watched.keys.insert(key, state);
+                let mod_index = Index(index.cast_unsigned());
+                let expires_at = LogTime(time.cast_unsigned());
+                self.watched.keys.insert(key, KeyVersion { mod_index, expires_at });
             }
         }
         Reply::OK

@@ -3,10 +3,13 @@
 //!
 //! Clients share a memory budget, `max_held_bytes`. When half of it is used, the limits of each client
 //! shrink. When it is exceeded, the event loop disconnects the client that takes the most.
+//!
+//! In a client's turn the event loop calls [`Gate::receive`] if [`Gate::wants_input`] allows it, then
+//! [`Gate::serve`], and then [`Gate::weigh`]. A client's *place* is its index in `Gate::clients`.
 
 use std::io::{self, Read};
 
-use super::clients::Backlog;
+use super::clients::{Backlog, Discarding};
 use super::{Gate, Now};
 use crate::redis::resp::{Filled, Request};
 
@@ -40,14 +43,14 @@ impl Gate {
         let filled = client.input.fill(socket, scratch)?;
         let received_bytes = client.input.buffered() - buffered_before;
         if received_bytes > 0 {
-            client.pipeline.receive(received_bytes, now.time);
+            client.pipeline.note_input(received_bytes, now.time);
             self.counters.input_bytes += received_bytes as u64;
         }
         // After `drop_requests` the buffer must not grow. So the oldest requests are discarded to make up
         // for the new bytes, and counted, because each of them is owed an error.
-        if let Some(dropped) = &mut client.dropped {
+        if let Some(discarding) = &mut client.discarding {
             while client.input.buffered() > buffered_before && client.input.next().is_some() {
-                *dropped += 1;
+                discarding.owed_errors += 1;
             }
         }
         Ok(filled)
@@ -59,17 +62,20 @@ impl Gate {
     /// stopped reading until the client takes its replies. Disconnecting the client would be worse: it
     /// would send the pipeline again, including the writes that have taken effect.
     pub(crate) fn drop_requests(&mut self, place: usize) {
-        self.clients[place].dropped.get_or_insert(0);
+        self.clients[place].discarding.get_or_insert_default();
     }
 
     /// Gives a client its turn: begins its buffered requests, up to the limits of one turn. Afterwards its
     /// [`Backlog`] says why the turn has ended.
     pub(crate) fn serve(&mut self, place: usize, now: Now) {
         self.now = now;
+        // The client may have read replies, or got some, since its last turn. So what has waited for that
+        // goes on first: its calls that were set aside, and published messages that were held back.
         self.send_unread(place, now);
         let client = &mut self.clients[place];
         client.release_messages();
         if client.is_free() {
+            // All its requests are answered, so they no longer take memory.
             client.begun_bytes = 0;
         }
         let turn_output_limit = client.output.len() + TURN_OUTPUT_BYTES;
@@ -89,7 +95,7 @@ impl Gate {
             }
             let Some(request) = self.next_request(place) else { return Backlog::Empty };
             if let Err(request) = self.begin(place, request, now) {
-                self.clients[place].held = Some(request);
+                self.clients[place].deferred = Some(request);
                 return Backlog::Waits;
             }
         }
@@ -99,21 +105,23 @@ impl Gate {
     /// Takes the client's next request: the one that had to wait, or else the next one in its input.
     fn next_request(&mut self, place: usize) -> Option<Request> {
         let client = &mut self.clients[place];
-        if let Some(request) = client.held.take() {
+        if let Some(request) = client.deferred.take() {
             return Some(request);
         }
+        // After an error the gate refuses the rest of a pipeline. That rest may end before this request.
         client.end_refusal();
-        let request = match &mut client.dropped {
+        let request = match &mut client.discarding {
             None => client.input.next()?,
-            // The discarded requests came first, so they get their errors first.
-            Some(dropped) if *dropped > 0 => {
-                *dropped -= 1;
+            // The discarded requests came first, so they get their errors first. `TooLarge` stands in for
+            // each: `begin` answers it with the error for a pipeline that is too long.
+            Some(Discarding { owed_errors }) if *owed_errors > 0 => {
+                *owed_errors -= 1;
                 Request::TooLarge
             }
             // The requests that are still in the buffer get the same error.
             Some(_) => client.input.next().map(|_| Request::TooLarge)?,
         };
-        client.pipeline.follow();
+        client.pipeline.note_request();
         self.counters.commands += 1;
         Some(request)
     }
@@ -122,7 +130,7 @@ impl Gate {
     /// in an unsent batch that has room for more.
     fn can_begin(&mut self, place: usize) -> bool {
         self.clients[place].is_free()
-            || self.open_batch(place).is_some_and(|batch| batch.accepts_more())
+            || self.unsent_batch(place).is_some_and(|batch| batch.accepts_more())
     }
 
     /// Whether more than half of the memory budget is used.
@@ -140,7 +148,7 @@ impl Gate {
         let client = &self.clients[place];
         // The limit doesn't apply if the buffer has only a part of a request, which can't begin without its
         // rest, or if requests are discarded as they arrive.
-        let ignores_limit = client.backlog == Backlog::Empty || client.dropped.is_some();
+        let ignores_limit = client.backlog == Backlog::Empty || client.discarding.is_some();
         !client.is_ending && (ignores_limit || !self.is_input_full(place))
     }
 

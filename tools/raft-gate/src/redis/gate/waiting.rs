@@ -1,8 +1,20 @@
-//! Commands that wait, such as `BLPOP`. The leader only wakes a client. The gate then sends its command
+//! Blocking commands, such as `BLPOP`. The leader only wakes a client. The gate then sends its command
 //! again, so nothing is popped for a client that has gone.
 //!
 //! Each execution of the command is an *attempt*. If the first attempt finds nothing, the client gets a
-//! *ticket*: its position among the blocked clients, which it keeps through later attempts.
+//! *ticket*: its position among the blocked clients, which it keeps through later attempts. The ticket
+//! and the keys make up a *waiter*, which the user's *registry* sends to the leader.
+//!
+//! ```text
+//!             finds nothing (`block`), or the cluster isn't ready (`retry_or_end_wait`)
+//! attempt  ------------------------------------------------------------------------->  asleep
+//! under way <-------------------------------------------------------------------------   |
+//!     |       the leader wakes the client, or the pause is over (`fire_timer`)           |
+//!     | any other reply                                            timeout, or `unblock` |
+//!     '--------------------------------> `end_wait` <------------------------------------'
+//! ```
+//!
+//! A client's *place* is its index in `Gate::clients`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,9 +25,9 @@ use raft_node::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Waiter};
 use raft_node::redis::{ErrorCode, Mistake, Reply, Wait, Words};
 
 use super::Gate;
-use super::batch::{Batch, Part};
+use super::batch::{Batch, Command};
 use super::calls::Job;
-use super::clients::{Client, ClientId, Stage};
+use super::clients::{Client, ClientId, Stage, Timer};
 use crate::redis::resp::Reader;
 
 /// The pause before the next attempt, if the cluster has refused one.
@@ -27,14 +39,15 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// A client whose command has found nothing so far, or no leader.
 #[derive(Debug, Default)]
 pub(super) struct Blocked {
-    /// Its command; `None` while an attempt is under way.
+    /// Its command, while the client is asleep. `None` while an attempt is under way: then a batch has it.
     job: Option<Job>,
     /// `None` until a leader has executed an attempt.
     waiter: Option<Waiter>,
+    /// When the command times out; `None` if it waits for ever.
     deadline: Option<Time>,
     /// Set if the wait must end while an attempt is under way. The client gets this reply if that attempt
     /// finds nothing.
-    last_reply: Option<Reply>,
+    final_reply: Option<Reply>,
     /// Why the cluster has refused the last attempt, if it has.
     refusal: Option<Reply>,
 }
@@ -58,8 +71,8 @@ impl Client {
     }
 
     /// The reply that ends its wait, if no further attempt is to be made.
-    pub(super) fn take_last_reply(&mut self) -> Option<Reply> {
-        self.blocked.as_mut()?.last_reply.take()
+    pub(super) fn take_final_reply(&mut self) -> Option<Reply> {
+        self.blocked.as_mut()?.final_reply.take()
     }
 
     /// If the client has hung up during its blocking command, discards the requests after that command.
@@ -74,11 +87,12 @@ impl Client {
 impl Gate {
     /// Blocks a client whose attempt has found nothing. `attempt` has the entry of this attempt and the
     /// call's position there. It becomes the client's ticket, unless the client has one already.
-    pub(super) fn wait(&mut self, id: ClientId, mut job: Job, wait: Wait, attempt: Ticket) {
+    pub(super) fn block(&mut self, id: ClientId, mut job: Job, wait: Wait, attempt: Ticket) {
         let Some(client) = self.client(id) else { return };
         // Copies, since the originals would keep the buffers that they came in.
         let copy =
             |words: &[Bytes]| words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        // A first attempt leaves elements for the clients that wait already. Later attempts needn't.
         job.call.is_newcomer = false;
         let words = &mut job.call.commands[0];
         // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
@@ -91,6 +105,7 @@ impl Gate {
         blocked.waiter = Some(waiter.clone());
         blocked.refusal = None;
         let user = client.user;
+        // The waiter must fit into one request to the leader.
         if waiter.weight() > MAX_UPDATE_WEIGHT {
             return self.end_wait(id, &Reply::error("the command waits for too many keys"));
         }
@@ -104,7 +119,7 @@ impl Gate {
 
     /// Handles the reply to an attempt, or the error of its batch. While the cluster isn't ready, the
     /// gate keeps the client blocked and retries. Any other reply ends the wait.
-    pub(super) fn attempted(&mut self, id: ClientId, job: Job, reply: &Reply) {
+    pub(super) fn retry_or_end_wait(&mut self, id: ClientId, job: Job, reply: &Reply) {
         // If earlier commands of its pipeline were refused, this one mustn't be carried out.
         let may_retry = reply.error_code() == Some(ErrorCode::Loading)
             && self.clients[id.place].pipeline.refusal().is_none();
@@ -114,6 +129,8 @@ impl Gate {
         let Some(timeout) = timeout_of(&job.call.commands[0]) else {
             return self.end_wait(id, reply);
         };
+        // In Redis, 0 means for ever.
+        let timeout = if timeout.is_zero() { None } else { Some(timeout) };
         let blocked = self.clients[id.place].blocked.get_or_insert_default();
         blocked.refusal = Some(reply.clone());
         let retry_at = Some(self.now.time + RETRY_PAUSE);
@@ -122,14 +139,15 @@ impl Gate {
 
     /// Lets the waiting clients of a refused batch get this error, in place of further attempts.
     pub(super) fn forbid_retries(&mut self, batch: &Batch, error: &Reply) {
-        for id in batch.waiting() {
+        for id in batch.blocking_clients() {
             if let Some(client) = self.client(id) {
-                client.blocked.get_or_insert_default().last_reply = Some(error.clone());
+                client.blocked.get_or_insert_default().final_reply = Some(error.clone());
             }
         }
     }
 
     /// Lets a client wait until it is woken, or until `retry_at`. Returns false if its wait has ended instead.
+    /// `timeout` counts from the command's arrival, and `None` means for ever.
     fn sleep(
         &mut self,
         id: ClientId,
@@ -143,7 +161,7 @@ impl Gate {
         let has_timed_out = deadline.is_some_and(|deadline| deadline <= self.now.time);
         let is_over = has_timed_out || client.has_hung_up || self.is_stopping;
         let blocked = client.blocked.get_or_insert_default();
-        if let Some(reply) = blocked.last_reply.take() {
+        if let Some(reply) = blocked.final_reply.take() {
             self.end_wait(id, &reply);
             return false;
         }
@@ -169,7 +187,7 @@ impl Gate {
         if let Some(old) = client.timer.take() {
             self.timers.remove(&old);
         }
-        client.timer = time.map(|time| (time, ticket, client.id));
+        client.timer = time.map(|due| Timer { due, ticket, client: client.id });
         self.timers.extend(client.timer);
     }
 
@@ -184,7 +202,7 @@ impl Gate {
             let reply = blocked.reply_at_timeout();
             self.end_wait(id, &reply);
         } else if let Some(job) = blocked.job.take() {
-            self.execute(id.place, job, self.now);
+            self.resubmit(id.place, job, self.now);
         }
     }
 
@@ -198,6 +216,7 @@ impl Gate {
         self.finish(id, reply);
     }
 
+    /// Removes the client's blocked state, its waiter and its timer, without a reply.
     fn forget_wait(&mut self, place: usize) {
         let client = &mut self.clients[place];
         let Some(blocked) = client.blocked.take() else { return };
@@ -215,23 +234,25 @@ impl Gate {
             return;
         };
         let id = *id;
-        let is_unsent = blocked.job.is_some() || matches!(stage, Stage::Unread(..));
+        // The client is asleep, or its attempt is set aside until it reads its replies.
+        let is_unsent = blocked.job.is_some() || matches!(stage, Stage::Unread { .. });
         if is_unsent {
             return self.end_wait(id, &reply);
         }
+        // Otherwise the attempt is in a batch, which may still be in the outbox.
         let was_withdrawn = self.users[*user].outbox.withdraw(id);
         if was_withdrawn {
             self.end_wait(id, &reply);
         } else {
-            blocked.last_reply = Some(reply);
+            blocked.final_reply = Some(reply);
         }
     }
 
     /// Removes the attempts of clients that have hung up or disconnected, so that nothing is popped for
-    /// them. No leader may have accepted the batch yet. Returns whether any attempt was removed.
+    /// them. The batch must certainly have had no effect. Returns whether any attempt was removed.
     pub(crate) fn withdraw_unwanted(&mut self, batch: &mut Batch) -> bool {
         let calls_before = batch.calls.calls.len();
-        for id in batch.waiting() {
+        for id in batch.blocking_clients() {
             if self.client(id).is_some_and(|client| !client.has_hung_up) {
                 continue;
             }
@@ -241,7 +262,7 @@ impl Gate {
             let has_earlier_commands = batch.clients().any(|other| other == id);
             if has_earlier_commands {
                 // The reply must follow theirs.
-                batch.add(id, Part::Say(Reply::NullArray));
+                batch.add(id, Command::Answered(Reply::NullArray));
             } else {
                 self.end_wait(id, &Reply::NullArray);
             }
@@ -255,7 +276,8 @@ impl Gate {
         self.unblock(place, Reply::NullArray);
     }
 
-    /// Removes what a connection that ends waits for.
+    /// Ends the wait of a client that is being disconnected. An attempt that was sent keeps `unblock` from
+    /// ending it, so the rest is removed here.
     pub(super) fn abandon_wait(&mut self, place: usize) {
         self.unblock(place, Reply::NullArray);
         self.forget_wait(place);
@@ -282,10 +304,10 @@ impl Gate {
             }
         }
         let all = keys.len();
-        let on_nokey = keys.values().filter(|unblocks| **unblocks).count();
+        let ending_on_deletion = keys.values().filter(|unblocks| **unblocks).count();
         format!(
             "blocked_clients:{clients}\r\ntotal_blocking_keys:{all}\r\n\
-             total_blocking_keys_on_nokey:{on_nokey}\r\n"
+             total_blocking_keys_on_nokey:{ending_on_deletion}\r\n"
         )
     }
 
@@ -318,8 +340,8 @@ impl Gate {
 }
 
 /// Parses the timeout of a blocking command. Usually the leader does that, but a refused attempt has
-/// reached none. Returns `None` if the timeout is malformed, and `Some(None)` if the command waits for ever.
-fn timeout_of(words: &[Bytes]) -> Option<Option<Duration>> {
+/// reached none. Returns `None` if the timeout is malformed.
+fn timeout_of(words: &[Bytes]) -> Option<Duration> {
     let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
     let number = |word: &Bytes| str::from_utf8(word).ok()?.parse::<f64>().ok();
     let seconds = match &words[0].to_ascii_lowercase()[..] {
@@ -333,7 +355,5 @@ fn timeout_of(words: &[Bytes]) -> Option<Option<Duration>> {
         // `BLPOP key ... seconds`
         _ => number(words.last()?)?,
     };
-    let timeout = Duration::try_from_secs_f64(seconds).ok()?;
-    // In Redis, 0 means for ever.
-    Some(if timeout.is_zero() { None } else { Some(timeout) })
+    Duration::try_from_secs_f64(seconds).ok()
 }
