@@ -1,5 +1,8 @@
 //! Audit events for denied requests and failed logins. The gate logs them and reports them to a node,
 //! because the nodes see only the gate's address, and never see a failed login.
+//!
+//! [`refused`] logs an event, an *incident*, at once. During a flood the throttle only counts further ones.
+//! The thread that probes the cluster regularly calls [`sum_up`], which logs these counts, and [`report`].
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -18,12 +21,14 @@ const OTHER_USER: &str = "the token belongs to another user";
 
 /// All threads that serve clients share it, as they share the log.
 static AUDIT: LazyLock<Mutex<Audit>> = LazyLock::new(Mutex::default);
+/// The origin of the times that the throttle gets.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 #[derive(Default)]
 struct Audit {
     throttle: Throttle,
-    /// The incidents that were logged, but not yet reported to a node.
+    /// The incidents that were logged, but not yet reported to a node. Those beyond [`MAX_REPORTED`] are only
+    /// logged.
     unreported: Vec<Incident>,
     /// The numbers of denied requests and of failed logins, indexed by [`IncidentKind`].
     totals: [u64; 2],

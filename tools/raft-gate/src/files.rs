@@ -1,4 +1,5 @@
-//! The gate's certificates and token: warns before a certificate ends, and answers SIGHUP.
+//! The gate's certificates and token. A thread warns before a certificate expires. On SIGHUP it reads their
+//! files again, and also `NodeNames` of raft.ini, the names by which the gate recognises nodes' certificates.
 
 use std::env;
 use std::io::{self, Read};
@@ -25,7 +26,9 @@ static FILES: OnceLock<Files> = OnceLock::new();
 
 /// The credentials that the gate has loaded from files. Each reloads itself when its files change.
 pub(crate) struct Files {
+    /// The certificate and token with which the gate connects to the nodes.
     pub(crate) access: Access,
+    /// The certificate that the gate shows to its clients, if they use TLS.
     pub(crate) certificate: Option<ServerCertificate>,
 }
 
@@ -33,6 +36,7 @@ pub(crate) struct Files {
 pub(crate) struct Hangups(UnixStream);
 
 impl Hangups {
+    /// Installs the handler for SIGHUP, which would otherwise end the process.
     pub(crate) fn catch() -> io::Result<Hangups> {
         let (receiver, sender) = UnixStream::pair()?;
         receiver.set_read_timeout(Some(CHECK_INTERVAL))?;
@@ -61,7 +65,9 @@ impl ConfigFile {
         // The names have just been applied, so they are left out of the comparison.
         let mut new_tls = new.tls().clone();
         new_tls.names = old.tls().names.clone();
-        Ok((&new.config, new.gate(), &new_tls) != (&old.config, old.gate(), old.tls()))
+        let new_settings = (&new.config, new.gate(), &new_tls);
+        let old_settings = (&old.config, old.gate(), old.tls());
+        Ok(new_settings != old_settings)
     }
 }
 
@@ -74,6 +80,7 @@ impl Files {
     ) -> Result<(), Exit> {
         let files = FILES.get_or_init(|| self);
         let watch = move || {
+            // The warnings of the last check. Each is logged only when it first appears.
             let mut logged = Vec::new();
             loop {
                 let warnings = files.warnings();
@@ -88,8 +95,8 @@ impl Files {
                 }
             }
         };
-        let begun = thread::Builder::new().name("files".to_owned()).spawn(watch);
-        begun.map(drop).map_err(|error| Exit::System { what: "a thread", error })
+        let spawned = thread::Builder::new().name("files".to_owned()).spawn(watch);
+        spawned.map(drop).map_err(|error| Exit::System { what: "a thread", error })
     }
 
     /// The validity periods of the certificates that the gate shows to nodes and to clients, in this order.
@@ -102,13 +109,14 @@ impl Files {
         validities.filter_map(|validity| validity.warning(SystemTime::now())).collect()
     }
 
+    /// Reads all files again, and logs the result. An error in one file doesn't keep the others from loading.
     fn reload(&self, config: Option<&ConfigFile>) {
-        let has_changed = config.map_or(Ok(false), |config| config.reload_names(&self.access));
+        let needs_restart = config.map_or(Ok(false), |config| config.reload_names(&self.access));
         let access_error = self.access.reload().err().map(|error| error.to_string());
         let certificate_error =
             self.certificate.as_ref().and_then(|certificate| certificate.reload().err());
         let errors = [
-            has_changed.clone().err(),
+            needs_restart.clone().err(),
             access_error,
             certificate_error.map(|error| error.to_string()),
         ];
@@ -118,7 +126,7 @@ impl Files {
         for error in errors.into_iter().flatten() {
             error!(reason = format!("{error}; what was loaded earlier stays in use"); "not_reloaded");
         }
-        if has_changed == Ok(true) {
+        if needs_restart == Ok(true) {
             let reason = "raft.ini has changed, and all but NodeNames is read only at the start: restart the gate";
             warn!(reason; "not_reloaded");
         }

@@ -1,4 +1,7 @@
 //! Tells the operator if the nodes no longer have the data that the gate has served.
+//!
+//! The thread that probes the leader with linearizable reads passes each result to [`Continuity`]. That logs
+//! `cluster_emptied` if the log has become shorter, and `cluster_replaced` if only another cluster answers.
 
 use log::error;
 use raft_node::client::{Failure, Reason};
@@ -24,6 +27,7 @@ pub(super) struct Continuity {
 }
 
 impl Continuity {
+    /// Notes that a probe was answered at this read index.
     pub(super) fn answered(&mut self, read_index: Index) {
         if read_index < self.read_index {
             let before = self.read_index.0;
@@ -32,6 +36,7 @@ impl Continuity {
         *self = Continuity { read_index, is_replaced: false };
     }
 
+    /// Notes that a probe has failed. `Reason::Door` is the refusal of a handshake.
     pub(super) fn failed(&mut self, failure: &Failure) {
         // A request fails with this reason only if no node at all has accepted the gate's handshake.
         if let Failure::Refused(refused) = failure

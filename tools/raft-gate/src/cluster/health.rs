@@ -1,4 +1,7 @@
 //! Whether a client can write through this gate now. Every health check of both protocols shows this answer.
+//!
+//! A thread probes the leader regularly, and notes each success or [`Obstacle`] in [`Health`]. The
+//! threads that serve clients read the verdict with [`Health::check`].
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -36,6 +39,7 @@ impl Obstacle {
         match refused.reason {
             Reason::CannotConnect => Obstacle::CutOff,
             Reason::NoLeader => {
+                // If a node still names a leader, the fault lies between the gate and that leader.
                 let status = client.within(DIAGNOSIS_TIME, Client::status).ok();
                 let leader = status.and_then(|status| followed_address(&status));
                 leader.map_or(Obstacle::NoLeader, Obstacle::LeaderUnreachable)
@@ -73,15 +77,24 @@ pub(crate) struct Health(Mutex<Probes>);
 #[derive(Debug, Default)]
 struct Probes {
     has_succeeded: bool,
-    /// Why the last probe has failed, and the time from which health checks report that.
-    failure: Option<(Obstacle, Instant)>,
+    /// `None` unless the last probe has failed.
+    outage: Option<Outage>,
+}
+
+/// A series of failed probes.
+#[derive(Debug)]
+struct Outage {
+    /// Why the last one has failed.
+    obstacle: Obstacle,
+    /// Health checks fail from this time on. The first failed probe sets it.
+    report_at: Instant,
 }
 
 impl Health {
     /// Succeeds if a client can write through this gate now.
     pub(crate) fn check(&self) -> Result<(), Obstacle> {
-        match &self.probes().failure {
-            Some((obstacle, since)) if *since <= Instant::now() => Err(obstacle.clone()),
+        match &self.probes().outage {
+            Some(outage) if outage.report_at <= Instant::now() => Err(outage.obstacle.clone()),
             _ => Ok(()),
         }
     }
@@ -97,7 +110,7 @@ impl Health {
     }
 
     pub(super) fn note_success(&self) {
-        *self.probes() = Probes { has_succeeded: true, failure: None };
+        *self.probes() = Probes { has_succeeded: true, outage: None };
     }
 
     /// Notes a failed probe. `deadline` is when a command that began together with the probe times out.
@@ -106,8 +119,8 @@ impl Health {
     /// first failed probe, and an ordinary election never makes the gate look unhealthy.
     pub(super) fn note_failure(&self, obstacle: Obstacle, deadline: Instant) {
         let mut probes = self.probes();
-        let since = probes.failure.as_ref().map_or(deadline, |(_, since)| *since);
-        probes.failure = Some((obstacle, since));
+        let report_at = probes.outage.as_ref().map_or(deadline, |outage| outage.report_at);
+        probes.outage = Some(Outage { obstacle, report_at });
     }
 
     fn probes(&self) -> MutexGuard<'_, Probes> {

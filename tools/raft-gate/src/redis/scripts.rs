@@ -27,7 +27,7 @@ pub(crate) struct Scripts {
 impl Scripts {
     /// Keeps a script of `EVAL`.
     pub(crate) fn add(&mut self, text: &[u8]) -> Result<Script, Mistake> {
-        let script = self.read(text)?;
+        let script = self.script_of(text)?;
         if self.loaded.get(&script.digest).is_none() {
             self.evaluated.insert(&script);
         }
@@ -36,13 +36,14 @@ impl Scripts {
 
     /// Keeps a script of `SCRIPT LOAD`.
     pub(crate) fn load(&mut self, text: &[u8]) -> Result<Script, Mistake> {
-        let script = self.read(text)?;
+        let script = self.script_of(text)?;
         self.evaluated.remove(&script.digest);
         self.loaded.insert(&script);
         Ok(script)
     }
 
-    fn read(&mut self, text: &[u8]) -> Result<Script, Mistake> {
+    /// Checks the length of a text, and pairs it with its digest. A known script is shared instead of copied.
+    fn script_of(&mut self, text: &[u8]) -> Result<Script, Mistake> {
         if text.len() > MAX_SCRIPT_BYTES {
             let text = format!("a script can have at most {MAX_SCRIPT_BYTES} bytes");
             return Err(Mistake::Text(text));

@@ -2,7 +2,10 @@
 //! the simulator's sockets, time and randomness.
 //!
 //! This file stands in for the event loop of `server.rs`, and a turn has the same steps in the same order.
-//! It leaves out TLS, the stop, and clients that read slowly or take too much memory.
+//! It leaves out TLS, the shutdown, and clients that read slowly or take too much memory.
+//!
+//! An *upstream* connection carries batches of commands to the cluster. A *link* registers blocked and
+//! subscribed clients with the leader. Both are known by a number, and those of links begin at `FIRST_LINK`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -48,9 +51,11 @@ pub struct RedisGate<S: Read + Write + Debug> {
     links: Links<Dials<S>>,
     /// What has happened to the sockets to the nodes since the last turn.
     events: Vec<SocketEvent<S>>,
+    /// The connected clients, by their numbers.
     inboxes: BTreeMap<u64, Inbox>,
     /// The clients that need a turn.
     busy: BTreeSet<u64>,
+    /// What the present turn has produced so far.
     outputs: Vec<Output>,
 }
 
@@ -72,6 +77,7 @@ pub struct Dial {
     pub upstream: usize,
     /// The node's address.
     pub address: Address,
+    /// Which dial of that connection this is. The gate drops the socket of any but the latest.
     attempt: u64,
 }
 
@@ -82,15 +88,20 @@ enum SocketEvent<S> {
 
 /// What a client has sent and the gate hasn't read.
 struct Inbox {
-    /// The client's place in the gate.
+    /// The client's index in `Gate::clients`.
     place: usize,
     bytes: VecDeque<u8>,
+    /// Whether the client has closed its connection. A read reports that after the remaining bytes.
     has_ended: bool,
 }
 
 /// A transport that only collects the sockets that the gate asks for.
 #[derive(Debug)]
-struct Dials<S>(RefCell<Vec<Dial>>, PhantomData<S>);
+struct Dials<S> {
+    /// The dials of the present turn. `Transport::dial` has only `&self`.
+    requested: RefCell<Vec<Dial>>,
+    socket_type: PhantomData<S>,
+}
 
 impl<S: Read + Write + Debug> RedisGate<S> {
     /// Starts a gate at the time zero. All its random numbers come from the seed.
@@ -112,7 +123,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         RedisGate {
             gate,
             cluster: Cluster::new(REDIS_LEVEL),
-            dials: Dials(RefCell::default(), PhantomData),
+            dials: Dials { requested: RefCell::default(), socket_type: PhantomData },
             upstreams: Pool::with(dispatchers(), &greeting.clone().with(access), Token(0)),
             links: Links::with(dispatchers(), &greeting),
             events: Vec::new(),
@@ -159,6 +170,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
     /// When the next turn is due.
     pub fn deadline(&self) -> Option<Time> {
         if !self.events.is_empty() || !self.busy.is_empty() || !self.gate.woken.is_empty() {
+            // A time in the past asks for a turn at once.
             return Some(Time::ZERO);
         }
         let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
@@ -178,12 +190,14 @@ impl<S: Read + Write + Debug> RedisGate<S> {
     /// Runs one turn of the event loop.
     pub fn turn(&mut self, time: Time) -> Vec<Output> {
         let now = clocks_at(time);
+        // First take what the cluster has sent, and what has timed out.
         for event in take(&mut self.events) {
             self.take_event(event, now);
         }
         self.links.read(&mut self.gate, time);
         self.let_time_pass(now);
 
+        // Then begin the clients' requests, send their batches, and write the replies.
         self.busy.extend(self.gate.woken.drain(..).map(|client| client.number));
         let served = take(&mut self.busy);
         for client in &served {
@@ -196,9 +210,10 @@ impl<S: Read + Write + Debug> RedisGate<S> {
             self.write_client(*client);
         }
 
+        // Last, tell the leader which clients have blocked or subscribed in this turn.
         let io = Io { registry: &(), dialer: &self.dials, cluster: &self.cluster, now: time };
         self.links.write(&mut self.gate, &io);
-        self.outputs.extend(self.dials.0.take().into_iter().map(Output::Dial));
+        self.outputs.extend(self.dials.requested.take().into_iter().map(Output::Dial));
         take(&mut self.outputs)
     }
 
@@ -226,7 +241,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         }
     }
 
-    /// Lets an upstream connection do something, and takes the work that it has ended.
+    /// Calls `act` on an upstream connection. If that ends its work, gives the gate the result.
     fn with_upstream(
         &mut self,
         number: usize,
@@ -235,6 +250,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
     ) {
         let io = Io { registry: &(), dialer: &self.dials, cluster: &self.cluster, now: now.time };
         let upstream = self.upstreams.get_mut(number);
+        // `act` may send the batch again, and nothing must be popped for a client that has left meanwhile.
         upstream.revise(|batch| self.gate.withdraw_unwanted(batch));
         let Some((work, result)) = act(upstream, &io) else { return };
         self.upstreams.ended(number, result.is_ok());
@@ -268,6 +284,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
             self.outputs.push(Output::Send(client, connection.output.take(length).freeze()));
         }
         if !inbox.is_readable() {
+            // All input is read and all replies are written, so the client's pipeline may end here.
             connection.caught_up();
         }
         if connection.is_ending && connection.is_done() {
@@ -277,6 +294,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         if can_read || self.gate.has_next_turn(place) {
             self.busy.insert(client);
         }
+        // This updates the gate's count of memory. The simulated budget is never exceeded.
         self.gate.weigh(place);
     }
 
@@ -310,7 +328,7 @@ impl<S: Read + Write + Debug> Transport for Dials<S> {
     type Registry = ();
 
     fn dial(&self, upstream: usize, attempt: u64, address: Address, _within: Duration) {
-        self.0.borrow_mut().push(Dial { upstream, address, attempt });
+        self.requested.borrow_mut().push(Dial { upstream, address, attempt });
     }
 
     fn register((): &(), socket: S, _: Token) -> io::Result<(S, IpAddr)> {
@@ -324,6 +342,7 @@ impl<S: Read + Write + Debug> Transport for Dials<S> {
     }
 }
 
+/// The monotonic clock and the wall clock at this simulated time.
 fn clocks_at(time: Time) -> Now {
     let elapsed_ms = time.since(Time::ZERO).as_millis() as i64;
     Now { time, wall: WALL_AT_START_MS + elapsed_ms }

@@ -4,6 +4,9 @@
 //! is much faster: the entry needn't wait for the executor's thread, which would first copy what they change.
 //! A pipeline of them, such as the `INCR` and `EXPIRE` of a rate limiter, takes one commit. And a leader that is
 //! short of memory sees without an execution that a deletion or the renewal of a lock adds no data.
+//!
+//! The commands of many clients share one transaction. [`Direct::parse`] recognises a command, and
+//! [`Direct::add`] adds its steps. When the store has answered each step, [`Steps::reply`] makes the reply.
 
 use bytes::Bytes;
 use raft_node::kv::{
@@ -17,7 +20,7 @@ use raft_node::redis::{Mistake, Reply, WRONG_TYPE, Words};
 /// About what a step takes in a transaction beside its key and value.
 const STEP_OVERHEAD_BYTES: usize = 32;
 
-/// A command that needs no execution.
+/// A command that the store can carry out without the leader's executor.
 #[derive(Debug)]
 pub(crate) enum Direct {
     Set { key: Bytes, value: Bytes, when: When, expiry: Expiry },
@@ -115,7 +118,9 @@ impl Direct {
             Direct::Set { key, value, when, expiry } => {
                 let action = put(key, value, expiry.left(wall));
                 match when {
-                    When::Always => _ = out.then_do(&action),
+                    When::Always => {
+                        out.then_do(&action);
+                    }
                     When::Absent => add_if(&kv::Condition::absent(key), &action, out)?,
                     When::Present => add_if(&kv::Condition::present(key), &action, out)?,
                 }
@@ -138,6 +143,7 @@ impl Direct {
                     Left::Time(time) => {
                         Operation::SetLifetime { key, lifetime: Lifetime::TimeToLive(time) }
                     }
+                    // As in Redis, an expiry in the past deletes the key.
                     _ => Operation::Delete { key },
                 };
                 out.then_do(&Action::Change(operation));
@@ -152,13 +158,16 @@ pub(super) fn unit_of(name: &str) -> Unit {
     if name.starts_with('p') { Unit::Milliseconds } else { Unit::Seconds }
 }
 
+/// The step that sets a key, given how much of its time to live is `left`.
 fn put<'a>(key: &'a [u8], value: &'a [u8], left: Left) -> Action<'a> {
     match left {
         Left::Unlimited => Action::Change(Operation::Put { key, value }),
+        // `KEEPTTL`
         Left::Kept => Action::Replace { key, value },
         Left::Time(time) => {
             Action::Change(Operation::PutFor { key, value, lifetime: Lifetime::TimeToLive(time) })
         }
+        // The expiry is in the past.
         Left::Nothing => Action::Change(Operation::Delete { key }),
     }
 }
@@ -184,15 +193,18 @@ pub(super) fn is_done(answers: &[Answer<'_>]) -> bool {
     }
 }
 
+/// The reply to `SET`.
 pub(super) fn ok_if_done(answers: &[Answer<'_>]) -> Reply {
     if is_done(answers) { Reply::OK } else { Reply::Null }
 }
 
+/// The reply to `DEL`.
 pub(super) fn count_deleted(answers: &[Answer<'_>]) -> Reply {
     let existed = |answer: &&Answer<'_>| matches!(answer, Answer::Deleted { existed: true });
     Reply::count(answers.iter().filter(existed).count())
 }
 
+/// The reply to `EXPIRE`, whose step has either set a lifetime or deleted the key.
 fn one_if_existed(answers: &[Answer<'_>]) -> Reply {
     match answers {
         [Answer::LifetimeSet { existed }] => Reply::Integer((*existed).into()),
@@ -200,6 +212,7 @@ fn one_if_existed(answers: &[Answer<'_>]) -> Reply {
     }
 }
 
+/// The reply to `INCR` and `INCRBY`.
 fn new_number(answers: &[Answer<'_>]) -> Reply {
     match answers {
         [Answer::Incremented { value, .. }] => Reply::Integer(*value),

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use raft_node::redis::table::{Entry, Keys};
 use raft_node::redis::{Mistake, Reply, Words};
 
-use super::subcommand::{help, of, subcommand};
+use super::subcommand::{help, of as subcommands_of, subcommand};
 use super::table::{all, find};
 
+/// Answers `COMMAND [subcommand [argument ...]]`. Without a subcommand it means `COMMAND INFO`.
 pub(crate) fn about_commands(words: &mut Words<'_>) -> Result<Reply, Mistake> {
     let name = if words.is_empty() { "command|info" } else { subcommand("command", words)? };
-    let entries = all().map(|(_, entry)| entry);
+    let entries = all().map(|(_group, entry)| entry);
     let wanted = words.rest();
     Ok(match name {
         "command|count" => Reply::count(entries.count()),
@@ -32,7 +33,7 @@ pub(crate) fn about_commands(words: &mut Words<'_>) -> Result<Reply, Mistake> {
     })
 }
 
-/// `COMMAND GETKEYS`.
+/// Answers `COMMAND GETKEYS command [argument ...]`. `words` begins with the name of that command.
 fn keys(words: &[Bytes]) -> Result<Reply, Mistake> {
     let entry = find(&words[0]).ok_or(Mistake::Other("Invalid command specified"))?;
     if !entry.takes(words.len()) {
@@ -68,7 +69,7 @@ fn describe(entry: &'static Entry) -> Reply {
     ])
 }
 
-/// A command or a subcommand, in the form of `COMMAND DOCS`.
+/// A command or a subcommand, in the form of `COMMAND DOCS`: its name, and the map of its fields.
 fn docs(
     name: &'static str,
     group: &'static str,
@@ -81,8 +82,8 @@ fn docs(
         let argument = [("name", Reply::bulk(usage)), ("type", Reply::bulk("string"))];
         fields.push(("arguments", Reply::Array(vec![Reply::map(argument)])));
     }
-    let subcommands =
-        of(name).map(|(_, entry)| docs(entry.name, group, entry.usage.trim_start(), entry.summary));
+    let subcommands = subcommands_of(name)
+        .map(|(_, entry)| docs(entry.name, group, entry.usage.trim_start(), entry.summary));
     let subcommands: Vec<(Reply, Reply)> = subcommands.collect();
     if !subcommands.is_empty() {
         fields.push(("subcommands", Reply::Map(subcommands)));

@@ -1,10 +1,13 @@
-//! The commands that `RAFT.ONCE` sends as transactions of the store.
+//! The commands that `RAFT.ONCE session number command ...` sends as transactions of the store.
 //!
-//! A retry may go through another gate, and gets the answer that the session has stored for the first attempt.
-//! So gates of all versions must send a numbered command in the same form. A gate of version 0.8 sends these as
-//! transactions. If it found the answer of an execution, it would tell its client that nothing was done.
+//! The cluster stores the answer to such a *numbered* command in the session. A retry may go through another
+//! gate, and gets that stored answer. So gates of all versions must send a numbered command in the same form.
+//! A gate of version 0.8 sends the commands of this file as transactions. If it found the answer of an
+//! execution by the leader, it would tell its client that nothing was done.
 //!
 //! This is the only reason for the file. Without `RAFT.ONCE`, the leader executes all but the [`Direct`] ones.
+//!
+//! [`Numbered::add`] builds the transaction, and returns what is [`Expected`] of its answer.
 
 use bytes::Bytes;
 use raft_node::kv::{self, Action, Answer, MAX_STEPS, Operation, TransactionBuilder};
@@ -22,6 +25,7 @@ pub(crate) enum Numbered {
     Direct(Direct),
     /// `SETNX` and `MSETNX`, which answer 1 or 0.
     SetIfAbsent(Vec<(Bytes, Bytes)>),
+    /// `MSET`, with its keys and values.
     SetAll(Vec<(Bytes, Bytes)>),
 }
 
@@ -35,6 +39,7 @@ pub(crate) struct Expected {
     is_conditional: bool,
 }
 
+/// What each action of a numbered command does to its key. That decides which answers it can have.
 #[derive(Clone, Copy, Debug)]
 enum ActionKind {
     Put(Expiry),
@@ -147,18 +152,20 @@ impl Expected {
 
     /// The reply for these answers to a whole transaction; `None` if they belong to another command.
     pub(crate) fn reply(&self, answers: &[Answer<'_>]) -> Option<Reply> {
-        let of_actions = match answers {
+        // The actions of a conditional command are in a nested transaction, and so are their answers.
+        let action_answers = match answers {
             [Answer::Transacted { answers, .. }] if self.is_conditional => answers,
             _ if self.is_conditional => return None,
             answers => answers,
         };
-        let is_own = answers.len() == self.steps.count
-            && of_actions.iter().all(|answer| self.action.can_have(answer));
-        is_own.then(|| (self.steps.reply)(answers))
+        let fits_command = answers.len() == self.steps.count
+            && action_answers.iter().all(|answer| self.action.can_have(answer));
+        fits_command.then(|| (self.steps.reply)(answers))
     }
 }
 
 impl ActionKind {
+    /// Whether the store can give this answer to an action of this kind.
     const fn can_have(self, answer: &Answer<'_>) -> bool {
         match (self, answer) {
             (ActionKind::Put(_), Answer::Put { .. })
@@ -183,6 +190,7 @@ fn pairs(words: &mut Words<'_>, name: &'static str) -> Result<Vec<(Bytes, Bytes)
     (0..words.len() / 2).map(|_| Ok((words.key()?, words.next()?))).collect()
 }
 
+/// The reply to a conditional `DELEX`. Its nested transaction has no answers if the condition failed.
 fn count_deleted_if_done(answers: &[Answer<'_>]) -> Reply {
     match answers {
         [Answer::Transacted { answers, .. }] => count_deleted(answers),

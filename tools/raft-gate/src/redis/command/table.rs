@@ -1,7 +1,11 @@
 //! The gate's own commands, and which of the nodes' commands clients can send.
+//!
+//! The nodes' table has the commands that they execute. This file adds those that the gate carries out or
+//! rewrites itself. An [`Entry`] has a command's name, its arity, where its keys are, its usage and a
+//! summary.
 
 use bytes::Bytes;
-use raft_node::redis::table::{self, ALL, Entry, Keys, Mode, NO};
+use raft_node::redis::table::{self, ALL as ALL_ARE_KEYS, Entry, Keys, Mode, NO as NO_KEYS};
 
 /// Commands of the nodes that only the gate sends.
 const INTERNAL: [&str; 5] =
@@ -10,7 +14,7 @@ const INTERNAL: [&str; 5] =
 /// A command of the gate that has no keys. As in Redis, `arity` counts the words including the name, and a
 /// negative one means "at least this many".
 const fn own(name: &'static str, arity: i8, usage: &'static str, summary: &'static str) -> Entry {
-    Entry::of_gate(name, arity, NO, (usage, summary))
+    Entry::of_gate(name, arity, NO_KEYS, (usage, summary))
 }
 
 /// Marks a command as one that may change keys.
@@ -19,7 +23,7 @@ const fn writing(mut entry: Entry) -> Entry {
     entry
 }
 
-const EVAL: &str = "script numkeys [key ...] [arg ...]";
+const EVAL_USAGE: &str = "script numkeys [key ...] [arg ...]";
 
 /// The commands that nodes don't have, with the groups that Redis has for them.
 const TABLES: &[(&str, &[Entry])] = &[
@@ -38,14 +42,15 @@ const TRANSACTIONS: &[Entry] = &[
     Entry::of_gate(
         "watch",
         -2,
-        ALL,
+        ALL_ARE_KEYS,
         ("key [key ...]", "Lets the next transaction fail if one of these keys changes."),
     ),
 ];
 
+/// `Keys::Counted(2)` says that word 2, `numkeys`, counts the keys that follow it.
 const SCRIPTING: &[Entry] = &[
-    writing(Entry::of_gate("eval", -3, Keys::Counted(2), (EVAL, "Runs a script."))),
-    Entry::of_gate("eval_ro", -3, Keys::Counted(2), (EVAL, "Runs a script that only reads.")),
+    writing(Entry::of_gate("eval", -3, Keys::Counted(2), (EVAL_USAGE, "Runs a script."))),
+    Entry::of_gate("eval_ro", -3, Keys::Counted(2), (EVAL_USAGE, "Runs a script that only reads.")),
     own("script", -2, "subcommand", "Keeps scripts, and removes them."),
 ];
 
@@ -57,13 +62,13 @@ const PUBSUB: &[Entry] = &[
     Entry::of_gate(
         "ssubscribe",
         -2,
-        ALL,
+        ALL_ARE_KEYS,
         ("shardchannel [shardchannel ...]", "Listens to shard channels."),
     ),
     Entry::of_gate(
         "sunsubscribe",
         -1,
-        ALL,
+        ALL_ARE_KEYS,
         ("[shardchannel ...]", "Stops listening to shard channels."),
     ),
 ];
@@ -99,6 +104,7 @@ const RAFT: &[Entry] = &[
     )),
 ];
 
+/// The gate's own commands, each with its group.
 fn of_gate() -> impl Iterator<Item = (&'static str, &'static Entry)> {
     TABLES.iter().flat_map(|(group, entries)| entries.iter().map(|entry| (*group, entry)))
 }
