@@ -1,6 +1,19 @@
 //! The client's core: any number of requests over one connection that follows the leader. It opens no
 //! socket, never waits, and has neither clock nor randomness. A [`Lookout`] tells it of new leaders.
+//!
+//! The blocking client, the async client and the gate each drive a [`Dispatcher`] from their own *loop*.
+//! An *attempt* is one sending of a request to one node. Each request's [`Run`] judges whether a reply ends
+//! it or calls for another attempt, and the [`Finder`] chooses the node. All requests share one [`Stage`]:
+//!
+//! ```text
+//! Pausing <---> Searching ---> Connecting ---> Sending
+//!                ^  ^  |           |            ^  |
+//!                |  '--|-- fails --'            |  |
+//!                |     '-- already connected ---'  |
+//!                '-- an attempt fails, or no request is left
+//! ```
 
+mod request;
 mod silence;
 
 use std::collections::VecDeque;
@@ -10,6 +23,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::request::{Request, Sent};
 use self::silence::{PING, Silence};
 use super::call::Next;
 use super::connection::{Broken, Connection, Lost, ReplyReader, Unopened};
@@ -33,95 +47,56 @@ use crate::wire::{Reply, ReplyBody};
 #[derive(Debug)]
 pub struct Dispatcher<S, T> {
     pub(super) options: Options,
+    /// What it sends in each handshake: the cluster that it expects, and its credentials.
     pub(super) greeting: Greeting,
+    /// Remembers the leader, and chooses the node to try next.
     pub(super) finder: Finder,
     /// The node of the connection, or the one that is being dialed.
     endpoint: Endpoint,
+    /// `Some` from [`Dispatcher::dialed`] on, so the handshake may still be under way.
     pub(super) connection: Option<Connection<S>>,
     /// A request has timed out on the connection, which is closed once it owes no more replies. The
     /// node may have stopped reading, and requests would pile up.
     is_stalled: bool,
     stage: Stage,
-    /// What the first failed attempt since the last search suggests.
+    /// Where the first failed attempt since the last search suggests to go. The next search takes it.
     retry: Option<Retry>,
     /// The requests that haven't ended, by rising id.
     requests: VecDeque<Request<T>>,
     /// How many of them await a reply. While the stage is `Sending`, these are the first ones.
     pub(super) in_flight: usize,
-    /// The length of their commands and queries.
+    /// The total length of the commands and queries in `requests`.
     pub(super) bytes: usize,
+    /// The id of the latest request. Ids begin with 1.
     pub(super) last_id: u64,
-    /// When a reply was last seen. `None`: just now, and the next call that is told the time sets it.
-    heard: Option<Time>,
+    last_reply: LastReply,
     /// No request times out before this. It may be too early, which saves a search after each reply.
-    timer: Option<Time>,
+    next_timeout: Option<Time>,
+    /// Pings a silent node, and looks out for a new leader.
     silence: Silence,
+    /// The outcomes that the loop hasn't taken yet, each with its request's tag.
     pub(super) ended: VecDeque<(T, Result<ReplyBody, Failure>)>,
 }
 
+/// What the dispatcher does with the requests that wait to be sent.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     /// The next request needs a search for a node, once none is in flight.
     Searching,
-    Pausing {
-        until: Time,
-    },
-    Connecting {
-        until: Time,
-    },
+    /// No node can serve them now, so the next search waits until this time.
+    Pausing { until: Time },
+    /// The loop dials, or the handshake is under way. The node counts as unreachable at this time.
+    Connecting { until: Time },
+    /// The node has accepted the connection, and gets each request at once.
     Sending,
 }
 
-#[derive(Debug)]
-struct Request<T> {
-    /// Its number on the wire. It is never sent twice on a connection without a reply in between.
-    id: u64,
-    run: Run,
-    /// `None` unless it awaits a reply.
-    sent: Option<Sent>,
-    /// The beginning of an executed batch's answer, as far as this attempt has got it.
-    parts: Vec<u8>,
-    tag: T,
-}
-
-/// An attempt that awaits its reply.
+/// When the node last replied to a request in flight, or to a ping.
 #[derive(Clone, Copy, Debug)]
-struct Sent {
-    at: Time,
-    /// How long the node may be silent.
-    patience: Duration,
-}
-
-impl<T> Request<T> {
-    const fn is_in_flight(&self) -> bool {
-        self.sent.is_some()
-    }
-
-    /// When its attempt times out, or the request itself if it has none. The node last replied at `heard`.
-    fn due(&self, heard: Time) -> Time {
-        let Some(sent) = self.sent else { return self.run.deadline };
-        // A node that answers other requests isn't silent.
-        let silent_since = sent.at.max(heard);
-        (silent_since + sent.patience).min(self.run.last_moment())
-    }
-
-    /// Joins the parts of an executed batch's answer. `None` while more are to come.
-    fn complete(&mut self, mut body: ReplyBody) -> Option<ReplyBody> {
-        match &mut body {
-            ReplyBody::Part { answer, .. } if self.run.ask.is_executed() => {
-                self.parts.extend_from_slice(answer);
-                return None;
-            }
-            ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }
-                if !self.parts.is_empty() =>
-            {
-                self.parts.extend_from_slice(answer);
-                *answer = take(&mut self.parts).into();
-            }
-            _ => {}
-        }
-        Some(body)
-    }
+enum LastReply {
+    At(Time),
+    /// [`Dispatcher::read`] isn't told the time. A later call that is told it fills it in.
+    JustNow,
 }
 
 /// A socket that the loop must open, and hand to [`Dispatcher::dialed`].
@@ -134,7 +109,8 @@ pub struct Dial {
 }
 
 impl<S: Read + Write, T> Dispatcher<S, T> {
-    /// The seed is that of a [`Finder`]. Threads look out for a new leader, unless the nodes are fixed.
+    /// Creates a dispatcher without a connection. The seed is that of its [`Finder`]. Threads look out
+    /// for a new leader, unless the options fix the nodes.
     ///
     /// # Panics
     ///
@@ -170,8 +146,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             in_flight: 0,
             bytes: 0,
             last_id: 0,
-            heard: Some(Time::ZERO),
-            timer: None,
+            last_reply: LastReply::At(Time::ZERO),
+            next_timeout: None,
             ended: VecDeque::new(),
         }
     }
@@ -205,6 +181,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.start(Run::begin(ask, &self.options, now + timeout, timeout), tag);
     }
 
+    /// Queues a request. The next [`Dispatcher::send`] sends it.
     pub(super) fn start(&mut self, run: Run, tag: T) {
         self.last_id += 1;
         self.bytes += run.ask.bytes();
@@ -213,7 +190,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             id: self.last_id,
             run,
             sent: None,
-            parts: Vec::new(),
+            partial_answer: Vec::new(),
             tag,
         });
     }
@@ -230,6 +207,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         if matches!(self.stage, Stage::Pausing { .. } | Stage::Connecting { .. }) {
             return;
         }
+        // The loop runs backwards, because `give_up` removes the request from the queue.
         for at in (self.in_flight..self.requests.len()).rev() {
             if !self.requests[at].is_in_flight() && is_unwanted(&self.requests[at].tag) {
                 self.give_up(at);
@@ -258,7 +236,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// The memory of the answers that have arrived in part.
     #[doc(hidden)]
     pub fn partial_bytes(&self) -> usize {
-        self.requests.iter().map(|request| request.parts.len()).sum()
+        self.requests.iter().map(|request| request.partial_answer.len()).sum()
     }
 
     /// Takes the next outcome.
@@ -272,7 +250,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             Stage::Pausing { until } | Stage::Connecting { until } => Some(until),
             Stage::Searching | Stage::Sending => None,
         };
-        [stage, self.timer, self.silence.timer()].into_iter().flatten().min()
+        [stage, self.next_timeout, self.silence.timer()].into_iter().flatten().min()
     }
 
     /// Whether only the socket or the timer can bring progress.
@@ -280,11 +258,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.in_flight > 0 || matches!(self.stage, Stage::Pausing { .. } | Stage::Connecting { .. })
     }
 
-    /// Sends what is due, as far as a non-blocking socket takes it.
+    /// Sends what is due, as far as a non-blocking socket takes it. Returns a socket that the loop must open,
+    /// if the dispatcher needs a new connection.
     pub fn send(&mut self, now: Time) -> Option<Dial> {
         loop {
             let dial = self.advance(now);
             match self.connection.as_mut().map(Connection::write) {
+                // The next round finds another node for the requests that can be retried.
                 Some(Err(error)) => self.close(error.into()),
                 _ => return dial,
             }
@@ -293,15 +273,17 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Like [`Dispatcher::send`], but leaves the requests in the output of the connection.
     pub(super) fn advance(&mut self, now: Time) -> Option<Dial> {
-        self.heard.get_or_insert(now);
+        self.date_last_reply(now);
         if !self.requests.is_empty() {
             self.silence.begin(now);
         }
+        // Some requests wait to be sent.
         while self.in_flight < self.requests.len() {
             match self.stage {
-                Stage::Sending if self.is_usable() => self.gather(now),
+                Stage::Sending if self.is_usable() => self.write_waiting(now),
                 Stage::Sending => self.stage = Stage::Searching,
                 Stage::Searching if self.in_flight == 0 => return self.search(now),
+                // A pause, a handshake or the replies in flight must end first.
                 _ => break,
             }
         }
@@ -313,13 +295,14 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         if !self.is_connecting() {
             return;
         }
+        // A ping on the earlier connection will never be answered.
         self.silence.is_pinged = false;
         let begun = socket.map_err(Unopened::Unreachable).and_then(|(socket, address)| {
             Ok(Connection::begin(&self.greeting, self.endpoint.node, socket, address)?)
         });
         match begun {
             Ok(connection) => self.connection = Some(connection),
-            Err(unopened) => self.unopened(&unopened),
+            Err(unopened) => self.connecting_failed(&unopened),
         }
     }
 
@@ -328,6 +311,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         let mut reader = ReplyReader::until_blocked();
         while let Some(connection) = &mut self.connection {
             let reply = reader.read(connection);
+            // That read may have completed the handshake.
             if connection.is_accepted() && self.is_connecting() {
                 self.stage = Stage::Sending;
             }
@@ -337,24 +321,27 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 Err(broken) => return self.close(broken),
             };
             if id == PING {
-                self.heard = None;
+                self.last_reply = LastReply::JustNow;
                 self.silence.ponged();
                 continue;
             }
             // Without an attempt that awaits it, the reply has come too late.
             let found = self.requests.binary_search_by_key(&id, |request| request.id).ok();
             let Some(at) = found.filter(|at| self.requests[*at].is_in_flight()) else { continue };
-            self.heard = None;
+            self.last_reply = LastReply::JustNow;
+            // A node that only refuses is no progress, so the lookout keeps looking for a leader.
             if !matches!(body, ReplyBody::Refused { .. } | ReplyBody::Unknown { .. }) {
                 self.silence.end();
             }
-            let Some(body) = self.requests[at].complete(body) else { continue };
+            let Some(body) = self.requests[at].join_parts(body) else { continue };
+            // A part that is left after joining is the first page of a scan.
             let has_more_pages = matches!(body, ReplyBody::Part { .. });
             let judged = self.requests[at].run.replied(&mut self.finder, &self.endpoint, body);
             let is_unreadable =
                 matches!(&judged, Judged::End(Err(failure)) if failure.is_unreadable());
             self.end_attempt(at, judged);
             if is_unreadable {
+                // The answer doesn't fit the request, so nothing else on this connection can be trusted.
                 self.disconnect();
             } else if has_more_pages {
                 // The loop takes the further pages from the connection itself.
@@ -366,21 +353,23 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Ends the pauses, attempts and requests whose time is over.
     pub fn time_passed(&mut self, now: Time) {
         match self.stage {
-            Stage::Connecting { until } if until <= now => self.unopened(&Unopened::timed_out()),
+            Stage::Connecting { until } if until <= now => {
+                self.connecting_failed(&Unopened::timed_out())
+            }
             Stage::Pausing { until } if until <= now => self.stage = Stage::Searching,
             _ => {}
         }
         self.break_silence(now);
-        if self.timer.is_none_or(|timer| now < timer) {
+        if self.next_timeout.is_none_or(|timeout| now < timeout) {
             return;
         }
-        // The requests that remain set it again.
-        self.timer = None;
-        let heard = *self.heard.get_or_insert(now);
+        // The loop below sets the timeout again, for the requests that remain.
+        self.next_timeout = None;
+        let last_reply_at = self.date_last_reply(now);
         let mut at = 0;
         // A request that ends leaves the queue, and one whose attempt times out is looked at again.
         while let Some(request) = self.requests.get(at) {
-            let due = request.due(heard);
+            let due = request.times_out_at(last_reply_at);
             if now < due {
                 self.wake_by(due);
                 at += 1;
@@ -404,17 +393,19 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.connection.take()
     }
 
+    /// Drops a connection that is `broken`, and ends the attempts in flight with an unknown outcome.
     pub(super) fn close(&mut self, broken: Broken) {
         if self.connection.take().is_none() {
             return;
         }
         match self.stage {
-            Stage::Connecting { .. } => return self.unopened(&broken.into()),
+            Stage::Connecting { .. } => return self.connecting_failed(&broken.into()),
             Stage::Sending => self.stage = Stage::Searching,
             Stage::Searching | Stage::Pausing { .. } => {}
         }
         let lost = Lost::from(broken);
         let mut at = 0;
+        // `at` stays after an attempt has ended: the request has left the queue, or is no longer in flight.
         while self.in_flight > 0 {
             if !self.requests[at].is_in_flight() {
                 at += 1;
@@ -439,7 +430,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         connection.is_accepted() && !connection.is_outdated()
     }
 
-    /// Goes to the next node, or pauses.
+    /// Chooses the next step while nothing is in flight: sends on the open connection, dials another node,
+    /// pauses, or gives all requests up.
     fn search(&mut self, now: Time) -> Option<Dial> {
         self.follow_others();
         // The request with the most time left sets the pace. After a long outage the oldest one is
@@ -455,7 +447,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                     return Some(Dial { address: self.endpoint.address.clone(), until });
                 }
                 self.stage = Stage::Sending;
-                self.gather(now);
+                self.write_waiting(now);
             }
             Some(Next::Pause { until }) => self.stage = Stage::Pausing { until },
             // Not even the latest request has time for another attempt.
@@ -468,7 +460,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         None
     }
 
-    fn unopened(&mut self, unopened: &Unopened) {
+    /// The dial or the handshake has failed. Nothing was sent, and each request notes why for its error.
+    fn connecting_failed(&mut self, unopened: &Unopened) {
         self.connection = None;
         self.stage = Stage::Searching;
         for request in &mut self.requests {
@@ -476,16 +469,18 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Adds the requests that wait to the output of the connection.
-    fn gather(&mut self, now: Time) {
+    /// Begins an attempt for each request that waits: adds it to the output of the connection.
+    fn write_waiting(&mut self, now: Time) {
         while let Some(request) = self.requests.get_mut(self.in_flight) {
+            // `None` means that the request's deadline has passed.
             let Some(patience) = request.run.connected(now) else {
                 self.give_up(self.in_flight);
                 continue;
             };
             let connection = self.connection.as_mut().expect("the node has accepted it");
             if let Some(node) = connection.node.as_mut().filter(|_| request.run.ask.has_effect()) {
-                // The name is checked once for each connection.
+                // Before the first write, warn if the cluster isn't the expected one. Taking the name makes
+                // that happen once for each connection.
                 self.options.check_name(&take(&mut node.cluster_name));
             }
             request.run.gather(&mut connection.channel, request.id, patience);
@@ -495,6 +490,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
+    /// Ends the attempt of the request at this position, because the node has been silent for too long.
     fn time_out(&mut self, at: usize) {
         let judged = self.requests[at].run.timed_out(&self.endpoint);
         self.is_stalled = true;
@@ -502,9 +498,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.end_attempt(at, judged);
     }
 
+    /// Ends the attempt of the request at this position. As `judged` says, the request ends or waits for
+    /// a retry.
     fn end_attempt(&mut self, at: usize, judged: Judged) {
         self.requests[at].sent = None;
-        self.requests[at].parts = Vec::new();
+        self.requests[at].partial_answer = Vec::new();
         self.in_flight -= 1;
         if self.is_stalled || matches!(judged, Judged::Retry(_)) {
             self.stage = Stage::Searching;
@@ -514,31 +512,44 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             self.connection = None;
         }
         match judged {
-            Judged::End(result) => self.end(at, result),
+            Judged::End(result) => self.end_request(at, result),
             Judged::Retry(retry) if self.retry.is_none() => self.retry = Some(retry),
             // The first failed attempt decides where all requests go next.
             Judged::Retry(_) => {}
         }
     }
 
+    /// Ends a request that isn't in flight, with the failure that its attempts add up to.
     fn give_up(&mut self, at: usize) {
         let result = self.requests[at].run.give_up();
-        self.end(at, result);
+        self.end_request(at, result);
     }
 
-    fn end(&mut self, at: usize, result: Result<ReplyBody, Failure>) {
+    /// Moves the request at this position from the queue to the outcomes.
+    fn end_request(&mut self, at: usize, result: Result<ReplyBody, Failure>) {
         let request = self.requests.remove(at).expect("it was found there");
         self.bytes -= request.run.ask.bytes();
         self.ended.push_back((request.tag, result));
         if self.requests.is_empty() {
             self.stage = Stage::Searching;
             self.retry = None;
-            self.timer = None;
+            self.next_timeout = None;
             self.silence.end();
         }
     }
 
+    /// Returns when the node last replied. A reply that has no time yet gets `now`.
+    fn date_last_reply(&mut self, now: Time) -> Time {
+        let time = match self.last_reply {
+            LastReply::At(time) => time,
+            LastReply::JustNow => now,
+        };
+        self.last_reply = LastReply::At(time);
+        time
+    }
+
+    /// Makes sure that the timer fires at this time or earlier.
     fn wake_by(&mut self, time: Time) {
-        self.timer = Some(self.timer.map_or(time, |timer| timer.min(time)));
+        self.next_timeout = Some(self.next_timeout.map_or(time, |timeout| timeout.min(time)));
     }
 }

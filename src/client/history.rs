@@ -1,4 +1,8 @@
 //! The earlier values of a key, from the changes that the leader still knows.
+//!
+//! The blocking and the async client both drive a [`Collector`], which says what to ask next. It gets the
+//! changes by *polls*: reads that return the changes of a key from some log entry on, as events in etcd's
+//! format.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -17,6 +21,9 @@ use crate::wire::{Consistency, ReplyBody};
 
 /// The most memory that a [`History`] takes, unless its last value alone has more.
 const MAX_HISTORY_BYTES: usize = 16 << 20;
+
+/// A poll from this entry gets the earliest changes that the node has.
+const FROM_EARLIEST: u64 = 0;
 
 /// The latest changes of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -123,17 +130,21 @@ pub(super) struct Collector<'a> {
     /// Set if the caller only wants the value after this entry. Then only the last change up to it
     /// is kept.
     only_at: Option<Index>,
+    /// `None` until the first poll is answered.
     last_poll: Option<PollPosition>,
-    /// The result of the read.
+    /// The key's value at the read. `None` until the read is answered.
     present: Option<Seen<Option<Value>>>,
+    /// Becomes [`History::known_since`]. It rises when old changes are dropped.
     known_since: Index,
     /// Whether a poll has reported a change.
     has_changed: bool,
+    /// The changes so far, the oldest first.
     changes: VecDeque<KeyChange>,
     /// The memory that `changes` take.
     bytes: usize,
 }
 
+/// Where a poll has ended.
 #[derive(Clone, Copy, Debug)]
 struct PollPosition {
     /// The last entry that the poll has covered.
@@ -158,8 +169,7 @@ impl<'a> Collector<'a> {
             return Ask::query(&Query::Get { keys: vec![self.key] }, Consistency::Linearizable);
         }
         Ok(Ask::poll(&Poll {
-            // 0 asks for the earliest changes.
-            from: self.last_poll.map_or(0, |poll| poll.through.saturating_add(1)),
+            from: self.last_poll.map_or(FROM_EARLIEST, |poll| poll.through.saturating_add(1)),
             spans: vec![Span { key: Bytes::copy_from_slice(self.key), ..Span::default() }],
             // Only the value before the first change is of interest.
             prev_kv: !self.has_changed,
@@ -196,8 +206,10 @@ impl<'a> Collector<'a> {
         Some(Seen { read_index, log_time, heard_ago, answer: history })
     }
 
+    /// Takes the answer to a poll. It has the changes of the entries `from` to `through`.
     fn take_poll(&mut self, polled: Changes) {
         let Changes { events, from, through, compact_revision, rights, .. } = polled;
+        // The node no longer has the entry at which the poll was to begin.
         let is_compacted = compact_revision != 0;
         let have_rights_changed = self.last_poll.is_some_and(|last| last.rights != rights);
         if is_compacted || have_rights_changed {
@@ -214,6 +226,7 @@ impl<'a> Collector<'a> {
         }
     }
 
+    /// Adds one polled change. The first one also decides how far back the key is known.
     fn take_event(&mut self, event: Event) {
         let is_put = event.r#type() == EventType::Put;
         let written = value_of(event.kv.unwrap_or_default());
@@ -227,6 +240,7 @@ impl<'a> Collector<'a> {
             let creates_key = change.value.as_ref().is_some_and(|value| value.version == 1);
             match event.prev_kv {
                 Some(previous) => self.begin_with(value_of(previous)),
+                // The key didn't exist before, so it is known since the beginning of the first poll.
                 None if creates_key => {}
                 // The key had a value before, but the leader no longer knows it.
                 None => self.known_since = change.index,
@@ -248,7 +262,8 @@ impl<'a> Collector<'a> {
         }
         self.bytes += bytes_of(&change);
         self.changes.push_back(change);
-        while self.changes.len() > 1 && (self.only_at.is_some() || self.bytes > MAX_HISTORY_BYTES) {
+        let needs_only_last = self.only_at.is_some();
+        while self.changes.len() > 1 && (needs_only_last || self.bytes > MAX_HISTORY_BYTES) {
             self.bytes -= bytes_of(&self.changes[0]);
             self.changes.pop_front();
             self.known_since = self.changes[0].index;

@@ -1,4 +1,7 @@
 //! How a client learns of a new leader while its own connection hangs.
+//!
+//! A dispatcher that gets no answer *looks*: it asks its [`Lookout`] who leads. The lookout finds that out
+//! from the other nodes.
 
 mod threads;
 
@@ -25,7 +28,8 @@ pub trait Lookout: Debug + Send + Sync + RefUnwindSafe {
     /// The present leader, if it is known. The client gets no answer from the node at `silent`.
     fn look(self: Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader>;
 
-    /// The latest leader that was seen, however long ago, unless it is that of the term `known`.
+    /// The latest leader that was seen, however long ago. `None` if there is none, or if it is that of the
+    /// term `known`, which the caller has seen already.
     fn last_seen(&self, known: Term) -> Option<Leader>;
 
     /// The lookout for a client that now connects with this greeting, and so may trust other nodes.

@@ -1,4 +1,8 @@
-//! Commands and queries for a program's own state machine.
+//! Commands and queries for a program's own state machine, in place of the key-value store.
+//!
+//! Each call has two forms. The typed one encodes with CBOR, and needs the feature `serde`. The one that ends
+//! in `_bytes` leaves the encoding to the caller. The node wraps the machine's reply, to tell it from its own
+//! answers, and `own::decode_reply` unwraps it.
 
 use super::outcome::{Decoder, UNEXPECTED};
 use super::{Ask, Client, Done, Failure, NumberOutcome, Seen};
@@ -72,6 +76,7 @@ impl Client {
         self.remembered_with(session, number, reply_bytes)
     }
 
+    /// Asks what the session `name` remembers for a sequence number, and decodes the reply if there is one.
     fn remembered_with<T>(
         &mut self,
         name: &[u8],

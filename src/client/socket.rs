@@ -52,6 +52,8 @@ impl Connection<Paced> {
             if end == FillEnd::Closed {
                 return Err(Broken::Lost(Lost::Cut));
             }
+            // The wait is over only when a read after the deadline has drained the socket. `take` then gets
+            // one last look at what has arrived.
             has_timed_out = end == FillEnd::Blocked && time_left.is_zero();
         }
     }
@@ -65,7 +67,9 @@ impl Connection<Paced> {
 #[derive(Debug)]
 pub(super) struct Paced {
     stream: TcpStream,
+    /// The socket's present mode, so that it is only switched when it differs.
     is_nonblocking: AtomicBool,
+    /// How many more reads and writes may reach the socket. `allow` sets both, and each call uses one up.
     allowed_reads: AtomicUsize,
     allowed_writes: AtomicUsize,
 }
@@ -93,14 +97,16 @@ impl Paced {
     /// Allows one write that may take this time.
     fn allow_write(&self, time_left: Duration) -> io::Result<()> {
         self.stream.set_write_timeout(Some(time_left))?;
-        self.allow(0, Mode::Blocking)
+        let reads = 0;
+        self.allow(reads, Mode::Blocking)
     }
 
     /// Allows one write and one read, each of which may take this time.
     fn allow_write_and_read(&self, time_left: Duration) -> io::Result<()> {
         self.stream.set_write_timeout(Some(time_left))?;
         self.stream.set_read_timeout(Some(time_left))?;
-        self.allow(1, Mode::Blocking)
+        let reads = 1;
+        self.allow(reads, Mode::Blocking)
     }
 
     /// Allows one read that may take this time. If no time is left, the socket stops blocking, and
@@ -110,7 +116,8 @@ impl Paced {
             return self.allow(usize::MAX, Mode::Nonblocking);
         }
         self.stream.set_read_timeout(Some(time_left))?;
-        self.allow(1, Mode::Blocking)
+        let reads = 1;
+        self.allow(reads, Mode::Blocking)
     }
 
     /// Allows so many reads, and always one write: even a read may have to answer the TLS handshake.

@@ -1,5 +1,12 @@
 //! The client for tokio. Its methods turn calls into requests, and hand them to one [task] that
 //! owns the connection.
+//!
+//! 1. A method builds an [`Ask`], the encoded request. In a session, a write first takes a sequence
+//!    [`Number`] from the session's [`Window`], by which the cluster recognises a retry.
+//! 2. `submit` queues the request for the task, which sends and retries it, and returns the reply.
+//! 3. The method decodes the reply.
+//!
+//! All waits of a call count against one deadline.
 
 mod task;
 mod window;
@@ -70,10 +77,12 @@ use crate::wire::ReplyBody;
 #[derive(Clone, Debug)]
 pub struct AsyncClient(Arc<Shared>);
 
+/// What the clones of a client share.
 #[derive(Debug)]
 struct Shared {
     options: Options,
     clock: Clock,
+    /// The queue to the task. The task ends after this sender is dropped.
     jobs: mpsc::Sender<Job>,
     /// The open session, if there is one.
     ///
@@ -180,6 +189,7 @@ impl AsyncClient {
         Ok(value_at(history, index))
     }
 
+    /// Makes the requests that the collector asks for, until it has the whole history.
     #[cfg(feature = "history")]
     async fn collect(&self, mut collector: Collector<'_>) -> Result<Seen<History>, Failure> {
         let deadline = self.deadline();
@@ -295,6 +305,8 @@ impl AsyncClient {
         Ok(())
     }
 
+    /// Sends a query to the key-value store. `read` extracts the result, or returns `None` for a wrong
+    /// answer.
     async fn query_store<T>(
         &self,
         query: &Query<'_>,
@@ -304,6 +316,7 @@ impl AsyncClient {
         Seen::decode(self.ask(ask).await?, answer(read))
     }
 
+    /// Like `query_store`, for an operation that writes.
     async fn change<T>(
         &self,
         operation: Operation<'_>,
@@ -327,8 +340,9 @@ impl AsyncClient {
         self.submit(ask, number, deadline).await
     }
 
-    /// Like `write`, but the caller keeps the number. Until it drops that, another change with this
-    /// number gets the answer of this one, or else makes sure that this one never takes effect.
+    /// Like `write`, but leaves the change's sequence number in `number`, also after a failure. While the
+    /// caller keeps it, the cluster keeps the answer. So the caller can settle an unknown outcome by sending
+    /// another change with that number: it gets the answer of this one, or else this one never takes effect.
     #[doc(hidden)]
     pub async fn write_keeping(
         &self,
@@ -353,6 +367,7 @@ impl AsyncClient {
         self.run(ask, self.deadline()).await
     }
 
+    /// Carries out a request whose sequence number, if it has one, the task needn't keep in use.
     async fn run(&self, ask: Ask, deadline: Time) -> Result<ReplyBody, Failure> {
         self.submit(ask, None, deadline).await
     }
@@ -376,6 +391,7 @@ impl AsyncClient {
                 let text = "the client's runtime has shut down; the change may have taken effect";
                 Err(Failure::unknown(Doubt::Node(text.to_owned()), Vec::new()))
             }
+            // The task is gone, too, but the request never reached it or only reads.
             Err(_) => Err(Failure::refused(Reason::CannotConnect, Vec::new())),
         }
     }

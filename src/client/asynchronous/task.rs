@@ -20,7 +20,7 @@ use crate::client::{Ask, Connection, Dispatcher, Failure, dial};
 use crate::model::Time;
 use crate::wire::ReplyBody;
 
-/// The most requests in the dispatcher. As many can wait in the queue, and further callers wait for that.
+/// The most requests in the dispatcher. The queue holds as many again, and further callers wait for room.
 pub(super) const MAX_REQUESTS: usize = 1024;
 
 /// A request that a client hands to the task.
@@ -34,8 +34,10 @@ pub(super) struct Job {
 /// The caller's side of a request.
 #[derive(Debug)]
 pub(super) struct Caller {
+    /// Where the outcome goes. It is closed if the caller has dropped its future.
     pub(super) outcome: oneshot::Sender<Result<ReplyBody, Failure>>,
-    /// The number stays in use until the request has ended, even if its future is dropped.
+    /// The write's sequence number in the session. It is only kept here, so that it stays in use until the
+    /// request has ended, even if its future is dropped.
     pub(super) _number: Option<Number>,
 }
 
@@ -46,9 +48,11 @@ pub(super) async fn serve(
     clock: Clock,
 ) {
     let mut new_jobs = Vec::new();
+    // The thread that opens a socket, while there is one.
     let mut dialing = None;
     let mut has_clients = true;
     loop {
+        // A request whose future was dropped isn't sent, or sent again.
         dispatcher.abandon(|caller| caller.outcome.is_closed());
         // If the dispatcher has no connection to send on, it asks for one.
         if let Some(target) = dispatcher.send(clock.now()) {
@@ -60,12 +64,12 @@ pub(super) async fn serve(
             // This fails only if the caller has dropped its future.
             let _ = caller.outcome.send(result);
         }
-        let in_flight = dispatcher.pending().len();
-        if !has_clients && in_flight == 0 {
+        let pending_requests = dispatcher.pending().len();
+        if !has_clients && pending_requests == 0 {
             return;
         }
 
-        let room = MAX_REQUESTS - in_flight;
+        let room = MAX_REQUESTS - pending_requests;
         let socket = dispatcher.connection.as_ref().map(Connection::socket);
         let timer = dispatcher.timer().map(|due| sleep(due.since(clock.now())));
         tokio::select! {

@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use crate::client::Session;
 use crate::kv::{SESSION_WINDOW, SessionPart};
 
+/// A session, and the range of its numbers that may be in use at the same time.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) session: Session,
@@ -22,7 +23,9 @@ pub(super) struct Window {
 
 #[derive(Debug)]
 struct Numbers {
+    /// The number that the next change gets.
     next: u64,
+    /// The numbers whose [`Number`] exists.
     in_use: BTreeSet<u64>,
 }
 

@@ -1,5 +1,12 @@
 //! What a dispatcher does while it gets no answer. Time alone can't tell a slow leader from a lost one, so
 //! it leaves a node early only when the [`Lookout`] has seen a later leader.
+//!
+//! A *silence* begins when requests wait, and ends with an answer or a pong. Meanwhile the dispatcher's timer
+//! calls [`Dispatcher::break_silence`]:
+//!
+//! 1. After [`PING_AFTER`] it pings a node that may be working on a long request.
+//! 2. From [`LOOK_AFTER`] on it *looks*: it asks the lookout who leads, with growing pauses.
+//! 3. If another node leads now, it ends the attempts in flight as timed out, and goes there.
 
 use std::io::{Read, Write};
 use std::mem::take;
@@ -20,11 +27,12 @@ const LOOK_AFTER: Duration = Duration::from_millis(100);
 
 /// After a pong, the next silence begins this much later. An idle watch then costs few pings, and the
 /// other nodes are still asked before the usual election timeout is over.
-const RESPITE: Duration = Duration::from_millis(200);
+const DELAY_AFTER_PONG: Duration = Duration::from_millis(200);
 
 /// The id of pings. Those of requests begin with 1.
 pub(super) const PING: u64 = 0;
 
+/// The state of a dispatcher's pings and looks.
 #[derive(Debug)]
 pub(super) struct Silence {
     /// `None` for a client that must stay with its nodes.
@@ -34,17 +42,20 @@ pub(super) struct Silence {
     wait: Option<Wait>,
     /// Whether the connection owes a pong.
     pub(super) is_pinged: bool,
-    /// By how much the next silence is put off.
-    respite: Duration,
+    /// By how much the next silence is put off. A pong sets it, and [`Silence::begin`] uses it up.
+    next_delay: Duration,
     /// The term of the leader that was followed in this silence. Each is followed once, since this client
     /// may be unable to reach it.
     followed: Option<Term>,
-    /// The term of the last leader that [`Dispatcher::follow_others`] has considered.
+    /// The term of the last leader that [`Dispatcher::follow_others`] has considered. It skips that one
+    /// next time.
     considered: Term,
 }
 
+/// A silence that is under way.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
+    /// When it began. After a pong, this lies in the future for a while.
     since: Time,
     /// When to ping or to look next.
     act_at: Time,
@@ -56,7 +67,7 @@ impl Silence {
             lookout,
             wait: None,
             is_pinged: false,
-            respite: Duration::ZERO,
+            next_delay: Duration::ZERO,
             followed: None,
             considered: Term::ZERO,
         }
@@ -68,23 +79,25 @@ impl Silence {
         *self = Silence::new(lookout);
     }
 
-    /// Requests wait. Nothing changes if they did so before.
+    /// Begins a silence because requests wait, unless one is under way.
     pub(super) fn begin(&mut self, now: Time) {
-        let since = now + take(&mut self.respite);
+        let since = now + take(&mut self.next_delay);
         self.wait.get_or_insert_with(|| Wait { since, act_at: since + PING_AFTER });
     }
 
+    /// Ends the silence, because an answer has come or no request is left.
     pub(super) const fn end(&mut self) {
         self.wait = None;
         self.followed = None;
-        self.respite = Duration::ZERO;
+        self.next_delay = Duration::ZERO;
     }
 
+    /// The node has answered a ping, so it is alive. If requests still wait, a new silence follows later.
     pub(super) const fn ponged(&mut self) {
         self.is_pinged = false;
         if self.wait.is_some() {
             self.end();
-            self.respite = RESPITE;
+            self.next_delay = DELAY_AFTER_PONG;
         }
     }
 
@@ -111,7 +124,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             self.silence.wait = Some(Wait { since, act_at: since + LOOK_AFTER });
             return;
         }
-        // Twice as often as the lookout asks the nodes, so that its news doesn't lie around.
+        // The dispatcher looks twice as often as the lookout asks the nodes, so it learns of a leader soon.
         self.silence.wait = Some(Wait { since, act_at: now + pause_after(waited) / 2 });
         if !self.may_look() {
             return;
@@ -127,7 +140,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Before a request is sent: goes to a leader that another client of this process has found. Otherwise
     /// each idle connection to a silent leader would have to find that out by itself.
     pub(super) fn follow_others(&mut self) {
-        // The node may be a follower that is well.
+        // If any node can answer these requests, the present one may be a healthy follower.
         if self.requests.iter().all(|request| request.run.ask.is_for_any()) {
             return;
         }
@@ -156,6 +169,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             && !self.requests.iter().all(|request| request.run.ask.is_local())
     }
 
+    /// The present leader, as far as the lookout knows. The call also makes it keep asking the other nodes.
     fn look(&self) -> Option<Leader> {
         self.silence.lookout.clone()?.look(&self.endpoint, &self.greeting)
     }
@@ -164,13 +178,14 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.connection.as_ref().is_some_and(|connection| is_superseded(connection, leader))
     }
 
+    /// Makes the next search choose this leader, whatever a failed attempt has suggested.
     fn go_to(&mut self, leader: &Leader) {
         self.retry = None;
         self.finder.found(&leader.endpoint);
     }
 
-    /// A pong shows that the node isn't silent. Otherwise a long request would count as lost, and begin
-    /// anew until its time is over.
+    /// Pings the node if it may be working on a long request. A pong shows that it isn't silent. Otherwise
+    /// such a request would count as lost, and begin anew until its time is over.
     fn ping(&mut self) {
         let is_long =
             |request: &Request<T>| request.is_in_flight() && request.run.ask.may_be_long();
@@ -181,10 +196,12 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
+    /// Whether the dispatcher should abandon what it does now, and go to this leader.
     fn should_leave_for(&self, leader: &Leader) -> bool {
         match self.stage {
             Stage::Pausing { .. } => true,
             Stage::Connecting { .. } => {
+                // It goes on if it is connecting to that leader already, perhaps under another address.
                 self.endpoint.address != leader.endpoint.address
                     && self.endpoint.node != Some(leader.id)
             }
@@ -201,7 +218,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Ends the pause, the handshake or the attempts as if their time were over.
     fn leave(&mut self) {
         if self.is_connecting() {
-            self.unopened(&Unopened::timed_out());
+            self.connecting_failed(&Unopened::timed_out());
         }
         while let Some(at) = self.requests.iter().rposition(Request::is_in_flight) {
             self.time_out(at);

@@ -1,5 +1,13 @@
 //! The lookout of real programs: threads ask the other nodes for their status. They run only while a
 //! client waits, and all clients of a process share them.
+//!
+//! 1. A client whose node is silent calls [`Lookout::look`]. That starts a thread for each other endpoint, or
+//!    keeps it running, and returns what is known so far.
+//! 2. Each thread asks its node again and again. A node that has just heard its leader *vouches* for it.
+//! 3. A thread ends when no client has looked for [`LINGER`].
+//!
+//! `at` is always an index into the endpoints. A *greeting* is what a client sends in its handshake, with its
+//! credentials. The threads have none of their own, and borrow those of the waiting clients.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -20,6 +28,7 @@ const RECENT: Duration = Duration::from_millis(100);
 /// A leader counts as present for this long after a node has vouched for it.
 const PRESENCE: Duration = RECENT.saturating_mul(3);
 
+/// The lookouts of this process. Each lives as long as a client or one of its threads uses it.
 static LOOKOUTS: Mutex<Vec<Weak<ThreadLookout>>> = Mutex::new(Vec::new());
 
 /// Finds the leader for all clients with the same endpoints, cluster name and TLS credentials, whatever
@@ -29,36 +38,51 @@ pub(in crate::client) struct ThreadLookout {
     endpoints: Vec<Endpoint>,
     /// What the greetings of these clients have in common.
     common: Greeting,
-    /// The term of `State::leader`, which clients read for each request.
+    /// A copy of the term of `State::leader`, or 0. Clients check it for each request, without the lock.
     term: AtomicU64,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    /// The latest leader, and when a node last vouched for it.
-    leader: Option<(Leader, Instant)>,
-    /// For each endpoint that has a thread: when a client last needed it, and that client's greeting.
-    needed: Vec<Option<(Instant, Greeting)>>,
+    /// The latest leader that a node has vouched for. It stays, however long ago that was.
+    leader: Option<Sighting>,
+    /// One for each endpoint, which is `Some` exactly while the endpoint has a thread.
+    demands: Vec<Option<Demand>>,
     /// The node at each endpoint. Clients may be unable to reach the address that other nodes know it by.
     nodes: Vec<Option<NodeId>>,
 }
 
+#[derive(Debug)]
+struct Sighting {
+    leader: Leader,
+    /// When a node last vouched for the leader.
+    vouched_at: Instant,
+}
+
+/// The latest look that needed a node to be asked.
+#[derive(Clone, Debug)]
+struct Demand {
+    looked_at: Instant,
+    /// The greeting of the client that has looked. The thread connects with it.
+    greeting: Greeting,
+}
+
 impl Lookout for ThreadLookout {
-    /// Has all nodes but the `silent` one asked for a while.
+    /// Keeps a thread asking each node but the `silent` one, and returns the leader if one is present.
     fn look(self: Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader> {
         let mut state = lock(&self.state);
-        for (at, needed) in state.needed.iter_mut().enumerate() {
+        for (at, demand) in state.demands.iter_mut().enumerate() {
             // The silent node may only be overloaded, or have no place for another client.
             if self.endpoints[at].address == silent.address {
                 continue;
             }
-            let has_thread = match needed {
+            let has_thread = match demand {
                 Some(_) => true,
                 None => self.spawn(at),
             };
             if has_thread {
-                *needed = Some((Instant::now(), greeting.clone()));
+                *demand = Some(Demand { looked_at: Instant::now(), greeting: greeting.clone() });
             }
         }
         state.present().cloned()
@@ -68,7 +92,7 @@ impl Lookout for ThreadLookout {
         if self.term.load(Ordering::Relaxed) == known.0 {
             return None;
         }
-        lock(&self.state).leader.as_ref().map(|(leader, _)| leader.clone())
+        lock(&self.state).leader.as_ref().map(|sighting| sighting.leader.clone())
     }
 
     fn for_greeting(self: Arc<Self>, greeting: &Greeting) -> Arc<dyn Lookout> {
@@ -79,6 +103,7 @@ impl Lookout for ThreadLookout {
 impl ThreadLookout {
     /// The lookout that this process has for such clients, or else a new one.
     pub(in crate::client) fn shared(endpoints: &[Endpoint], greeting: &Greeting) -> Arc<Self> {
+        // Without the token, and the user on whose behalf the client acts.
         let common = greeting.without_claim();
         let mut all = lock(&LOOKOUTS);
         all.retain(|lookout| lookout.strong_count() > 0);
@@ -93,7 +118,7 @@ impl ThreadLookout {
             term: AtomicU64::new(0),
             state: Mutex::new(State {
                 leader: None,
-                needed: vec![None; endpoints.len()],
+                demands: vec![None; endpoints.len()],
                 nodes: endpoints.iter().map(|endpoint| endpoint.node).collect(),
             }),
         });
@@ -101,7 +126,8 @@ impl ThreadLookout {
         lookout
     }
 
-    /// Returns false if no thread can be started. The client then relies on its timeouts.
+    /// Starts the thread for an endpoint. Returns false if that fails. The client then relies on its
+    /// timeouts.
     fn spawn(self: &Arc<Self>, at: usize) -> bool {
         let lookout = Arc::clone(self);
         thread::Builder::new().name("lookout".to_owned()).spawn(move || lookout.ask(at)).is_ok()
@@ -114,43 +140,58 @@ impl ThreadLookout {
             Client::new(Options { fixed: true, patient: false, timeout: LINGER, ..alone });
         let mut failed_at: Option<Instant> = None;
         while let Some(greeting) = self.greeting_for(at) {
-            // A node that has refused one user may accept another.
-            let is_same = greeting.is_like(&client.dispatcher.greeting);
-            if is_same && failed_at.is_some_and(|at| at.elapsed() < MAX_PAUSE) {
+            // After a failure the thread backs off, unless the greeting has changed: a node that has
+            // refused one user may accept another.
+            let is_same_client = greeting.is_like(&client.dispatcher.greeting);
+            let has_just_failed = failed_at.is_some_and(|time| time.elapsed() < MAX_PAUSE);
+            if is_same_client && has_just_failed {
                 thread::sleep(RECENT);
                 continue;
             }
-            // An open connection stays.
+            // The greeting is for the next handshake. An open connection stays in use.
             client.dispatcher.greeting = greeting;
-            let pause = client.status().ok().map(|status| self.note(at, &status));
-            failed_at = pause.is_none().then(Instant::now);
-            thread::sleep(pause.unwrap_or(RECENT));
+            let pause = match client.status() {
+                Ok(status) => {
+                    failed_at = None;
+                    self.note(at, &status)
+                }
+                Err(_) => {
+                    failed_at = Some(Instant::now());
+                    RECENT
+                }
+            };
+            thread::sleep(pause);
         }
     }
 
-    /// The greeting of the client that has last needed this node. `None`: its thread must end.
+    /// The greeting of the client that has last needed this node. If that was too long ago, this clears the
+    /// demand and returns `None`, and the thread must end. The next look then starts a new one.
     fn greeting_for(&self, at: usize) -> Option<Greeting> {
-        let needed = &mut lock(&self.state).needed[at];
-        needed.take_if(|(last, _)| last.elapsed() >= LINGER);
-        needed.as_ref().map(|(_, greeting)| greeting.clone())
+        let demand = &mut lock(&self.state).demands[at];
+        demand.take_if(|demand| demand.looked_at.elapsed() >= LINGER);
+        demand.as_ref().map(|demand| demand.greeting.clone())
     }
 
     /// Takes in the status of a node, and returns the pause before it is asked again.
     fn note(&self, at: usize, status: &StatusReply) -> Duration {
+        // For how long the node has missed a leader. It may have heard none since its start.
         let missing = status.heard_ago.unwrap_or(status.uptime);
         let mut state = lock(&self.state);
         state.nodes[at] = Some(status.node.id);
         let Some(leader) = self.leader_in(at, status, &state).filter(|_| missing < RECENT) else {
             return pause_after(missing);
         };
-        // A leader that is cut off still names itself.
+        // A deposed leader that is cut off still names itself, so a lower term never replaces a present
+        // leader.
         if state.present().is_none_or(|present| present.term <= leader.term) {
             self.term.store(leader.term.0, Ordering::Relaxed);
-            state.leader = Some((leader, Instant::now()));
+            state.leader = Some(Sighting { leader, vouched_at: Instant::now() });
         }
         RECENT
     }
 
+    /// The leader that the node at `at` names. It gets one of the clients' endpoints if that is known to lead
+    /// to it, and otherwise its address in the cluster's configuration.
     fn leader_in(&self, at: usize, status: &StatusReply, state: &State) -> Option<Leader> {
         let id = status.leader?;
         let endpoint = if id == status.node.id {
@@ -168,8 +209,8 @@ impl ThreadLookout {
 impl State {
     /// The leader, if nodes still vouch for it.
     fn present(&self) -> Option<&Leader> {
-        let (leader, seen) = self.leader.as_ref()?;
-        (seen.elapsed() < PRESENCE).then_some(leader)
+        let Sighting { leader, vouched_at } = self.leader.as_ref()?;
+        (vouched_at.elapsed() < PRESENCE).then_some(leader)
     }
 }
 
