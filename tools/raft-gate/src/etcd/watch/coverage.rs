@@ -1,5 +1,11 @@
-//! What a feed asks the leader for: all keys that begin with the same byte as a watched one. That
-//! rarely changes, and keeps most changes of other programs away from the gate.
+//! The *coverage* of a feed: which keys its shared poll asks the leader for, and whether with their
+//! previous values.
+//!
+//! The poll asks for all keys that begin with the same byte as a watched one. That set rarely changes, and
+//! keeps most changes of other programs away from the gate.
+//!
+//! The coverage has *grown* if a new watch needs something that the poll in flight hasn't asked for. The
+//! feed then discards that poll's answer, and asks again for the same revisions.
 
 use bytes::Bytes;
 use raft_node::etcd::{Poll, Span};
@@ -20,9 +26,10 @@ struct Demand {
 
 /// Counts what the watches need, and remembers what the feed's last shared poll has asked for.
 pub(super) struct Coverage {
+    /// Indexed by the first byte of a key.
     first_bytes: [Demand; FIRST_BYTES],
     previous_values: Demand,
-    /// Whether a watch needs something that the last poll hasn't asked for.
+    /// Set when a new watch needs something that the last poll hasn't asked for. The next poll clears it.
     has_grown: bool,
 }
 
@@ -34,6 +41,7 @@ impl Default for Coverage {
 }
 
 impl Coverage {
+    /// Counts a new watch.
     pub(super) fn add(&mut self, keys: &Keys, prev_kv: bool) {
         let mut has_grown = self.has_grown;
         for demand in self.demands_of(keys, prev_kv) {
@@ -43,6 +51,7 @@ impl Coverage {
         self.has_grown = has_grown;
     }
 
+    /// Stops counting a watch. The arguments must be those with which it was added.
     pub(super) fn remove(&mut self, keys: &Keys, prev_kv: bool) {
         for demand in self.demands_of(keys, prev_kv) {
             demand.watches -= 1;
@@ -54,7 +63,7 @@ impl Coverage {
         self.has_grown
     }
 
-    /// The poll for all that the watches need, from this revision on.
+    /// Builds the poll for all that the watches need, from this revision on, and remembers what it asks for.
     pub(super) fn next_poll(&mut self, from: u64) -> Poll {
         // If the coverage has grown, the feed has discarded the last answer, and the coverage must not
         // shrink now. Otherwise a watch that is created during each poll and canceled before the next
@@ -69,6 +78,7 @@ impl Coverage {
             }
         }
         let prev_kv = self.previous_values.is_polled;
+        // `is_in_step` tells the node that these watches are up to date, so no compaction cancels them.
         Poll { from, spans: self.polled_spans(), prev_kv, is_in_step: true }
     }
 

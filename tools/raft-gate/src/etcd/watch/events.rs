@@ -1,4 +1,7 @@
 //! Finds the events of a watch in the answer to a poll.
+//!
+//! One answer serves many watches. So its events are sorted by key once, and each watch finds its range by
+//! binary search. An event is copied at most once, and the messages of all its watches share that copy.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -22,7 +25,7 @@ pub(super) struct PolledEvents<'a> {
     events: &'a [Event],
     /// The key of each event and its position in `events`, sorted by key.
     by_key: Vec<(&'a Bytes, usize)>,
-    /// The copy of each event, made when the first watch wants it.
+    /// The copy of each event, at the same position as in `events`. It is made when the first watch wants it.
     copies: Vec<OnceCell<Arc<SharedEvent>>>,
 }
 

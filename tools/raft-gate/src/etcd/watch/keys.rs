@@ -10,6 +10,8 @@ const NO_END: &[u8] = &[0];
 
 /// A bound of a range: the point just before or just after a key. A single key is the range from just
 /// before it to just after it. So it needs no special case, and no copy with a zero byte appended.
+///
+/// The derived order is that of these points: by key, then by side, and `End` last.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Edge {
     At(Bytes, Side),
@@ -17,6 +19,7 @@ pub(super) enum Edge {
     End,
 }
 
+/// The derived order matters: `Before` sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Side {
     Before,
@@ -58,6 +61,7 @@ impl Keys {
     pub(super) fn span(&self) -> Span {
         let key = match &self.edges.start {
             Edge::At(key, _) => key.clone(),
+            // No range begins there, since it would be empty.
             Edge::End => Bytes::new(),
         };
         let range_end = match &self.edges.end {

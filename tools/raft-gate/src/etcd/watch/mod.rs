@@ -45,9 +45,12 @@ type SharedFeed = Arc<Mutex<Feed>>;
 
 /// All watches of the gate.
 pub(super) struct Watches {
-    /// A thread that needs both locks takes this one before that of a feed.
+    /// A user's first stream adds its feed, and the feed's worker removes it when it has no streams. A
+    /// thread that needs both locks takes this one before that of a feed.
     feeds: Mutex<HashMap<User, SharedFeed>>,
+    /// Each watch holds one permit.
     quota: Arc<Quota>,
+    /// The unsent bytes in the outboxes of all feeds.
     backlog: Arc<Backlog>,
 }
 

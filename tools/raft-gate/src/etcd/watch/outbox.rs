@@ -1,4 +1,11 @@
-//! The messages that wait for the client of a stream.
+//! The messages that wait for the client of a watch stream, and the limits on their memory.
+//!
+//! The feed pushes messages into the stream's *outbox*. The stream's *reader* takes all of them at once,
+//! and turns them into responses as the client reads. A full outbox is back-pressure: the feed sends it no
+//! events, so its watches fall behind, and the stream's *request task* answers no further requests.
+//!
+//! An outbox is full at its own limit, or when the *backlog*, the sum over all outboxes of the gate, is at
+//! its limit.
 
 use std::borrow::Cow;
 use std::mem::take;
@@ -113,14 +120,15 @@ impl Backlog {
 
 pub(super) struct Outbox {
     messages: Vec<Message>,
+    /// The size of `messages`.
     bytes: usize,
     /// The size of the messages that the reader took last. They count for the backlog until the reader
     /// polls again, because only by then has it sent them.
     taken_bytes: usize,
     backlog: Arc<Backlog>,
-    /// The reader, while it waits for a message.
+    /// Set when the reader has found no message, until the next push wakes it.
     reader: Option<Waker>,
-    /// The request task, while it waits for room.
+    /// Set when the request task has found the outbox full, until the reader's next poll wakes it.
     request_task: Option<Waker>,
 }
 

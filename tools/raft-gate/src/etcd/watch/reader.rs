@@ -19,8 +19,9 @@ pub(super) struct Reader {
     protocol: Protocol,
     feed: SharedFeed,
     stream: Serial,
+    /// The task that answers the stream's requests. It is aborted when the reader is dropped.
     request_task: JoinHandle<()>,
-    /// Whether the reader has taken the error that ends the stream.
+    /// Set when the reader has taken the error that ends the stream. Nothing follows that error.
     has_failed: bool,
 }
 
@@ -35,7 +36,8 @@ impl Reader {
         Reader { call, protocol, feed, stream, request_task, has_failed: false }
     }
 
-    /// Empties the outbox. The responses are built only as the client reads them.
+    /// Takes all messages from the outbox, and returns their responses, or `None` when the stream has ended.
+    /// Each response is built only when the client reads it.
     pub(super) fn poll_responses(
         &mut self,
         context: &Context,

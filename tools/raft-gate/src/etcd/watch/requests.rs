@@ -1,4 +1,12 @@
-//! The task that answers the requests of a stream: to create a watch, to cancel one, or to tell progress.
+//! The task that answers the requests of a watch stream: to create a watch, to cancel one, or to tell
+//! progress.
+//!
+//! 1. The task takes all requests that have arrived, and waits until the stream's outbox has room.
+//! 2. It sends their *checks* to the cluster concurrently. A check is a read that returns the current
+//!    revision. For a new watch it also proves that the user may read the keys.
+//! 3. It passes the requests to the feed in their order, each with the revision of its check. The feed
+//!    puts the answers into the outbox.
+//! 4. If a check has failed transiently, the task pauses, and repeats this from that request on.
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -26,7 +34,7 @@ pub(super) struct RequestTask {
     call: Call,
     protocol: Protocol,
     stream: Serial,
-    /// Whether the task has answered the stream's first request.
+    /// Whether the task has answered the stream's first request, which is special over JSON.
     has_answered: bool,
 }
 
@@ -84,6 +92,7 @@ impl RequestTask {
         checks: Vec<Result<ResponseHeader, Problem>>,
     ) -> Result<usize, Problem> {
         for (answered, (request, check)) in requests.iter().zip(checks).enumerate() {
+            // A request that can't be read ends the stream, once those before it are answered.
             let request = request.as_ref().map_err(Problem::clone)?;
             let revision = match check {
                 Err(problem) if problem.is_outage() && self.call.requires_leader => {
@@ -118,6 +127,7 @@ impl RequestTask {
         checked: Result<u64, Problem>,
     ) -> Result<(), Problem> {
         if self.protocol == Protocol::Json && !self.has_answered {
+            // A failed check ends the stream, so that the client gets it as an HTTP status.
             return self.create_first_in_json(feed, request, checked?);
         }
         let api = &self.call.api;
@@ -125,13 +135,14 @@ impl RequestTask {
             Ok(revision) => feed.create(self.stream, request, revision, api.watches.quota.take()),
             Err(problem) => {
                 api.note_refusal(&self.call.user, self.call.address, &problem);
-                feed.tell(self.stream, NO_WATCH, Content::Refused(reason_of(problem)));
+                feed.send(self.stream, NO_WATCH, Content::Refused(reason_of(problem)));
             }
         }
         Ok(())
     }
 
-    /// Over JSON, the first watch decides the HTTP status, so its refusal is an error of the stream.
+    /// Creates the first watch of a JSON stream, whose answer decides the HTTP status. So a lack of permits
+    /// is an error of the whole stream here, and not a refusal of the watch.
     fn create_first_in_json(
         &self,
         feed: &mut Feed,
@@ -141,8 +152,8 @@ impl RequestTask {
         let permit = self.call.api.watches.quota.take().ok_or(BUSY)?;
         match immediate_cancellation(request, revision) {
             Some(cancellation) => {
-                feed.tell(self.stream, request.watch_id, Content::Created);
-                feed.tell(self.stream, request.watch_id, Content::Canceled(cancellation));
+                feed.send(self.stream, request.watch_id, Content::Created);
+                feed.send(self.stream, request.watch_id, Content::Canceled(cancellation));
             }
             None => feed.create(self.stream, request, revision, Some(permit)),
         }

@@ -1,5 +1,9 @@
 //! The task that sends a feed's questions to the cluster. It does the I/O and reads the clock; the feed
 //! makes all decisions.
+//!
+//! A feed has the watches of one user. Its worker starts with the user's first stream, runs the feed's
+//! *jobs* (polls and access checks) concurrently, and returns each outcome to the feed. When the feed has
+//! no streams left, the worker *retires* it: it removes the feed from the gate, and exits.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -37,13 +41,15 @@ pub(super) async fn work(call: Call, feed: SharedFeed) {
     let mut linger = interval_at(started + LINGER, LINGER);
     linger.set_missed_tick_behavior(MissedTickBehavior::Delay);
     poll_fn(|context| {
+        // An outcome may give the feed new jobs, so this repeats until no job has finished. Then the feed,
+        // the timer and the running jobs all have this task's waker.
         loop {
             while let Some(job) = lock(&feed).next_job(context.waker()) {
                 jobs.push(run(&call, &client, job));
             }
-            let has_lingered = linger.poll_tick(context).is_ready();
+            let has_ticked = linger.poll_tick(context).is_ready();
             // Lingering only saves a reconnection, so an unused worker without a connection exits at once.
-            if has_lingered || !client.initialized() {
+            if has_ticked || !client.initialized() {
                 let is_retired = call.api.watches.retire_if_unused(&call.user);
                 if is_retired {
                     return Poll::Ready(());
@@ -56,7 +62,7 @@ pub(super) async fn work(call: Call, feed: SharedFeed) {
                     feed.finish(job, outcome, now);
                 }
                 // A timer that has just ticked has registered no waker. Loop, to poll it once more.
-                _ if has_lingered => {}
+                _ if has_ticked => {}
                 _ => return Poll::Pending,
             }
         }
@@ -79,6 +85,7 @@ async fn run(call: &Call, client: &OnceCell<AsyncClient>, job: Job) -> (Job, Out
     (job, outcome)
 }
 
+/// Sends a poll over the worker's own connection.
 async fn poll(
     call: &Call,
     client: &OnceCell<AsyncClient>,

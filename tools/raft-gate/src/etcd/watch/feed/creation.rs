@@ -1,4 +1,7 @@
-//! Requests for new watches.
+//! Adds a watch to a feed when a client requests one, or refuses it as etcd would.
+//!
+//! The task that reads a stream's requests calls [`Feed::create`] after the cluster has confirmed that the
+//! user may read the keys. The client gets its answer at once, even if the watch still has to catch up.
 
 use std::borrow::Cow;
 
@@ -35,7 +38,7 @@ impl Feed {
         let Some(stream) = self.streams.get_mut(&stream_serial) else { return };
         let (keys, permit) = match stream.admit(request, permit) {
             Ok(admitted) => admitted,
-            Err(reason) => return self.tell(stream_serial, NO_WATCH, Content::Refused(reason)),
+            Err(reason) => return self.send(stream_serial, NO_WATCH, Content::Refused(reason)),
         };
         let id = match request.watch_id {
             ANY_ID => stream.take_unused_id(),
@@ -58,6 +61,7 @@ impl Feed {
             fragment: request.fragment,
             _permit: permit,
         };
+        // The confirmation must be the first message of the watch.
         stream.outbox.push(Message { id, revision, content: Content::Created });
         let watch_serial = self.add_watch(watch);
         if request.progress_notify {
@@ -78,8 +82,10 @@ impl Feed {
         self.coverage.add(&watch.keys, watch.prev_kv);
         let next_revision = watch.next_revision;
         self.watches.insert(watch_serial, watch);
+        // The watch doesn't move. This files it as in step with the feed, or as behind.
         self.advance(watch_serial, next_revision);
-        if !self.is_following {
+        // If this is the only watch, the worker must begin to poll.
+        if !self.is_shared_poll_in_flight {
             wake(&mut self.worker);
         }
         watch_serial
@@ -93,6 +99,7 @@ impl Stream {
         request: &WatchCreateRequest,
         permit: Option<Permit>,
     ) -> Result<(Keys, Permit), Cow<'static, str>> {
+        // A negative revision precedes any history.
         if request.start_revision < 0 {
             return Err(COMPACTED.text);
         }

@@ -1,4 +1,12 @@
 //! Hands the changes that a poll has brought to the watches.
+//!
+//! The *shared poll* serves all watches that are *in step*: they move with the feed's `next_revision`. A
+//! watch that is *behind* has a position of its own, and gets its events from *catch-up polls*.
+//! `advance(watch, revision)` records that a watch needs the events from `revision` on. If the feed is
+//! already further, the watch is behind from then on.
+//!
+//! An answer has all changes of the polled keys up to the revision `through`. If the node no longer knows
+//! the first of them, the answer has only `compact_revision`, the oldest revision that is available.
 
 use raft_node::etcd::Changes;
 
@@ -8,8 +16,8 @@ use crate::etcd::watch::events::{PolledEvents, revision_of};
 use crate::etcd::watch::outbox::{Cancellation, Content, Message};
 
 impl Feed {
-    /// Takes the answer to the shared poll, for the watches that are in step.
-    pub(super) fn follow(&mut self, changes: &Changes) {
+    /// Delivers the answer to the shared poll, which began at the feed's `next_revision`.
+    pub(super) fn deliver_shared_poll(&mut self, changes: &Changes) {
         // A watch was created while the poll was in flight, and needs keys or previous values that the
         // poll didn't ask for. The answer is discarded, and a wider poll asks for the same revisions.
         if self.coverage.has_grown() {
@@ -46,15 +54,16 @@ impl Feed {
         }
     }
 
-    /// Takes the answer to a catch-up poll, which began at the oldest position of these watches.
-    pub(super) fn catch_up(&mut self, watches: &[Serial], changes: &Changes) {
+    /// Delivers the answer to a catch-up poll, which began at the oldest position of these watches.
+    pub(super) fn deliver_catch_up_poll(&mut self, watches: &[Serial], changes: &Changes) {
         let events = PolledEvents::new(&changes.events);
         for &watch_serial in watches {
+            // The watch may have ended while the poll was in flight.
             let Some(watch) = self.watches.get(&watch_serial) else { continue };
             let is_compacted = changes.compact_revision != 0;
             // If rights have changed since the watch's check, the node may have omitted some of its
             // events. Then the watch stays behind, and its next job is a new check.
-            let is_check_current = watch.access_checked_at >= self.rights_changed_at;
+            let is_check_current = watch.is_checked_since(self.rights_changed_at);
             if is_compacted {
                 // A watch whose position is still in the history stays behind, and gets another poll.
                 if watch.next_revision < changes.compact_revision {

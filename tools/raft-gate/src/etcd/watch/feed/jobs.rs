@@ -1,33 +1,54 @@
-//! What a feed asks the cluster, and what it does when the answer has come.
+//! Decides what a feed asks the cluster next.
+//!
+//! A feed has the watches of one user, and does no I/O. Its worker takes a *job* from [`Feed::next_job`],
+//! sends the job's question to the cluster, and passes the outcome to [`Feed::finish`]. There are two
+//! kinds of jobs:
+//!
+//! - The *shared poll* asks for the changes from the feed's `next_revision` on. It serves all watches that
+//!   are *in step*: they have all events before that revision. While the feed has watches, one shared
+//!   poll follows the other.
+//! - A *catch-up job* serves watches of one client stream that are *behind*: they begin in the past, their
+//!   client has read too slowly, or users or roles have changed since their last *access check*. It
+//!   either repeats that check or polls for the missing events.
+//!
+//! A stream has at most one catch-up job at a time, and streams take turns:
+//!
+//! ```text
+//!         schedule_catch_up                    next_job
+//! no job -------------------> queued (FIFO) ------------> in flight
+//!   ^                           | nothing to ask             | finish
+//!   +---------------------------+----------------------------+
+//! ```
+//!
+//! If watches are still behind after a job, `finish` queues their stream again. That also retries a job
+//! that has failed.
 
 use std::task::Waker;
 
-use raft_node::etcd::problem::{NO_LEADER, Problem};
-use raft_node::etcd::{Changes, Poll, Request, Span};
-use raft_node::model::Time;
+use raft_node::etcd::{Poll, Request, Span};
 
 use super::{Feed, Serial, Watch};
-use crate::etcd::failure::is_transient;
-use crate::etcd::messages::{RangeRequest, RequestOp, ResponseHeader, TxnRequest};
-use crate::etcd::watch::outbox::{Cancellation, wake};
+use crate::etcd::messages::{RangeRequest, RequestOp, TxnRequest};
+use crate::etcd::watch::outbox::wake;
 
-/// The most streams of a feed that catch up at a time.
+/// The most catch-up jobs of a feed that are in flight at a time.
 const MAX_CATCH_UP_JOBS: usize = 8;
 
-/// The most watches that share a job.
+/// The most watches that share a catch-up job.
 const MAX_JOB_WATCHES: usize = 1024;
 
-/// A question for the cluster. Its outcome goes to [`Feed::finish`].
+/// A question for the cluster. The job must be returned to [`Feed::finish`], even if it has failed.
 pub struct Job {
     /// What to ask.
     pub question: Question,
-    purpose: Purpose,
+    pub(super) purpose: Purpose,
 }
 
-enum Purpose {
-    /// The shared poll: gets the next changes for all watches that are in step.
-    Follow { from: u64 },
-    /// Brings these watches of a stream in step.
+/// Which watches the answer to a job is for.
+pub(super) enum Purpose {
+    /// All watches that are in step. `from` is the first revision that the poll asks for.
+    SharedPoll { from: u64 },
+    /// These watches of a stream. A [`Question::Check`] has one span for each, in the same order.
     CatchUp { stream: Serial, watches: Vec<Serial> },
 }
 
@@ -39,29 +60,8 @@ pub enum Question {
     Check(Vec<Span>),
 }
 
-/// The answer to a [`Question`].
-pub enum Outcome {
-    /// The answer to a poll.
-    Polled(Result<Changes, Problem>),
-    /// For each span, the header of the answer if the user may read it, and otherwise the error.
-    Checked(Vec<Result<ResponseHeader, Problem>>),
-}
-
-impl Outcome {
-    /// Whether the job has failed with a transient error. The feed then retries it at once, so the worker
-    /// must pause to avoid a busy loop.
-    pub(crate) fn needs_pause(&self) -> bool {
-        match self {
-            Outcome::Polled(result) => result.as_ref().is_err_and(is_transient),
-            Outcome::Checked(results) => {
-                results.iter().any(|result| result.as_ref().is_err_and(is_transient))
-            }
-        }
-    }
-}
-
-/// A read that tells the current revision and term. With a span, it fails unless the user may read those
-/// keys.
+/// Builds a read whose answer has the current revision and term. With a span, the read counts those keys,
+/// so it fails unless the user may read them.
 pub fn access_check(span: Option<Span>) -> Request {
     let mut txn = TxnRequest::default();
     if let Some(Span { key, range_end }) = span {
@@ -75,179 +75,95 @@ impl Feed {
     /// Returns the next job: the shared poll, or else a catch-up job. If there is none, the feed keeps
     /// `waker`, and wakes it when there may be one.
     pub fn next_job(&mut self, waker: &Waker) -> Option<Job> {
-        if !self.is_following && !self.watches.is_empty() {
-            self.is_following = true;
-            let question = Question::Poll(self.coverage.next_poll(self.next_revision));
-            return Some(Job { question, purpose: Purpose::Follow { from: self.next_revision } });
+        if !self.is_shared_poll_in_flight && !self.watches.is_empty() {
+            return Some(self.begin_shared_poll());
         }
-        while self.catch_up_jobs < MAX_CATCH_UP_JOBS
-            && let Some(stream) = self.awaiting_job.pop_front()
+        while self.catch_up_jobs_in_flight < MAX_CATCH_UP_JOBS
+            && let Some(stream_serial) = self.catch_up_queue.pop_front()
         {
-            if let Some(job) = self.catch_up_job(stream) {
-                self.catch_up_jobs += 1;
+            if let Some(job) = self.catch_up_job(stream_serial) {
+                self.catch_up_jobs_in_flight += 1;
                 return Some(job);
             }
-            // While the stream was queued, its outbox has filled up or its watches have ended.
-            self.unschedule(stream);
+            // While the stream was queued, its outbox has filled up or its watches have ended. In the
+            // first case, it is queued again when its client has read.
+            self.clear_catch_up_job(stream_serial);
         }
         self.worker = Some(waker.clone());
         None
     }
 
-    /// Queues a stream for a job, if it has watches that are behind.
+    fn begin_shared_poll(&mut self) -> Job {
+        self.is_shared_poll_in_flight = true;
+        let from = self.next_revision;
+        // The coverage knows which keys the feed's watches need.
+        let poll = self.coverage.next_poll(from);
+        Job { question: Question::Poll(poll), purpose: Purpose::SharedPoll { from } }
+    }
+
+    /// Queues a stream for a catch-up job, if it has watches that are behind and no such job yet.
     pub(super) fn schedule_catch_up(&mut self, stream_serial: Serial) {
         let Some(stream) = self.streams.get_mut(&stream_serial) else { return };
-        if !stream.behind.is_empty() && !stream.is_scheduled {
-            stream.is_scheduled = true;
-            self.awaiting_job.push_back(stream_serial);
+        if !stream.behind.is_empty() && !stream.has_catch_up_job {
+            stream.has_catch_up_job = true;
+            self.catch_up_queue.push_back(stream_serial);
             wake(&mut self.worker);
         }
     }
 
-    fn unschedule(&mut self, stream_serial: Serial) {
+    /// Notes that a stream's catch-up job is neither queued nor in flight any more.
+    pub(super) fn clear_catch_up_job(&mut self, stream_serial: Serial) {
         if let Some(stream) = self.streams.get_mut(&stream_serial) {
-            stream.is_scheduled = false;
+            stream.has_catch_up_job = false;
         }
     }
 
-    /// A job for the watches of a stream that are furthest behind. It checks their access if that is out
-    /// of date for any of them, and otherwise polls for their events.
+    /// Builds a job for the watches of a stream that are furthest behind. Returns `None` if none is
+    /// behind, or if the stream's outbox has no room for their events.
     fn catch_up_job(&self, stream_serial: Serial) -> Option<Job> {
         let stream = self.streams.get(&stream_serial)?;
         if stream.outbox.is_full() {
             return None;
         }
+        // `behind` is ordered by position, so the first chosen watch needs the oldest revision.
         let mut chosen: Vec<(Serial, &Watch)> = Vec::new();
-        for &(_, watch_serial) in stream.behind.iter().take(MAX_JOB_WATCHES) {
+        for &(_position, watch_serial) in stream.behind.iter().take(MAX_JOB_WATCHES) {
             if let Some(watch) = self.watches.get(&watch_serial) {
                 chosen.push((watch_serial, watch));
             }
         }
 
-        let needs_check = |watch: &Watch| watch.access_checked_at < self.rights_changed_at;
+        // Checks come before polls. A node silently omits the keys that the user may not read, so a watch
+        // with an outdated check couldn't trust the answer to a poll.
+        let needs_check = |watch: &Watch| !watch.is_checked_since(self.rights_changed_at);
         let question = if chosen.iter().any(|(_, watch)| needs_check(watch)) {
             chosen.retain(|(_, watch)| needs_check(watch));
             Question::Check(chosen.iter().map(|(_, watch)| watch.keys.span()).collect())
         } else {
             let &(_, oldest) = chosen.first()?;
-            // A node may keep a longer history for keys that begin with one byte than with another. In a
-            // mixed poll, the answer "compacted" would also end watches whose history is complete.
+            // How far back a node knows the changes of a key depends on the key's first byte, and one
+            // missing change makes it answer a whole poll with "compacted". That would also cancel watches
+            // whose changes it has. So watches with other first bytes wait for a later job.
             chosen.retain(|(_, watch)| watch.keys.first_bytes() == oldest.keys.first_bytes());
-            let keys =
-                chosen.iter().fold(oldest.keys.clone(), |all, (_, watch)| all.hull(&watch.keys));
-            let prev_kv = chosen.iter().any(|(_, watch)| watch.prev_kv);
-            let spans = vec![keys.span()];
-            Question::Poll(Poll { from: oldest.next_revision, spans, prev_kv, is_in_step: false })
+            Question::Poll(catch_up_poll(oldest, &chosen))
         };
         let watches = chosen.iter().map(|(watch_serial, _)| *watch_serial).collect();
         Some(Job { question, purpose: Purpose::CatchUp { stream: stream_serial, watches } })
     }
+}
 
-    /// Takes the outcome of a job. `now` is the time on any monotonic clock.
-    pub fn finish(&mut self, job: Job, outcome: Outcome, now: Time) {
-        match outcome {
-            Outcome::Polled(Ok(changes)) => {
-                self.take_changes(&job.purpose, &changes);
-                // A notification carries the term, so it is sent only when an answer has just confirmed
-                // that. A node answers even an idle poll five times a second, so no timer is needed.
-                self.notify_if_due(now);
-            }
-            Outcome::Polled(Err(problem)) => self.take_failure(&job.purpose, &problem),
-            Outcome::Checked(checks) => self.take_checks(&job.purpose, checks),
-        }
-        match job.purpose {
-            Purpose::Follow { .. } => {
-                self.is_following = false;
-                for stream in self.awaiting_progress.clone() {
-                    self.serve_stream_if_room(stream);
-                }
-            }
-            Purpose::CatchUp { stream, .. } => {
-                self.catch_up_jobs -= 1;
-                self.unschedule(stream);
-                self.serve_stream_if_room(stream);
-            }
-        }
+/// Builds one poll for all that these watches need: it begins at the position of the oldest, and its range
+/// encloses the keys of all. Each watch later picks its own events from the answer.
+fn catch_up_poll(oldest: &Watch, watches: &[(Serial, &Watch)]) -> Poll {
+    let mut keys = oldest.keys.clone();
+    for (_, watch) in watches {
+        keys = keys.hull(&watch.keys);
     }
-
-    fn take_changes(&mut self, purpose: &Purpose, changes: &Changes) {
-        if let Some(header) = &changes.header {
-            self.note_header(header);
-        }
-        self.note_rights(changes.rights);
-        match purpose {
-            Purpose::Follow { from } if *from == self.next_revision => self.follow(changes),
-            // While the poll was in flight, all watches ended, and a new one moved the feed forward
-            // (see `add_watch`). The answer is for the old position, and is discarded.
-            Purpose::Follow { .. } => {}
-            Purpose::CatchUp { watches, .. } => self.catch_up(watches, changes),
-        }
-    }
-
-    /// Notes the revision at which users or roles last changed. A node silently omits the keys that the
-    /// user may not read. So after a change, each watch with an older check falls behind until a new
-    /// check has confirmed its access.
-    fn note_rights(&mut self, changed_at: u64) {
-        if changed_at <= self.rights_changed_at {
-            return;
-        }
-        self.rights_changed_at = changed_at;
-        for watch_serial in self.all_watches() {
-            if self.is_in_step(watch_serial)
-                && self.watches[&watch_serial].access_checked_at < changed_at
-            {
-                self.advance(watch_serial, self.next_revision);
-            }
-        }
-    }
-
-    fn take_checks(&mut self, purpose: &Purpose, checks: Vec<Result<ResponseHeader, Problem>>) {
-        let Purpose::CatchUp { watches, .. } = purpose else { return };
-        for (&watch_serial, check) in watches.iter().zip(checks) {
-            let Some(watch) = self.watches.get_mut(&watch_serial) else { continue };
-            match check {
-                Ok(header) => {
-                    watch.access_checked_at = header.revision.cast_unsigned();
-                    // The watch keeps its position, but the new check may put it in step again.
-                    let next_revision = watch.next_revision;
-                    self.advance(watch_serial, next_revision);
-                }
-                Err(problem) => self.end_unless_transient(&[watch_serial], &problem),
-            }
-        }
-    }
-
-    fn take_failure(&mut self, purpose: &Purpose, problem: &Problem) {
-        match purpose {
-            Purpose::Follow { .. } if problem.is_outage() => self.end_streams_that_require_leader(),
-            Purpose::Follow { .. } => self.end_unless_transient(&self.all_watches(), problem),
-            Purpose::CatchUp { watches, .. } => self.end_unless_transient(watches, problem),
-        }
-    }
-
-    fn end_streams_that_require_leader(&mut self) {
-        let mut ending = Vec::new();
-        for (&stream_serial, stream) in &mut self.streams {
-            if stream.requires_leader {
-                // The stream stays open until its client has read the error. Clearing the flag keeps
-                // the next failed poll from sending a second one.
-                stream.requires_leader = false;
-                ending.push(stream_serial);
-            }
-        }
-        for stream in ending {
-            self.end_stream(stream, NO_LEADER);
-        }
-    }
-
-    /// Cancels these watches if the problem is permanent. After a transient one they stay, and the job is
-    /// retried: clients such as etcd3gw don't notice the end of a watch, and would wait for ever.
-    fn end_unless_transient(&mut self, watches: &[Serial], problem: &Problem) {
-        if is_transient(problem) {
-            return;
-        }
-        for &watch in watches {
-            self.end_watch(watch, Cancellation::because(problem.text.clone()));
-        }
+    Poll {
+        from: oldest.next_revision,
+        spans: vec![keys.span()],
+        prev_kv: watches.iter().any(|(_, watch)| watch.prev_kv),
+        // Unlike the shared poll, this one is subject to etcd's compactions.
+        is_in_step: false,
     }
 }

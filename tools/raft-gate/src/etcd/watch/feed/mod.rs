@@ -16,6 +16,15 @@
 //!                    |              `Feed::next_revision`, where all other watches in step are
 //!                    a watch that is behind
 //! ```
+//!
+//! [`Feed::advance`] alone decides between the two states. This file has the data; the rules are in:
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | `creation` | requests for new watches |
+//! | `jobs`, `outcomes` | what the feed asks the cluster, and what it does with the answer |
+//! | `delivery` | which watch gets which events of a poll |
+//! | `progress`, `notifications` | telling clients how far their watches have got: on request, and unasked |
 
 mod creation;
 mod delivery;
@@ -23,6 +32,7 @@ mod jobs;
 #[cfg(test)]
 mod model;
 mod notifications;
+mod outcomes;
 mod progress;
 #[cfg(test)]
 mod tests;
@@ -34,8 +44,9 @@ use std::task::{Poll, Waker};
 use raft_node::etcd::problem::Problem;
 
 pub(super) use self::creation::EMPTY_RANGE;
-pub use self::jobs::{Job, Outcome, Question, access_check};
+pub use self::jobs::{Job, Question, access_check};
 use self::notifications::Notifier;
+pub use self::outcomes::Outcome;
 use self::progress::ProgressRequests;
 use super::coverage::Coverage;
 use super::keys::Keys;
@@ -56,10 +67,13 @@ pub struct Feed {
     streams: HashMap<Serial, Stream>,
     watches: HashMap<Serial, Watch>,
     last_serial: Serial,
+    /// Counts the unsent bytes of all streams of the gate, also those of other feeds.
     backlog: Arc<Backlog>,
     /// The watches that are in step, indexed by their keys.
     tree: WatchTree,
+    /// Which keys the shared poll must ask for.
     coverage: Coverage,
+    /// Decides when watches with `progress_notify` are notified.
     notifier: Notifier,
     /// Where the shared poll continues. The watches that are in step have all events before this revision.
     next_revision: u64,
@@ -70,21 +84,22 @@ pub struct Feed {
     /// The revision of the latest change of users or roles, as polls report it. An access check from
     /// before this revision is out of date.
     rights_changed_at: u64,
-    /// Whether the shared poll is in flight.
-    is_following: bool,
+    /// Set when the worker takes the shared poll, and cleared when it returns the outcome.
+    is_shared_poll_in_flight: bool,
     /// The streams that are queued for a catch-up job.
-    awaiting_job: VecDeque<Serial>,
-    /// How many catch-up jobs are in flight.
-    catch_up_jobs: usize,
+    catch_up_queue: VecDeque<Serial>,
+    catch_up_jobs_in_flight: usize,
     /// The streams with an unanswered request for progress.
     awaiting_progress: BTreeSet<Serial>,
     /// Wakes the worker, while that waits for a job.
     worker: Option<Waker>,
 }
 
+/// One call of `Watch` by a client. Each of its watches is in either `in_step` or `behind`.
 struct Stream {
     /// Whether its client prefers an error to waiting for a leader.
     requires_leader: bool,
+    /// The messages that its client hasn't read yet. While it is full, the watches get no events.
     outbox: Outbox,
     /// The serials of its watches, by the ids that its client knows.
     ids: HashMap<i64, Serial>,
@@ -95,7 +110,8 @@ struct Stream {
     /// Its other watches, in the same form.
     behind: BTreeSet<(u64, Serial)>,
     /// Whether a catch-up job for this stream is queued or in flight.
-    is_scheduled: bool,
+    has_catch_up_job: bool,
+    /// `Some` exactly while the stream is in the feed's `awaiting_progress`.
     progress_requests: Option<ProgressRequests>,
 }
 
@@ -117,6 +133,13 @@ struct Watch {
     _permit: Permit,
 }
 
+impl Watch {
+    /// Whether its last access check was made at this revision or later.
+    const fn is_checked_since(&self, revision: u64) -> bool {
+        self.access_checked_at >= revision
+    }
+}
+
 impl Feed {
     /// A feed without streams. It shares the backlog with the other feeds of the gate.
     pub fn new(backlog: Arc<Backlog>) -> Feed {
@@ -132,7 +155,7 @@ impl Feed {
             next_id: 0,
             in_step: BTreeSet::new(),
             behind: BTreeSet::new(),
-            is_scheduled: false,
+            has_catch_up_job: false,
             progress_requests: None,
         };
         let stream_serial = self.new_serial();
@@ -143,7 +166,7 @@ impl Feed {
     /// Sends a stream its last messages: how far its watches have got, and then this error.
     pub fn end_stream(&mut self, stream_serial: Serial, problem: Problem) {
         self.notify_at_end(stream_serial);
-        self.tell(stream_serial, NO_WATCH, Content::Failed(problem));
+        self.send(stream_serial, NO_WATCH, Content::Failed(problem));
     }
 
     /// Removes a stream whose client has left, with its watches.
@@ -182,7 +205,7 @@ impl Feed {
 
     /// Sends a message that is neither events nor progress. Its header gets the cluster's latest revision,
     /// even if the watch is behind: clients don't resume from such a message.
-    pub(super) fn tell(&mut self, stream_serial: Serial, id: i64, content: Content) {
+    pub(super) fn send(&mut self, stream_serial: Serial, id: i64, content: Content) {
         if let Some(stream) = self.streams.get_mut(&stream_serial) {
             stream.outbox.push(Message { id, revision: self.revision, content });
         }
@@ -224,7 +247,7 @@ impl Feed {
     }
 
     /// Notes that a watch has all events before `next_revision`, and files it as in step or behind.
-    /// A watch never moves backwards.
+    /// A watch never moves backwards, so a call with its present position only files it anew.
     fn advance(&mut self, watch_serial: Serial, next_revision: u64) {
         let Some(watch) = self.watches.get_mut(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
@@ -238,7 +261,7 @@ impl Feed {
         watch.next_revision = watch.next_revision.max(next_revision);
         self.notifier.note_movement();
 
-        let is_check_current = watch.access_checked_at >= self.rights_changed_at;
+        let is_check_current = watch.is_checked_since(self.rights_changed_at);
         // A node omits from a poll the keys that the user may not read. Suppose that the shared poll is
         // answered without a key at revision 11, the user gets the right at 12, and a watch from 11 on
         // passes its check before that answer arrives. In step, the watch would miss revision 11. So it
@@ -257,7 +280,7 @@ impl Feed {
 
     fn end_watch(&mut self, watch_serial: Serial, cancellation: Cancellation) {
         let Some(Watch { stream, id, .. }) = self.remove_watch(watch_serial) else { return };
-        self.tell(stream, id, Content::Canceled(cancellation));
+        self.send(stream, id, Content::Canceled(cancellation));
         // A request for progress may have waited only for this watch.
         self.serve_stream_if_room(stream);
     }

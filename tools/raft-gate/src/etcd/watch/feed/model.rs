@@ -1,5 +1,11 @@
-//! A feed between a model of the cluster and clients that check all they get. A seed decides what
-//! happens, and in which order.
+//! A randomized test: a real feed runs between a model of the cluster and clients that check all they get.
+//!
+//! - [`Cluster`] is a list of the events of each revision. It answers polls and access checks as a node
+//!   would.
+//! - A [`Client`] has one stream. It compares each response with that list, so a missing, repeated or
+//!   foreign event fails the test, and so does progress that runs ahead of the events.
+//! - [`World`] plays the gate's tasks. In each step, a seed chooses one thing that happens. Sending a job,
+//!   answering it and returning the answer are separate steps, so anything can happen in between.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,6 +29,7 @@ use crate::etcd::quota::Quota;
 use crate::etcd::watch::events::revision_of;
 use crate::etcd::watch::outbox::{Backlog, MAX_OUTBOX_BYTES, NO_WATCH};
 
+/// Keys that are neighbours, share their first byte, or lie at the ends of the key space.
 const KEYS: [&[u8]; 9] = [b"\0", b"a", b"a\0", b"ab", b"b", b"ba", b"d", b"\xff", b"\xff\xff"];
 
 /// A large value. Two events with it fill an outbox, or need fragments.
@@ -35,8 +42,9 @@ const FAILURE_RATE: f64 = 0.05;
 struct Cluster {
     /// The events of each revision, from 1 on.
     log: Vec<Vec<Event>>,
+    /// The revision of the last compaction. Catch-up polls can't begin before it.
     compacted: u64,
-    /// The first revision in the history of each key.
+    /// For each of [`KEYS`], the first revision from which the node knows its changes.
     known_from: [u64; KEYS.len()],
     /// The key that the user may not read.
     forbidden: Option<&'static [u8]>,
@@ -57,6 +65,7 @@ impl Cluster {
         self.log.len() as u64
     }
 
+    /// Adds a revision that changes up to three random keys.
     fn write(&mut self, random: &mut StdRng) {
         let mod_revision = self.revision().cast_signed() + 1;
         let count = random.random_range(0..4);
@@ -71,10 +80,12 @@ impl Cluster {
         self.log.push(keys.into_iter().map(event).collect());
     }
 
+    /// The events of these revisions, both inclusive.
     fn events(&self, from: u64, through: u64) -> impl Iterator<Item = &Event> {
         self.log.iter().take(through as usize).skip(from as usize - 1).flatten()
     }
 
+    /// The access check: returns the current revision if the user may read the whole range.
     fn check(&self, key: &[u8], range_end: &[u8]) -> Result<u64, Problem> {
         let is_denied =
             self.forbidden.is_some_and(|forbidden| range_contains(key, range_end, forbidden));
@@ -91,6 +102,7 @@ impl Cluster {
         near.map(|(_, known_from)| known_from).max().unwrap_or(0)
     }
 
+    /// Answers a poll with the events of at most `max_entries` revisions.
     fn poll(&self, poll: &etcd::Poll, max_entries: u64) -> Changes {
         let etcd::Poll { from, spans, prev_kv, is_in_step } = poll;
         let known = spans.iter().map(|span| self.first_known(&span.key, &span.range_end));
@@ -162,9 +174,24 @@ impl Woken {
         Arc::new(Woken(true.into()))
     }
 
+    /// Returns the task's waker if the task may run now. It then sleeps until that waker is used.
     fn take(self: &Arc<Woken>) -> Option<Waker> {
         self.0.swap(false, Ordering::Relaxed).then(|| Arc::clone(self).into())
     }
+}
+
+/// A request for a watch that has passed its access check.
+struct CheckedRequest {
+    request: WatchCreateRequest,
+    /// The cluster's revision at the check.
+    checked_at: u64,
+}
+
+/// A watch as its client knows it.
+struct OpenWatch {
+    request: WatchCreateRequest,
+    /// The revision from which the client would resume it.
+    next_revision: u64,
 }
 
 struct Client {
@@ -172,16 +199,17 @@ struct Client {
     woken: Arc<Woken>,
     /// How likely it is to read when it has the turn.
     speed: f64,
-    /// Requests for watches that have passed their access check, each with the revision of that check.
-    /// The feed hasn't got them yet.
-    checked: VecDeque<(WatchCreateRequest, u64)>,
-    /// The same for requests that the feed has got, until the client reads their answers.
-    sent: VecDeque<(WatchCreateRequest, u64)>,
-    /// Its watches, each with the revision from which it would resume.
-    watches: BTreeMap<i64, (WatchCreateRequest, u64)>,
+    /// Its requests that the feed hasn't got yet.
+    checked: VecDeque<CheckedRequest>,
+    /// Its requests that the feed has got, until the client reads their answers.
+    sent: VecDeque<CheckedRequest>,
+    /// Its watches, by their ids.
+    watches: BTreeMap<i64, OpenWatch>,
+    /// The ids that it has ever asked to cancel.
     canceled: Vec<i64>,
-    /// The revision of its last request for progress, until that is answered.
-    asked: Option<u64>,
+    /// The cluster's revision at its last request for progress, until that is answered.
+    awaited_progress: Option<u64>,
+    /// The events of a fragmented response, until the last fragment has come.
     fragments: Vec<Event>,
 }
 
@@ -196,40 +224,48 @@ impl Client {
         assert!(self.fragments.is_empty() || !response.events.is_empty(), "fragments are adjacent");
         self.fragments.append(&mut response.events);
         if response.fragment {
-            let (request, _) = &self.watches[&id];
-            assert!(request.fragment);
+            assert!(self.watches[&id].request.fragment);
             "fragment"
         } else if response.created {
             self.created(&response, revision)
         } else if response.canceled {
-            let (request, next) = self.watches.remove(&id).expect("it ends once");
-            let compact_revision = response.compact_revision.cast_unsigned();
-            if compact_revision != 0 {
-                let known = cluster.first_known(&request.key, &request.range_end);
-                assert!(next < compact_revision);
-                assert!(compact_revision <= known.max(cluster.compacted));
-            }
-            match (compact_revision, &response.cancel_reason[..]) {
-                (0, "") if self.canceled.contains(&id) => "canceled",
-                (0, reason) if reason == DENIED.text && cluster.rights_changed_at > 0 => "denied",
-                (1.., "") => "compacted",
-                _ => panic!("no reason: {response:?}"),
-            }
+            self.ended(&response, cluster)
         } else if id == NO_WATCH {
+            // This answers a request for progress: no watch may lack an event up to `revision`.
             let ids: Vec<i64> = self.watches.keys().copied().collect();
             ids.into_iter().for_each(|id| self.advance(id, revision, &[], cluster));
-            self.asked = self.asked.filter(|asked| *asked > revision);
+            self.awaited_progress = self.awaited_progress.filter(|asked| *asked > revision);
             "progress"
         } else {
             let events = std::mem::take(&mut self.fragments);
             self.advance(id, revision, &events, cluster);
-            assert!(!events.is_empty() || self.watches[&id].0.progress_notify);
+            assert!(!events.is_empty() || self.watches[&id].request.progress_notify);
             if events.is_empty() { "notification" } else { "events" }
         }
     }
 
+    /// Checks that a canceled watch had a reason to end, and returns that.
+    fn ended(&mut self, response: &WatchResponse, cluster: &Cluster) -> &'static str {
+        let id = response.watch_id;
+        let OpenWatch { request, next_revision } = self.watches.remove(&id).expect("it ends once");
+        let compact_revision = response.compact_revision.cast_unsigned();
+        if compact_revision != 0 {
+            let known = cluster.first_known(&request.key, &request.range_end);
+            assert!(next_revision < compact_revision);
+            assert!(compact_revision <= known.max(cluster.compacted));
+        }
+        match (compact_revision, &response.cancel_reason[..]) {
+            (0, "") if self.canceled.contains(&id) => "canceled",
+            (0, reason) if reason == DENIED.text && cluster.rights_changed_at > 0 => "denied",
+            (1.., "") => "compacted",
+            _ => panic!("no reason: {response:?}"),
+        }
+    }
+
+    /// Checks the answer to the oldest unanswered request for a watch.
     fn created(&mut self, response: &WatchResponse, revision: u64) -> &'static str {
-        let (request, checked) = self.sent.pop_front().expect("it was requested");
+        let CheckedRequest { request, checked_at } =
+            self.sent.pop_front().expect("it was requested");
         // An empty `range_end` means a single key, and "\0" means all keys from `key` on.
         let has_end_key = request.range_end[..] > b"\0"[..];
         let is_empty = has_end_key && request.range_end <= request.key;
@@ -239,19 +275,20 @@ impl Client {
             assert_eq!(response.watch_id, NO_WATCH);
             return "refused";
         }
-        assert_eq!(revision, checked);
+        assert_eq!(revision, checked_at);
         let has_chosen_id = request.watch_id != 0;
         assert!(!has_chosen_id || response.watch_id == request.watch_id);
         let start = Some(request.start_revision.cast_unsigned()).filter(|start| *start > 0);
-        let watch = (request, start.unwrap_or(revision + 1));
+        let watch = OpenWatch { request, next_revision: start.unwrap_or(revision + 1) };
         assert!(self.watches.insert(response.watch_id, watch).is_none(), "the id was in use");
         "created"
     }
 
     /// Checks that these are all events of a watch up to this revision.
     fn advance(&mut self, id: i64, revision: u64, events: &[Event], cluster: &Cluster) {
-        let (request, next) = self.watches.get_mut(&id).expect("the watch is open");
-        assert!(*next <= revision + 1, "it goes back from {next} to {revision}");
+        let OpenWatch { request, next_revision } =
+            self.watches.get_mut(&id).expect("the watch is open");
+        assert!(*next_revision <= revision + 1, "it goes back from {next_revision} to {revision}");
         assert!(revision <= cluster.revision());
         let is_wanted = |event: &&Event| {
             let is_put = event.r#type() == EventType::Put;
@@ -259,12 +296,12 @@ impl Client {
             range_contains(&request.key, &request.range_end, key_of(event))
                 && !request.filters().any(|given| given == filter)
         };
-        let wanted = cluster.events(*next, revision).filter(is_wanted);
+        let wanted = cluster.events(*next_revision, revision).filter(is_wanted);
         let wanted: Vec<Event> =
             wanted.map(|event| with_prev_kv_if(event, request.prev_kv)).collect();
         let brief = |all: &[Event]| Vec::from_iter(all.iter().map(revision_of));
         assert!(events == wanted, "{:?} for {:?}: {request:?}", brief(events), brief(&wanted));
-        *next = revision + 1;
+        *next_revision = revision + 1;
     }
 }
 
@@ -291,16 +328,16 @@ impl World {
             sent: VecDeque::new(),
             watches: BTreeMap::new(),
             canceled: Vec::new(),
-            asked: None,
+            awaited_progress: None,
             fragments: Vec::new(),
         });
     }
 
     fn request(&mut self) -> WatchCreateRequest {
         let random = &mut self.random;
-        let now = self.cluster.revision().cast_signed();
+        let revision = self.cluster.revision().cast_signed();
         let [key, end] = [(); 2].map(|()| KEYS[random.random_range(0..KEYS.len())]);
-        let start = (now + random.random_range(-30..5)).max(1);
+        let start = (revision + random.random_range(-30..5)).max(1);
         WatchCreateRequest {
             key: Bytes::from_static(key),
             range_end: Bytes::from_static(if random.random() { end } else { b"" }),
@@ -317,62 +354,68 @@ impl World {
 
     /// Makes one random thing happen. The width of each range is its chance in a thousand.
     fn step(&mut self) {
-        let at = self.random.random_range(0..self.clients.len());
-        let now = self.cluster.revision();
-        let client = &mut self.clients[at];
+        let client_index = self.random.random_range(0..self.clients.len());
+        let revision = self.cluster.revision();
+        let client = &mut self.clients[client_index];
         match self.random.random_range(0..1000) {
             0..150 => self.cluster.write(&mut self.random),
             // A client requests a watch, and the gate checks its access.
             150..190 => {
                 let request = self.request();
-                if let Ok(revision) = self.cluster.check(&request.key, &request.range_end) {
-                    self.clients[at].checked.push_back((request, revision));
+                if let Ok(checked_at) = self.cluster.check(&request.key, &request.range_end) {
+                    self.clients[client_index]
+                        .checked
+                        .push_back(CheckedRequest { request, checked_at });
                 }
             }
             // A checked request reaches the feed.
             190..270 => {
-                if let Some((request, revision)) = client.checked.pop_front() {
-                    self.feed.create(client.stream, &request, revision, self.quota.take());
-                    client.sent.push_back((request, revision));
+                if let Some(CheckedRequest { request, checked_at }) = client.checked.pop_front() {
+                    self.feed.create(client.stream, &request, checked_at, self.quota.take());
+                    client.sent.push_back(CheckedRequest { request, checked_at });
                 }
             }
+            // A client cancels an id, which may be unknown.
             270..310 => {
                 let id = self.random.random_range(0..12);
                 client.canceled.push(id);
                 self.feed.cancel(client.stream, id);
             }
-            310..340 => self.ask_for_progress(at),
+            310..340 => self.ask_for_progress(client_index),
             340..365 => self.now = self.now + Duration::from_secs(1),
             365..370 => self.now = self.now + Duration::from_secs(60),
-            370..373 => self.cluster.compacted = now.saturating_sub(3).max(self.cluster.compacted),
+            // All but the latest revisions are compacted.
+            370..373 => {
+                self.cluster.compacted = revision.saturating_sub(3).max(self.cluster.compacted)
+            }
             // The node loses the history of one key.
-            373..376 => self.cluster.known_from[self.random.random_range(0..KEYS.len())] = now,
+            373..376 => self.cluster.known_from[self.random.random_range(0..KEYS.len())] = revision,
             // The user loses the right to read a key, or gets it back.
             376..382 => {
                 self.cluster.log.push(Vec::new());
                 let key =
                     KEYS.choose(&mut self.random).filter(|_| self.cluster.forbidden.is_none());
                 self.cluster.forbidden = key.copied();
-                self.cluster.rights_changed_at = now + 1;
+                self.cluster.rights_changed_at = revision + 1;
             }
             // A client leaves, and another one connects.
             382..386 => {
-                let leaving = self.clients.swap_remove(at);
+                let leaving = self.clients.swap_remove(client_index);
                 self.feed.close(leaving.stream);
                 self.connect();
             }
-            386..550 if self.random.random_bool(client.speed) => self.read(at),
+            386..550 if self.random.random_bool(client.speed) => self.read(client_index),
             _ => self.work(FAILURE_RATE),
         }
     }
 
-    fn ask_for_progress(&mut self, at: usize) {
-        self.clients[at].asked = Some(self.cluster.revision());
-        self.feed.request_progress(self.clients[at].stream, self.cluster.revision());
+    fn ask_for_progress(&mut self, client_index: usize) {
+        self.clients[client_index].awaited_progress = Some(self.cluster.revision());
+        self.feed.request_progress(self.clients[client_index].stream, self.cluster.revision());
     }
 
-    fn read(&mut self, at: usize) {
-        let client = &mut self.clients[at];
+    fn read(&mut self, client_index: usize) {
+        let client = &mut self.clients[client_index];
         let Some(waker) = client.woken.take() else { return };
         while let Poll::Ready(messages) = self.feed.poll_take(client.stream, &waker) {
             let header = Some(ResponseHeader::default());
@@ -402,6 +445,7 @@ impl World {
             }
             (job, Some(outcome)) => {
                 self.feed.finish(job, outcome, self.now);
+                // The real worker, too, looks for new jobs after each outcome.
                 Arc::clone(&self.worker).wake();
                 let is_full = self.feed.streams.values().any(|stream| stream.outbox.is_full());
                 *self.counts.entry("full").or_default() += u64::from(is_full);
@@ -412,12 +456,12 @@ impl World {
     /// Without further failures, each watch gets all its events, and each stream its progress.
     fn settle(&mut self) {
         (0..5).for_each(|_| self.cluster.write(&mut self.random));
-        (0..self.clients.len()).for_each(|at| self.ask_for_progress(at));
+        (0..self.clients.len()).for_each(|client_index| self.ask_for_progress(client_index));
         for step in 0.. {
             assert!(step < 100_000, "a stream never gets its progress");
             self.work(0.0);
             self.read(step % self.clients.len());
-            if self.clients.iter().all(|client| client.asked.is_none()) {
+            if self.clients.iter().all(|client| client.awaited_progress.is_none()) {
                 break;
             }
         }

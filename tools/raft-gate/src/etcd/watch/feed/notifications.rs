@@ -4,6 +4,10 @@
 //! disk, and can afford to notify a quiet watch every ten minutes. A node's history ends at a restart or
 //! after some megabytes, so an old position is soon "compacted", and Kubernetes then rebuilds a cache. So
 //! a watch is notified soon after its position has moved, and once more when its stream ends.
+//!
+//! A watch *moves* when the feed learns that it has all its events up to a later revision, even if there
+//! were none. The feed has no timer: after each successful poll it asks whether a *round* is due, which
+//! visits all these watches.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +17,8 @@ use raft_node::model::Time;
 use super::{Feed, Serial};
 use crate::etcd::watch::outbox::{Content, Message};
 
-/// Notifications are sent in rounds over all watches. The pause between two rounds grows by this much for
-/// each watch, so a feed sends at most 250 notifications a second until the pause reaches [`MAX_PAUSE`].
+/// The pause between two rounds grows by this much for each watch, so a feed sends at most 250
+/// notifications a second until the pause reaches [`MAX_PAUSE`].
 const PAUSE_PER_WATCH: Duration = Duration::from_millis(4);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -30,6 +34,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(5);
 pub(super) struct Notifier {
     /// The last message of each watch that wants notifications.
     last_messages: BTreeMap<Serial, LastMessage>,
+    /// When the last round began.
     last_round: Time,
     /// Whether any watch may have moved since the last round.
     has_moved: bool,
@@ -121,8 +126,9 @@ impl Feed {
         let is_in_step = self.is_in_step(watch_serial);
         let Some(watch) = self.watches.get(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
-        // A watch may begin in the future. The feed's position caps the revision, so that a notification
-        // names only one that exists.
+        // A watch that is in step with the feed has got as far as the feed. Any other has its own position.
+        // That may lie in the future, so the feed's position caps it: a notification must name a revision
+        // that exists.
         let next_revision = if is_in_step {
             self.next_revision
         } else {

@@ -1,5 +1,8 @@
 //! Requests for progress. The answer is one revision for the whole stream: all its watches have got their
 //! events up to it. Kubernetes asks for that before it serves a consistent read from its cache.
+//!
+//! A request must be answered with at least the revision that the cluster had when it came. Until the
+//! watches have got that far, it waits, and the feed tries again after each of its polls.
 
 use super::{Feed, Serial, Stream};
 use crate::etcd::watch::outbox::{Content, Message, NO_WATCH};
@@ -8,7 +11,9 @@ use crate::etcd::watch::outbox::{Content, Message, NO_WATCH};
 /// serves all requests up to its revision, so those in between needn't be kept.
 #[derive(Clone, Copy)]
 pub(super) struct ProgressRequests {
+    /// The next answer is due when the stream has reached this revision.
     oldest: u64,
+    /// An answer with this revision serves all requests.
     newest: u64,
 }
 
@@ -45,15 +50,18 @@ impl Feed {
 }
 
 impl Stream {
-    /// The revision at which all watches stand, if there is one. A client resumes each of them after it.
+    /// The revision up to which all watches have got their events, or `None` if they are at different
+    /// positions. After a broken stream, a client resumes each of them after this revision.
     fn common_revision(&self, feed_next_revision: u64) -> Option<u64> {
-        // A watch that is behind would lose events.
+        // A watch that is still catching up with the feed would lose events.
         if !self.behind.is_empty() {
             return None;
         }
         // A watch may also be ahead of the feed: it begins in the future, or its own poll has overtaken
         // the shared one. After resuming, it would get events from before its start, or some twice.
-        let (furthest_next, _) = self.in_step.last()?;
-        (*furthest_next <= feed_next_revision).then(|| feed_next_revision - 1)
+        // The set is ordered by each watch's next revision, so only its last one needs a look.
+        let (highest_next_revision, _) = self.in_step.last()?;
+        let is_any_ahead = *highest_next_revision > feed_next_revision;
+        if is_any_ahead { None } else { Some(feed_next_revision - 1) }
     }
 }
