@@ -1,4 +1,8 @@
-//! Writes the answer to a call.
+//! Turns the result of a call into an HTTP response, in gRPC or JSON.
+//!
+//! Each call has one [`Answers`], and consumes it with one of `single`, `range`, `page`, `stream` or `error`.
+//! The encoded bytes count against the gate's memory until hyper has sent them, and the client has a time
+//! limit for reading them.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,7 +18,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use prost::Message;
 use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
 
-use super::connection::Peer;
+use super::connection::{Peer, TimeLimit};
 use super::{Protocol, SHORT_MESSAGE_BYTES, grpc, json};
 use crate::etcd::api::{Messages, User};
 use crate::etcd::failure::unreadable;
@@ -28,8 +32,9 @@ pub(super) const STOPPED: Problem = Problem {
     text: std::borrow::Cow::Borrowed("etcdserver: server stopped"),
 };
 
-/// [`Peer::deadline`] or [`Peer::lenient_deadline`].
-type Deadline = fn(&Peer) -> Option<Permit>;
+/// [`Peer::start_time_limit`] or [`Peer::start_lenient_time_limit`].
+type StartTimeLimit = fn(&Peer) -> TimeLimit;
+
 pub(super) type Body = UnsyncBoxBody<Bytes, Infallible>;
 pub(super) type Response = hyper::Response<Body>;
 
@@ -38,15 +43,17 @@ pub(super) struct Answers {
     pub(super) peer: Arc<Peer>,
     pub(super) user: User,
     pub(super) protocol: Protocol,
-    /// The memory of the call. `None` if there are too many calls.
+    /// The memory that the open call counts as. `None` if the gate has none left, or refuses the whole
+    /// connection; the call is then refused.
     pub(super) permit: Option<Permit>,
 }
 
-/// Bytes that hyper drops when it has sent them. That frees their memory, and meets their deadline.
+/// The owner of bytes that were given to hyper. hyper drops it when it has sent them, which releases their
+/// memory and stops their time limit.
 struct Unsent<B> {
     bytes: B,
     _memory: Permit,
-    _deadline: Option<Permit>,
+    _time_limit: TimeLimit,
 }
 
 impl<B: AsRef<[u8]>> AsRef<[u8]> for Unsent<B> {
@@ -56,16 +63,18 @@ impl<B: AsRef<[u8]>> AsRef<[u8]> for Unsent<B> {
 }
 
 impl Answers {
-    /// The answer of a call that has only one.
-    pub(super) fn only<A: Message + Json>(self, answer: Result<A, Problem>) -> Response {
+    /// Answers a unary call.
+    pub(super) fn single<A: Message + Json>(self, answer: Result<A, Problem>) -> Response {
         if self.protocol == Protocol::Json {
             return self.page(json::CONTENT_TYPE, answer.map(|answer| json::encode(&answer)));
         }
-        let message = answer.and_then(|answer| self.unsent(grpc::encode(&answer), Peer::deadline));
-        self.message(message.map(|bytes| [bytes]))
+        let message =
+            answer.and_then(|answer| self.track(grpc::encode(&answer), Peer::start_time_limit));
+        self.grpc_message(message.map(|bytes| [bytes]))
     }
 
-    /// The same for a range, whose fields after the header are encoded. gRPC passes them on as they are.
+    /// Answers a Range call. The answer has two parts: the header, and the remaining fields as the node has
+    /// encoded them in protobuf. A gRPC client gets those without their being decoded.
     pub(super) fn range(self, answer: Result<(Headed, Bytes), Problem>) -> Response {
         let (headed, rest) = match answer {
             Ok(answer) => answer,
@@ -73,20 +82,21 @@ impl Answers {
         };
         if self.protocol == Protocol::Json {
             let rest = RangeResponse::decode(rest).map_err(|_| unreadable());
-            return self.only(rest.map(|rest| RangeResponse { header: headed.header, ..rest }));
+            return self.single(rest.map(|rest| RangeResponse { header: headed.header, ..rest }));
         }
         let start = grpc::encode_start(&headed, rest.len());
-        // A short answer is copied. Otherwise it would keep alive the buffer that it shares with others.
+        // `rest` is a slice of a buffer that it shares with other answers of the node. A short one is copied,
+        // so that it doesn't keep that whole buffer alive.
         if rest.len() <= SHORT_MESSAGE_BYTES {
-            let message = self.unsent([&start[..], &rest].concat(), Peer::deadline);
-            return self.message(message.map(|bytes| [bytes]));
+            let message = self.track([&start[..], &rest].concat(), Peer::start_time_limit);
+            return self.grpc_message(message.map(|bytes| [bytes]));
         }
-        let rest = self.unsent(rest, Peer::deadline);
-        self.message(rest.map(|rest| [start.into(), rest]))
+        let rest = self.track(rest, Peer::start_time_limit);
+        self.grpc_message(rest.map(|rest| [start.into(), rest]))
     }
 
     /// An answer of gRPC with one message, which has these pieces.
-    fn message<const N: usize>(self, pieces: Result<[Bytes; N], Problem>) -> Response {
+    fn grpc_message<const N: usize>(self, pieces: Result<[Bytes; N], Problem>) -> Response {
         match pieces {
             Ok(pieces) => {
                 let end = std::iter::once_with(|| Frame::trailers(grpc::status(None)));
@@ -97,10 +107,14 @@ impl Answers {
         }
     }
 
-    /// An answer with a known length.
-    pub(super) fn page(self, kind: &'static str, page: Result<Vec<u8>, Problem>) -> Response {
-        match page.and_then(|page| self.unsent(page, Peer::deadline)) {
-            Ok(bytes) => response(kind, Full::new(bytes).boxed_unsync()),
+    /// Answers with a plain HTTP body of a known length.
+    pub(super) fn page(
+        self,
+        content_type: &'static str,
+        page: Result<Vec<u8>, Problem>,
+    ) -> Response {
+        match page.and_then(|page| self.track(page, Peer::start_time_limit)) {
+            Ok(bytes) => response(content_type, Full::new(bytes).boxed_unsync()),
             Err(problem) => self.error(&problem),
         }
     }
@@ -109,24 +123,28 @@ impl Answers {
         self.error_as(problem, json::error)
     }
 
-    /// An error that has this form in JSON.
-    pub(super) fn error_as(self, problem: &Problem, form: fn(&Problem) -> Vec<u8>) -> Response {
+    /// Answers with an error. `encode_json` writes its body if the client speaks JSON.
+    pub(super) fn error_as(
+        self,
+        problem: &Problem,
+        encode_json: fn(&Problem) -> Vec<u8>,
+    ) -> Response {
         self.count_error(problem);
         if self.protocol == Protocol::Grpc {
             return grpc_error(problem);
         }
-        let body = Full::from(form(problem)).boxed_unsync();
+        let body = Full::from(encode_json(problem)).boxed_unsync();
         let mut response = response(json::CONTENT_TYPE, body);
         *response.status_mut() = json::status(problem);
         response
     }
 
-    /// Gives the error for streams when the gate begins to stop.
+    /// A future that resolves to [`STOPPED`] when the gate begins to stop.
     pub(super) fn stop(&self) -> impl Future<Output = Problem> + use<> {
         self.peer.shared.stopping().map(|()| STOPPED)
     }
 
-    /// The messages, until the gate stops.
+    /// Passes the messages on, and yields the error [`STOPPED`] when the gate begins to stop.
     pub(super) fn until_stop<A: 'static>(&self, mut messages: Messages<A>) -> Messages<A> {
         let mut stopping = self.peer.shared.stopping().boxed().fuse();
         let next = stream::poll_fn(move |context| match stopping.poll_unpin(context) {
@@ -136,9 +154,10 @@ impl Answers {
         next.boxed()
     }
 
-    /// Sends each message in a frame of its own, since clients of the JSON API parse each chunk alone.
-    pub(super) fn all<A: Message + Json + 'static>(self, messages: Messages<A>) -> Response {
-        let kind = match self.protocol {
+    /// Answers with a stream of messages, up to the first error. Each message gets a frame of its own, since
+    /// clients of the JSON API parse each chunk alone.
+    pub(super) fn stream<A: Message + Json + 'static>(self, messages: Messages<A>) -> Response {
+        let content_type = match self.protocol {
             Protocol::Grpc => grpc::CONTENT_TYPE,
             Protocol::Json => json::CONTENT_TYPE,
         };
@@ -156,13 +175,14 @@ impl Answers {
             };
             Some((answers.last_frame(problem)?, None))
         };
-        streamed(kind, stream::unfold(Some((self, messages)), next_frame).fuse())
+        streamed(content_type, stream::unfold(Some((self, messages)), next_frame).fuse())
     }
 
     fn encode_streamed(&self, message: &(impl Message + Json)) -> Result<Bytes, Problem> {
         match self.protocol {
-            Protocol::Grpc => self.unsent(grpc::encode(message), Peer::lenient_deadline),
-            Protocol::Json => self.unsent(json::encode_streamed(message), Peer::deadline),
+            // An exceeded time limit closes the connection, which a gRPC stream shares with other calls.
+            Protocol::Grpc => self.track(grpc::encode(message), Peer::start_lenient_time_limit),
+            Protocol::Json => self.track(json::encode_streamed(message), Peer::start_time_limit),
         }
     }
 
@@ -181,15 +201,18 @@ impl Answers {
         }
     }
 
-    /// Counts the bytes as memory, and gives the client a deadline to read them.
-    fn unsent(
+    /// Wraps bytes for hyper. Until they are sent, they count against the gate's memory, and the client's time
+    /// limit runs.
+    fn track(
         &self,
         bytes: impl AsRef<[u8]> + Send + 'static,
-        deadline: Deadline,
+        start_time_limit: StartTimeLimit,
     ) -> Result<Bytes, Problem> {
-        // Unlike `BUSY`, this error says that the call may have taken effect.
+        // The call has run, and `BUSY` would tell the client that it had no effect. `TIMED_OUT` leaves that
+        // open.
         let memory = self.peer.shared.reserve(bytes.as_ref().len()).ok_or(TIMED_OUT)?;
-        Ok(Bytes::from_owner(Unsent { bytes, _memory: memory, _deadline: deadline(&self.peer) }))
+        let time_limit = start_time_limit(&self.peer);
+        Ok(Bytes::from_owner(Unsent { bytes, _memory: memory, _time_limit: time_limit }))
     }
 
     fn count_error(&self, problem: &Problem) {
@@ -205,19 +228,19 @@ pub(super) fn grpc_error(problem: &Problem) -> Response {
     response
 }
 
-pub(super) fn fixed_page(kind: &'static str, page: &'static str) -> Response {
-    response(kind, Full::new(Bytes::from_static(page.as_bytes())).boxed_unsync())
+pub(super) fn fixed_page(content_type: &'static str, page: &'static str) -> Response {
+    response(content_type, Full::new(Bytes::from_static(page.as_bytes())).boxed_unsync())
 }
 
-fn response(kind: &'static str, body: Body) -> Response {
+fn response(content_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
 fn streamed(
-    kind: &'static str,
+    content_type: &'static str,
     frames: impl Stream<Item = Frame<Bytes>> + Send + 'static,
 ) -> Response {
-    response(kind, StreamBody::new(frames.map(Ok)).boxed_unsync())
+    response(content_type, StreamBody::new(frames.map(Ok)).boxed_unsync())
 }

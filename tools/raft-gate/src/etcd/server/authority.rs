@@ -2,18 +2,24 @@
 //! for `endpoint status`, and 3.5.0 sends `#initially=[...]` for every call. The HTTP/2 library refuses
 //! both, and has no setting for that. So the header is renamed to `host` before the library reads it.
 //!
-//! That changes one byte of HPACK. The new name is shorter, so the gate's table of headers still has
-//! every entry that the client's has.
+//! The socket passes all input through [`Frames`], which finds the frames of HTTP/2 in it, and overwrites
+//! one byte of HPACK: the index of the header's name. Both sides also enter this header into their dynamic
+//! tables, whose size is limited. The new name is shorter, so the gate evicts no entry that the client
+//! still refers to.
 
-/// HPACK (RFC 7541) begins a header with one of these bits. The others are an index into its table.
-/// `INDEXED`: the table has name and value. `LITERAL`: it has the name, and the value follows and enters it.
+// In HPACK (RFC 7541), the high bits of a header's first byte give its form, and the low bits an index
+// into the table of known headers.
+
+/// The table has both name and value.
 const INDEXED: u8 = 0x80;
+/// The table has the name. The value follows with its length, and the header is added to the table.
 const LITERAL: u8 = 0x40;
 
 /// The first byte of some headers, with their indexes in HPACK's static table.
 const AUTHORITY: u8 = LITERAL | 1;
 const METHOD_POST: u8 = INDEXED | 3;
 const PATH: u8 = LITERAL | 4;
+/// The static table has the name `:path` twice.
 const OTHER_PATH: u8 = LITERAL | 5;
 const SCHEME_HTTP: u8 = INDEXED | 6;
 const SCHEME_HTTPS: u8 = INDEXED | 7;
@@ -33,35 +39,41 @@ const PREFACE_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
 const LENGTH_BYTES: usize = 3;
 
-/// Types of frames, and their flags.
+/// Types of frames.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+
+/// Flags of frames.
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// Enough for a frame's header, the longest path of a call, and the beginning of the authority.
 const HEAD_BYTES: usize = 96;
 
-/// Follows the frames that a client sends.
+/// Follows the frames that a client sends, however they are cut into reads. The preface counts as one frame,
+/// and so does a whole connection of HTTP/1.
 #[derive(Default)]
 pub(super) struct Frames {
-    /// The beginning of the current frame.
+    /// A copy of the first [`HEAD_BYTES`] of the current frame, as far as they have arrived.
     head: Vec<u8>,
     /// How much of that frame has arrived.
     read_bytes: usize,
-    /// How many DATA frames have arrived that don't end their stream. The socket resets it.
-    pub(super) streamed: usize,
+    /// How many DATA frames have arrived that don't end their stream. This has nothing to do with
+    /// authorities: the socket yields after many of them, and then resets the count.
+    pub(super) streamed_data_frames: usize,
 }
 
 impl Frames {
     /// Takes the next bytes of the connection, and renames each malformed authority in them.
-    pub(super) fn mend(&mut self, mut input: &mut [u8]) {
+    pub(super) fn scan_and_correct(&mut self, mut input: &mut [u8]) {
         while !input.is_empty() {
+            // `part` is as much of the input as belongs to the current frame.
             let missing = self.frame_bytes() - self.read_bytes;
             let (part, rest) = input.split_at_mut(missing.min(input.len()));
             let kept_bytes = part.len().min(HEAD_BYTES - self.head.len());
             self.head.extend_from_slice(&part[..kept_bytes]);
-            // The name can be changed only while it is in this part.
+            // The byte of the name can be changed only if it is in this part: the library has read the
+            // earlier ones. `in_frame` and `in_part` are its offsets.
             if let Some(in_frame) = malformed_authority(&self.head)
                 && let Some(in_part) = in_frame.checked_sub(self.read_bytes)
                 && let Some(name) = part.get_mut(in_part)
@@ -70,7 +82,7 @@ impl Frames {
             }
             self.read_bytes += part.len();
             if self.read_bytes == self.frame_bytes() {
-                self.streamed += usize::from(is_streamed_data(&self.head));
+                self.streamed_data_frames += usize::from(is_streamed_data(&self.head));
                 self.head.clear();
                 self.read_bytes = 0;
             }
@@ -82,8 +94,9 @@ impl Frames {
     fn frame_bytes(&self) -> usize {
         match self.head[..] {
             [b'P', b'R', b'I', ..] => PREFACE_BYTES,
+            // The length has three bytes, but the gate allows no frame that needs the first.
             [0, high, low, ..] => FRAME_HEADER_BYTES + usize::from(u16::from_be_bytes([high, low])),
-            // No frame may be so long: this is HTTP/1.
+            // So this is HTTP/1, and nothing further is a frame.
             [_, _, _, ..] => usize::MAX,
             _ => LENGTH_BYTES,
         }
@@ -94,20 +107,26 @@ fn is_streamed_data(head: &[u8]) -> bool {
     matches!(head, [0, _, _, DATA, flags, ..] if flags & END_STREAM == 0)
 }
 
-/// Where the authority is, if this begins a request as Go sends it: a HEADERS frame without padding or
-/// priority, with `POST`, the scheme and the path. A value that hasn't arrived yet may be malformed, and
-/// renaming a good one does no harm, since no pseudo-header follows.
+/// The offset of the authority's first byte in a frame that begins with `head`, if it must be renamed.
+///
+/// Only a request as Go sends it is recognised: a HEADERS frame without padding or priority, with the
+/// method `POST`, the scheme, the path and the authority in this order.
+///
+/// If too little of the value has arrived to tell, it counts as malformed, since the name can't be changed
+/// later. Renaming a good authority does no harm: no pseudo-header follows it, so the order stays valid.
 fn malformed_authority(head: &[u8]) -> Option<usize> {
     let ([0, _, _, HEADERS, flags, ..], headers) =
         head.split_first_chunk::<FRAME_HEADER_BYTES>()?
     else {
         return None;
     };
-    // The flags for padding and priority are higher ones.
-    if *flags > END_STREAM | END_HEADERS {
+    // The flags for padding and priority have higher bits than these two.
+    let has_padding_or_priority = *flags > END_STREAM | END_HEADERS;
+    if has_padding_or_priority {
         return None;
     }
     let [METHOD_POST, SCHEME_HTTP | SCHEME_HTTPS, from_path @ ..] = headers else { return None };
+    // Each `from_X` is the rest of the head, from X on.
     let from_authority = match from_path {
         [PATH | OTHER_PATH, length, rest @ ..] => rest.get(usize::from(length & NUMBER_BITS)..)?,
         // The path is in the table, since an earlier call has had it.
@@ -146,7 +165,7 @@ mod tests {
 
     fn mended(mut input: Vec<u8>, chunk_bytes: usize) -> Vec<u8> {
         let mut frames = Frames::default();
-        input.chunks_mut(chunk_bytes).for_each(|chunk| frames.mend(chunk));
+        input.chunks_mut(chunk_bytes).for_each(|chunk| frames.scan_and_correct(chunk));
         input
     }
 

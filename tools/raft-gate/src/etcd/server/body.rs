@@ -2,7 +2,11 @@
 //!
 //! Go clients send each request of a stream in a frame of its own, of as few as 7 bytes. The HTTP/2 library
 //! counts an unread frame as 256 bytes, and ends a connection that has 8 MiB of those, long before flow
-//! control slows the client down. So a task takes the frames of a stream as they come, and packs them.
+//! control slows the client down. So a task *reads ahead*: it takes the frames of a stream as they come,
+//! packs them into *pieces* of a few KiB, and queues those for the call.
+//!
+//! Queued pieces count against a limit of the stream and one of the gate. Beyond either limit, the task
+//! queues one more piece, and reads on only when the call has taken that.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -23,13 +27,16 @@ const MAX_STREAM_BYTES: usize = 16 << 20;
 /// A piece of this length takes no further frame.
 const PIECE_BYTES: usize = 4 << 10;
 
-/// The body of a request: hyper's, or that of a test.
+/// A source of frames: hyper's body of a request, or that of a test.
 trait Frames: hyper::body::Body<Data = Bytes, Error: Display> + Unpin {}
 
 impl<B: hyper::body::Body<Data = Bytes, Error: Display> + Unpin> Frames for B {}
 
+/// The body of a request.
 pub(super) enum Body {
+    /// The call reads the frames itself. Every body begins so.
     Direct(Incoming),
+    /// A task reads the frames, and the call gets them from its queue.
     ReadAhead(mpsc::UnboundedReceiver<Result<Piece, Problem>>),
 }
 
@@ -43,7 +50,7 @@ pub(super) struct Piece {
 enum Room {
     /// Its share of the memory of its stream, and of that of the gate.
     Reserved { _of_stream: Permit, _of_gate: Permit },
-    /// There was none, so nothing more is read until this is dropped.
+    /// One of the limits was reached. The task waits until this sender is dropped.
     Lacking { _taken: oneshot::Sender<()> },
 }
 
@@ -64,8 +71,9 @@ impl Body {
         tokio::spawn(async move {
             tokio::select! {
                 biased;
+                // The call has ended, and has dropped the receiver.
                 () = pieces.closed() => {}
-                read = pass_on(body, &gate_bytes, &pieces) => {
+                read = queue_pieces(body, &gate_bytes, &pieces) => {
                     if let Err(problem) = read {
                         let _ = pieces.send(Err(problem));
                     }
@@ -92,8 +100,8 @@ async fn next_frame(body: &mut impl Frames) -> Result<Option<Bytes>, Problem> {
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
-/// Sends the body as pieces, until it ends.
-async fn pass_on(
+/// The task that reads ahead: it queues the body as pieces, until the body ends.
+async fn queue_pieces(
     mut body: impl Frames,
     gate_bytes: &Arc<Quota>,
     pieces: &mpsc::UnboundedSender<Result<Piece, Problem>>,
@@ -149,7 +157,7 @@ mod tests {
         let body = StreamBody::new(stream::iter(sent.chunks(8).map(frame)));
         let room_for_two = Quota::new(2 * (PIECE_BYTES + size_of::<Piece>()));
         let (pieces, mut receiver) = mpsc::unbounded_channel();
-        let mut reader = pin!(pass_on(body, &room_for_two, &pieces));
+        let mut reader = pin!(queue_pieces(body, &room_for_two, &pieces));
         let mut received = Vec::new();
         let mut is_done = false;
         while !is_done {

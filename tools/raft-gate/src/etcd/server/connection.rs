@@ -1,4 +1,10 @@
-//! A connection of a client, with HTTP/1 or HTTP/2.
+//! Serves one connection of an etcd client, with HTTP/1 or HTTP/2: opens the socket, runs hyper on it, and
+//! disconnects a client that is too slow.
+//!
+//! A client must not hold the gate's memory by sending half a request, or by not reading an answer. So
+//! such a message has a [`TimeLimit`]. A timer for each would be expensive. Instead, time is cut into
+//! *periods* of the gate's `patience`, and messages are counted by the period in which they began. If a
+//! message is still unfinished at the end of the following period, the connection is closed.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -36,15 +42,16 @@ const REFUSAL_TIME: Duration = Duration::from_secs(5);
 /// The most calls at a time on one connection. gRPC clients hold further ones back.
 const MAX_STREAMS: u32 = 16 << 10;
 
-/// How much a client may send ahead. Half of the connection's window is also the library's limit for
+/// The flow-control windows of HTTP/2. Half of the connection's window is also the library's limit for
 /// [unread frames](super::body).
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// How much of an answer is taken ahead of the socket. With HTTP/1 it also bounds the head of a request.
+/// How much of an answer hyper buffers before the socket takes it. With HTTP/1 this also bounds the
+/// headers of a request.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What the calls of a connection share.
+/// The client at the other end of a connection, with what all its calls share.
 pub(super) struct Peer {
     pub(super) shared: Arc<Shared>,
     /// The user of calls without a token.
@@ -52,17 +59,19 @@ pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// The gate's address on this connection.
     pub(super) local: Arc<str>,
-    /// Whether the connection is beyond the limit.
+    /// Whether the gate had too many connections. Then this one stays only to tell its client so.
     pub(super) is_refused: bool,
-    /// The messages that the client hasn't fully sent or read.
+    /// The messages with a time limit that the client hasn't fully sent or read.
     unfinished: PendingMessages,
-    /// The same for the unread messages of gRPC streams, which share the connection with other calls.
+    /// The unread messages of gRPC streams. Their time limit is lenient, because closing the connection
+    /// would also end the other calls on it.
     unread: PendingMessages,
-    /// Time is cut into periods of the gate's patience. This is the number of the current one.
+    /// The number of the current period. Only `too_slow` advances it.
     period: AtomicUsize,
 }
 
-/// Counts messages by the period in which they began: even or odd. This saves a timer for each message.
+/// Counts messages by the period in which they began. Only two periods can matter, so there is one counter
+/// for the even ones and one for the odd ones. The quotas have no limit, and only count.
 struct PendingMessages([Arc<Quota>; 2]);
 
 impl PendingMessages {
@@ -75,23 +84,30 @@ impl PendingMessages {
     }
 }
 
+/// The time limit of a message. It runs until this value is dropped.
+pub(super) struct TimeLimit {
+    _counted: Option<Permit>,
+}
+
 impl Peer {
-    /// The connection ends unless the result is dropped by the end of the next period.
-    pub(super) fn deadline(&self) -> Option<Permit> {
-        self.unfinished.of(self.period.load(Ordering::Relaxed)).take()
+    /// The connection is closed unless the result is dropped by the end of the next period.
+    pub(super) fn start_time_limit(&self) -> TimeLimit {
+        let period = self.period.load(Ordering::Relaxed);
+        TimeLimit { _counted: self.unfinished.of(period).take() }
     }
 
-    /// The same, but only if the gate is short of memory.
-    pub(super) fn lenient_deadline(&self) -> Option<Permit> {
-        self.unread.of(self.period.load(Ordering::Relaxed)).take()
+    /// Like [`Peer::start_time_limit`], but it is enforced only while the gate is short of memory.
+    pub(super) fn start_lenient_time_limit(&self) -> TimeLimit {
+        let period = self.period.load(Ordering::Relaxed);
+        TimeLimit { _counted: self.unread.of(period).take() }
     }
 
-    /// Ends when the client has missed a deadline.
+    /// Advances the periods, and returns when the client has exceeded a time limit.
     async fn too_slow(&self) {
         for next in 1.. {
             sleep(self.shared.patience).await;
-            // The next period shares its counter with the one before the last. Whatever is left there
-            // has had at least a whole period.
+            // Period `next` is about to begin, and reuses the counter of period `next - 2`. A message that
+            // is still counted there has had at least a whole period.
             let has_late = |messages: &PendingMessages| messages.of(next).taken() > 0;
             let hoards_memory = has_late(&self.unread) && self.shared.is_short_of_memory();
             if has_late(&self.unfinished) || hoards_memory {
@@ -110,17 +126,20 @@ pub(super) async fn serve(
     is_refused: bool,
 ) {
     let Ok(local) = stream.local_addr() else { return };
+    // A socket for both IP versions reports an IPv4 address as an IPv6 one. Clients know the former.
     let local = SocketAddr::new(local.ip().to_canonical(), local.port()).to_string().into();
-    let time = if is_refused { REFUSAL_TIME } else { IDLE_TIME };
+    let open_time = if is_refused { REFUSAL_TIME } else { IDLE_TIME };
     let opened = tokio::select! {
-        opened = timeout(time, Socket::open(stream, shared.certificate.as_ref())) => opened,
+        opened = timeout(open_time, Socket::open(stream, shared.certificate.as_ref())) => opened,
         () = shared.stopping() => return,
     };
     let (socket, user) = match opened {
         Ok(Ok(opened)) => opened,
-        Ok(Err(Unopened(Some(failure)))) => return log_failed_handshake(&shared, client, &failure),
+        Ok(Err(Unopened::Failed(failure))) => {
+            return log_failed_handshake(&shared, client, &failure);
+        }
         // The client has left, or has sent nothing in time.
-        Ok(Err(Unopened(None))) | Err(_) => return,
+        Ok(Err(Unopened::ClientLeft)) | Err(_) => return,
     };
     let peer = Arc::new(Peer {
         shared,
@@ -135,7 +154,7 @@ pub(super) async fn serve(
     tokio::select! {
         biased;
         served = serve_requests(&peer, socket) => {
-            let Some(reason) = served.err().and_then(|error| unusual(&*error)) else { return };
+            let Some(reason) = served.err().and_then(|error| reason_to_log(&*error)) else { return };
             if peer.shared.connection_failed.take_turn() {
                 warn!(client:%, reason; "connection_failed");
             }
@@ -157,11 +176,12 @@ fn log_failed_handshake(shared: &Shared, client: SocketAddr, reason: &Failure) {
     }
 }
 
+/// Runs hyper on the socket until the connection ends. When the gate stops, it shuts down gracefully.
 async fn serve_requests(
     peer: &Arc<Peer>,
     socket: Socket,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let hides_end = Arc::clone(&socket.hides_end);
+    let hides_eof = Arc::clone(&socket.hides_eof);
     let service = service_fn(|request: hyper::Request<_>| {
         let is_probe = request.method() != Method::POST && request.version() < Version::HTTP_2;
         let deadline = deadline::of(request.headers());
@@ -169,10 +189,11 @@ async fn serve_requests(
         if let Some(deadline) = deadline {
             answer = deadline::enforce(deadline, answer, Arc::clone(&peer.shared.metrics)).boxed();
         }
-        // A probe may close its half of the connection, and still waits for its page.
+        // hyper drops a request when the client closes its half of the connection. But a health probe such
+        // as `nc` does that, and still waits for its page. So the socket hides that until the page is ready.
         if is_probe {
-            hides_end.store(true, Ordering::Relaxed);
-            answer = show_end_after(answer, Arc::clone(&hides_end)).boxed();
+            hides_eof.store(true, Ordering::Relaxed);
+            answer = show_eof_after(answer, Arc::clone(&hides_eof)).boxed();
         }
         answer.map(Ok::<_, Infallible>)
     });
@@ -187,11 +208,12 @@ async fn serve_requests(
     connection.await
 }
 
-/// Waits for an answer, and then has the connection read again.
-async fn show_end_after<T>(answer: impl Future<Output = T>, hides_end: Arc<AtomicBool>) -> T {
+/// Waits for an answer, and then lets the socket report the end of its input again.
+async fn show_eof_after<T>(answer: impl Future<Output = T>, hides_eof: Arc<AtomicBool>) -> T {
     let answer = answer.await;
-    hides_end.store(false, Ordering::Relaxed);
-    // The socket has said "pending" without a reason to wake this task later.
+    hides_eof.store(false, Ordering::Relaxed);
+    // To hide the end, the socket has returned `Pending` without registering a waker. So this task wakes
+    // itself, which makes hyper read again.
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     waker.wake();
     answer
@@ -220,7 +242,7 @@ fn builder(is_refused: bool) -> Builder<TokioExecutor> {
 }
 
 /// The reason of a failure, unless the client has just left or was idle.
-fn unusual(error: &(dyn Error + 'static)) -> Option<String> {
+fn reason_to_log(error: &(dyn Error + 'static)) -> Option<String> {
     let error = error.downcast_ref::<hyper::Error>()?;
     if error.is_incomplete_message() || error.is_timeout() {
         return None;

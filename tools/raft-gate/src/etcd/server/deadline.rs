@@ -71,7 +71,7 @@ pub(super) async fn enforce(
 struct Limited {
     body: answers::Body,
     deadline: Instant,
-    /// Only a stream ever waits, and needs it.
+    /// Created when the body first has to wait. That of a unary call never does, and so saves the timer.
     timer: Option<Pin<Box<Sleep>>>,
     metrics: Arc<Metrics>,
 }
@@ -96,7 +96,8 @@ impl Body for Limited {
         Poll::Ready(Some(Ok(Frame::trailers(grpc::status(Some(&DEADLINE_EXCEEDED))))))
     }
 
-    /// The head of an error has its status, and must end the stream.
+    /// A gRPC error without messages has its status in the headers, and those must end the stream. hyper
+    /// marks them so only if the body says here that it is empty.
     fn is_end_stream(&self) -> bool {
         self.body.is_end_stream()
     }

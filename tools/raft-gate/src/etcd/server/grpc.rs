@@ -38,13 +38,14 @@ pub(super) fn first_length(bytes: &[u8]) -> Result<Option<usize>, Problem> {
     Ok((total_bytes <= bytes.len()).then_some(total_bytes))
 }
 
-/// Reads a message of [`first_length`].
+/// Decodes one whole message with its prefix, as [`first_length`] has measured it.
 pub(super) fn decode<Q: Message + Default + 'static>(
     mut bytes: Bytes,
     limit: TxnLimit,
 ) -> Result<Q, Problem> {
     bytes.advance(PREFIX_BYTES);
-    // An empty operation takes two bytes on the wire, and hundreds in memory.
+    // The operations of a transaction are counted before they are decoded: an empty one takes two bytes on
+    // the wire, and hundreds in memory.
     if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !limit.admits(&bytes) {
         return Err(TOO_MANY_OPS);
     }
@@ -55,7 +56,8 @@ pub(super) fn encode(message: &impl Message) -> Vec<u8> {
     encode_start(message, 0)
 }
 
-/// The beginning of a message, whose further fields have `rest_bytes`.
+/// Encodes the prefix and the first fields of a message. The caller appends `rest_bytes` of further fields
+/// that are encoded already; the length in the prefix includes them.
 pub(super) fn encode_start(message: &impl Message, rest_bytes: usize) -> Vec<u8> {
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);

@@ -13,12 +13,19 @@ pub(super) const CONTENT_TYPE: &str = "application/json";
 /// The longest request: 1.5 MiB, the limit of etcd, in base64.
 pub(super) const MAX_REQUEST_BYTES: usize = 2 << 20;
 
-/// Finds the end of an object that arrives in pieces. It looks at each byte once.
+/// [`Json::write`] takes the name of a field's enumeration. A whole message has none.
+const NO_ENUMERATION: &str = "";
+
+/// Finds the end of an object that arrives in pieces, by matching the braces outside of strings. It keeps its
+/// place between calls, so it looks at each byte once. It validates nothing: [`decode`] does that.
 #[derive(Default)]
 pub(super) struct Scanner {
+    /// How many bytes of the buffer it has looked at.
     scanned: usize,
+    /// How many objects are open there.
     depth: usize,
     is_in_string: bool,
+    /// Whether the last byte was a backslash in a string, so the next one has no meaning of its own.
     is_escaped: bool,
 }
 
@@ -64,20 +71,21 @@ pub(super) fn decode<Q: Json>(bytes: &[u8], limit: TxnLimit) -> Result<Option<Q>
 
 pub(super) fn encode(message: &impl Json) -> Vec<u8> {
     let mut bytes = Vec::new();
-    message.write("", &mut bytes);
+    message.write(NO_ENUMERATION, &mut bytes);
     bytes
 }
 
 /// A message of a stream.
 pub(super) fn encode_streamed(message: &impl Json) -> Vec<u8> {
     let mut bytes = br#"{"result":"#.to_vec();
-    message.write("", &mut bytes);
+    message.write(NO_ENUMERATION, &mut bytes);
     bytes.extend_from_slice(b"}\n");
     bytes
 }
 
-/// Whatever may soon be over is `Unavailable`, also where etcd has another code: Patroni then tries again
-/// or asks another gate, and after other errors the primary gives up.
+/// The gRPC code that a JSON client gets for a problem. Every temporary problem is `Unavailable`, also where
+/// etcd has another code. Patroni then tries again or asks another gate; after other errors, its primary
+/// gives up.
 fn code(problem: &Problem) -> Code {
     if [NO_SPACE, BUSY].contains(problem) { Code::Unavailable } else { problem.code }
 }
@@ -97,6 +105,7 @@ pub(super) fn status(problem: &Problem) -> StatusCode {
     }
 }
 
+/// The body of a response that is an error.
 pub(super) fn error(problem: &Problem) -> Vec<u8> {
     // As a value of JSON, the text is written with its quotes and escapes.
     let text = Value::from(&*problem.text);
@@ -104,7 +113,7 @@ pub(super) fn error(problem: &Problem) -> Vec<u8> {
     format!(r#"{{"error":{text},"message":{text},"code":{code}}}"#).into()
 }
 
-/// An error in a stream has other fields.
+/// The last message of a stream that fails. etcd gives it other fields than an [`error`].
 pub(super) fn streamed_error(problem: &Problem) -> Vec<u8> {
     let text = Value::from(&*problem.text);
     let code = code(problem) as i32;

@@ -1,4 +1,8 @@
-//! Reads the messages that a client sends in a call.
+//! Reads the messages that a client sends in a call, in gRPC or JSON.
+//!
+//! The body arrives in pieces of any length. They are gathered in a buffer, which counts against the gate's
+//! memory, until it has a whole message. Once the client has begun a message, it has a time limit to finish
+//! it, or its connection is closed.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -29,12 +33,16 @@ pub(super) struct Requests {
     peer: Arc<Peer>,
     protocol: Protocol,
     body: Body,
-    /// Whether the client waits for `100 Continue`, which the first read sends.
+    /// Whether the client waits for `100 Continue` before it sends the body. hyper sends that at the first
+    /// read of the body, so that read clears this.
     awaits_continue: bool,
     /// What has arrived of the next messages.
     buffer: BytesMut,
+    /// How far the buffer was searched for the end of a JSON object. It must be reset whenever the buffer is
+    /// discarded.
     scanner: json::Scanner,
-    /// The memory of the buffer, and then of the message that was read from it.
+    /// The reservation for the buffer. It outlasts a message that is taken from the buffer, and so covers
+    /// that message until the next read or the end of the call.
     memory: Option<Permit>,
 }
 
@@ -61,24 +69,26 @@ impl Requests {
         self.body.length()
     }
 
-    /// The message of a call that has only one.
-    pub(super) async fn only<Q: Message + Json + 'static>(&mut self) -> Result<Q, Problem> {
-        let _deadline = self.peer.deadline();
-        let limit = self.peer.shared.api.txn_limit;
+    /// Reads the request of a unary call.
+    pub(super) async fn single<Q: Message + Json + 'static>(&mut self) -> Result<Q, Problem> {
+        let _time_limit = self.peer.start_time_limit();
+        let txn_limit = self.peer.shared.api.txn_limit;
         let request = match self.protocol {
             Protocol::Grpc => self.next().await?.ok_or_else(|| malformed("it has no message"))?,
             // Clients may send nothing in place of an empty object.
-            Protocol::Json => json::decode(&self.whole_body().await?, limit)?.unwrap_or_default(),
+            Protocol::Json => {
+                json::decode(&self.whole_body().await?, txn_limit)?.unwrap_or_default()
+            }
         };
-        // A gate that stood still finds calls that their clients have since repeated at another one.
-        // Carried out so late, one of Patroni's could delete the key of a leader that goes on. During this
-        // pause hyper notices that the client has left, and drops the call.
+        // After a gate was paused, its sockets hold calls that their clients have given up, and repeated at
+        // another gate. Executing those late does harm: one of Patroni's could delete the key of a primary
+        // that is still running. Yielding lets hyper read on, see that the client has left, and drop the call.
         tokio::task::yield_now().await;
         Ok(request)
     }
 
     /// The remaining messages of a stream.
-    pub(super) fn all<Q: Message + Json + 'static>(mut self) -> Messages<Q> {
+    pub(super) fn into_messages<Q: Message + Json + 'static>(mut self) -> Messages<Q> {
         if self.protocol == Protocol::Grpc {
             self.body = self.body.read_ahead(&self.peer.shared.read_ahead_bytes);
         }
@@ -94,31 +104,34 @@ impl Requests {
 
     /// The next message of a stream. The client may take any time to begin one.
     pub(super) async fn next<Q: Message + Json + 'static>(&mut self) -> Result<Option<Q>, Problem> {
-        let limit = self.peer.shared.api.txn_limit;
-        let mut deadline = None;
+        let txn_limit = self.peer.shared.api.txn_limit;
+        let mut time_limit = None;
         loop {
             if let Some(length) = self.first_length()? {
                 // A split allocates, and most messages arrive alone.
-                let bytes = match length == self.buffer.len() {
-                    true => std::mem::take(&mut self.buffer).freeze(),
-                    false => self.buffer.split_to(length).freeze(),
+                let bytes = if length == self.buffer.len() {
+                    std::mem::take(&mut self.buffer).freeze()
+                } else {
+                    self.buffer.split_to(length).freeze()
                 };
                 return match self.protocol {
-                    Protocol::Grpc => grpc::decode(bytes, limit).map(Some),
-                    Protocol::Json => json::decode(&bytes, limit),
+                    Protocol::Grpc => grpc::decode(bytes, txn_limit).map(Some),
+                    Protocol::Json => json::decode(&bytes, txn_limit),
                 };
             }
             if self.is_between_messages() {
+                // The stream may now be idle for long, and should hold no memory meanwhile.
                 self.free_buffer();
-            } else if deadline.is_none() {
-                deadline = self.peer.deadline();
+            } else if time_limit.is_none() {
+                time_limit = Some(self.peer.start_time_limit());
             }
             let has_more = self.read_more().await?;
             if !has_more {
+                // The body has ended. In JSON, white space may be left over; the decoder refuses half an object.
                 self.scanner = json::Scanner::default();
                 let rest = std::mem::take(&mut self.buffer);
                 return match self.protocol {
-                    Protocol::Json => json::decode(&rest, limit),
+                    Protocol::Json => json::decode(&rest, txn_limit),
                     Protocol::Grpc if rest.is_empty() => Ok(None),
                     Protocol::Grpc => Err(malformed("it ends within a message")),
                 };
@@ -152,6 +165,7 @@ impl Requests {
         }
     }
 
+    /// Reads a JSON body to its end. One that is announced as too large is refused without being read.
     async fn whole_body(&mut self) -> Result<Bytes, Problem> {
         let announced = usize::try_from(self.length().unwrap_or(0)).unwrap_or(usize::MAX);
         while announced.max(self.buffer.len()) <= json::MAX_REQUEST_BYTES {
@@ -182,7 +196,7 @@ impl Requests {
         if self.protocol == Protocol::Grpc || self.awaits_continue {
             return;
         }
-        let _deadline = self.peer.deadline();
+        let _time_limit = self.peer.start_time_limit();
         let mut dropped_bytes = 0;
         while dropped_bytes < MAX_DROPPED_BYTES {
             let Ok(Some(piece)) = self.body.next_piece().await else { return };

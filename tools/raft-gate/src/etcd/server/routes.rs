@@ -1,4 +1,12 @@
 //! Which path does what, in both protocols.
+//!
+//! [`answer`] is called for each HTTP request. It tells gRPC from JSON, reserves memory for the call, reads
+//! the client's identity from the headers, and finds the route: a call of the API ([`api_handler`]), a page
+//! such as `/version` ([`page_handler`]), or a health probe. A handler reads the requests, calls a method of
+//! [`Call`], and writes the answers. Most are unary and come from one macro; the others end this file.
+//!
+//! The *head* of a response is its status and headers. In JSON the status tells of an error, so the head of
+//! a stream waits for the first message. gRPC has its status in the trailers.
 
 mod probes;
 
@@ -50,26 +58,28 @@ enum Route {
     Probe(Probe),
 }
 
-/// The handler of a call with one request and one answer. With `unless_stopped`, it ends when the
-/// gate stops, since it may wait for ever.
+/// The handler of a unary call: it reads one request, awaits this method of [`Call`], and writes its answer.
+///
+/// The optional second argument is a function that wraps the method's future. Calls that may wait for ever
+/// name [`unless_stopped`], so that they don't keep the gate from stopping.
 macro_rules! unary {
     ($method:ident $(, $wrapper:ident)?) => {
         |Exchange { call, mut requests, answers }| {
             Box::pin(async move {
-                let answer = match requests.only().await {
+                let answer = match requests.single().await {
                     Ok(request) => call.$method(request),
                     Err(problem) => return refuse(requests, answers, problem).await,
                 };
                 $(let answer = $wrapper(answer, &answers.peer);)?
                 let answer = answer.await;
-                answers.only(answer)
+                answers.single(answer)
             })
         }
     };
 }
 
 /// The handler for the name of a gRPC method, or for a path of the JSON API without its prefix.
-fn method(name: &str) -> Option<Handler> {
+fn api_handler(name: &str) -> Option<Handler> {
     Some(match name {
         "/etcdserverpb.KV/Put" | "kv/put" => unary!(put),
         "/etcdserverpb.KV/Range" | "kv/range" => |exchange| range(exchange).boxed(),
@@ -110,7 +120,8 @@ fn method(name: &str) -> Option<Handler> {
     })
 }
 
-/// Calls that make no sense here: how their gRPC names and JSON paths begin, and what does the job.
+/// Calls of etcd that the gate doesn't serve: the start of the gRPC name, the start of the JSON path, and the
+/// advice in the error. The first match counts.
 const REPLACED: &[(&str, &str, &str)] = &[
     ("Maintenance/Snapshot", "maintenance/snapshot", "run `raft-ctl snapshot save FILE`"),
     ("Maintenance/Hash", "maintenance/hash", "run `raft-ctl hash`"),
@@ -127,15 +138,17 @@ const REPLACED: &[(&str, &str, &str)] = &[
 pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<'static, Response> {
     peer.shared.metrics.requests.fetch_add(1, Ordering::Relaxed);
     let (head, body) = request.into_parts();
-    let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-    let is_grpc = head.version == Version::HTTP_2 && kind.starts_with(grpc::CONTENT_TYPE.as_ref());
+    let content_type = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+    let is_grpc =
+        head.version == Version::HTTP_2 && content_type.starts_with(grpc::CONTENT_TYPE.as_ref());
     let protocol = if is_grpc { Protocol::Grpc } else { Protocol::Json };
     let awaits_continue = head.version == Version::HTTP_11 && head.headers.contains_key(EXPECT);
     let requests = Requests::new(Arc::clone(peer), protocol, body, awaits_continue);
+    // The call holds its headers while it is open, so they count as its memory.
     let header_bytes: usize = head.headers.values().map(HeaderValue::len).sum();
     let bytes = CALL_BYTES + header_bytes + head.uri.host().map_or(0, str::len);
     let permit = if peer.is_refused { None } else { peer.shared.call_bytes.take_many(bytes) };
-    let call = call(peer, &head, protocol);
+    let call = call_of(peer, &head, protocol);
     let answers = Answers { peer: Arc::clone(peer), user: call.user.clone(), protocol, permit };
     let route = route(&head, protocol);
     if answers.permit.is_none() {
@@ -163,20 +176,20 @@ fn route(head: &Parts, protocol: Protocol) -> Result<Route, Problem> {
         Protocol::Json => JSON_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)),
     };
     let route = match (&head.method, protocol) {
-        (&Method::POST, _) => name.and_then(method).map(Route::Handler),
-        (&Method::GET | &Method::HEAD, Protocol::Json) => {
-            page(path).map(Route::Handler).or_else(|| Probe::of(&head.uri).map(Route::Probe))
-        }
+        (&Method::POST, _) => name.and_then(api_handler).map(Route::Handler),
+        (&Method::GET | &Method::HEAD, Protocol::Json) => page_handler(path)
+            .map(Route::Handler)
+            .or_else(|| Probe::of(&head.uri).map(Route::Probe)),
         _ => None,
     };
     route.ok_or_else(|| not_served(path, name))
 }
 
-/// `name` is as for [`method`], if the path belongs to the API.
+/// The error for a request without a route. `name` is as for [`api_handler`], if the path belongs to the API.
 fn not_served(path: &str, name: Option<&str>) -> Problem {
     let code = if name.is_some() { Code::Unimplemented } else { Code::NotFound };
     // A call that is served, but only with POST, needs no advice.
-    let name = name.filter(|name| method(name).is_none()).unwrap_or_default();
+    let name = name.filter(|name| api_handler(name).is_none()).unwrap_or_default();
     let name = name.trim_start_matches("/etcdserverpb.");
     let begins = |start: &&str| name.starts_with(start);
     let text = match REPLACED.iter().find(|(grpc, json, _)| begins(grpc) || begins(json)) {
@@ -189,8 +202,9 @@ fn not_served(path: &str, name: Option<&str>) -> Problem {
     Problem::new(code, text)
 }
 
-/// What the headers say about the client. The JSON API has gRPC's metadata with a prefix.
-fn call(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
+/// Reads from the headers who the client is and what it prefers. In JSON, gRPC's metadata has the prefix
+/// `grpc-metadata-`.
+fn call_of(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
     const TOKEN: [HeaderName; 3] = [
         HeaderName::from_static("token"),
         AUTHORIZATION,
@@ -198,29 +212,32 @@ fn call(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
     ];
     const HAS_LEADER: [HeaderName; 2] =
         [HeaderName::from_static("hasleader"), HeaderName::from_static("grpc-metadata-hasleader")];
-    let first = |names: &[HeaderName]| {
+    let first_value = |names: &[HeaderName]| {
         let mut values = names.iter().filter_map(|name| head.headers.get(name));
         let value = values.find(|value| !value.is_empty())?;
         Some(String::from_utf8_lossy(value.as_bytes()))
     };
     let authority = head.uri.authority().map(|authority| authority.as_str().into());
-    let authority = authority.or_else(|| first(&[HOST]));
+    let authority = authority.or_else(|| first_value(&[HOST]));
     let host = authority.as_deref().and_then(address_in);
     Call {
         api: Arc::clone(&peer.shared.api),
-        user: first(&TOKEN).map_or_else(|| peer.user.clone(), |token| User::Token(token.into())),
+        user: first_value(&TOKEN)
+            .map_or_else(|| peer.user.clone(), |token| User::Token(token.into())),
         address: peer.address,
         reached: Reached::new(protocol, &peer.local, host),
-        requires_leader: first(&HAS_LEADER).is_some_and(|value| value == "true"),
+        requires_leader: first_value(&HAS_LEADER).is_some_and(|value| value == "true"),
         deadline: super::deadline::of(&head.headers),
     }
 }
 
-/// The address in an authority. Of the [malformed ones](super::authority), a URL still has it.
+/// The `host:port` in an authority. Of the [malformed ones](super::authority), `http://HOST:PORT` still has
+/// it, and `#initially=...` has none.
 fn address_in(authority: &str) -> Option<&str> {
     if authority.starts_with('#') { None } else { authority.rsplit('/').next() }
 }
 
+/// Answers with an error. It first discards the request, since a client that is still sending may not read.
 async fn refuse(requests: Requests, answers: Answers, problem: Problem) -> Response {
     requests.discard().await;
     answers.error(&problem)
@@ -238,7 +255,7 @@ async fn unless_stopped<A>(
 }
 
 /// The handler of a page that is read with GET.
-fn page(path: &str) -> Option<Handler> {
+fn page_handler(path: &str) -> Option<Handler> {
     Some(match path {
         "/version" => |Exchange { answers, .. }| {
             let (minor, _) = VERSION.rsplit_once('.').unwrap_or_default();
@@ -261,22 +278,26 @@ fn page(path: &str) -> Option<Handler> {
 }
 
 /// Answers with a stream. In JSON its head waits for the first message, so that a refusal has a status.
-async fn answer_all<A: Message + Json + 'static>(answers: Answers, all: Messages<A>) -> Response {
-    let mut all = answers.until_stop(all);
+async fn answer_with_stream<A: Message + Json + 'static>(
+    answers: Answers,
+    messages: Messages<A>,
+) -> Response {
+    let mut messages = answers.until_stop(messages);
     if answers.protocol == Protocol::Grpc {
-        return answers.all(all);
+        return answers.stream(messages);
     }
-    match all.next().await {
+    match messages.next().await {
         Some(Err(problem)) => answers.error(&problem),
-        first => answers.all(stream::iter(first).chain(all).boxed()),
+        first => answers.stream(stream::iter(first).chain(messages).boxed()),
     }
 }
 
 async fn range(Exchange { call, mut requests, answers }: Exchange) -> Response {
-    let request = match requests.only().await {
+    let request = match requests.single().await {
         Ok(request) => request,
         Err(problem) => return refuse(requests, answers, problem).await,
     };
+    // A read could succeed while the node that this gate stands for is down. etcdctl must see that.
     if answers.protocol == Protocol::Grpc
         && is_health_check(&request)
         && let Err(problem) = Box::pin(call.check_endpoint()).await
@@ -293,30 +314,32 @@ fn is_health_check(request: &RangeRequest) -> bool {
 }
 
 async fn observe(Exchange { call, mut requests, answers }: Exchange) -> Response {
-    match requests.only().await {
-        Ok(request) => answer_all(answers, call.observe(request)).await,
+    match requests.single().await {
+        Ok(request) => answer_with_stream(answers, call.observe(request)).await,
         Err(problem) => refuse(requests, answers, problem).await,
     }
 }
 
 async fn keep_alive(Exchange { call, requests, answers }: Exchange) -> Response {
     let is_short = requests.length().is_some_and(|length| length <= SHORT_BODY_BYTES);
-    let all = call.lease_keep_alive(requests.all());
+    let messages = call.lease_keep_alive(requests.into_messages());
     if answers.protocol == Protocol::Grpc || !is_short {
-        return answer_all(answers, all).await;
+        return answer_with_stream(answers, messages).await;
     }
-    // Most clients of the JSON API take this for a call with one answer.
-    let page = all.map_ok(|answer| json::encode_streamed(&answer)).try_concat().await;
+    // Most clients of the JSON API take this for a unary call. So a short body gets all its answers in one
+    // page, and an error as the status.
+    let page = messages.map_ok(|answer| json::encode_streamed(&answer)).try_concat().await;
     answers.page(json::CONTENT_TYPE, page)
 }
 
 async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
     if answers.protocol == Protocol::Grpc {
-        let responses = call.serve_watches(Protocol::Grpc, requests.all(), answers.stop());
-        return answers.all(responses);
+        let responses =
+            call.serve_watches(Protocol::Grpc, requests.into_messages(), answers.stop());
+        return answers.stream(responses);
     }
     // In JSON, the answer to the first request decides the status.
-    let deadline = answers.peer.deadline();
+    let time_limit = answers.peer.start_time_limit();
     let first = match requests.next::<WatchRequest>().await {
         Ok(Some(first)) if first.create_request.is_some() => first,
         other => {
@@ -325,25 +348,27 @@ async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
             return refuse(requests, answers, problem).await;
         }
     };
-    drop(deadline);
-    // A client without a revision takes the head of the answer as the beginning of its watch, so it must
-    // wait for a leader. Patroni has a revision, and can't abandon a watch without the head.
+    drop(time_limit);
+    // Without a leader, the first message doesn't come. Whether the head may go out before it depends on the
+    // client. One without a start revision takes the head as the start of its watch, so the head must wait.
+    // Patroni has a start revision, and needs the head: it can't abandon a watch before it has got that.
     let has_revision =
         first.create_request.as_ref().is_some_and(|create| create.start_revision != 0);
-    let needs_head = has_revision && !call.requires_leader;
-    let requests = stream::iter([Ok(first)]).chain(requests.all()).boxed();
-    let mut all = call.serve_watches(Protocol::Json, requests, answers.stop());
-    let created = if needs_head {
+    let may_send_head_early = has_revision && !call.requires_leader;
+    let requests = stream::iter([Ok(first)]).chain(requests.into_messages()).boxed();
+    let mut messages = call.serve_watches(Protocol::Json, requests, answers.stop());
+    let created = if may_send_head_early {
         // After this time, the head goes out without the first message.
-        timeout(answers.peer.shared.head_time, all.next()).await.unwrap_or(None)
+        timeout(answers.peer.shared.head_time, messages.next()).await.unwrap_or(None)
     } else {
-        all.next().await
+        messages.next().await
     };
     match created {
+        // An outage is written like an error within a stream, and all else like that of a unary call.
         Some(Err(problem)) if problem.is_outage() => {
             answers.error_as(&problem, json::streamed_error)
         }
         Some(Err(problem)) => answers.error(&problem),
-        created => answers.all(stream::iter(created).chain(all).boxed()),
+        created => answers.stream(stream::iter(created).chain(messages).boxed()),
     }
 }

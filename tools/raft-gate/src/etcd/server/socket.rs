@@ -1,4 +1,8 @@
-//! The socket of a client, with or without TLS.
+//! The socket of a client, with or without TLS, as hyper reads and writes it.
+//!
+//! It adapts hyper in ways for which that has no setting. Reading, it corrects malformed headers of old Go
+//! clients, yields to other tasks during a flood of frames, and can hide the end of the input. Writing, it
+//! gathers many small messages into one system call.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -19,8 +23,11 @@ use crate::keepalive::KEEPALIVE;
 /// How much is gathered for one write.
 const WRITE_BYTES: usize = 32 << 10;
 
-/// After so many frames of streams, the connection lets [their tasks](super::body) take them. Other calls
-/// don't count: one that its client has canceled mustn't begin before the connection has read that.
+/// After this many DATA frames of streaming calls, the connection's task yields, so that
+/// [their tasks](super::body) can take the frames.
+///
+/// Frames that end their call's input, as those of unary calls do, don't count. A yield could let such a
+/// call begin before the connection has read that its client has canceled it.
 const FRAMES_PER_TURN: usize = 4096;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -29,21 +36,28 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 pub(super) struct Socket {
     stream: BufWriter<Box<dyn Stream>>,
-    /// Whether something was written since the last flush.
-    is_gathering: bool,
+    /// Set by each write, and cleared by the next flush, which is then postponed.
+    has_written_since_flush: bool,
+    /// Follows the HTTP/2 frames in the input.
     frames: Frames,
     /// While this is set, the end of the client's input isn't reported. hyper drops a request at that
     /// end, which is right for calls, but a probe such as `nc` still waits for its page.
-    pub(super) hides_end: Arc<AtomicBool>,
+    pub(super) hides_eof: Arc<AtomicBool>,
 }
 
-/// Why a connection doesn't begin. A client that has just left, as health checks do, has no reason.
-pub(super) struct Unopened(pub(super) Option<Failure>);
+/// Why a connection doesn't begin.
+pub(super) enum Unopened {
+    /// The client has closed or reset it, as health checks do. That isn't worth a log line.
+    ClientLeft,
+    /// The TLS handshake has failed, or only one side uses TLS.
+    Failed(Failure),
+}
 
 impl From<io::Error> for Unopened {
     fn from(error: io::Error) -> Unopened {
-        let error = error.get_ref().and_then(|error| error.downcast_ref());
-        Unopened(error.map(Failure::from_tls))
+        // An error of TLS arrives wrapped in an `io::Error`.
+        let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref());
+        tls_error.map(Failure::from_tls).map_or(Unopened::ClientLeft, Unopened::Failed)
     }
 }
 
@@ -55,11 +69,12 @@ impl Socket {
     ) -> Result<(Socket, User), Unopened> {
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+        // The first byte tells whether the client speaks TLS, so that a mismatch gets a clear log line.
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
-            return Err(Unopened(None));
+            return Err(Unopened::ClientLeft);
         }
-        let mismatch = |reason: &str| Err(Unopened(Some(Failure::Broken(reason.to_owned()))));
+        let mismatch = |reason: &str| Err(Unopened::Failed(Failure::Broken(reason.to_owned())));
         let uses_tls = first == [FIRST_BYTE];
         let (stream, user): (Box<dyn Stream>, _) = match (certificate, uses_tls) {
             (None, false) => (Box::new(stream), User::Own),
@@ -69,15 +84,15 @@ impl Socket {
                 let stream = TlsAcceptor::from(certificate.http_config()).accept(stream).await?;
                 let (_, session) = stream.get_ref();
                 let name = certificate.client_name(session);
-                let name = name.map_err(|reason| Unopened(Some(Failure::Refused(reason))))?;
+                let name = name.map_err(|reason| Unopened::Failed(Failure::Refused(reason)))?;
                 (Box::new(stream), name.map_or(User::Own, |name| User::Named(name.into())))
             }
         };
         let socket = Socket {
             stream: BufWriter::with_capacity(WRITE_BYTES, stream),
-            is_gathering: false,
+            has_written_since_flush: false,
             frames: Frames::default(),
-            hides_end: Arc::default(),
+            hides_eof: Arc::default(),
         };
         Ok((socket, user))
     }
@@ -89,17 +104,17 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.frames.streamed >= FRAMES_PER_TURN {
-            // It yields: the task runs again after all others that are ready.
-            self.frames.streamed = 0;
+        if self.frames.streamed_data_frames >= FRAMES_PER_TURN {
+            // Yield: this task runs again after all others that are ready.
+            self.frames.streamed_data_frames = 0;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
-        self.frames.mend(&mut buffer.filled_mut()[before..]);
-        let is_end = buffer.filled().len() == before;
-        let is_hidden = is_end && self.hides_end.load(Ordering::Relaxed);
+        self.frames.scan_and_correct(&mut buffer.filled_mut()[before..]);
+        let is_eof = buffer.filled().len() == before;
+        let is_hidden = is_eof && self.hides_eof.load(Ordering::Relaxed);
         if is_hidden { Poll::Pending } else { Poll::Ready(read) }
     }
 }
@@ -110,7 +125,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.is_gathering = true;
+        self.has_written_since_flush = true;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -119,20 +134,24 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.is_gathering = true;
+        self.has_written_since_flush = true;
         Pin::new(&mut self.stream).poll_write_vectored(context, parts)
     }
 
-    /// Otherwise hyper would copy answers, and their memory would count as free too early.
+    /// Without vectored writes, hyper would copy each answer into a buffer of its own and drop the original.
+    /// The gate would then count that memory as free before it is sent.
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    /// h2 flushes after each message of 256 bytes or more, which would cost a system call each. So only a
-    /// flush without a write before it counts. hyper makes that one when it is polled again.
+    /// Postpones a flush that follows a write.
+    ///
+    /// h2 flushes after each message of 256 bytes or more, which would cost a system call each. So such a
+    /// flush only reports success and wakes the task. When hyper is polled again, it flushes once more. If it
+    /// has written nothing in between, that flush really sends the buffer.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.is_gathering {
-            self.is_gathering = false;
+        if self.has_written_since_flush {
+            self.has_written_since_flush = false;
             context.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }

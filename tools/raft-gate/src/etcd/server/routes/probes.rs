@@ -7,7 +7,7 @@ use hyper::{StatusCode, Uri};
 use raft_node::etcd::problem::{Code, Problem};
 use tokio::time::sleep;
 
-use super::{Answers, Call, Exchange, Response, answer_all, json, refuse};
+use super::{Answers, Call, Exchange, Response, answer_with_stream, json, refuse};
 use crate::etcd::messages::{HealthCheckRequest, HealthCheckResponse};
 use crate::etcd::server::answers::fixed_page;
 
@@ -40,6 +40,7 @@ pub(super) enum Probe {
 }
 
 impl Probe {
+    /// The probe that a URI asks for, if any.
     pub(super) fn of(uri: &Uri) -> Option<Probe> {
         let parameters = || uri.query().unwrap_or_default().split('&');
         let is_excluded = |name: &str| {
@@ -76,7 +77,7 @@ impl Probe {
         }
     }
 
-    /// The answer to such a probe, which takes no memory.
+    /// The answer to a liveness probe. It is static, so even a gate without free memory can send it.
     pub(super) fn alive(&self) -> Response {
         match self {
             Probe::Process => fixed_page(json::CONTENT_TYPE, r#"{"health":"true"}"#),
@@ -91,13 +92,7 @@ impl Probe {
             Probe::Process => self.alive(),
             Probe::Checks { names, is_verbose } => {
                 let failure = call.check_ready().err().filter(|_| names.contains(&CLUSTER_CHECK));
-                let line = |name: &&str| match &failure {
-                    Some(problem) if *name == CLUSTER_CHECK => {
-                        format!("[-]{name} failed: {}\n", problem.text)
-                    }
-                    _ => format!("[+]{name} ok\n"),
-                };
-                let details: String = names.iter().map(line).collect();
+                let details = check_lines(&names, failure.as_ref());
                 let (status, body) = match failure {
                     Some(_) => (StatusCode::SERVICE_UNAVAILABLE, details),
                     None if is_verbose => (StatusCode::OK, details + "ok\n"),
@@ -109,6 +104,16 @@ impl Probe {
     }
 }
 
+/// A line for each check, as etcd writes it. `failure` is that of [`CLUSTER_CHECK`].
+fn check_lines(names: &[&str], failure: Option<&Problem>) -> String {
+    let line = |name: &&str| match failure {
+        Some(problem) if *name == CLUSTER_CHECK => format!("[-]{name} failed: {}\n", problem.text),
+        _ => format!("[+]{name} ok\n"),
+    };
+    names.iter().map(line).collect()
+}
+
+/// The page `/health`.
 fn health_page(answers: Answers, result: Result<(), Problem>) -> Response {
     let (status, body) = match result {
         Ok(()) => (StatusCode::OK, serde_json::json!({"health": "true"})),
@@ -120,8 +125,13 @@ fn health_page(answers: Answers, result: Result<(), Problem>) -> Response {
     page(answers, status, json::CONTENT_TYPE, body.to_string())
 }
 
-fn page(answers: Answers, status: StatusCode, kind: &'static str, body: String) -> Response {
-    let mut response = answers.page(kind, Ok(body.into()));
+fn page(
+    answers: Answers,
+    status: StatusCode,
+    content_type: &'static str,
+    body: String,
+) -> Response {
+    let mut response = answers.page(content_type, Ok(body.into()));
     // Without memory for the page, the response is an error already.
     if response.status().is_success() {
         *response.status_mut() = status;
@@ -148,14 +158,16 @@ impl Call {
 
 /// Sends the status at once, and again whenever it changes.
 pub(super) async fn watch_health(Exchange { call, mut requests, answers }: Exchange) -> Response {
-    let request: HealthCheckRequest = match requests.only().await {
+    let request: HealthCheckRequest = match requests.single().await {
         Ok(request) => request,
         Err(problem) => return refuse(requests, answers, problem).await,
     };
     if !request.service.is_empty() {
+        // The protocol wants the stream to stay open, in case the service appears later.
         let unknown = stream::iter([Ok(HealthCheckResponse { status: SERVICE_UNKNOWN })]);
-        return answer_all(answers, unknown.chain(stream::pending()).boxed()).await;
+        return answer_with_stream(answers, unknown.chain(stream::pending()).boxed()).await;
     }
+    // The stream's state is the call, and the status that was sent last.
     let next_change = |(call, sent): (Call, Option<u64>)| async move {
         loop {
             let status = call.serving_status();
@@ -165,5 +177,5 @@ pub(super) async fn watch_health(Exchange { call, mut requests, answers }: Excha
             sleep(WATCH_INTERVAL).await;
         }
     };
-    answer_all(answers, stream::unfold((call, None), next_change).boxed()).await
+    answer_with_stream(answers, stream::unfold((call, None), next_change).boxed()).await
 }
