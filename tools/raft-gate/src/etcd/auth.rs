@@ -1,4 +1,8 @@
-//! Who a client is, and the clients of the cluster that act for it.
+//! Logs etcd's clients in, and finds the clients of the cluster that act for them.
+//!
+//! A call's user is named by a token or by a client certificate; with neither, the call acts as the gate's
+//! own user. The gate checks no permissions itself. Each user gets an *upstream*, connections to the
+//! cluster with that user's identity, and the nodes authorize each request on them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,6 +31,7 @@ struct TokenOwner {
 impl Api {
     /// Records an incident if a client gets this error for lack of a login or a permission.
     pub(super) fn note_refusal(&self, user: &User, address: SocketAddr, problem: &Problem) {
+        // `User::Own` means that the client has shown neither a token nor a certificate.
         let has_no_login = *problem == USER_EMPTY || (*problem == BAD_TOKEN && *user == User::Own);
         let (kind, reason) = if *problem == DENIED {
             (IncidentKind::Request, "a call of etcd uses a key or lease without permission")
@@ -63,8 +68,10 @@ impl Call {
         }
     }
 
-    /// Gives a user its upstream. Nodes refuse unknown tokens only while permissions are on, and clients
-    /// with such tokens would take the places of others.
+    /// Creates the upstream of a user that has none.
+    ///
+    /// A token is verified first. The nodes would refuse an unknown one only while permissions are on, and
+    /// the number of upstreams is limited, so made-up tokens could evict real users.
     async fn admit(&self) -> Result<Arc<Upstream>, Problem> {
         let own = &self.api.upstreams.own;
         let (name, access) = match &self.user {
@@ -90,8 +97,8 @@ impl Call {
         Ok(TokenOwner { name, has_permissions: known.is_enabled })
     }
 
-    /// Asks as the gate's own user who owns these tokens. That is a linearizable read, and needs no
-    /// permission.
+    /// Asks as the gate's own user who owns these tokens, and also returns the read index. That is a
+    /// linearizable read, and needs no permission.
     pub(super) async fn known_users(
         &self,
         tokens: Vec<TokenHash>,
@@ -102,7 +109,8 @@ impl Call {
         Ok((read_index, KnownUsers::decode_answer(&answer).map_err(|_| unreadable())?))
     }
 
-    /// The password of a user is its token, which the client sends from then on.
+    /// etcd's call Authenticate. A user's password is its token, so the gate only verifies that it belongs to
+    /// the name, and returns it as the token for later calls.
     pub(super) async fn authenticate(
         &self,
         request: AuthenticateRequest,

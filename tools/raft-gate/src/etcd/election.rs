@@ -1,5 +1,20 @@
-//! The services Lock and Election. They use keys as the Go package `concurrency` does, so both can share a
-//! name: each candidate puts `NAME/LEASE` with its lease, and the key that was created first wins.
+//! etcd's services Lock and Election. A lock is an election without a value, and "leader" here means the
+//! winner of such an election, not the leader of the cluster.
+//!
+//! Both use keys as the Go package `concurrency` does, so its users can share a name with those of the
+//! services. Each *candidate* puts `NAME/LEASE` with its lease, and the key that was created first wins. A
+//! [`LeaderKey`] describes any candidate, winner or not; its `rev` is the revision that created the key.
+//!
+//! A call of Lock or Campaign takes these steps, in [`Call::run_candidate`]:
+//!
+//! 1. `prepare` grants a lease if the client has none, and names the key.
+//! 2. `enqueue` puts the key, and reads which candidate is the first.
+//! 3. `await_turn` waits until the keys of all earlier candidates are deleted.
+//! 4. If the call fails or its client leaves, `withdraw` deletes the key, which would otherwise block all
+//!    later candidates until its lease expires.
+//!
+//! A client may repeat a failed call with the same lease, also at another gate. Both calls then share one
+//! key. So step 4 must never delete a key on which the other call relies.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -27,10 +42,11 @@ use super::upstream::Upstream;
 /// The lease of a candidate that names none, as in etcd.
 const DEFAULT_LEASE_SECONDS: i64 = 60;
 
-/// How often the gate tries to delete the key of a candidate that has left. Else its lease does that.
-const MAX_WITHDRAWALS: usize = 10;
+/// How often the gate tries each step of deleting the key of a candidate that has left. If all attempts
+/// fail, the key stays until its lease expires.
+const MAX_CLEANUP_ATTEMPTS: usize = 10;
 
-/// The texts of etcd.
+// The texts of etcd's errors.
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
 const NO_LEADER_KEY: &str = "\"leader\" field must be provided";
@@ -41,8 +57,9 @@ type Header = Option<ResponseHeader>;
 /// What a transaction has answered.
 struct TxnResult {
     header: Header,
+    /// Whether its comparisons were true.
     succeeded: bool,
-    /// The first key that each operation has read.
+    /// For each operation, the key that it has read, if any. No read in this file returns more than one.
     found: Vec<Option<KeyValue>>,
 }
 
@@ -55,12 +72,13 @@ impl From<Answer> for TxnResult {
     }
 }
 
-/// The put of a candidate's key.
-struct Attempt {
+/// The put of a candidate's key. It is kept so that the gate can learn its outcome after a timeout.
+struct CandidatePut {
     candidate: LeaderKey,
     value: Bytes,
     upstream: Arc<Upstream>,
-    /// Its number in the session, once it may have been sent.
+    /// Its sequence number in the upstream's session, set once it may have been sent. The cluster remembers
+    /// the put's answer until this is dropped.
     number: Option<Number>,
 }
 
@@ -68,20 +86,21 @@ struct Attempt {
 struct Enqueued {
     candidate: LeaderKey,
     header: Header,
-    /// The revision of that put. It is the candidate's own if the put has created the key.
-    put_at: i64,
+    /// The revision of that put.
+    put_revision: i64,
+    /// Whether the key was the oldest of its name right after the put, so the candidate has won.
     is_first: bool,
 }
 
 impl Enqueued {
     fn new(mut candidate: LeaderKey, answer: Answer) -> Enqueued {
         let TxnResult { header, mut found, .. } = answer.into();
-        // `Call::enqueue` reads the candidate's own key, and then the first one.
+        // The transaction of `enqueue` ends with two reads: of the candidate's own key, and of the oldest.
         let first = found.pop().flatten().unwrap_or_default();
         let own = found.pop().flatten().unwrap_or_default();
         candidate.rev = own.create_revision;
         let is_first = first.create_revision == candidate.rev;
-        Enqueued { candidate, header, put_at: own.mod_revision, is_first }
+        Enqueued { candidate, header, put_revision: own.mod_revision, is_first }
     }
 }
 
@@ -113,7 +132,7 @@ impl Call {
     }
 
     pub(super) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, Problem> {
-        let first = self.first(&request.name).await?;
+        let first = self.current_leader(&request.name).await?;
         if first.kv.is_some() { Ok(first) } else { Err(problem(NO_LEADER)) }
     }
 
@@ -123,91 +142,98 @@ impl Call {
         Ok(Headed { header: result.header })
     }
 
-    /// Tells each leader, and each value that it proclaims.
+    /// Streams each leader of an election, and each value that it proclaims.
     pub(super) fn observe(self, request: LeaderRequest) -> Messages<LeaderResponse> {
-        let reigns = stream::repeat((self, request.name));
-        reigns.then(|(call, name)| call.observe_reign(name)).try_flatten().boxed()
+        let for_each_leader = stream::repeat((self, request.name));
+        for_each_leader.then(|(call, name)| call.observe_one_leader(name)).try_flatten().boxed()
     }
 
-    /// Waits for a leader. The result tells it and its later values, until its key is deleted.
-    async fn observe_reign(self, name: Bytes) -> Result<Messages<LeaderResponse>, Problem> {
-        let first = self.patiently(|| self.first_or_next(&name)).await?;
-        // The watch has missed changes. The next reign begins with another read.
+    /// Waits for a leader. The returned stream has its key and its later values, and ends when the key is
+    /// deleted.
+    async fn observe_one_leader(self, name: Bytes) -> Result<Messages<LeaderResponse>, Problem> {
+        let first = self.retry_during_outage(|| self.await_leader(&name)).await?;
+        // There is no key only if the watch was compacted. `observe` then starts over with a new read.
         let Some(leader) = &first.kv else { return Ok(stream::empty().boxed()) };
         let proclaimed = self
-            .changes(only(&leader.key), &first.header)
+            .changes(single_key(&leader.key), &first.header)
             .try_take_while(|(_, event)| ready(Ok(event.r#type() == EventType::Put)))
             .map_ok(|(header, event)| LeaderResponse { header, kv: event.kv });
         Ok(stream::iter([Ok(first)]).chain(proclaimed).boxed())
     }
 
-    /// Puts a candidate's key, and waits until it is the first. `lost` is the error if the key is deleted
-    /// meanwhile. It takes a task of its own to delete the key after the client has left.
+    /// Puts a candidate's key, and waits until it is the first. `lost_text` is the error if the key is
+    /// deleted meanwhile.
     async fn compete(
         &self,
         request: CampaignRequest,
-        lost: &'static str,
+        lost_text: &'static str,
     ) -> Result<CampaignResponse, Problem> {
-        // The task outlives a client that cancels, and must not go on sending for it.
+        // This future is dropped when the client cancels, and the key must still be deleted then. So the
+        // work runs in a task of its own. With the client's deadline, that task would go on retrying the
+        // put for a client that has left.
         let call = Call { deadline: None, ..self.clone() };
         let (client, answer) = oneshot::channel();
         // A gate that stops waits for these permits.
         let permit = self.api.candidates.take();
         tokio::spawn(async move {
-            call.run_candidate(request, lost, client).await;
+            call.run_candidate(request, lost_text, client).await;
             drop(permit);
         });
         answer.await.unwrap_or(Err(TIMED_OUT))
     }
 
-    /// Answers the client, and then deletes the key unless the client knows that it has won.
+    /// Runs a call of Lock or Campaign, and sends its answer to `client`. Afterwards it deletes the key,
+    /// unless the candidate has won and the client was still there to learn that.
     async fn run_candidate(
         &self,
         request: CampaignRequest,
-        lost: &'static str,
+        lost_text: &'static str,
         mut client: oneshot::Sender<Result<CampaignResponse, Problem>>,
     ) {
-        let mut attempt = match self.prepare(request).await {
-            Ok(attempt) => attempt,
+        let mut candidate_put = match self.prepare(request).await {
+            Ok(candidate_put) => candidate_put,
             Err(problem) => {
                 let _ = client.send(Err(problem));
                 return;
             }
         };
-        let enqueued = match self.enqueue(&mut attempt).await {
+        let enqueued = match self.enqueue(&mut candidate_put).await {
             Ok(enqueued) => enqueued,
             Err(problem) => {
                 let may_have_put = problem == TIMED_OUT;
                 let _ = client.send(Err(problem));
                 if may_have_put {
-                    self.take_back(attempt).await;
+                    self.undo_doubtful_put(candidate_put).await;
                 }
                 return;
             }
         };
-        // Its number would hold up the user's later changes.
-        drop(attempt);
+        // A session has only a window of sequence numbers. Kept during the wait, the put's number would stop
+        // that window, and so the user's later changes.
+        drop(candidate_put);
 
-        let Enqueued { candidate, header, put_at, is_first } = enqueued;
-        let won = if is_first {
+        let Enqueued { candidate, header, put_revision, is_first } = enqueued;
+        let outcome = if is_first {
             Ok(header)
         } else {
             tokio::select! {
                 biased;
+                // Nobody reads this error. It only leads to the withdrawal below.
                 () = client.closed() => Err(TIMED_OUT),
-                won = self.patiently(|| self.await_turn(&candidate, lost)) => won,
+                turn = self.retry_during_outage(|| self.await_turn(&candidate, lost_text)) => turn,
             }
         };
-        let has_lost = won.is_err();
+        let has_lost = outcome.is_err();
         let response =
-            won.map(|header| CampaignResponse { header, leader: Some(candidate.clone()) });
+            outcome.map(|header| CampaignResponse { header, leader: Some(candidate.clone()) });
         let has_left = client.send(response).is_err();
         if has_lost || has_left {
-            self.withdraw(&candidate, put_at).await;
+            self.withdraw(&candidate, put_revision).await;
         }
     }
 
-    async fn prepare(&self, request: CampaignRequest) -> Result<Attempt, Problem> {
+    /// Names the candidate's key. If the request has no lease, it grants one first.
+    async fn prepare(&self, request: CampaignRequest) -> Result<CandidatePut, Problem> {
         let CampaignRequest { name, mut lease, value } = request;
         if lease == 0 {
             let grant = LeaseGrantRequest { ttl: DEFAULT_LEASE_SECONDS, id: 0 };
@@ -216,16 +242,18 @@ impl Call {
         // Go writes a negative number in hexadecimal with a sign, not as its complement.
         let sign = if lease < 0 { "-" } else { "" };
         let key = [&name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
+        // `rev` is known only after the put.
         let candidate = LeaderKey { name, key, rev: 0, lease };
-        Ok(Attempt { candidate, value, upstream: self.upstream().await?, number: None })
+        Ok(CandidatePut { candidate, value, upstream: self.upstream().await?, number: None })
     }
 
-    /// Puts a candidate's key. One that exists keeps its place.
-    async fn enqueue(&self, attempt: &mut Attempt) -> Result<Enqueued, Problem> {
-        let Attempt { candidate, value, upstream, number } = attempt;
+    /// Puts a candidate's key. If the key exists, it keeps its creation revision, and so its place in the
+    /// queue.
+    async fn enqueue(&self, candidate_put: &mut CandidatePut) -> Result<Enqueued, Problem> {
+        let CandidatePut { candidate, value, upstream, number } = candidate_put;
         // Without the values, the answer is short enough for the session to remember it.
         let get_key = |range| get(RangeRequest { keys_only: true, ..range });
-        let own = get_key(only(&candidate.key));
+        let own = get_key(single_key(&candidate.key));
         let first = get_key(by_creation(&candidate.name, SortOrder::Ascend));
         let success = vec![put(candidate, std::mem::take(value)), own, first];
         let txn = Some(TxnRequest { success, ..TxnRequest::default() });
@@ -234,50 +262,61 @@ impl Call {
         Ok(Enqueued::new(candidate.clone(), answer))
     }
 
-    /// Deletes the key of a put that has timed out, if that has created it. Only the put's answer tells
-    /// it from one with which the client meanwhile waits for the lock at another gate, or holds it.
-    async fn take_back(&self, Attempt { candidate, upstream, number, .. }: Attempt) {
+    /// Finds out whether a put that has timed out has created its key, and if so deletes the key.
+    ///
+    /// Reading the key wouldn't tell: the client may have created it by repeating the call at another gate.
+    /// So this asks the session for the put's own answer.
+    async fn undo_doubtful_put(
+        &self,
+        CandidatePut { candidate, upstream, number, .. }: CandidatePut,
+    ) {
         // Without a number, it was never sent.
         let Some(number) = number else { return };
-        let answer = persistently(|| self.settle(&upstream, &number)).await;
+        // `settle` returns the answer of the put, or else makes sure that the put never takes effect.
+        let answer = retry_cleanup(|| self.settle(&upstream, &number)).await;
         drop(number);
         // An empty answer says that the put has had no effect.
         let Some(answer) = answer.filter(|answer| answer.txn.is_some()) else { return };
-        let Enqueued { candidate, put_at, .. } = Enqueued::new(candidate, answer);
-        let has_created_key = put_at == candidate.rev;
+        let Enqueued { candidate, put_revision, .. } = Enqueued::new(candidate, answer);
+        let has_created_key = put_revision == candidate.rev;
         if has_created_key {
-            self.withdraw(&candidate, put_at).await;
+            self.withdraw(&candidate, put_revision).await;
         }
     }
 
-    /// Waits until no earlier candidate is left. Each watches only the one before it.
+    /// Waits until no earlier candidate is left. Each candidate watches only the one just before it, so a
+    /// deletion wakes only one of them.
     async fn await_turn(
         &self,
         candidate: &LeaderKey,
-        lost: &'static str,
+        lost_text: &'static str,
     ) -> Result<Header, Problem> {
-        let last = by_creation(&candidate.name, SortOrder::Descend);
-        let before = RangeRequest { max_create_revision: candidate.rev - 1, ..last };
+        let newest = by_creation(&candidate.name, SortOrder::Descend);
+        let newest_before = RangeRequest { max_create_revision: candidate.rev - 1, ..newest };
         loop {
             let TxnResult { header, succeeded, mut found } =
-                self.if_still_candidate(candidate, get(before.clone())).await?;
+                self.if_still_candidate(candidate, get(newest_before.clone())).await?;
             if !succeeded {
-                return Err(problem(lost));
+                return Err(problem(lost_text));
             }
             let Some(predecessor) = found.pop().flatten() else { return Ok(header) };
-            self.next_change(only(&predecessor.key), &header, EventType::Delete).await?;
+            // The predecessor may leave without having won, so the loop then looks for an earlier one.
+            self.next_change(single_key(&predecessor.key), &header, EventType::Delete).await?;
         }
     }
 
-    /// Deletes a candidate's key, unless the client may hold the lock by another call with the same lease:
-    /// one that has put the key later, or one that has created it, if it is the first.
-    async fn withdraw(&self, candidate: &LeaderKey, put_at: i64) {
+    /// Deletes the key that this call has put at `put_revision`, unless the client may hold the lock through
+    /// another call with the same lease. The key stays in two cases:
+    ///
+    /// - A later call has put it again.
+    /// - An earlier call has created it, and it is the oldest, so that call may have won.
+    async fn withdraw(&self, candidate: &LeaderKey, put_revision: i64) {
         let mut deletion = delete(&candidate.key);
-        let has_created_key = put_at == candidate.rev;
+        let has_created_key = put_revision == candidate.rev;
         if !has_created_key {
             let RangeRequest { key, range_end, .. } =
                 by_creation(&candidate.name, SortOrder::Ascend);
-            // It holds if no key of the name was created before the candidate's.
+            // This is true if no key of the name was created before the candidate's.
             let is_first = Compare {
                 target: CompareTarget::Create.into(),
                 result: CompareResult::Greater.into(),
@@ -296,7 +335,7 @@ impl Call {
         let is_unchanged = Compare {
             target: CompareTarget::Mod.into(),
             key: candidate.key.clone(),
-            mod_revision: put_at,
+            mod_revision: put_revision,
             ..Compare::default()
         };
         let txn = TxnRequest {
@@ -304,19 +343,20 @@ impl Call {
             success: vec![deletion],
             failure: Vec::new(),
         };
-        persistently(|| self.transact(txn.clone())).await;
+        retry_cleanup(|| self.transact(txn.clone())).await;
     }
 
-    /// The candidate that leads, if there is one.
-    async fn first(&self, name: &[u8]) -> Result<LeaderResponse, Problem> {
+    /// Reads the candidate that leads. The response has no key if there is no candidate.
+    async fn current_leader(&self, name: &[u8]) -> Result<LeaderResponse, Problem> {
         let success = vec![get(by_creation(name, SortOrder::Ascend))];
         let mut outcome = self.transact(TxnRequest { success, ..TxnRequest::default() }).await?;
         Ok(LeaderResponse { header: outcome.header, kv: outcome.found.pop().flatten() })
     }
 
-    /// The same, but it waits for one. There is none if the watch has missed changes.
-    async fn first_or_next(&self, name: &[u8]) -> Result<LeaderResponse, Problem> {
-        let first = self.first(name).await?;
+    /// Reads the candidate that leads, or waits for the first one to come. The response has no key only if
+    /// the watch for it was compacted.
+    async fn await_leader(&self, name: &[u8]) -> Result<LeaderResponse, Problem> {
+        let first = self.current_leader(name).await?;
         if first.kv.is_some() {
             return Ok(first);
         }
@@ -325,8 +365,9 @@ impl Call {
         Ok(next.map_or(first, |(header, event)| LeaderResponse { header, kv: event.kv }))
     }
 
-    /// Repeats an attempt until the cluster answers, unless the client prefers an error.
-    async fn patiently<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Problem>
+    /// Repeats an attempt while it fails transiently, unless the client has asked with `hasleader` for an
+    /// error instead.
+    async fn retry_during_outage<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Problem>
     where
         F: Future<Output = Result<T, Problem>>,
     {
@@ -358,7 +399,8 @@ impl Call {
         Ok(self.execute(Request { txn: Some(txn), ..Request::default() }).await?.into())
     }
 
-    /// Waits for a change of this kind. `None` if the cluster no longer knows the changes.
+    /// Waits for a change of this kind after the revision of `after`. Returns `None` if the watch is
+    /// compacted.
     async fn next_change(
         &self,
         keys: RangeRequest,
@@ -369,8 +411,8 @@ impl Call {
         changes.try_filter(|(_, event)| ready(event.r#type() == kind)).try_next().await
     }
 
-    /// The changes of keys after an answer, each with its revision in the header. They end if the cluster
-    /// no longer knows them.
+    /// Watches keys from just after the revision of `after`. Each event comes with a header that has its own
+    /// revision. The stream ends without an error if the watch is compacted.
     fn changes(&self, keys: RangeRequest, after: &Header) -> Messages<(Header, Event)> {
         let create_request = Some(WatchCreateRequest {
             key: keys.key,
@@ -401,11 +443,11 @@ impl Call {
 }
 
 /// Repeats a step of a withdrawal while the cluster is unavailable. `None` if it doesn't succeed.
-async fn persistently<T, F>(attempt: impl Fn() -> F) -> Option<T>
+async fn retry_cleanup<T, F>(attempt: impl Fn() -> F) -> Option<T>
 where
     F: Future<Output = Result<T, Problem>>,
 {
-    for _ in 0..MAX_WITHDRAWALS {
+    for _ in 0..MAX_CLEANUP_ATTEMPTS {
         match attempt().await {
             Err(problem) if is_transient(&problem) => sleep(RETRY_PAUSE).await,
             ended => return ended.ok(),
@@ -419,11 +461,11 @@ fn problem(text: &'static str) -> Problem {
 }
 
 /// Reads one key.
-fn only(key: &Bytes) -> RangeRequest {
+fn single_key(key: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), ..RangeRequest::default() }
 }
 
-/// Reads the candidate that was created first or last.
+/// Reads one candidate of a name: the oldest with `Ascend`, the newest with `Descend`.
 fn by_creation(name: &[u8], order: SortOrder) -> RangeRequest {
     RangeRequest {
         key: [name, b"/"].concat().into(),
@@ -441,8 +483,8 @@ fn get(range: RangeRequest) -> RequestOp {
 }
 
 fn put(candidate: &LeaderKey, value: Bytes) -> RequestOp {
-    let (key, lease) = (candidate.key.clone(), candidate.lease);
-    let put = PutRequest { key, value, lease, ..PutRequest::default() };
+    let key = candidate.key.clone();
+    let put = PutRequest { key, value, lease: candidate.lease, ..PutRequest::default() };
     RequestOp { request_put: Some(put), ..RequestOp::default() }
 }
 

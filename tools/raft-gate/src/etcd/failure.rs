@@ -44,7 +44,9 @@ pub(super) fn problem_of(failure: Failure) -> Problem {
             RefusalCode::Unsupported => Problem::new(Code::Unavailable, text),
             _ => Problem::new(Code::InvalidArgument, text),
         },
+        // `Door` means that a node has refused the handshake.
         Reason::Door { code: HelloRefusal::AUTHENTICATION, .. } => BAD_TOKEN,
+        // `OpeningAhead`: the opening time of a session is later than log time, which will catch up.
         reason @ (Reason::Door { .. } | Reason::Store(CommandRefusal::OpeningAhead { .. })) => {
             Problem::new(Code::Unavailable, reason.to_string())
         }
@@ -68,7 +70,8 @@ impl Call {
             return DENIED;
         }
         let problem = problem_of(failure);
-        // It is the gate's own token that the nodes have refused.
+        // The gate acts for this user with its own credentials. So a refused token is the gate's, and the
+        // client can only try another gate.
         if problem == BAD_TOKEN { Problem::new(Code::Unavailable, reason) } else { problem }
     }
 }

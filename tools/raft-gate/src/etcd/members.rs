@@ -1,4 +1,16 @@
-//! The gates, which etcd's clients take for the members of the cluster, and the cluster's state.
+//! etcd's calls about members and their state, and the health checks.
+//!
+//! etcd's clients connect to the members that `MemberList` names, so the gate presents the *gates* as the
+//! members, not the Raft nodes. The operator may list all gates in `EtcdUrls`. Otherwise a gate names only
+//! itself, at the address that the client has used. A gate *stands for* the node on its host: it is named as
+//! the leader when that node leads, and is unhealthy when that node is.
+//!
+//! | Check | Used by | Asks the cluster |
+//! |---|---|---|
+//! | `check_ready` | `/readyz`, `grpc.health.v1` | no: it uses the gate's last probe of the leader |
+//! | `check_health` | `/health` | through `check_member` |
+//! | `check_endpoint` | `etcdctl endpoint health` | through `check_member` |
+//! | `check_member` | `/health?exclude=NOSPACE` | the leader, and the node that this gate stands for |
 
 mod own_node;
 
@@ -30,7 +42,9 @@ pub(super) struct Members {
     own: Gate,
     /// All gates; empty if they aren't configured.
     listed: Vec<Gate>,
+    /// The connection on which health checks ask the node that this gate stands for.
     node_client: NodeClient,
+    /// The node that was last found on this machine, in case its name stops resolving.
     last_local: own_node::LastLocal,
 }
 
@@ -44,8 +58,10 @@ pub(super) struct Reached {
 }
 
 impl Reached {
-    /// `local` is the address of the socket, and `named` the one in the request. Over gRPC that may be of
-    /// another gate: the Go client 3.4 names its first endpoint to all.
+    /// `local` is the address of the socket, and `named` the one in the request's `Host` or `:authority`.
+    ///
+    /// Over JSON, `named` is this gate's. Over gRPC it may be another gate's: the Go client 3.4 sends the
+    /// address of its first endpoint to all endpoints.
     pub(super) fn new(protocol: Protocol, local: &Arc<str>, named: Option<&str>) -> Reached {
         let other = named.filter(|named| **named != **local).map(Arc::from);
         match (protocol, other) {
@@ -58,7 +74,9 @@ impl Reached {
 /// A gate, as a member of etcd.
 struct Gate {
     scheme: String,
+    /// `host:port`.
     authority: String,
+    /// etcd's member id, from [`id_of`].
     id: u64,
 }
 
@@ -87,6 +105,7 @@ impl Members {
         }
     }
 
+    /// The members for `MemberList`: the listed gates, or else this gate as the client has reached it.
     fn list(&self, reached: &Reached) -> Vec<Member> {
         if !self.listed.is_empty() {
             return self.listed.iter().map(Gate::member).collect();
@@ -105,7 +124,8 @@ impl Members {
         let listed_at = |address: &str| self.listed.iter().find(|gate| gate.authority == address);
         match addresses.find_map(listed_at) {
             Some(gate) => gate.id,
-            // This saves computing a hash for each answer.
+            // This gate isn't listed, so its id follows from the address that the client has used. The first
+            // case only saves computing a hash for each answer.
             None if **certain == own.authority => own.id,
             None => id_of(&own.scheme, certain),
         }
@@ -192,43 +212,45 @@ impl Call {
         Ok(Headed { header: self.now().await? })
     }
 
-    /// Succeeds if etcd's clients can write through this gate, whatever its own node does. It doesn't wait.
+    /// Succeeds if the gate's background probe has found that clients can write through it. It ignores the
+    /// node that this gate stands for.
     pub(super) fn check_ready(&self) -> Result<(), Problem> {
         let health = &self.api.cluster.health;
         health.check().map_err(unavailable)?;
         if !health.has_succeeded() {
             return Err(unavailable("the gate hasn't reached the leader yet"));
         }
-        self.check_level()
+        self.check_feature_level()
     }
 
-    /// The check of `/health`: that of [`Call::check_endpoint`], and there is no alarm.
+    /// Succeeds if [`Call::check_member`] does, and the leader lacks neither disk space nor memory.
     pub(super) async fn check_health(&self) -> Result<(), Problem> {
         let leader = self.check_member().await?;
         if lacks_space(&leader) { Err(unavailable("ALARM NOSPACE")) } else { Ok(()) }
     }
 
-    /// The check of `etcdctl endpoint health`, which asks for the alarms by itself.
+    /// Succeeds if [`Call::check_member`] does, and clients can write now. It reports no alarm, because
+    /// `etcdctl endpoint health` asks for those in a call of its own.
     pub(super) async fn check_endpoint(&self) -> Result<(), Problem> {
         self.api.cluster.health.check().map_err(unavailable)?;
         self.check_member().await.map(drop)
     }
 
-    /// Succeeds if clients can write here as soon as there is space, and the node that this gate stands
-    /// for works. Returns the leader's status.
+    /// Succeeds if nothing but a full disk keeps clients from writing here, and the node that this gate
+    /// stands for works. Returns the leader's status.
     pub(super) async fn check_member(&self) -> Result<StatusReply, Problem> {
         match self.api.cluster.health.check() {
             Ok(()) | Err(Obstacle::DiskFull) => {}
             Err(obstacle) => return Err(unavailable(obstacle)),
         }
         let leader = self.leader_status().await?;
-        self.check_level()?;
+        self.check_feature_level()?;
         self.check_own_node(&leader).await?;
         Ok(leader)
     }
 
-    /// Succeeds if the cluster knows etcd's calls.
-    fn check_level(&self) -> Result<(), Problem> {
+    /// Succeeds unless the cluster is too old for etcd's calls. The error then says how to upgrade it.
+    fn check_feature_level(&self) -> Result<(), Problem> {
         match self.api.cluster.advice() {
             Some(advice) => Err(unavailable(advice)),
             None => Ok(()),
@@ -237,7 +259,8 @@ impl Call {
 
     async fn leader_status(&self) -> Result<StatusReply, Problem> {
         let own = &self.api.upstreams.own;
-        // Only the leader answers this read, and the client then stays with it.
+        // Any node would tell its own status. But only the leader answers this read, and the client then
+        // stays with it. The answer itself doesn't matter.
         let read = Ask::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Lease);
         own.client.ask(read).await.map_err(problem_of)?;
         self.node_status(own).await

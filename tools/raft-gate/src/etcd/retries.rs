@@ -1,7 +1,12 @@
-//! Which requests to the cluster get more than the usual time.
+//! Repeats a request to the cluster that has failed, if it deserves more than the usual time.
 //!
-//! The usual time is short, so that clients soon turn to another gate. But a client may have said that it
-//! waits longer. And a large change can keep the leader so busy that it looks dead, and yet succeed.
+//! One *attempt* is one call of the client library, which itself follows the leader until its timeout. That
+//! timeout is short, so that etcd's clients soon turn to another gate. Usually there is no second attempt.
+//! There are two exceptions:
+//!
+//! - The client has set a later deadline. Then attempts go on until that, within [`MAX_RETRY_TIME`].
+//! - A large change can keep the leader so busy that it looks dead, and yet succeed. Then attempts go on
+//!   for [`LARGE_CHANGE_RETRY_TIME`].
 
 use std::time::Duration;
 
@@ -17,13 +22,13 @@ use super::kv::has_ranges;
 use super::upstream::{Numbered, Upstream};
 
 /// How long a request is repeated for a client that has a later deadline. etcd waits as long.
-const OUTAGE_TIME: Duration = Duration::from_secs(7);
+const MAX_RETRY_TIME: Duration = Duration::from_secs(7);
 
 /// How long a large change is repeated once a leader may be working on it.
-const OVERTIME: Duration = Duration::from_secs(60);
+const LARGE_CHANGE_RETRY_TIME: Duration = Duration::from_secs(60);
 
 /// A change of more bytes is large.
-const SMALL_BYTES: usize = 64 << 10;
+const MAX_SMALL_BYTES: usize = 64 << 10;
 
 /// Whether a request may take long although the cluster is healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,7 +39,7 @@ pub(super) enum Size {
 
 impl Size {
     pub(super) const fn of_bytes(bytes: usize) -> Size {
-        if bytes > SMALL_BYTES { Size::Large } else { Size::Small }
+        if bytes > MAX_SMALL_BYTES { Size::Large } else { Size::Small }
     }
 
     pub(super) fn of_change(request: &Request) -> Size {
@@ -47,37 +52,38 @@ impl Size {
     }
 }
 
-/// The failed attempts of a request.
+/// Decides after each failed attempt of one request whether another one follows.
 struct Retries {
     size: Size,
     begun: Instant,
-    /// No attempt begins after this.
+    /// No attempt begins after this. Without extra time, it has passed from the start.
     until: Instant,
-    /// The first failure after which the request may have taken effect. No later refusal changes that.
+    /// The first failure after which the request may have taken effect. If the request is given up, this is
+    /// reported: a later refusal would wrongly tell the client that nothing was done.
     doubt: Option<Failure>,
 }
 
 impl Retries {
     fn new(call: &Call, client: &AsyncClient, size: Size) -> Retries {
         let begun = Instant::now();
-        // With `hasleader`, a client asks to hear of an outage early.
+        // With `hasleader`, a client asks to hear of an outage early, so its deadline gives no extra time.
         let deadline = call.deadline.filter(|_| !call.requires_leader);
         // The last attempt must end in time, since its failure tells more than a missed deadline.
         let last_start =
             deadline.and_then(|deadline| deadline.checked_sub(client.options().timeout));
-        let until = last_start.map_or(begun, |last_start| last_start.min(begun + OUTAGE_TIME));
+        let until = last_start.map_or(begun, |last_start| last_start.min(begun + MAX_RETRY_TIME));
         Retries { size, begun, until, doubt: None }
     }
 
     /// Pauses before the next attempt, or returns the failure of the whole request.
     async fn pause_after(&mut self, failure: Failure) -> Result<(), Failure> {
-        if self.size == Size::Large && may_be_at_work(&failure) {
-            self.until = self.begun + OVERTIME;
+        if self.size == Size::Large && leader_may_be_working(&failure) {
+            self.until = self.begun + LARGE_CHANGE_RETRY_TIME;
         }
         // If nothing was done and no leader answers this gate, another gate may do better.
         let is_cut_off = self.doubt.is_none() && is_without_leader(&failure);
         let is_too_late = Instant::now() + RETRY_PAUSE >= self.until;
-        if is_cut_off || is_too_late || !may_pass(&failure) {
+        if is_cut_off || is_too_late || !is_retryable(&failure) {
             return Err(self.doubt.take().unwrap_or(failure));
         }
         if matches!(failure, Failure::Unknown(_)) {
@@ -90,7 +96,7 @@ impl Retries {
 }
 
 /// Whether a leader has got the request, and hasn't finished it or those before it.
-fn may_be_at_work(failure: &Failure) -> bool {
+fn leader_may_be_working(failure: &Failure) -> bool {
     match failure {
         Failure::Unknown(_) => true,
         Failure::Refused(refused) => {
@@ -100,8 +106,9 @@ fn may_be_at_work(failure: &Failure) -> bool {
 }
 
 /// Whether another attempt may succeed soon.
-fn may_pass(failure: &Failure) -> bool {
+fn is_retryable(failure: &Failure) -> bool {
     match failure {
+        // An answer that is unreadable or forgotten would be so again.
         Failure::Unknown(unknown) => {
             !matches!(unknown.doubt, Doubt::Answer(_) | Doubt::Forgotten(_))
         }
@@ -118,7 +125,8 @@ fn is_without_leader(failure: &Failure) -> bool {
 }
 
 impl Call {
-    /// Sends a read, or a change that takes effect once without a number.
+    /// Sends a request that is safe to repeat as it is: a read, or an idempotent change. `ask` builds it for
+    /// each attempt.
     pub(super) async fn ask_until_answered(
         &self,
         client: &AsyncClient,
@@ -135,7 +143,8 @@ impl Call {
         }
     }
 
-    /// The same for a change in the session of the upstream; see [`Upstream::write`].
+    /// Sends a change in the session of the upstream, so that it takes effect at most once. `number` is left
+    /// with the sequence number of the last attempt.
     pub(super) async fn write_until_answered(
         &self,
         upstream: &Upstream,
@@ -151,6 +160,7 @@ impl Call {
                     let repetition = ask(Some(number.part()))?;
                     Box::pin(upstream.client.ask(repetition)).await
                 }
+                // No attempt has had an effect, so this one takes a new number.
                 _ => upstream.write(ask, number).await,
             };
             let failure = match result {

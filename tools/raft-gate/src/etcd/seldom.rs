@@ -3,10 +3,10 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The event is logged once in this time.
+/// The event is logged at most once in this time.
 const REPEAT: Duration = Duration::from_secs(10);
 
-/// When an event was last logged.
+/// A rate limit for one kind of log event. It holds when the event was last logged.
 pub(super) struct Seldom(Mutex<Option<Instant>>);
 
 impl Seldom {

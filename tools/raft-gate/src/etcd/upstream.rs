@@ -1,4 +1,12 @@
-//! The gate's clients of the cluster. All calls of a user share two connections and one session.
+//! The gate's clients of the cluster. Each user has one *upstream*: two connections and one session, which
+//! all calls of that user share.
+//!
+//! The session makes changes take effect only once. Each change gets a sequence number in it, and the
+//! cluster answers a repeated number from memory. The gate opens the session on demand:
+//!
+//! - A session is *fresh* if it was opened or used recently, so that the cluster should still have it.
+//! - Before a change, a session that isn't fresh is opened (again), under the same name.
+//! - If the cluster answers that the session has ended, it stops being fresh at once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,10 +35,10 @@ const MAX_CALLS: usize = 16_384;
 /// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
 
-/// As `fresh_until_s`: the session must be opened before the next change.
+/// As `fresh_until_s`, this means that the session must be opened before the next change.
 const CLOSED: u64 = 0;
 
-/// Makes the request for a change, with its number in the session.
+/// A closure that builds the request for a change, given the session and the change's sequence number.
 pub(super) trait Numbered: Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure> {}
 
 impl<F: Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure>> Numbered for F {}
@@ -38,14 +46,19 @@ impl<F: Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure>> Numbered for F {}
 /// The upstreams of all users.
 pub(super) struct Upstreams {
     options: Options,
+    /// The upstream of the gate's own user, for clients without a token or certificate. It is never evicted.
     pub(super) own: Arc<Upstream>,
+    /// The upstreams of at most [`MAX_USERS`] other users. `add` evicts by itself, since it may take only
+    /// an idle one.
     others: Mutex<LruCache<User, Arc<Upstream>>>,
 }
 
-/// The clients with which one user reaches the cluster. Each call holds it while it waits.
+/// The clients with which one user reaches the cluster. Each call holds a clone of the `Arc` while it
+/// waits, so the reference count tells the number of calls.
 pub(super) struct Upstream {
     /// The name of its user. Empty for the gate's own.
     name: String,
+    /// The credentials with which its clients connect.
     pub(super) access: Access,
     /// For changes, in the session, and for short reads.
     pub(super) client: AsyncClient,
@@ -57,13 +70,14 @@ pub(super) struct Upstream {
 /// The session in which a user's changes are numbered.
 struct Session {
     name: Vec<u8>,
-    /// How often it was opened under this name, by this user or by earlier ones.
+    /// How often it was opened under this name, by this user or by evicted ones. A session with at least
+    /// one opening must be closed when the gate stops.
     openings: AtomicU64,
-    /// Until when it needn't be opened again, in seconds since `origin`.
+    /// Until when it is fresh, in seconds since `origin`, or [`CLOSED`].
     fresh_until_s: AtomicU64,
     origin: Instant,
-    /// Locked while it is opened.
-    opening: tokio::sync::Mutex<()>,
+    /// Held while a call opens the session or marks it as closed, so that concurrent calls open it once.
+    open_lock: tokio::sync::Mutex<()>,
 }
 
 impl Upstreams {
@@ -73,7 +87,7 @@ impl Upstreams {
         Upstreams { options, own, others: Mutex::new(LruCache::unbounded()) }
     }
 
-    /// The upstream of a user, if it has one.
+    /// The upstream of a user, if it has one. Fails with `BUSY` if that has too many calls.
     pub(super) fn find(&self, user: &User) -> Result<Option<Arc<Upstream>>, Problem> {
         let found = match user {
             User::Own => Some(Arc::clone(&self.own)),
@@ -85,12 +99,13 @@ impl Upstreams {
         }
     }
 
-    /// The name of a user that has an upstream, or else nothing.
+    /// The name of a user that has an upstream, or else an empty string.
     pub(super) fn name_of(&self, user: &User) -> String {
         self.others().peek(user).map(|upstream| upstream.name.clone()).unwrap_or_default()
     }
 
-    /// Gives a user an upstream, if need be in place of the one that was idle for the longest time.
+    /// Gives a user an upstream. At the limit, this evicts the least recently used upstream without calls,
+    /// or fails with `BUSY` if there is none.
     pub(super) fn add(
         &self,
         user: &User,
@@ -98,6 +113,7 @@ impl Upstreams {
         access: Access,
     ) -> Result<Arc<Upstream>, Problem> {
         let mut others = self.others();
+        // A concurrent call of the same user may have added it already.
         if let Some(upstream) = others.get(user) {
             return Ok(Arc::clone(upstream));
         }
@@ -106,7 +122,8 @@ impl Upstreams {
             // The cache lists the most recently used first.
             let oldest_idle = others.iter().rfind(|(_, upstream)| calls(upstream) == 0);
             let (idle, upstream) = oldest_idle.ok_or(BUSY)?;
-            // The cluster remembers even a closed session for an hour. One of the same name replaces it.
+            // The new user takes over the name of the evicted session, so that its own replaces that one.
+            // Otherwise sessions would pile up: the cluster remembers even a closed one for an hour.
             session.name.clone_from(&upstream.session.name);
             session.openings = upstream.session.openings().into();
             let idle = idle.clone();
@@ -137,7 +154,7 @@ impl Upstreams {
 
 /// How many calls use an upstream.
 fn calls(upstream: &Arc<Upstream>) -> usize {
-    // One reference belongs to `Upstreams`, or to the caller that asks.
+    // One reference belongs to `Upstreams`, and each of the others to a call.
     Arc::strong_count(upstream) - 1
 }
 
@@ -149,16 +166,18 @@ impl Upstream {
         Arc::new(Upstream { name, access, client, bulk, session })
     }
 
-    /// Makes a change that takes effect once, even if its answer is lost and it is sent again. The
-    /// cluster keeps that answer until the caller drops the change's `number`.
+    /// Makes a change that takes effect once, even if its answer is lost and it is sent again.
+    ///
+    /// The change's sequence number is stored in `number`, also if the change fails. The cluster keeps the
+    /// answer until the caller drops that.
     pub(super) async fn write(
         &self,
         ask: &impl Numbered,
         number: &mut Option<Number>,
     ) -> Result<ReplyBody, Failure> {
         match self.write_once(ask, number).await {
-            // The cluster has evicted the session, or was restored from an earlier backup. If that was
-            // the answer to the first attempt, nothing was done, and a new session can take the change.
+            // The cluster has evicted the session, or was restored from an earlier backup. If no earlier
+            // attempt has failed (`tried` is empty), nothing was done, and a new session can take the change.
             Err(failure) if failure.is_by_end_of_session() && failure.tried().is_empty() => {
                 Box::pin(self.write_once(ask, number)).await
             }
@@ -166,6 +185,8 @@ impl Upstream {
         }
     }
 
+    /// Opens the session if it isn't fresh, sends the change under a new number, and notes what the result
+    /// says about the session.
     async fn write_once(
         &self,
         ask: &impl Numbered,
@@ -175,10 +196,12 @@ impl Upstream {
         if !session.is_fresh() {
             Box::pin(self.open_session()).await?;
         }
-        let opening = session.openings();
+        let openings_at_send = session.openings();
         let result = self.client.write_keeping(ask, number).await;
         match &result {
-            Err(failure) if failure.is_by_end_of_session() => session.note_end(opening).await,
+            Err(failure) if failure.is_by_end_of_session() => {
+                session.note_end(openings_at_send).await
+            }
             Err(_) => {}
             Ok(_) => session.note_use(),
         }
@@ -190,7 +213,7 @@ impl Upstream {
         let session = &self.session;
         let time = self.client.options().timeout;
         let open = async {
-            let _opening = session.opening.lock().await;
+            let _guard = session.open_lock.lock().await;
             if !session.is_fresh() {
                 self.client.open_session(&session.name).await?;
                 session.openings.fetch_add(1, Ordering::AcqRel);
@@ -213,7 +236,7 @@ impl Session {
             openings: AtomicU64::new(0),
             fresh_until_s: AtomicU64::new(CLOSED),
             origin: Instant::now(),
-            opening: tokio::sync::Mutex::new(()),
+            open_lock: tokio::sync::Mutex::new(()),
         }
     }
 
@@ -229,18 +252,21 @@ impl Session {
         (self.origin.elapsed() + FRESH_SESSION).as_secs()
     }
 
-    /// A change was made in it. That doesn't revive it if a later one has found that it has ended.
+    /// Keeps the session fresh after a successful change. A closed session stays closed: a concurrent
+    /// change has found that it has ended since.
     fn note_use(&self) {
         let later = self.fresh_from_now_s();
         let extend = |until| (until != CLOSED && until < later).then_some(later);
         let _ = self.fresh_until_s.fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
     }
 
-    /// The cluster has forgotten the session of this opening. All calls in flight learn that, some only
-    /// after the next opening.
-    async fn note_end(&self, opening: u64) {
-        let _opening = self.opening.lock().await;
-        if self.openings() == opening {
+    /// Marks the session as closed, because a change has found that the cluster no longer has it.
+    ///
+    /// All changes in flight find that, and some only after another call has opened the session again. These
+    /// must not close the new one, so each says how many openings there were when it was sent.
+    async fn note_end(&self, openings_at_send: u64) {
+        let _guard = self.open_lock.lock().await;
+        if self.openings() == openings_at_send {
             self.fresh_until_s.store(CLOSED, Ordering::Release);
         }
     }

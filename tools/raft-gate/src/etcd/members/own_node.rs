@@ -1,4 +1,4 @@
-//! The node that a gate stands for.
+//! Finds the node that a gate *stands for*, the one on its host, and checks its health.
 //!
 //! etcd's clients take the gates for the members of the cluster. An operator who waits for one of them to be
 //! healthy before restarting the next host must really be waiting for the node on that host.
@@ -26,7 +26,7 @@ const LOOKUP_TIME: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(super) struct LastLocal(Mutex<Option<NodeId>>);
 
-/// The client for that node alone. All checks share its connection.
+/// A client that talks only to the node that the gate stands for. All checks share its connection.
 #[derive(Default)]
 pub(super) struct NodeClient(Mutex<Option<AsyncClient>>);
 
@@ -47,7 +47,8 @@ impl Call {
     /// It asks anew each time, since an answer from before a restart would release the next host too early.
     pub(super) async fn check_own_node(&self, leader: &StatusReply) -> Result<(), Problem> {
         let node = self.own_node(leader.configuration.members()).await;
-        // The leader has just answered, perhaps at another address than its peers use.
+        // If the node is the leader, it has just answered. Asking it again could even fail, since the gate
+        // may reach it only at another address than its peers use.
         let Some(node) = node.filter(|node| node.id != leader.node.id) else { return Ok(()) };
         let Ok(endpoint) = Endpoint::parse(&node.address) else { return Ok(()) };
         let endpoint = Endpoint { node: Some(node.id), ..endpoint };
@@ -59,7 +60,8 @@ impl Call {
         })
     }
 
-    /// The node on the host of this gate's URL, or else the only one on this machine.
+    /// The node that this gate stands for, if that is unambiguous: the one with the host of the gate's listed
+    /// URL, or else the only one whose address belongs to this machine.
     async fn own_node<'a>(&self, nodes: &'a [MemberInfo]) -> Option<&'a MemberInfo> {
         let members = &self.api.members;
         let own_id = members.own_id(&self.reached);
@@ -82,13 +84,14 @@ impl Call {
     }
 }
 
-/// Says what keeps a follower from standing in for the next node that is restarted.
+/// Succeeds if a follower has caught up and stores entries, so that the cluster can do without another
+/// node. The error is a predicate for a sentence about the node.
 async fn check_node(client: &AsyncClient, leader: &StatusReply) -> Result<(), String> {
     let is_down = |failure| format!("is down or hasn't caught up: {failure}");
     // A node answers this only when it has a leader and has applied all that is committed.
     let read = Ask::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Linearizable);
     client.ask(read).await.map_err(is_down)?;
-    // It applies entries even if it can't store them.
+    // That says nothing about its disk: a node applies entries even if it can't store them.
     let ReplyBody::Status(status) = client.ask(Ask::status()).await.map_err(is_down)? else {
         return Err("hasn't told its status".to_owned());
     };
@@ -99,6 +102,7 @@ async fn check_node(client: &AsyncClient, leader: &StatusReply) -> Result<(), St
     }
 }
 
+/// The health problem that says that a node's disk is full or stuck, if it has one.
 fn disk_trouble(status: &StatusReply) -> Option<&HealthReason> {
     status.reasons.iter().find(|reason| matches!(&*reason.code, "disk_full" | "disk_still"))
 }
@@ -110,9 +114,9 @@ pub(super) fn node_of<'a>(
     listed: &[Gate],
     nodes: &'a [MemberInfo],
 ) -> Option<&'a MemberInfo> {
-    let is_near = |address: &str| host(address) == host(&gate.authority);
-    let gates: Vec<_> = listed.iter().filter(|other| is_near(&other.authority)).collect();
-    let nodes: Vec<_> = nodes.iter().filter(|node| is_near(&node.address)).collect();
+    let is_on_gate_host = |address: &str| host(address) == host(&gate.authority);
+    let gates: Vec<_> = listed.iter().filter(|other| is_on_gate_host(&other.authority)).collect();
+    let nodes: Vec<_> = nodes.iter().filter(|node| is_on_gate_host(&node.address)).collect();
     match nodes[..] {
         [only] => Some(only),
         _ if nodes.len() != gates.len() => None,
