@@ -2,6 +2,10 @@
 //!
 //! Any client can cause refusals, so a flood of them must neither fill the log nor hide those of
 //! other clients. A *reporter* is a gate that tells a node what it has refused its own clients.
+//!
+//! The first refusal begins a *period*. Within it, the [`Throttle`] lets the first of similar refusals pass
+//! and counts the others. Its owner logs these sums when the period ends. The throttle tells only so many
+//! different refusals apart. Beyond that it drops their details, so that they become similar.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,25 +43,27 @@ struct Key {
 /// Lets the first of similar refusals pass, and sums up the others.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    /// When the present period ends.
-    end: Option<Time>,
-    /// The refusals of this period. `count` is how many were held back.
+    /// When the present period ends. `None` until a refusal begins one.
+    period_end: Option<Time>,
+    /// One entry for each kind of similar refusals in this period. Its `count` is how many were held back,
+    /// so it begins at 0.
     held: BTreeMap<Key, Incident>,
 }
 
 impl Throttle {
     /// Returns the incident if it is to be logged now. Otherwise [`Throttle::take_sums`] counts it.
     pub fn admit(&mut self, now: Time, mut incident: Incident) -> Option<Incident> {
-        self.end.get_or_insert(now + PERIOD);
-        // Each limit that is reached drops some details, so that the incident is counted with others.
+        self.period_end.get_or_insert(now + PERIOD);
         let mut key = key_of(&incident);
+        // A host beyond its limit loses user and reason, so all its further refusals count together.
         let is_of_same_host = |other: &Key| other.via == key.via && other.host == key.host;
         if self.has_no_room(&key, MAX_OF_HOST, is_of_same_host) {
             incident.actor.user = String::new();
             incident.reason = FURTHER.to_owned();
             key = key_of(&incident);
         }
-        // A reporter can claim any host, so it has a limit of its own.
+        // A reporter can claim any host, so it has a limit of its own. Beyond that one or the total limit,
+        // the host is dropped, too, and only the reporter remains.
         let is_reporter_full = !key.via.is_empty()
             && self.has_no_room(&key, MAX_OF_REPORTER, |other| other.via == key.via);
         if is_reporter_full || self.has_no_room(&key, MAX_IN_ALL, |_| true) {
@@ -65,6 +71,7 @@ impl Throttle {
             incident.reason = FURTHER.to_owned();
             key = key_of(&incident);
         }
+        // If even that key has no room, all reporters share one. It may exceed the limit, once for each kind.
         if self.has_no_room(&key, MAX_IN_ALL, |_| true) {
             key.via.clear();
         }
@@ -86,12 +93,12 @@ impl Throttle {
     /// When [`Throttle::take_sums`] is due.
     #[must_use]
     pub const fn deadline(&self) -> Option<Time> {
-        self.end
+        self.period_end
     }
 
     /// Ends the period, and returns what was held back.
     pub fn take_sums(&mut self) -> Vec<Incident> {
-        self.end = None;
+        self.period_end = None;
         let held = std::mem::take(&mut self.held);
         held.into_values().filter(|incident| incident.count > 0).collect()
     }

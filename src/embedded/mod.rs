@@ -70,7 +70,7 @@ impl From<Exit> for Stopped {
 
 /// A running node with the state machine `M`. Dropping it shuts the node down, without waiting.
 pub struct Node<M> {
-    /// The node shuts down when this closes.
+    /// One end of a socket pair. The event loop polls the other end, and shuts the node down when this closes.
     stop: UnixStream,
     thread: JoinHandle<Exit>,
     /// How its clients reach the cluster.
@@ -125,7 +125,8 @@ impl<M: StateMachine> Node<M> {
         if listening.recv().is_ok() {
             return Ok(node);
         }
-        // The thread has ended before the node listened, and its result says why.
+        // The sender was dropped: the thread has ended before the node listened. `shut_down` returns its
+        // error. Even a clean exit means that the node didn't start.
         node.shut_down()?;
         Err(Exit::Clean.into())
     }
@@ -158,6 +159,7 @@ impl<M: StateMachine> Node<M> {
 /// Runs a node on this thread until it stops, and records its events.
 fn run_event_loop(start: Start, speaker: Speaker, signals: Signals) -> Exit {
     let recorder = start.recorder.clone();
+    // From now on, a logger that was wrapped by `recording` passes this thread's events to this node's files.
     RECORDER.with(|slot| {
         slot.get_or_init(|| recorder.logger(speaker));
     });
@@ -189,11 +191,13 @@ struct Recording<L>(L);
 
 impl<L: Log> Log for Recording<L> {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        // Events with this target are only for the node's files, never for the program's own log.
         metadata.target() != TO_RECORD && self.0.enabled(metadata)
     }
 
     fn log(&self, record: &Record<'_>) {
-        // The program's machine runs on the same thread, and may log, too.
+        // Only this crate's events are recorded. The program's state machine runs on the same thread, and may
+        // log, too.
         if record.target().starts_with("raft_node::") {
             // A thread that is ending has nothing more to record.
             let _ = RECORDER.try_with(|slot| {

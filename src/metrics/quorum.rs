@@ -8,10 +8,10 @@ use crate::wire::{PeerReport, StatusReply, StatusRole};
 /// A voter that the leader hasn't heard for this long counts as failed, although it is still connected.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// So does one that lags by more than this many entries. Heavy load alone causes less.
+/// A voter that lags by more than this many entries counts as failed. Heavy load alone causes less.
 const MAX_LAG_ENTRIES: u64 = 100_000;
 
-/// After this time without a new entry, every voter must have stored all.
+/// After this time without a new entry, a voter that lags at all counts as failed.
 const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 
 pub(super) fn voters(status: &StatusReply) -> u64 {
@@ -38,11 +38,12 @@ fn spare_voters(leader: &StatusReply, is_in_set: fn(MemberRole) -> bool) -> u64 
 }
 
 fn is_working(member: &MemberInfo, leader: &StatusReply) -> bool {
-    // A vacant place has no identity.
+    // A member without an incarnation is a place that no node has taken yet.
     let Some(identity) = member.identity() else { return false };
     if identity == leader.node {
         return true;
     }
+    // `log_time` is the leader's present log time, and `applied_time` that of its last applied entry.
     let since_last_entry =
         Duration::from_nanos(leader.log_time.0.saturating_sub(leader.applied_time.0));
     let is_healthy = |peer: &PeerReport| {

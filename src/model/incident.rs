@@ -51,6 +51,7 @@ impl Incident {
 
     /// Reads what [`Incident::encode`] wrote.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Incident, Malformed> {
+        // The two kinds are 0 and 1, so reading a `bool` also refuses any other byte.
         let is_login = reader.bool("kind")?;
         let kind = if is_login { IncidentKind::Login } else { IncidentKind::Request };
         let count = reader.u32("count")?;

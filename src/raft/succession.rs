@@ -1,6 +1,17 @@
-//! The first pre-vote after a leader is lost. It needs no random timeout: all followers ask as soon
-//! as they miss the leader, and each gives way to a better candidate. If it elects nobody, ordinary
-//! rounds follow. Without PreVote there are only those.
+//! The *succession*: the first pre-vote round after a follower has lost its leader.
+//!
+//! It needs no random timeout, so a leader is replaced sooner. All followers ask for pre-votes as soon as
+//! they miss the leader, and these rules choose one of them:
+//!
+//! 1. The *better* candidate has the newer log, or with equal logs the lower node number. A candidate that
+//!    is asked by a better one grants its pre-vote and withdraws.
+//! 2. A candidate that is asked by a worse one refuses, and asks everybody again.
+//! 3. During a short *grace period*, a majority isn't enough: all connected voters except the lost leader
+//!    must agree. So two candidates don't both win the pre-vote and then split the votes.
+//! 4. If nobody is elected, ordinary rounds with random timeouts follow.
+//!
+//! A follower misses its leader after exactly one election timeout, or earlier at a *sign* that the leader's
+//! process has ended: a closed port or a restart. Without PreVote there are only ordinary rounds.
 
 use std::cmp::Reverse;
 
@@ -12,12 +23,13 @@ use crate::model::{LogId, Member, NodeId, Time};
 /// The grace period is the election timeout divided by this.
 const GRACE_DIVISOR: u32 = 20;
 
-/// What a pre-candidate knows in this round.
+/// What a pre-candidate knows during a succession. It is part of that role, and ends with it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Succession {
     /// The leader that it has lost.
     lost: Member,
-    /// Until then a majority isn't enough: a better candidate may miss the leader a moment later.
+    /// The end of the grace period, in which a better candidate may still miss the leader. `None` once it
+    /// is over.
     grace_until: Option<Time>,
 }
 
@@ -27,19 +39,23 @@ impl Raft {
         if !self.config.pre_vote {
             return self.set_election_timer();
         }
-        (self.followed, self.leader_gone) = (Some(leader), None);
+        self.followed = Some(leader);
+        self.leader_gone = None;
+        // The timeout isn't random, so that all followers miss the leader at about the same time.
         self.timers.set(Timer::Election, self.now + self.config.election_timeout);
     }
 
-    /// A node's port has refused a connection.
+    /// Handles the report that a node's port has refused a connection. It matters only if that node is the
+    /// leader, and no connection to it is left.
     pub(super) fn port_closed(&mut self, node: NodeId) {
         if self.leader().is_some_and(|leader| leader.id == node && !self.is_connected(leader)) {
             self.give_up_leader("the leader's port is closed");
         }
     }
 
-    /// The leader's process seems to have ended, so the timeout needn't pass. That is no proof, as a
-    /// firewall gives the same signs: the pre-vote and a lease grant still protect the leader.
+    /// Acts as if the election timeout had passed, because the leader's process seems to have ended. `sign`
+    /// says why, for the log. It is no proof, since a firewall can look the same. So the pre-vote and a lease
+    /// that this node has granted still protect the leader.
     pub(super) fn give_up_leader(&mut self, sign: &'static str) {
         if self.config.pre_vote && matches!(self.role, Role::Follower(_)) {
             self.leader_gone = Some(sign);
@@ -47,15 +63,20 @@ impl Raft {
         }
     }
 
+    /// Begins the succession, and sets the timer for the first ordinary round in case it elects nobody.
     pub(super) fn begin_succession(&mut self, lost: Member) {
-        // The next round comes when nodes that have seen no sign have missed the leader, too.
+        // Nodes that have seen no sign refuse pre-votes until the leader has been silent for a whole timeout.
+        // So the ordinary round begins a random time after that.
         let timeout = self.config.election_timeout;
-        let missed = self.leader_heard.map_or(self.now, |heard| self.now.max(heard + timeout));
-        self.timers.set(Timer::Election, missed + self.random.between(timeout / 4, timeout / 2));
+        let missed_by_all =
+            self.leader_heard.map_or(self.now, |heard| self.now.max(heard + timeout));
+        let jitter = self.random.between(timeout / 4, timeout / 2);
+        self.timers.set(Timer::Election, missed_by_all + jitter);
         self.ask_as_successor(lost);
     }
 
-    /// Asks for pre-votes. Earlier ones don't count, since their senders may hear the leader again.
+    /// Asks for pre-votes, with a new grace period. Earlier pre-votes no longer count, since their senders
+    /// may hear the leader again.
     fn ask_as_successor(&mut self, lost: Member) {
         let grace_until = Some(self.now + self.config.election_timeout / GRACE_DIVISOR);
         let votes = Votes::of_successor(Succession { lost, grace_until });
@@ -63,20 +84,24 @@ impl Raft {
         self.ask_for_votes();
     }
 
+    /// `Some` while this node is a pre-candidate in a succession.
     pub(super) fn succession(&self) -> Option<Succession> {
         let Role::PreCandidate(votes) = &self.role else { return None };
         votes.succession
     }
 
-    /// Whether this node refuses a pre-vote in favour of its own. Of two equal logs, the node with
-    /// the lower number goes first.
+    /// Whether this node is in a succession and is a better candidate than `other`, whose log ends with
+    /// `last`. It then refuses its pre-vote.
     pub(super) fn goes_before(&self, other: Member, last: LogId) -> bool {
         self.succession().is_some()
             && (self.log.last(), Reverse(self.config.me)) > (last, Reverse(other))
     }
 
-    /// This node has answered a request for its pre-vote. It gives way to a better candidate. A worse
-    /// one has only now missed the leader and may have refused before, so this node asks again.
+    /// Reacts to another candidate, after this node has answered its request for a pre-vote. `is_better`
+    /// means that this node has granted it, and so withdraws.
+    ///
+    /// Otherwise the request shows that the rival has only now missed the leader. It may have refused this
+    /// node before, so this node asks again.
     pub(super) fn meet_rival(&mut self, is_better: bool) {
         let Some(Succession { lost, .. }) = self.succession() else { return };
         if is_better {
@@ -86,7 +111,8 @@ impl Raft {
         }
     }
 
-    /// Whether the grace period lasts, and a connected voter hasn't granted its pre-vote yet.
+    /// Whether a pre-candidate with a majority must still wait: the grace period lasts, and a connected
+    /// voter, which may be a better candidate, hasn't granted its pre-vote yet.
     pub(super) fn awaits_rival(&self, votes: &Votes) -> bool {
         let Some(Succession { lost, grace_until: Some(_) }) = votes.succession else {
             return false;
@@ -102,13 +128,15 @@ impl Raft {
         self.succession()?.grace_until
     }
 
-    /// From now on a majority is enough. Without one, this node asks once more: a voter that doesn't
-    /// stand itself, or runs an earlier version, doesn't say when it misses the leader.
+    /// Ends the grace period. From now on a majority is enough.
     pub(super) fn end_grace(&mut self) {
         if let Role::PreCandidate(Votes { succession: Some(succession), .. }) = &mut self.role {
             succession.grace_until = None;
         }
         self.count_votes();
+        // With a majority, this node has just become a candidate. Without one it asks once more: a voter that
+        // refused may have missed the leader since. One that doesn't stand itself, or runs an earlier
+        // version, sends no request that would show it.
         if self.succession().is_some() {
             self.ask_for_votes();
         }

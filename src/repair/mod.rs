@@ -1,5 +1,6 @@
-//! Another node as the source of what a damaged one has lost. A node that repairs itself uses it, and so
-//! does `raft-ctl repair`.
+//! Fetches what a damaged node has lost from another node. The repair in `storage` knows such a source only
+//! as the trait [`Holder`], and this module implements that with the client library. A node that repairs
+//! itself uses it, and so does `raft-ctl repair`.
 
 use std::thread;
 use std::time::Duration;
@@ -22,7 +23,7 @@ pub struct RepairSource {
 }
 
 impl RepairSource {
-    /// `client` must stay with one node, which messages call `name`.
+    /// `client` must be fixed to one node, and not follow the leader. Messages call that node `name`.
     #[must_use]
     pub const fn new(name: String, client: Client) -> RepairSource {
         RepairSource { name, client }
@@ -43,6 +44,7 @@ impl Holder for RepairSource {
 
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String> {
         let kept = self.client.snapshots().map_err(reason)?;
+        // A node lists its newest snapshot first.
         Ok(kept.first().map(|kept| kept.id))
     }
 
@@ -55,7 +57,8 @@ impl Holder for RepairSource {
     }
 }
 
-/// Why the only attempt failed.
+/// Says why a request to one node has failed: in the node's own words if it has refused, and otherwise by the
+/// result of the last attempt.
 pub(crate) fn reason(failure: Failure) -> String {
     match failure.tried().last().map(|attempt| &attempt.result) {
         Some(AttemptResult::Refused { text, .. }) => text.clone(),

@@ -1,7 +1,10 @@
 //! Notices that the files of a running node were deleted or replaced.
 //!
-//! Writes and syncs of an open file still succeed then, although the next start won't find them. Only the
-//! machine's file system behaves so, and nothing here changes a file. So this is no part of [`Disk`].
+//! Writes and syncs of an open file still succeed then, although the next start won't find them. So a thread
+//! of the node calls [`Presence::find_missing`] once a second.
+//!
+//! This uses the real file system directly, not the trait [`Disk`]: no simulated disk behaves that way, and
+//! nothing here changes a file.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,9 +18,11 @@ use super::{Disk, RealDisk, StorageError};
 #[derive(Debug)]
 pub(crate) struct Presence {
     layout: Layout,
-    /// The files that the node never replaces while it runs. No other file gets the inode of an open one.
+    /// The files that the node never replaces while it runs. They are kept open, so that no other file can
+    /// get their inodes and pass for them.
     permanent: Vec<(PathBuf, File)>,
-    /// The highest ordinal of a segment that was seen. Only a later segment makes the node remove that one.
+    /// The highest ordinal of a log segment that any check has seen. The node removes a segment only when a
+    /// later one exists, so the highest ordinal in the directory never falls unless someone else deletes files.
     newest_segment: Option<u64>,
 }
 
@@ -34,14 +39,15 @@ impl Presence {
         Ok(Presence { layout, permanent, newest_segment })
     }
 
-    /// The path of something that was deleted or replaced. Other errors prove nothing, and the next write
-    /// reports a disk that has failed.
+    /// Returns the path of something that was deleted or replaced. I/O errors other than "not found" are
+    /// ignored: they prove nothing, and the next write reports a disk that has failed.
     pub(crate) fn find_missing(&mut self) -> Option<PathBuf> {
         for (path, file) in &self.permanent {
             if is_same_file(path, file).is_ok_and(|is_same| !is_same) {
                 return Some(path.clone());
             }
         }
+        // The node may replace the identity file itself, so only its existence is checked.
         if fs::metadata(&self.layout.identity).is_err_and(|error| is_absent(&error)) {
             return Some(self.layout.identity.clone());
         }
@@ -49,6 +55,7 @@ impl Presence {
         (self.lacks_segment() && self.lacks_segment()).then(|| self.layout.log.clone())
     }
 
+    /// Lists the log's directory. Returns whether its newest segment is older than one that was seen before.
     fn lacks_segment(&mut self) -> bool {
         let Ok(newest) = newest_segment(&self.layout) else { return false };
         self.newest_segment = self.newest_segment.max(newest);

@@ -1,4 +1,7 @@
-//! A value that comes from files, and is loaded again when they change.
+//! A value that comes from files, such as certificates or a token, and is loaded again when they change.
+//!
+//! No thread watches the files. Using the value compares their *stamp*, the times of their last changes,
+//! with that of the last load. If the new contents can't be loaded, the earlier value stays in use.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use super::files::{LoadError, Stamp};
 
-/// The least time between two checks of the files. It bounds their cost under load, and is short
-/// enough that a new token is in use before its operator has removed the old one.
+/// The least time between two checks of the files by [`Followed::revision`]. It bounds their cost under
+/// load, and is short enough that a new token is in use before its operator has removed the old one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Files that can't be loaded are tried again after this time, even without a change: the reason may
@@ -36,13 +39,16 @@ struct Source<T> {
     /// changed.
     stamp: Stamp,
     checked_at: Instant,
-    /// Set if the last attempt to load them has failed.
+    /// Set when a load fails. Cleared when one succeeds, or when the files change again.
     failed: Option<Failed>,
 }
 
+/// The last failure to load the present contents of the files.
 struct Failed {
     error: LoadError,
+    /// When it last happened. The next attempt is due [`RETRY_INTERVAL`] later.
     failed_at: Instant,
+    /// Whether it has happened twice, and so was logged.
     is_logged: bool,
 }
 
@@ -77,21 +83,21 @@ impl<T> Followed<T> {
     /// Uses the value that the files have now.
     pub(crate) fn with<R>(&self, read: impl FnOnce(&T) -> R) -> R {
         let mut state = self.lock();
-        state.check();
+        state.load_if_needed();
         read(&state.value)
     }
 
     /// Loads the files if they have changed.
     pub(crate) fn refresh(&self) {
-        self.lock().check();
+        self.lock().load_if_needed();
     }
 
     /// A number that rises when the value is replaced. It is cheap enough for each request.
     pub(crate) fn revision(&self) -> u64 {
         let mut state = self.lock();
-        if state.source.as_ref().is_some_and(|source| source.checked_at.elapsed() >= CHECK_INTERVAL)
-        {
-            state.check();
+        let is_check_due = |source: &Source<T>| source.checked_at.elapsed() >= CHECK_INTERVAL;
+        if state.source.as_ref().is_some_and(is_check_due) {
+            state.load_if_needed();
         }
         state.revision
     }
@@ -119,8 +125,8 @@ impl<T> Clone for Followed<T> {
 }
 
 impl<T> State<T> {
-    /// Loads the files if they have changed.
-    fn check(&mut self) {
+    /// Loads the files if they have changed, or if a failed load is due for another attempt.
+    fn load_if_needed(&mut self) {
         let Some(source) = &mut self.source else { return };
         source.checked_at = Instant::now();
         let is_retry_due = source

@@ -1,4 +1,7 @@
 //! When a certificate and its CAs are valid, and when to warn of their end.
+//!
+//! A certificate is useless once one of its issuers has expired. So [`Validity`] has a *period* for each
+//! certificate on the way from it to its CA.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -68,6 +71,7 @@ impl Validity {
                 take_issuer(&mut cas, &name).or_else(|| take_issuer(&mut intermediates, &name));
             let Some(Issuer { certificate, period }) = issuer else { break };
             let is_self_signed = certificate.issuer() == certificate.subject();
+            // A chain may include its root, which then counts as the CA.
             if period.role == ChainRole::Ca || is_self_signed {
                 periods.push(Period { role: ChainRole::Ca, ..period });
                 break;
@@ -101,8 +105,8 @@ impl Validity {
         time(self.periods[0].end)
     }
 
-    /// The last second in which a handshake accepts the certificate. Later, the library says only that
-    /// it has expired, whatever else is wrong with it.
+    /// The last second in which a handshake accepts the certificate. To learn what else is wrong with an
+    /// expired certificate, verify it at this time: at a later one, the library reports only the expiry.
     pub(super) fn last_accepted(&self) -> UnixTime {
         let end = self.verified().map(|period| period.end).min().unwrap_or_default();
         UnixTime::since_unix_epoch(Duration::from_secs(end))
@@ -126,8 +130,8 @@ impl Validity {
         let now = seconds(now);
         // Of those that end together, report the issuer: a certificate can't be renewed before its CA.
         let issuers_first = self.periods.iter().rev();
-        let troubled = issuers_first
-            .filter(|period| now < period.begin || now + self.warning_time(period) > period.end);
+        let ends_soon = |period: &Period| now + self.warning_time(period) > period.end;
+        let troubled = issuers_first.filter(|period| now < period.begin || ends_soon(period));
         // One that isn't valid yet is the most urgent, then the one that ends first.
         let period =
             troubled.min_by_key(|period| if now < period.begin { 0 } else { period.end })?;
@@ -219,7 +223,7 @@ fn take_issuer<'a>(issuers: &mut Vec<Issuer<'a>>, name: &[u8]) -> Option<Issuer<
     Some(longest_lasting)
 }
 
-/// The text changes at most once an hour, since each new one is logged.
+/// Words for a remaining time. They change at most once an hour, since each new warning is logged.
 fn time_left(seconds: u64) -> String {
     match seconds / SECONDS_PER_HOUR {
         0 => "less than an hour".to_owned(),
@@ -229,7 +233,7 @@ fn time_left(seconds: u64) -> String {
     }
 }
 
-/// A certificate may have any year up to 9999, which every system time can express.
+/// Converts seconds since 1970. That can't overflow: a certificate's year is at most 9999.
 fn time(seconds: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(seconds)
 }

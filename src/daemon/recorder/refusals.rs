@@ -1,10 +1,11 @@
 //! Events that clients can cause at will: refusals, and reads of all data.
 //!
 //! Each kind may take only its *share* of the recorded events, so that a flood pushes out only
-//! events of its own kind.
+//! events of its own kind. The recorder calls [`thin`] when its file is full.
 
 use crate::daemon::audit::REFUSAL_EVENTS;
 
+/// A kind of events with a budget of its own.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Share {
     /// Refusals of clients that have connected themselves.
@@ -22,7 +23,7 @@ impl Share {
     pub(super) const ALL: [Share; 4] =
         [Share::Own, Share::Reported, Share::KeyReads, Share::Downloads];
 
-    /// The share of a line of JSON, if it has such an event.
+    /// The share that a recorded event, one line of JSON, counts against. `None` for all other events.
     ///
     /// The line is searched, not parsed. No text of a client can look like a key, since JSON
     /// escapes its quotes.
@@ -47,7 +48,8 @@ impl Share {
     }
 }
 
-/// These lines, with only the latest `kept_bytes` of each share. Lines without a share all stay.
+/// Returns these lines without the oldest of each share, so that at most `kept_bytes` of each remain. Lines
+/// without a share all stay.
 pub(super) fn thin(lines: &[u8], kept_bytes: usize) -> Vec<u8> {
     let mut share_bytes = [0; Share::ALL.len()];
     let mut kept_newest_first = Vec::new();

@@ -1,4 +1,7 @@
-//! How long a put takes until all watches of its key have reported it.
+//! Measures how long a put takes until all watches of its key have reported it.
+//!
+//! All watches are on one key, and only one put is under way at a time. So each watch gets one event for each
+//! put, and a put has reached all of them whenever the total of events is a multiple of their number.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,9 +25,11 @@ const KEY: Bytes = Bytes::from_static(b"bench:watched");
 /// After this time, an event counts as lost.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+// The messages of etcd's API, with only the fields that are needed here.
+
 #[derive(Clone, PartialEq, Message)]
 struct WatchRequest {
-    /// It names its key as a read does.
+    /// A `WatchCreateRequest` has its key in the same field as a `RangeRequest`, so that type serves.
     #[prost(message, optional, tag = "1")]
     create_request: Option<RangeRequest>,
 }
@@ -33,13 +38,14 @@ struct WatchRequest {
 struct WatchResponse {
     #[prost(bool, tag = "4")]
     canceled: bool,
+    /// They are only counted, so they stay encoded.
     #[prost(bytes = "bytes", repeated, tag = "11")]
     events: Vec<Bytes>,
 }
 
 /// Open watches of one key.
 pub struct Watchers {
-    /// When the last of them got a put.
+    /// Yields for each put the time at which the last watch got it.
     reached: UnboundedReceiver<Instant>,
 }
 
@@ -61,6 +67,7 @@ pub async fn open(
     let tally = Arc::new(tally);
     for connection in connections.iter().cycle().take(clients) {
         let create = WatchRequest { create_request: Some(RangeRequest { key: KEY }) };
+        // The stream of requests stays open after the last one, as that of a real client does.
         let requests = tokio_stream::iter(vec![create; depth]).chain(tokio_stream::pending());
         let mut client = Grpc::new(connection.clone());
         client.ready().await?;
@@ -76,11 +83,13 @@ pub async fn open(
     Ok(Watchers { reached })
 }
 
+/// Adds the events of one stream to the tally, until the stream or the measurement ends.
 async fn count(mut stream: Streaming<WatchResponse>, tally: Arc<Tally>) {
     while let Ok(Some(message)) = stream.message().await {
         for _ in message.events {
             let events = tally.events.fetch_add(1, Ordering::Relaxed) + 1;
-            if events.is_multiple_of(tally.watches) && tally.reached.send(Instant::now()).is_err() {
+            let has_reached_all = events.is_multiple_of(tally.watches);
+            if has_reached_all && tally.reached.send(Instant::now()).is_err() {
                 return;
             }
         }
@@ -88,7 +97,7 @@ async fn count(mut stream: Streaming<WatchResponse>, tally: Arc<Tally>) {
 }
 
 impl Watchers {
-    /// Sends the next put when the last one has reached all watches.
+    /// Puts until the plan ends, each time after the last put has reached all watches. Returns the latencies.
     pub async fn puts(mut self, connection: Channel, plan: &Plan) -> Result<Seen, Error> {
         let mut client = Grpc::new(connection);
         let put = PutRequest { key: KEY, value: vec![b'v'; plan.args.value_size].into() };
