@@ -1,4 +1,13 @@
 //! Why the leader and its followers no longer heard each other.
+//!
+//! `diagnosis.rs` asks for two causes, depending on which side has noticed the silence:
+//!
+//! - `leader_lost_quorum`: the leader heard no majority, and stepped down.
+//! - `leader_fell_silent`: a follower didn't hear the leader, and gave up on it.
+//!
+//! Both look for a node that was *inactive* during the silence: its process had ended, or
+//! *stood still* (it existed, but its event loop answered nobody). Then they look for refused
+//! certificates. The network is blamed last, since no event can prove its fault.
 
 use super::cause::{Cause, CauseCode};
 use super::change::{LeaderChange, Leadership};
@@ -16,10 +25,12 @@ const MIN_TIME_TO_HEAR_MILLIS: i64 = 1000;
 pub(super) struct QuorumLoss {
     /// From when it last heard a majority until it stepped down.
     pub(super) silence: Span,
+    /// The voters that didn't answer.
     silent_nodes: Vec<u16>,
 }
 
 impl LeaderChange<'_> {
+    /// `None` unless the old leader has recorded the event `quorum_lost` in its term.
     pub(super) fn quorum_loss(&self, old: &Leadership) -> Option<QuorumLoss> {
         let own_events = self.events_since_old_term(old.leader);
         let event =
@@ -39,6 +50,7 @@ impl LeaderChange<'_> {
             return Some(self.inactive_leader_cause(leader, &trouble, silence));
         }
 
+        // The leader was active, so the silent followers are examined.
         let mut conditions = Vec::new();
         let mut unexplained = Vec::new();
         for follower in silent_nodes {
@@ -48,13 +60,7 @@ impl LeaderChange<'_> {
             }
         }
         let Some(&(first_follower, _)) = conditions.first() else {
-            let took_leader_for_ended = |follower: &u16| {
-                self.silence_at(*follower).is_some_and(|silence| silence.sign_of_end.is_some())
-            };
-            if unexplained.iter().any(took_leader_for_ended) {
-                return Some(port_refused_cause(leader, silence));
-            }
-            return Some(self.network_cause(leader, &unexplained, silence));
+            return Some(self.cause_between_healthy_nodes(leader, &unexplained, silence));
         };
         let are_all_certificates =
             conditions.iter().all(|(_, condition)| *condition == Condition::BadCertificate);
@@ -65,6 +71,18 @@ impl LeaderChange<'_> {
         let reasons = describe_all(conditions);
         let message = format!("{} lost its majority, because {reasons}", the_leader(leader));
         Some(Cause::of_node(CauseCode::LostMajority, leader, message).since(silence.from))
+    }
+
+    /// The leader lost its quorum, although no event shows trouble at it or at these silent
+    /// followers.
+    fn cause_between_healthy_nodes(&self, leader: u16, followers: &[u16], silence: Span) -> Cause {
+        let took_leader_for_ended = |follower: &u16| {
+            self.silence_at(*follower).is_some_and(|of_follower| of_follower.sign_of_end.is_some())
+        };
+        if followers.iter().any(took_leader_for_ended) {
+            return port_refused_cause(leader, silence);
+        }
+        self.network_cause(leader, followers, silence)
     }
 
     /// `None` if the follower was alive, and no event shows trouble.
@@ -94,14 +112,15 @@ impl LeaderChange<'_> {
             && silence.is_connected
             && let Some(message) = self.timeline.heartbeat_mismatch(silence.follower, old.term)
         {
-            // The leader was well, so writes went on until the follower gave up on it.
+            // The leader was healthy, so writes went on until the follower gave up on it.
             let cause = Cause::of_node(CauseCode::HeartbeatInterval, old.leader, message);
             return Some(cause.since(silence.span.to));
         }
-        let writes_stopped_at = silence.dates_the_loss.then_some(silence.span.from);
+        let writes_stopped_at = silence.start_is_time_of_loss.then_some(silence.span.from);
         Some(Cause { writes_stopped_at, ..cause })
     }
 
+    /// Tries the causes that an event states, and then infers one from the leader's connections.
     fn why_leader_was_silent(&self, leader: u16, silence: &Silence) -> Cause {
         let span = silence.span;
         if let Some(refused_at) = self.refused_as_wiped(leader, span.from) {
@@ -121,6 +140,7 @@ impl LeaderChange<'_> {
         if let Some(cause) = self.certificate_cause(leader, silence.follower, span) {
             return cause;
         }
+        // The leader kept running if it has events both before the silence and well after its start.
         let own_events = self.timeline.events_of(leader);
         let kept_running = own_events.first().is_some_and(|first| first.at <= span.from)
             && own_events.last().is_some_and(|last| last.at > span.end_of_first_third());
@@ -130,14 +150,16 @@ impl LeaderChange<'_> {
         } else if kept_running {
             self.network_cause(leader, &[silence.follower], span)
         } else if seemed_to_have_ended {
+            // The follower saw at least that the process had ended. `departure` may also say why.
             departure.max(Departure::PortClosed).cause(leader)
         } else {
             departure.cause(leader)
         }
     }
 
-    /// The leader's own events show this trouble. If they just break off, it looks killed, and then what
-    /// the others have seen may say more.
+    /// Combines `trouble`, which the leader's own events show, with `departure`, which the other
+    /// nodes saw. A leader whose events just break off counts as `Killed`, and then the others may
+    /// know better.
     fn silent_because_of(
         &self,
         trouble: &Trouble<'_>,
@@ -146,7 +168,7 @@ impl LeaderChange<'_> {
         silence: &Silence,
     ) -> Cause {
         match (trouble, departure) {
-            // It told the others that it ends, but didn't store its last events.
+            // The leader told the others that it was ending, but didn't store its last events.
             (Trouble::Killed { .. }, Departure::Stopped | Departure::Failed) => {
                 departure.cause(leader)
             }
@@ -234,7 +256,7 @@ impl LeaderChange<'_> {
         let new_never_heard_old = events_in_new_term(new.leader)
             .filter(|event| event.is("peer_silent") && event.has_peer(old_leader))
             .filter_map(|event| event.reported_span("seconds"))
-            // A silence that begins later has another cause.
+            // A silence that begins well after the election has another cause.
             .any(|unheard| unheard.from <= new.began_at + REACTION_MILLIS);
         old_heard_new && new_never_heard_old
     }

@@ -15,6 +15,7 @@ pub(super) struct Obstacles {
 }
 
 impl LeaderChange<'_> {
+    /// What was wrong from `lost_at`, when the old leader was lost, until a new one was elected.
     /// Returns `None` if there is no delay to explain.
     pub(super) fn obstacles(&self, lost_at: i64) -> Option<Obstacles> {
         let old = self.old?;
@@ -23,14 +24,15 @@ impl LeaderChange<'_> {
         if self.new.is_some() && leaderless.length() < REACTION_MILLIS {
             return None;
         }
-        let mut electors = self.timeline.voters_at(self.end());
-        electors.retain(|node| *node != old.leader);
+        let mut other_voters = self.timeline.voters_at(self.end());
+        other_voters.retain(|node| *node != old.leader);
 
-        // A node that has voted, and is down now, may have recorded nothing after its vote. It would seem
-        // to have ended then, so only the first half counts.
+        // A node that is down now seems to have ended at its last event. That may be its vote for
+        // the new leader, and then it was no obstacle. So only trouble in the first half of the
+        // time counts.
         let first_half = Span { from: lost_at, to: lost_at + leaderless.length() / 2 };
         let mut at_nodes = Vec::new();
-        for &node in &electors {
+        for &node in &other_voters {
             let inactivity = self.timeline.inactivity(node, first_half);
             if let Some(trouble) =
                 inactivity.or_else(|| self.timeline.disk_trouble(node, first_half))
@@ -39,17 +41,19 @@ impl LeaderChange<'_> {
             }
         }
         let mut in_network =
-            self.timeline.describe_cuts(&electors, Span { from: lost_at, to: self.end() });
+            self.timeline.describe_cuts(&other_voters, Span { from: lost_at, to: self.end() });
         if at_nodes.is_empty() && in_network.is_empty() {
-            in_network.extend(self.describe_unanswered_requests(&electors));
+            in_network.extend(self.describe_unanswered_requests(&other_voters));
         }
         Some(Obstacles { at_nodes, in_network })
     }
 
     /// A sentence if a majority asked for votes for a long time, and got no answer: not even a refusal.
-    fn describe_unanswered_requests(&self, electors: &[u16]) -> Option<String> {
-        let requests = electors.iter().filter_map(|&node| Some((node, self.first_asked_at(node)?)));
-        let (askers, asked_times): (Vec<u16>, Vec<i64>) = requests.unzip();
+    fn describe_unanswered_requests(&self, other_voters: &[u16]) -> Option<String> {
+        let requests =
+            other_voters.iter().filter_map(|&node| Some((node, self.first_asked_at(node)?)));
+        let (pre_candidates, asked_times): (Vec<u16>, Vec<i64>) = requests.unzip();
+        // The time in which all of them were asking: it begins when the last one has begun.
         let all_asking = Span { from: asked_times.into_iter().max()?, to: self.end() };
 
         // The answers just before the end are those that elected the new leader.
@@ -62,18 +66,19 @@ impl LeaderChange<'_> {
         let election_timeout = self.silence()?.span.length();
         let took_long = all_asking.length() > 2 * election_timeout;
         let voter_count = self.timeline.voters_at(all_asking.to).len();
-        if was_answered || !took_long || !is_majority(askers.len(), voter_count) {
+        if was_answered || !took_long || !is_majority(pre_candidates.len(), voter_count) {
             return None;
         }
-        let askers = node_list(&askers);
+        let pre_candidates = node_list(&pre_candidates);
         Some(sentence(&match self.new {
             Some(_) => format!(
-                "{askers} asked for votes for {}, but no event shows that they heard each other",
+                "{pre_candidates} asked for votes for {}, but no event shows that they heard each \
+                 other",
                 duration(all_asking.length())
             ),
             None => format!(
-                "{askers} ask for votes, but no event shows that they hear each other: check the \
-                 network between them"
+                "{pre_candidates} ask for votes, but no event shows that they hear each other: \
+                 check the network between them"
             ),
         }))
     }
@@ -88,7 +93,8 @@ impl LeaderChange<'_> {
         events.iter().find(|event| event.takes_role("pre_candidate")).map(|event| event.at)
     }
 
-    /// What becomes of writes while there is no leader.
+    /// A sentence that says until when writes will fail. It is for a cluster that still has no
+    /// leader.
     pub(super) fn outlook(&self) -> &'static str {
         let voters = self.timeline.voters_at(self.end());
         let running = voters.iter().filter(|node| self.timeline.is_running(**node));

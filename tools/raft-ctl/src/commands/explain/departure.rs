@@ -9,7 +9,8 @@ use super::words::the_leader;
 /// How long before a span of interest a connection may have ended, and still count.
 const LOOK_BACK_MILLIS: i64 = 1000;
 
-/// How the connections of a node to the others ended. A later variant says more than an earlier one.
+/// How the connections of a node to the others ended. The order matters: a later variant says more
+/// than an earlier one, so `max` picks the clearer of two signs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Departure {
     /// They stayed open, or nothing is known of them.
@@ -68,6 +69,7 @@ impl LeaderChange<'_> {
         let mut departure = Departure::Silent;
         let mut is_port_closed = false;
         for witness in self.timeline.nodes() {
+            // The events are read backwards, from the end of the span.
             let events = self.timeline.events_of(witness).iter();
             for event in events.filter(|event| window.contains(&event.at)).rev() {
                 // The node was back before the span began, so earlier drops say nothing.

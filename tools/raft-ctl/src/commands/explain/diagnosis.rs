@@ -13,6 +13,7 @@ use super::words::the_leader;
 pub(super) const SHUTDOWN_MILLIS: i64 = 5000;
 
 impl<'a> LeaderChange<'a> {
+    /// Why the old leader was lost. Each attempt returns `None` if the events don't show its cause.
     pub(super) fn cause(&self) -> Cause {
         let Some(old) = self.old else {
             return Cause::of_cluster(CauseCode::Formed, "the cluster was formed".to_owned());
@@ -84,7 +85,7 @@ impl<'a> LeaderChange<'a> {
         events.iter().find(|event| event.is("stopping") || event.is("stopped"))
     }
 
-    /// That event, if it has an exit code other than 0.
+    /// The node's `stop_event`, if that has an exit code other than 0.
     fn fatal_error(&self, node: u16) -> Option<&'a TimedEvent<'a>> {
         self.stop_event(node).filter(|event| event.number("code").is_some_and(|code| code != 0))
     }
@@ -129,6 +130,7 @@ impl<'a> LeaderChange<'a> {
         if last_own_event.is_some_and(|event| event.at >= last_loss.at) {
             return unknown();
         }
+        // The connections may have ended some time before the last node noticed the loss.
         let before_loss =
             Span { from: last_loss.at.saturating_sub(SHUTDOWN_MILLIS), to: last_loss.at };
         if let Some(cause) = self.certificate_cause(leader, last_loss.author(), before_loss) {

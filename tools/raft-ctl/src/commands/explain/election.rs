@@ -1,4 +1,14 @@
 //! Describes a change of the leader, as data and in sentences.
+//!
+//! An [`Election`] has four times, in milliseconds since 1970:
+//!
+//! ```text
+//! --- worked_until ------- lost_at ----------- at ------------- ready_at --->
+//!     the old leader's     the old leader      the new term     writes succeed
+//!     last known work      is lost             begins           again
+//! ```
+//!
+//! Several of them may be equal, as when the events show only one.
 
 use serde::Serialize;
 
@@ -29,7 +39,7 @@ pub(super) struct Election {
     votes: Vec<Vote>,
     /// How long clients' writes failed or waited. `None` if that is unknown, or ongoing.
     pub(super) writes_stopped_seconds: Option<Seconds>,
-    /// The same for people. The first sentence names the cause.
+    /// The whole election in words. The first sentence names the cause.
     pub(super) sentences: Vec<String>,
     /// When the new leader's term began. If there is none, when the old leader was lost.
     #[serde(skip)]
@@ -48,13 +58,14 @@ pub(super) struct Election {
 impl LeaderChange<'_> {
     pub(super) fn election(&self) -> Election {
         let cause = self.cause();
-        let stood_at = self.candidacy().map(|candidacy| candidacy.at);
-        let known_loss = cause.writes_stopped_at.or(stood_at);
+        let candidacy_at = self.candidacy().map(|candidacy| candidacy.at);
+        // The values of `lost_at` and `at`, as far as the events show them.
+        let known_loss = cause.writes_stopped_at.or(candidacy_at);
         let known_time = match self.new {
-            Some(new) => Some(stood_at.unwrap_or(new.began_at)),
+            Some(new) => Some(candidacy_at.unwrap_or(new.began_at)),
             None => known_loss,
         };
-        // If no event says when it happened, it was after the last one.
+        // If no event says when the leader was lost, that was after the last event of all.
         let at = known_time.or_else(|| self.timeline.last_time()).unwrap_or_default();
         let lost_at = known_loss.unwrap_or(at);
         let votes = self.votes(lost_at);
@@ -64,13 +75,7 @@ impl LeaderChange<'_> {
         sentences.extend(self.describe_candidacy());
         sentences.extend(self.describe_lost_elections());
         sentences.extend(self.describe_votes(&votes));
-        let cause_names_followers = cause.node.is_none() || cause.code == CauseCode::LostMajority;
-        if let Some(obstacles) = self.obstacles(lost_at) {
-            if !cause_names_followers {
-                sentences.extend(obstacles.at_nodes);
-            }
-            sentences.extend(obstacles.in_network);
-        }
+        sentences.extend(self.describe_obstacles(&cause, lost_at));
         for node in self.timeline.nodes() {
             sentences.extend(self.describe_clock_setting(node, lost_at));
         }
@@ -99,8 +104,8 @@ impl LeaderChange<'_> {
     fn stopped_millis(&self, cause: &Cause) -> Option<i64> {
         let stopped_at = cause.writes_stopped_at?;
         let resumed_at = self.new?.ready_at?;
-        // Then writes had already stopped before the old leader was elected.
         if self.old_leader_never_served() {
+            // Writes had already stopped before that leader was elected, and not at `stopped_at`.
             return None;
         }
         Some((resumed_at - stopped_at).max(0))
@@ -176,6 +181,16 @@ impl LeaderChange<'_> {
             let elections = counted(unnamed, "more election", "more elections");
             sentences.push(format!("{elections} had no winner."));
         }
+        sentences
+    }
+
+    /// What delayed the election.
+    fn describe_obstacles(&self, cause: &Cause, lost_at: i64) -> Vec<String> {
+        let Some(obstacles) = self.obstacles(lost_at) else { return Vec::new() };
+        // The headline of such a cause has already said what was wrong with the followers.
+        let cause_names_followers = cause.node.is_none() || cause.code == CauseCode::LostMajority;
+        let mut sentences = if cause_names_followers { Vec::new() } else { obstacles.at_nodes };
+        sentences.extend(obstacles.in_network);
         sentences
     }
 

@@ -28,7 +28,7 @@ struct Series<'a> {
     longest_runs: BTreeMap<&'a str, i64>,
 }
 
-/// All such times that haven't ended before `start`.
+/// A pause for each series of slow executions that hasn't ended before `start`.
 pub(super) fn slow_executions(timeline: &Timeline<'_>, start: i64) -> Vec<Pause> {
     let mut all_series: Vec<Series<'_>> = Vec::new();
     for report in timeline.all_events().filter_map(Series::of_report) {
@@ -45,7 +45,7 @@ pub(super) fn slow_executions(timeline: &Timeline<'_>, start: i64) -> Vec<Pause>
 }
 
 impl<'a> Series<'a> {
-    /// The series that consists only of this event, if it is such a report.
+    /// The series that consists only of this event, if it is a `slow_execution`.
     fn of_report(event: &TimedEvent<'a>) -> Option<Series<'a>> {
         if !event.is("slow_execution") {
             return None;

@@ -14,7 +14,7 @@ impl Timeline<'_> {
         let silence = last_in_term(follower, "leader_silent")?;
         let leader = silence.node("leader")?;
         let leader_ready = last_in_term(leader, "leader_ready")?;
-        // Earlier versions record neither of these.
+        // Nodes of earlier versions record neither of these details.
         let heartbeat_interval = leader_ready.millis("heartbeat_seconds")?;
         let election_timeout = silence.millis("election_timeout_seconds")?;
         if heartbeat_interval < election_timeout {
@@ -29,7 +29,8 @@ impl Timeline<'_> {
         ))
     }
 
-    /// A sentence for each node that misses the current leader for that reason, but hasn't replaced it.
+    /// A sentence for each node that has such a mismatch with the current leader, but hasn't
+    /// replaced it.
     pub(super) fn heartbeat_warnings(&self) -> Vec<String> {
         let current_term = self.all_events().map(TimedEvent::term).max().unwrap_or_default();
         let mismatches =

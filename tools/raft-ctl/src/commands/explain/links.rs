@@ -75,11 +75,14 @@ impl<'a> Timeline<'a> {
             }
             previous_event_at = event.at;
         }
+        // If the node doesn't answer now, its last event is the last that is known of its
+        // connections.
         let known_until = if self.is_running(node) { ONGOING } else { previous_event_at };
         ended.extend(current.map(|open| open.ended_at(known_until)));
         ended
     }
 
+    /// The times in which the disconnections of both nodes from each other overlap for long enough.
     pub(super) fn cuts_between(&self, first: u16, second: u16) -> Vec<Cut<'a>> {
         let seen_by_second = self.disconnections(second, first);
         let mut cuts = Vec::new();
@@ -128,6 +131,8 @@ impl<'a> Timeline<'a> {
         ))
     }
 
+    /// The first event in which `node` blames a certificate for its last disconnection from `peer` in
+    /// this span.
     fn certificate_complaint(&self, node: u16, peer: u16, during: Span) -> Option<&TimedEvent<'a>> {
         let mut disconnections = self.disconnections(node, peer).into_iter();
         let last = disconnections.rfind(|disconnection| disconnection.span.overlaps(during))?;

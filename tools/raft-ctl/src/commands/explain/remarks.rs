@@ -21,9 +21,9 @@ pub(super) fn warnings(timeline: &Timeline<'_>, start: i64) -> Vec<String> {
 /// A warning if the node has reported a sync that hangs, and neither its end nor a restart.
 fn stuck_disk(timeline: &Timeline<'_>, node: u16, start: i64) -> Option<String> {
     let mut events = timeline.events_of(node).iter();
-    let last_word =
+    let last_report =
         events.rfind(|event| event.slow_sync().is_some() || event.is("node_started"))?;
-    let sync = last_word.slow_sync()?;
+    let sync = last_report.slow_sync()?;
     if sync.has_ended || sync.span.to < start {
         return None;
     }

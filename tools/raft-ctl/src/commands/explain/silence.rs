@@ -1,4 +1,8 @@
 //! When the followers last heard the old leader.
+//!
+//! A follower that gives up on its leader records `leader_silent`, with the length of the silence.
+//! The start of that silence is the best estimate of when writes stopped, with two exceptions: the
+//! leader went on with a majority of other followers, or the follower itself had been paused.
 
 use super::change::LeaderChange;
 use super::span::Span;
@@ -14,14 +18,17 @@ pub(super) struct Silence {
     pub(super) span: Span,
     /// Whether the follower still had a connection to the leader at the end.
     pub(super) is_connected: bool,
+    /// `None` if the follower has waited for its election timeout.
     pub(super) sign_of_end: Option<SignOfEnd>,
-    /// Whether the whole cluster had lost the leader when this silence began, not only this follower.
-    pub(super) dates_the_loss: bool,
+    /// Whether `span.from` is the time at which the whole cluster lost the leader, not only this
+    /// follower.
+    pub(super) start_is_time_of_loss: bool,
 }
 
 /// What showed a follower before its timeout that the leader's process had ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SignOfEnd {
+    /// The leader's port has refused a new connection.
     PortClosed,
     /// A new process of the leader has connected.
     Restarted,
@@ -49,22 +56,25 @@ impl LeaderChange<'_> {
             self.events_while_leading().any(|event| event.at >= span.to + REACTION_MILLIS);
         let has_leader_ended = sign_of_end.is_some() && !has_led_since;
         let was_lost_for_all = has_leader_ended || !self.leader_kept_majority(follower, span);
-        let dates_the_loss = was_lost_for_all && !self.begins_after_pause(follower, span);
-        Some(Silence { follower, span, is_connected, sign_of_end, dates_the_loss })
+        let start_is_time_of_loss = was_lost_for_all && !self.begins_after_pause(follower, span);
+        Some(Silence { follower, span, is_connected, sign_of_end, start_is_time_of_loss })
     }
 
     /// The silence that shows best when the old leader was lost.
     pub(super) fn silence(&self) -> Option<Silence> {
         let silences = self.timeline.nodes().filter_map(|node| self.silence_at(node));
-        // It prefers one that dates the loss, then that of the new leader, then the first to end.
+        // The best one starts at the time of the loss. Among equals, the new leader's is preferred,
+        // and then the first to end. (`false` sorts before `true`.)
         let best = silences.min_by_key(|silence| {
             let is_of_new_leader = self.new.is_some_and(|new| new.leader == silence.follower);
-            (!silence.dates_the_loss, !is_of_new_leader, silence.span.to)
+            (!silence.start_is_time_of_loss, !is_of_new_leader, silence.span.to)
         })?;
-        if best.dates_the_loss {
+        if best.start_is_time_of_loss {
             return Some(best);
         }
-        // The leader was silent at least just before the last follower gave up. The span moves there.
+        // No silence shows when the leader was lost, but it was surely silent just before the last
+        // follower gave up. So the span is moved to end there, or at the new leader's election if
+        // that came first. It never moves backwards.
         let last_gave_up_at = self.timeline.nodes().filter_map(|node| self.gave_up_at(node)).max();
         let end = last_gave_up_at.map_or(best.span.to, |at| at.min(self.end()).max(best.span.to));
         Some(Silence { span: Span::ending_at(end, best.span.length()), ..best })
@@ -103,9 +113,10 @@ impl LeaderChange<'_> {
             is_active && self.gave_up_at(node).is_some_and(|at| at > deadline)
         };
         let voters = self.timeline.voters_at(silence.to);
-        let loyal = voters.iter().filter(|node| **node != follower && still_follows(**node));
+        let remaining_followers =
+            voters.iter().filter(|node| **node != follower && still_follows(**node));
         // The leader itself completes the majority.
         let needed_followers = (voters.len() / 2).max(1);
-        loyal.count() >= needed_followers
+        remaining_followers.count() >= needed_followers
     }
 }

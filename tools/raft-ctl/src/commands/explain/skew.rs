@@ -1,11 +1,11 @@
 //! Corrects the times of events for clocks that differ between hosts, or that were set.
 //!
-//! Elections tie the clocks together. A node votes after the candidate has asked, and not long after that
-//! has won. It hears of a leader only after that was elected. This bounds the offset of its clock from
-//! the winner's:
+//! Elections tie the clocks together. A node votes after the candidate has asked, and at most
+//! shortly after the candidate has won. It hears of a leader only after the election. This bounds
+//! the offset of its clock from the winner's:
 //!
 //! ```text
-//! winner   --- stood ------------- won ---------------
+//! winner   --- asked ------------- won ---------------
 //!                  \               /   \
 //! voter    -------- voted --------      heard of it --
 //! ```
@@ -28,7 +28,7 @@ const UNBOUNDED: i64 = i64::MIN / 4;
 /// An election by the clock of its winner.
 struct Victory {
     winner: u16,
-    stood_at: i64,
+    candidacy_at: i64,
     won_at: i64,
 }
 
@@ -57,15 +57,18 @@ pub(super) fn correct_times(events: &mut EventsByNode<'_>) -> BTreeMap<u16, i64>
 
 /// Shifts the events before each setting of the clock by as much as the clock was set.
 fn undo_clock_settings(events: &mut [TimedEvent<'_>]) {
-    let mut later_settings = 0;
+    let mut later_steps_millis = 0;
     for event in events.iter_mut().rev() {
-        event.at += later_settings;
+        event.at += later_steps_millis;
         if event.is("clock_set") {
-            later_settings += event.millis("by_seconds").unwrap_or_default();
+            later_steps_millis += event.millis("by_seconds").unwrap_or_default();
         }
     }
 }
 
+/// By how many milliseconds each clock is ahead of the latest winner's. The elections are taken in
+/// the order of their terms: each places the winner's clock, and then the others relative to it. A
+/// node that took part in none gets no offset.
 fn estimate_offsets(events: &EventsByNode<'_>) -> BTreeMap<u16, i64> {
     let victories = victories(events);
     // Until the end of this function, the offsets are from the clock of the first winner.
@@ -86,8 +89,10 @@ fn estimate_offsets(events: &EventsByNode<'_>) -> BTreeMap<u16, i64> {
             let min = winner_offset + bounds.min;
             let max = winner_offset + bounds.max;
             let offset = match offsets.get(&node) {
-                // This clock was compared before. If its events now come too late, they were delayed.
+                // This clock was compared before, so only the upper bound applies. A vote that
+                // seems too late may have been delayed, but nothing can happen before its cause.
                 Some(known) => (*known).min(max),
+                // A new clock is taken to agree with the winner's, as far as the bounds allow.
                 None => nearest_within(winner_offset, min, max),
             };
             offsets.insert(node, offset);
@@ -121,16 +126,16 @@ fn victories(events: &EventsByNode<'_>) -> BTreeMap<u64, Victory> {
             if event.takes_role("candidate") {
                 candidate_since = Some(event.at);
             } else if event.takes_role("leader") {
-                let stood_at = candidate_since.take().unwrap_or(event.at);
+                let candidacy_at = candidate_since.take().unwrap_or(event.at);
                 victories
-                    .insert(event.term(), Victory { winner: node, stood_at, won_at: event.at });
+                    .insert(event.term(), Victory { winner: node, candidacy_at, won_at: event.at });
             }
         }
     }
     victories
 }
 
-/// `None` if these events of a node show nothing of the election.
+/// Compares a node's clock with the winner's. `None` if its events show nothing of the election.
 fn offset_bounds(events: &[TimedEvent<'_>], term: u64, victory: &Victory) -> Option<OffsetBounds> {
     let index_of = |name: &str, winner_detail: &str| {
         events.iter().position(|event| {
@@ -141,9 +146,12 @@ fn offset_bounds(events: &[TimedEvent<'_>], term: u64, victory: &Victory) -> Opt
     let vote = index_of("voted", "candidate");
     let news_of_leader = index_of("leader", "leader");
 
-    let max_by_vote = vote.map(|index| events[index].at - victory.stood_at);
+    // If the clock were further ahead, the node would have voted before it was asked, or would have
+    // heard of the leader before the election.
+    let max_by_vote = vote.map(|index| events[index].at - victory.candidacy_at);
     let max_by_news = news_of_leader.map(|index| events[index].at - victory.won_at);
     let max = max_by_vote.into_iter().chain(max_by_news).min()?;
+    // If the clock were further behind, the node would have voted long after the election.
     let min = match vote {
         Some(index) if !is_delayed(events, index) => {
             events[index].at - victory.won_at - LATE_VOTE_MILLIS
@@ -153,7 +161,8 @@ fn offset_bounds(events: &[TimedEvent<'_>], term: u64, victory: &Victory) -> Opt
     Some(OffsetBounds { min: min.min(max), max })
 }
 
-/// A node that was paused, or has just started, hears late of everything.
+/// Whether the event at `index` follows a pause (`was_away`) or a start. Such a node hears late of
+/// everything.
 fn is_delayed(events: &[TimedEvent<'_>], index: usize) -> bool {
     let just_before = &events[index.saturating_sub(EVENTS_BEFORE_VOTE)..index];
     just_before.iter().any(|event| event.is("was_away") || event.is("node_started"))

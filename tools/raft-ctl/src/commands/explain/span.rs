@@ -41,7 +41,8 @@ impl Span {
         if self.is_ongoing() { None } else { Some(self.length()) }
     }
 
-    /// The time after its first third.
+    /// The moment at which a third of the span has passed. A node that has an event after this moment
+    /// didn't end when the span began, even if the clocks differ a little.
     pub(super) fn end_of_first_third(self) -> i64 {
         self.from + self.length() / 3
     }

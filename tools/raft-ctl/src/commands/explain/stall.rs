@@ -1,7 +1,11 @@
 //! Stalls: times in which the leader stayed, but couldn't commit, because no majority stored its writes.
 //!
-//! There are two ways to find one. The followers' faults may overlap so that too few were left: that is an
-//! *explained* stall. Or the leader reports a slow commit that no such overlap accounts for.
+//! For each leader's time in office, [`stalls`] does this:
+//!
+//! 1. It collects the [`Fault`]s of the followers: the times in which one of them stored no writes.
+//! 2. Where so many faults overlap that no majority was left, there is a stall.
+//! 3. Each slow commit that the leader reports, and that no such overlap accounts for, is a stall, too.
+//! 4. Stalls that another incident accounts for are dropped, and repeats are merged into one [`Pause`].
 
 use std::collections::BTreeSet;
 
@@ -44,8 +48,17 @@ struct Stall {
     spans: Vec<Span>,
     /// What was wrong with which node meanwhile.
     conditions: BTreeSet<(u16, Condition)>,
-    /// Whether these conditions leave no majority. If not, it is only known that the leader waited.
-    is_explained: bool,
+    evidence: Evidence,
+}
+
+/// How a stall was found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Evidence {
+    /// The faults of the followers left no majority. So the stall's conditions are its cause.
+    NoMajority,
+    /// It is only known that the leader waited for a commit. The stall's conditions, if there are
+    /// any, may have contributed.
+    SlowCommit,
 }
 
 /// All stalls that haven't ended before `start`.
@@ -85,11 +98,13 @@ fn time_in_office(
 }
 
 impl KnownIncidents<'_> {
+    /// Whether one of these incidents already reports the time of this stall.
     fn account_for(&self, stall: &Stall) -> bool {
         let is_due_to =
             |pauses: &[Pause]| pauses.iter().any(|pause| stall.extent().may_be_due_to(pause.span));
         // A slow script makes commits late, but doesn't excuse faults of the followers.
-        is_due_to(self.leader_pauses) || (!stall.is_explained && is_due_to(self.slow_executions))
+        is_due_to(self.leader_pauses)
+            || (stall.evidence == Evidence::SlowCommit && is_due_to(self.slow_executions))
     }
 }
 
@@ -123,12 +138,17 @@ fn stalls_under(
     stalls.retain(|stall| stall.extent().length() >= MIN_STALL_MILLIS);
 
     for wait in slow_commits(timeline, leader, in_office) {
-        if stalls.iter().any(|stall| stall.is_explained && wait.may_be_due_to(stall.extent())) {
+        let accounts_for_wait = |stall: &Stall| {
+            stall.evidence == Evidence::NoMajority && wait.may_be_due_to(stall.extent())
+        };
+        if stalls.iter().any(accounts_for_wait) {
             continue;
         }
         let mut span = wait;
         // Several writes wait at once. The time that the previous one has covered must not count twice.
-        if let Some(previous) = stalls.last().filter(|previous| !previous.is_explained) {
+        if let Some(previous) = stalls.last()
+            && previous.evidence == Evidence::SlowCommit
+        {
             span.from = span.from.max(previous.extent().to);
         }
         let concurrent_faults = faults.iter().filter(|fault| wait.may_be_due_to(fault.span));
@@ -137,7 +157,7 @@ fn stalls_under(
         if let Some(trouble) = timeline.disk_trouble(leader, wait) {
             conditions.insert((leader, trouble.condition()));
         }
-        stalls.push(Stall { spans: vec![span], conditions, is_explained: false });
+        stalls.push(Stall { spans: vec![span], conditions, evidence: Evidence::SlowCommit });
     }
     stalls.sort_by_key(|stall| stall.extent().from);
     stalls
@@ -178,20 +198,25 @@ fn faults_of(timeline: &Timeline<'_>, follower: u16, leader: u16, in_office: Spa
     // What the leader reports about its connections. A disconnection alone proves nothing, since it may
     // concern only one of the two connections between the nodes.
     let disconnections = timeline.disconnections(leader, follower);
-    for lost in disconnections.iter().filter(|lost| lost.span.overlaps(in_office)) {
-        let was_down_without_events = lost.was_port_closed && own_events.is_empty();
-        let is_still_gone = lost.span.is_ongoing() && !timeline.is_running(follower);
-        if let Some(ending) = timeline.end_of_process(follower, lost.span) {
-            add(lost.span, ending.condition());
+    for disconnection in &disconnections {
+        let span = disconnection.span;
+        if !span.overlaps(in_office) {
+            continue;
+        }
+        let was_down_without_events = disconnection.was_port_closed && own_events.is_empty();
+        let is_still_gone = span.is_ongoing() && !timeline.is_running(follower);
+        if let Some(ending) = timeline.end_of_process(follower, span) {
+            add(span, ending.condition());
         } else if was_down_without_events || is_still_gone {
-            add(lost.span, Condition::WasUnreachable);
+            add(span, Condition::WasUnreachable);
         }
     }
     for cut in timeline.cuts_between(leader, follower) {
         add(cut.span, Condition::CutFromLeader);
     }
 
-    // The connections of a process that hangs stay open.
+    // A follower that hangs now can't be asked, and its connections stay open. Only the leader's
+    // report of its silence shows since when it hangs.
     let is_connected = disconnections.last().is_none_or(|last| !last.span.is_ongoing());
     if is_connected
         && timeline.is_hanging(follower)
@@ -204,11 +229,11 @@ fn faults_of(timeline: &Timeline<'_>, follower: u16, leader: u16, in_office: Spa
 
 /// When the leader last heard a follower, if it has reported its silence, and no new connection since.
 fn silent_since(timeline: &Timeline<'_>, follower: u16, leader: u16) -> Option<i64> {
-    let last_word = timeline.events_of(leader).iter().rfind(|event| {
+    let last_report = timeline.events_of(leader).iter().rfind(|event| {
         event.has_peer(follower) && (event.is("peer_silent") || event.is("connected"))
     })?;
-    // `connected` has no such detail.
-    let silence = last_word.reported_span("seconds")?;
+    // The event `connected` has no detail `seconds`, so the result is `None` after a new connection.
+    let silence = last_report.reported_span("seconds")?;
     Some(silence.from)
 }
 
@@ -227,6 +252,7 @@ fn times_without_majority(faults: &[Fault], tolerated_faults: usize) -> Vec<Stal
             continue;
         }
         match stalls.last_mut() {
+            // A stall that ends where this interval begins is extended.
             Some(previous) if previous.extent().to == from => {
                 previous.spans = vec![Span { from: previous.extent().from, to }];
                 previous.conditions.extend(conditions);
@@ -234,7 +260,7 @@ fn times_without_majority(faults: &[Fault], tolerated_faults: usize) -> Vec<Stal
             _ => stalls.push(Stall {
                 spans: vec![Span { from, to }],
                 conditions,
-                is_explained: true,
+                evidence: Evidence::NoMajority,
             }),
         }
     }
@@ -249,10 +275,11 @@ impl Stall {
         Span { from: first.from, to: last.to }
     }
 
-    /// An ongoing stall is never merged, so that it gets a report of its own.
+    /// Whether this stall is merged into the earlier one. An ongoing stall never is, so that it
+    /// gets a report of its own.
     fn is_repeat_of(&self, earlier: &Stall) -> bool {
         let has_same_cause =
-            self.conditions == earlier.conditions && self.is_explained == earlier.is_explained;
+            self.conditions == earlier.conditions && self.evidence == earlier.evidence;
         let gap_millis = self.extent().from - earlier.extent().to;
         has_same_cause && gap_millis <= MAX_GAP_MILLIS && !self.extent().is_ongoing()
     }
@@ -265,7 +292,10 @@ impl Stall {
             true => None,
             false => Some(self.spans.iter().map(|span| span.length()).sum()),
         };
-        let stopped = if self.is_explained { "stopped" } else { "waited" };
+        let stopped = match self.evidence {
+            Evidence::NoMajority => "stopped",
+            Evidence::SlowCommit => "waited",
+        };
         let effect = match (stopped_millis.map(duration), self.spans.len()) {
             (None, _) => format!("Writes have been waiting since {time}"),
             (Some(length), 1) => format!("Writes {stopped} for {length} from {time} on"),
@@ -277,7 +307,7 @@ impl Stall {
             }
         };
         let mut sentences = vec![format!("{effect}: {}.", cause.message)];
-        if !self.is_explained && !self.conditions.is_empty() {
+        if self.evidence == Evidence::SlowCommit && !self.conditions.is_empty() {
             sentences.push(self.describe_circumstances(voters));
         }
         sentences.push(format!("Node {} stayed the leader.", leadership.leader));
@@ -293,7 +323,7 @@ impl Stall {
     }
 
     fn cause(&self) -> Cause {
-        if !self.is_explained {
+        if self.evidence == Evidence::SlowCommit {
             let message = "no majority stored them sooner; the events don't show why";
             return Cause::of_cluster(CauseCode::Unknown, message.to_owned());
         }

@@ -42,8 +42,10 @@ impl Reason<'_> {
     }
 }
 
+/// A transfer of leadership, or a leader's stepping down.
 struct Resignation<'a> {
     leader: u16,
+    /// `None` if the leader only stepped down, or if no event names the node that took over.
     successor: Option<u16>,
     /// When the leader stopped accepting writes.
     began_at: i64,
@@ -51,15 +53,17 @@ struct Resignation<'a> {
 }
 
 impl LeaderChange<'_> {
-    /// The leader has transferred leadership, by its own events or by those of its successor.
+    /// The leader has transferred leadership, as its own events or those of its successor show.
     pub(super) fn leader_transferred(&self, old: &Leadership) -> Option<Cause> {
         let leader = old.leader;
         let own_events = self.events_since_old_term(leader).iter();
         let mut transfer_events =
             own_events.filter(|event| event.is("transfer") && event.term() >= old.term);
+        // The successor's side: a candidacy that the old leader has asked for.
         let takeover = self.candidacy().filter(|candidacy| candidacy.is_by_transfer());
 
         let Some(last_event) = transfer_events.clone().next_back() else {
+            // The leader has recorded no transfer, so only the successor can show that there was one.
             let takeover = takeover?;
             let reason = self.guess_reason(leader, takeover.at);
             let successor = Some(takeover.node);
@@ -142,11 +146,12 @@ impl LeaderChange<'_> {
         Cause::of_node(code, leader, message).since(began_at)
     }
 
-    /// The error that a node has recorded shortly before this time, or later, as the end of a sentence.
-    fn describe_failure(&self, node: u16, about: i64) -> String {
+    /// The first error that a node has recorded shortly before it resigned, or later, as the end of a
+    /// sentence.
+    fn describe_failure(&self, node: u16, resigned_at: i64) -> String {
         let report = self.timeline.events_of(node).iter().find(|event| {
             let reports_error = event.is("stopped") || event.is("bad_read");
-            reports_error && event.at >= about - SHUTDOWN_MILLIS
+            reports_error && event.at >= resigned_at - SHUTDOWN_MILLIS
         });
         match report {
             Some(bad_read) if bad_read.is("bad_read") => {

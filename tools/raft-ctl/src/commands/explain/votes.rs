@@ -62,7 +62,7 @@ impl LeaderChange<'_> {
     /// Whether a refusal says nothing about either node, but only about their timing.
     fn is_mere_race(&self, refusal: &TimedEvent<'_>) -> bool {
         match refusal.text("reason") {
-            // Both nodes have stood at once.
+            // Both nodes became candidates at the same time.
             ALREADY_IN_TERM | STANDS_TOO => true,
             // The candidate has missed the leader only a moment before the refusing node did.
             HEARS_LEADER => {
@@ -73,6 +73,7 @@ impl LeaderChange<'_> {
         }
     }
 
+    /// One sentence for all supporters of the new leader, and one for each refusal.
     pub(super) fn describe_votes(&self, votes: &[Vote]) -> Vec<String> {
         let mut sentences = Vec::new();
         let supporters: Vec<u16> =
@@ -85,7 +86,7 @@ impl LeaderChange<'_> {
         }
         for Vote { node, candidate, reason, .. } in votes.iter().filter(|vote| !vote.granted) {
             let reason = reason.as_deref().unwrap_or_default();
-            // That needs no sentence of its own: the one above says for whom nodes voted.
+            // A vote for another node needs no sentence: the first one says for whom nodes voted.
             if reason != VOTED_FOR_OTHER {
                 sentences
                     .push(format!("Node {node} refused its vote to node {candidate}: {reason}."));
