@@ -70,7 +70,8 @@ pub(super) fn summary(collection: &Collection) -> String {
 
 /// The words of an element, each cut to its share of `room` columns.
 pub(super) fn element(kind: MapKind, element: &Element, room: usize) -> String {
-    // The first word of a stream's element is always "entry" here.
+    // The first word of a stream's element names its kind. Only entries are shown, so it says
+    // nothing.
     let skipped_words = if kind == MapKind::Stream { 1 } else { 0 };
     let words = element.iter().skip(skipped_words);
     let room = (room / words.len().max(1)).max(MIN_WORD_COLUMNS);

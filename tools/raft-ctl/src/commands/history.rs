@@ -105,6 +105,7 @@ pub(super) fn value_at(
             Err(CliError::new(Code::ChangesGone, text)
                 .hint("a backup may have the value; a larger RecentBytes keeps more changes"))
         }
+        // `ValueAt::Future`; the enum is non-exhaustive.
         _ => {
             let last = seen.read_index;
             let text = format!("entry {index} isn't there yet: the log ends with entry {last}");

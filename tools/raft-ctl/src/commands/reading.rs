@@ -2,6 +2,10 @@
 //!
 //! One request returns many pages, all as of the same entry of the log. If its node fails in the middle,
 //! a new request continues at another node, as of a later entry.
+//!
+//! A large collection arrives as several records, its *parts*. The new request resumes after the
+//! last part. If the collection has changed meanwhile, the node sends it again from its start: a
+//! *restart*.
 
 use raft_node::client::{Client, Failure, Reason, Seen};
 use raft_node::kv::{RangeQuery, Scan};
@@ -50,9 +54,10 @@ pub(super) struct Reading<'a> {
     /// Where the next page begins, or `None` after the last page. In reverse order, the next page
     /// begins below this key.
     pub(super) cursor: Option<Vec<u8>>,
-    /// Where to continue in the collection of which only a part was read.
+    /// Where to continue within a collection. It is set while the last record announces a further
+    /// part.
     resume: Option<Resume>,
-    /// How often that collection has begun again from its start.
+    /// How often that collection was restarted. A record of another key resets it.
     restarts: u32,
     /// How many keys were read completely.
     pub(super) keys_read: u64,
@@ -96,18 +101,21 @@ impl<'a> Reading<'a> {
                 }
                 Err(failure) => return Err(explain::failed(&failure, self.context)),
             };
-            for (index, page) in pages.enumerate() {
+            for (pages_read, page) in pages.enumerate() {
+                // Without progress, new requests could follow each other for ever.
+                let is_making_progress = pages_read > 0 && self.restarts < MAX_RESTARTS;
                 let page = match page {
                     Ok(page) => page,
-                    // A new request follows only if this one has made progress, so the scan ends.
-                    Err(_) if index > 0 && self.restarts < MAX_RESTARTS => break,
+                    // The next round continues at the cursor.
+                    Err(_) if is_making_progress => break,
                     Err(why) => return Err(ended_early(&why)),
                 };
                 for record in &page.answer.records {
-                    self.count(record);
+                    self.advance_past(record);
                 }
                 self.add_read_index(page.read_index);
                 on_page(&page, self.keys_read)?;
+                // The cursor moves last, so after an error of `on_page` it still points to this page.
                 self.cursor = page.answer.cursor;
             }
         }
@@ -118,7 +126,8 @@ impl<'a> Reading<'a> {
         if self.needs_lengths { RequestKind::Inspection } else { RequestKind::PlainScan }
     }
 
-    fn count(&mut self, record: &TypedRecord) {
+    /// Updates `restarts` and `resume`, and counts the key if this is its last record.
+    fn advance_past(&mut self, record: &TypedRecord) {
         let continues_key = self.resume.as_ref().is_some_and(|resume| resume.key == record.key);
         let is_first_part = record.collection().is_some_and(|part| part.offset == 0);
         if !continues_key {

@@ -1,4 +1,5 @@
-//! Keeps what [`read`](super::read) returns up to date, and fetches only the new events for that.
+//! Keeps the events of all nodes up to date for `raft-ctl ui`. The result is that of
+//! [`read`](super::read), but each update fetches only the new events.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -20,9 +21,11 @@ const MAX_EVENTS: usize = 20_000;
 #[derive(Default)]
 pub(crate) struct Feed {
     by_node: BTreeMap<u16, NodeEvents>,
+    /// The nodes whose events couldn't be fetched in the last update.
     missing: Vec<Missing>,
 }
 
+/// The events of one node so far, and the connection that fetches further ones.
 struct NodeEvents {
     source: Source,
     events: Vec<Event>,
@@ -49,28 +52,32 @@ impl Feed {
         nodes: &Nodes,
         context: &Context,
     ) -> Result<Option<Recorded>, CliError> {
-        // The known nodes are sorted into those that answer, the silent ones, and those that have left.
-        let mut unsorted = mem::take(&mut self.by_node);
+        // The known nodes are split three ways. Those that answer go back into `by_node`, and are
+        // asked below. Silent ones are set aside until then. What stays in `unmatched` has left the
+        // cluster.
+        let mut unmatched = mem::take(&mut self.by_node);
         let mut silent = BTreeMap::new();
         for node in &nodes.nodes {
             let Some(number) = node.number() else { continue };
             if node.answer.is_err() {
-                silent.extend(unsorted.remove_entry(&number));
+                silent.extend(unmatched.remove_entry(&number));
                 continue;
             }
-            let mut of_node = match unsorted.remove(&number) {
+            let mut of_node = match unmatched.remove(&number) {
                 Some(known) if known.events.len() < MAX_EVENTS => known,
                 _ => NodeEvents::new(node, context),
             };
             of_node.source.update_address(node, context);
             self.by_node.insert(number, of_node);
         }
-        let has_lost_member = !unsorted.is_empty();
+        let has_lost_member = !unmatched.is_empty();
 
         let new_counts = in_parallel(self.by_node.values_mut(), NodeEvents::fetch);
         let has_new_events = new_counts.iter().any(|count| *count > 0);
         let sources = self.by_node.values().map(|of_node| &of_node.source);
         let has_no_events = self.by_node.values().all(|of_node| of_node.events.is_empty());
+        // A refusal, as for lack of a permission, is an error only if there is nothing to show at
+        // all.
         if has_no_events && let Some(error) = source::refusal(sources.clone(), context) {
             return Err(error);
         }

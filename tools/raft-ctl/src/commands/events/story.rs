@@ -1,4 +1,5 @@
-//! Selects the events that show how a cluster finds its leader, and puts each into a sentence.
+//! The *story* of a cluster: the events that show how it finds its leader, each as a sentence.
+//! `picture.rs` draws it, and the page of `raft-ctl ui` lists it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,12 +68,13 @@ pub(crate) fn steps(events: &[Event], limit: usize) -> Vec<Step> {
 /// The story of these events, which must be in the order of their times.
 pub(super) fn rows(events: &[Event]) -> Vec<Row<'_>> {
     let mut roles: BTreeMap<NodeId, Role> = BTreeMap::new();
+    // The nodes whose end the story has already shown, until they have a row of their own again.
     let mut known_down = BTreeSet::new();
     let mut rows = Vec::new();
     for event in events {
         let Some(row) = row_of(event, roles.get(&event.node).copied()) else { continue };
         if let Some(peer) = row.lost_peer {
-            // All nodes lose their connections to it. Only the first one is shown.
+            // All nodes lose their connections to that peer. Only the first loss is shown.
             let is_news = known_down.insert(peer);
             if !is_news {
                 continue;

@@ -1,4 +1,8 @@
-//! Read a snapshot chunk by chunk, from any node that keeps it.
+//! Reads a snapshot chunk by chunk for `snapshot save`, from any node that keeps it.
+//!
+//! It stays with one node while that works. After a failure, the next node continues at the same
+//! offset. When all have failed, which ends a *round*, it asks the cluster again which nodes keep
+//! the snapshot.
 
 use std::collections::VecDeque;
 use std::thread;
@@ -19,25 +23,29 @@ use crate::output;
 use crate::progress::Progress;
 
 /// How long no data may arrive, unless `--timeout` is given.
-const USUAL_TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The pause after all nodes have failed.
-const PAUSE: Duration = Duration::from_millis(100);
+/// A single request gets the timeout divided by this, which leaves time to try other nodes.
+const ATTEMPTS_PER_TIMEOUT: u32 = 3;
 
-struct Chunks<'a> {
+const PAUSE_BETWEEN_ROUNDS: Duration = Duration::from_millis(100);
+
+/// A snapshot that is being read.
+struct Download<'a> {
     context: &'a Context,
     id: SnapshotId,
-    /// The nodes to read from, beginning with the present one.
+    /// The nodes to read from, beginning with the present one. It is never empty between two chunks.
     sources: VecDeque<Source>,
     /// Connected to the first of them.
     client: Client,
     /// Nodes that no longer keep the snapshot, or can never send it.
-    left_out: Vec<Source>,
+    excluded: Vec<Source>,
+    /// How many bytes were read and written to the file.
     offset: u64,
 }
 
 /// Copies a snapshot from the first of `sources`, which has at least one, and from the others if
-/// that fails. Returns the nodes that sent bytes, in order of their first ones.
+/// that fails. Returns the nodes that sent bytes, in the order in which they began to.
 pub(super) fn copy(
     id: SnapshotId,
     sources: Vec<Source>,
@@ -46,13 +54,13 @@ pub(super) fn copy(
 ) -> Result<Vec<Source>, CliError> {
     let client = client_of(&sources[0], context);
     let sources = sources.into();
-    let mut chunks = Chunks { context, id, sources, client, left_out: Vec::new(), offset: 0 };
+    let mut download = Download { context, id, sources, client, excluded: Vec::new(), offset: 0 };
     let mut progress = Progress::bytes(id.bytes);
     let mut senders: Vec<Source> = Vec::new();
-    while chunks.offset < id.bytes {
-        let chunk = chunks.next()?;
-        let source = &chunks.sources[0];
-        if chunk.len() as u64 > id.bytes - chunks.offset {
+    while download.offset < id.bytes {
+        let chunk = download.next_chunk()?;
+        let source = &download.sources[0];
+        if chunk.len() as u64 > id.bytes - download.offset {
             let message = format!("{} sent more bytes than the snapshot has", source.name);
             return Err(CliError::new(Code::Corrupt, message)
                 .hint("raft-ctl and the nodes may be of different versions; nothing was written"));
@@ -61,51 +69,52 @@ pub(super) fn copy(
             senders.push(source.clone());
         }
         file.write(&chunk)?;
-        chunks.offset += chunk.len() as u64;
-        progress.set(chunks.offset);
+        download.offset += chunk.len() as u64;
+        progress.set(download.offset);
         progress.say(format!("from {}", source.name));
     }
     Ok(senders)
 }
 
-impl Chunks<'_> {
+impl Download<'_> {
     /// The bytes at the offset. When a node fails, it continues at another node or retries the same
     /// one, until no data has arrived for `--timeout`.
-    fn next(&mut self) -> Result<Bytes, CliError> {
-        let deadline = Instant::now() + self.context.timeout_or(USUAL_TIMEOUT);
-        // How many of the sources have failed in this round.
-        let mut failed_sources = 0;
+    fn next_chunk(&mut self) -> Result<Bytes, CliError> {
+        let deadline = Instant::now() + self.context.timeout_or(DEFAULT_TIMEOUT);
+        // This counts only sources that are still in the queue, so that it can be compared with its
+        // length.
+        let mut failures_in_round = 0;
         loop {
-            let failed = match self.client.snapshot_chunk(self.id, self.offset) {
+            let error = match self.client.snapshot_chunk(self.id, self.offset) {
                 Ok(chunk) => return Ok(chunk),
                 Err(failure) => explain::failed(&failure, self.context),
             };
             let source = self.sources.pop_front().expect("it was read from");
-            let may_recover = failed.code() != Code::SnapshotGone && failed.code().retry_safe();
+            let may_recover = error.code() != Code::SnapshotGone && error.code().retry_safe();
             if may_recover {
                 self.sources.push_back(source);
-                failed_sources += 1;
+                failures_in_round += 1;
             } else {
-                self.left_out.push(source);
+                self.excluded.push(source);
             }
-            if failed_sources >= self.sources.len() || Instant::now() >= deadline {
-                failed_sources = 0;
-                self.look_again(failed, deadline)?;
+            if failures_in_round >= self.sources.len() || Instant::now() >= deadline {
+                failures_in_round = 0;
+                self.refresh_sources(error, deadline)?;
             }
             self.client = client_of(&self.sources[0], self.context);
         }
     }
 
     /// No node could send anything. After a pause, asks all nodes again which of them keep the
-    /// snapshot, since some may have it only now. Fails if none does, or the time is over.
-    fn look_again(&mut self, failed: CliError, deadline: Instant) -> Result<(), CliError> {
+    /// snapshot, since some may have it only now. Fails if no source is left, or after the deadline.
+    fn refresh_sources(&mut self, last_error: CliError, deadline: Instant) -> Result<(), CliError> {
         if Instant::now() < deadline {
-            thread::sleep(PAUSE);
+            thread::sleep(PAUSE_BETWEEN_ROUNDS);
             // If no node answers, the previous list stays.
             if let Ok(kept) = Kept::ask(self.context) {
                 let mut found = kept.sources(self.id);
                 found.retain(|source| {
-                    self.left_out.iter().all(|out| out.endpoint != source.endpoint)
+                    self.excluded.iter().all(|excluded| excluded.endpoint != source.endpoint)
                 });
                 if !found.is_empty() {
                     self.sources = found.into();
@@ -115,18 +124,18 @@ impl Chunks<'_> {
                 return Ok(());
             }
         }
-        Err(match failed.code() {
-            Code::SnapshotGone => self.gone(),
-            _ => failed.detail(self.how_far()).hint(
+        Err(match last_error.code() {
+            Code::SnapshotGone => self.deleted_error(),
+            _ => last_error.detail(self.how_far()).hint(
                 "nothing was written; `raft-ctl snapshot ls` shows which nodes keep snapshots",
             ),
         })
     }
 
-    fn gone(&self) -> CliError {
+    fn deleted_error(&self) -> CliError {
         let message = format!(
             "{} deleted snapshot {} while it was being read, and no other node keeps it",
-            self.left_out.last().map_or("the node", |source| &source.name),
+            self.excluded.last().map_or("the node", |source| &source.name),
             super::object::name(self.id)
         );
         CliError::new(Code::SnapshotGone, message)
@@ -141,7 +150,8 @@ impl Chunks<'_> {
     }
 }
 
-/// A client for one node. It gets only a part of the time, which leaves some for the others.
+/// A client that asks only this node.
 fn client_of(source: &Source, context: &Context) -> Client {
-    nodes::client_of(&source.endpoint, context.timeout_or(USUAL_TIMEOUT) / 3, context)
+    let timeout = context.timeout_or(DEFAULT_TIMEOUT) / ATTEMPTS_PER_TIMEOUT;
+    nodes::client_of(&source.endpoint, timeout, context)
 }

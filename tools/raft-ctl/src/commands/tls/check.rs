@@ -1,4 +1,9 @@
 //! Finds what is wrong with certificates, by loading them with the code of nodes, clients and gates.
+//!
+//! A *holder* is a node, a user or a gate with a certificate and a key of its own. All holders use
+//! the *shared* files: ca.pem with the certificate authorities (CAs), and revoked.pem. The result
+//! has a row for each CA and each holder. An error of a shared file is reported once, in the row of
+//! that file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -49,8 +54,11 @@ struct Pair {
 /// The program that loads a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Loader {
-    /// Without a number, the node that the certificate names.
-    Node(Option<NodeId>),
+    /// The node that the name of the file gives, as in node-2.pem.
+    Node(NodeId),
+    /// The node of this host, whose certificate raft.ini names. The certificate says which node it
+    /// is.
+    ConfiguredNode,
     Client,
     Gate,
 }
@@ -58,7 +66,7 @@ enum Loader {
 impl Loader {
     fn of_file(name: &str) -> Loader {
         match name.strip_prefix("node-").and_then(|id| NodeId::new(id.parse().ok()?)) {
-            Some(id) => Loader::Node(Some(id)),
+            Some(id) => Loader::Node(id),
             None if Subject::gate_of(name).is_some() => Loader::Gate,
             None => Loader::Client,
         }
@@ -73,8 +81,10 @@ fn pairs(files: &Files) -> Result<Vec<Pair>, CliError> {
             pairs.push(pair_in_directory(name, files));
         }
     }
-    let configured =
-        [(configured_node_files(files), Loader::Node(None)), (files.gate.clone(), Loader::Gate)];
+    let configured = [
+        (configured_node_files(files), Loader::ConfiguredNode),
+        (files.gate.clone(), Loader::Gate),
+    ];
     for (paths, loader) in configured {
         let Some((certificate, key)) = paths else { continue };
         // The same raft.ini may be used on all hosts, so the file may be on another one.
@@ -95,7 +105,7 @@ fn pair_in_directory(name: String, files: &Files) -> Pair {
     let mut key = files.directory.key_path(&name);
     let loader = Loader::of_file(&name);
     // raft.ini may keep a node's key elsewhere.
-    if let Loader::Node(Some(id)) = loader
+    if let Loader::Node(id) = loader
         && !key.exists()
     {
         key = configured_key_of_node(id, files);
@@ -135,6 +145,7 @@ struct Check<'a> {
     files: &'a Files,
     /// ca.pem and revoked.pem.
     shared: tls::Files,
+    /// Each error of a shared file once. Loading a holder's certificate may add one.
     shared_errors: Vec<LoadError>,
 }
 
@@ -179,16 +190,20 @@ impl<'a> Check<'a> {
         let certificate = pair.certificate.clone();
         let key = pair.key.clone();
         let names = &self.files.settings.names;
-        let named = first.and_then(|first| first.holder(names));
+        let named_holder = first.and_then(|first| first.holder(names));
         let holder = match pair.loader {
             Loader::Gate => return Ok(ServerCertificate::load(certificate, key)?.validity()),
-            Loader::Node(Some(id)) => Some(Holder::Node(id)),
-            Loader::Node(None) => named.filter(|holder| matches!(holder, Holder::Node(_))),
-            Loader::Client => named,
+            Loader::Node(id) => Some(Holder::Node(id)),
+            Loader::ConfiguredNode => {
+                named_holder.filter(|holder| matches!(holder, Holder::Node(_)))
+            }
+            Loader::Client => named_holder,
         };
         let files = tls::Files { own: Some((certificate, key)), ..self.shared.clone() };
         let Some(holder) = holder else {
-            // It is loaded all the same: an error of the files comes first, and the message needs its names.
+            // The certificate names no suitable holder. It is loaded all the same: an error of the
+            // files takes precedence, and the message quotes the names that the certificate does
+            // have.
             let loaded = Credentials::load_with(&files, names)?;
             let own = loaded.certificate().map(ToString::to_string).unwrap_or_default();
             let remedy = match names.are_given() {
@@ -205,7 +220,7 @@ impl<'a> Check<'a> {
         Ok(Credentials::load_as(&files, names, &name)?.validity().clone())
     }
 
-    /// The text of an error, unless it belongs in the row of a shared file.
+    /// The text of an error in the pair's own files. Any other error is added to `shared_errors`.
     fn own_problem(&mut self, error: LoadError, pair: &Pair) -> Option<String> {
         if error.file() == pair.certificate {
             return Some(error.problem().to_owned());
@@ -222,9 +237,9 @@ impl<'a> Check<'a> {
     /// Adds the command that renews a certificate to each problem that this would solve.
     fn add_renew_command(&self, problems: &mut [String], pair: &Pair, certificate: &Certificate) {
         // This tool can renew only what it has issued.
-        let has_own_form = certificate.name.is_some() || pair.loader == Loader::Gate;
+        let is_named_by_this_tool = certificate.name.is_some() || pair.loader == Loader::Gate;
         let Some(authority) = first_certificate(&self.shared.ca) else { return };
-        if !has_own_form || !certificate.is_signed_by(&authority) {
+        if !is_named_by_this_tool || !certificate.is_signed_by(&authority) {
             return;
         }
         for problem in problems {

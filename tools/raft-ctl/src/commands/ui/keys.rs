@@ -1,6 +1,7 @@
 //! Reads keys for the page, as `du`, `scan`, `get` and `ttl` do.
 //!
-//! The page gets and sends keys as text, with the escapes of the commands: `\xff`, `\u{202e}`.
+//! "The page" is the web page of `raft-ctl ui`. It gets and sends keys as text, with the escapes of
+//! the commands: `\xff`, `\u{202e}`. Each [`Handler`] returns the JSON for one of its requests.
 
 use std::collections::BTreeMap;
 
@@ -30,13 +31,14 @@ const MAX_COUNTED_KEYS: u64 = 10_000_000;
 const SEPARATORS: &[u8] = b"/:";
 const LEVELS: u32 = 1;
 
-/// The list shows so many of the first bytes of a value.
+/// How many bytes of a value the list of keys shows as its preview.
 const PREVIEW_BYTES: usize = 120;
 
 /// A longer value gets no preview, since all of it would have to be fetched for that.
 const MAX_PREVIEWED_BYTES: u64 = 16 << 10;
 
-/// How much is shown of a value, and of each word of a collection.
+/// How much is shown of a single key's value, and of each *word* of a collection's element: a
+/// field, a value, a member or a score.
 const VALUE_BYTES: usize = 64 << 10;
 const WORD_BYTES: usize = 1 << 10;
 
@@ -86,7 +88,7 @@ pub(super) fn as_fresh_as_possible(
     handler(request, &context)
 }
 
-/// The largest prefixes below a prefix.
+/// The prefixes one level below the parameter `prefix` that hold the most data.
 pub(super) fn prefixes(request: &Request<'_>, context: &Context) -> Result<Value, CliError> {
     let prefix = request.key_parameter("prefix")?;
     let scan = Scan { prefix: &prefix, keys_only: true, ..Scan::ALL };
@@ -118,7 +120,7 @@ pub(super) fn prefixes(request: &Request<'_>, context: &Context) -> Result<Value
     }))
 }
 
-/// A page of the keys with a prefix.
+/// Up to [`PAGE_KEYS`] keys with the parameter `prefix`, beginning at the parameter `from`.
 pub(super) fn list(request: &Request<'_>, context: &Context) -> Result<Value, CliError> {
     let prefix = request.key_parameter("prefix")?;
     let from = request.key_parameter("from")?;
@@ -191,7 +193,8 @@ pub(super) fn one(request: &Request<'_>, context: &Context) -> Result<Value, Cli
     }))
 }
 
-/// Reads in one request how long these keys live, and those of their values that get a preview.
+/// Reads in one request how long these keys live, and those of their values that get a preview. The
+/// answer has a range for each record, in the same order, which holds only that key.
 fn inspect(records: &[TypedRecord], context: &Context) -> Result<Seen<Inspected>, CliError> {
     let range_of = |key: &[u8]| Scan { prefix: key, to: &get::end_of(key), ..Scan::ALL }.range();
     let ranges: Vec<KeyRange> = records.iter().map(|record| range_of(&record.key)).collect();

@@ -1,7 +1,8 @@
 //! Watches the nodes as `status`, `health`, `top`, `events` and `explain` do, once for all browsers.
 //!
-//! A thread publishes a numbered report twice a second. A page asks for the report after the last one
-//! that it has, and gets only the points and the history that it lacks.
+//! A thread publishes a numbered report twice a second. A page asks for the report after the last
+//! one that it has. With it come only those points of the plots that the page lacks, and the
+//! [`History`] of incidents and elections only if that has changed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::thread;
@@ -37,7 +38,9 @@ const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(300);
 pub(super) struct Live {
     /// The number of the last report; 0 before the first.
     report_number: u64,
+    /// The last report: the status, health and load of the nodes.
     report: Value,
+    /// Whether the cluster had a quorum at the last report.
     pub(super) has_quorum: bool,
     /// One for each of the last reports, the oldest first.
     points: VecDeque<Point>,
@@ -119,6 +122,7 @@ struct Watcher<'a> {
     feed: Feed,
     /// Rates are the differences between two samples.
     previous_sample: Option<Sample>,
+    /// While this is set, only the status is requested. It is cleared after [`PAUSE_AFTER_DENIAL`].
     denial: Option<Denial>,
 }
 
@@ -199,7 +203,7 @@ impl Watcher<'_> {
 
 impl History {
     fn of(mut recorded: Recorded) -> History {
-        // This needs each node's events in their recorded order, so it comes before the sorting.
+        // `outages` needs each node's events in their recorded order, so it comes before the sorting.
         let (outages, remarks) = explain::outages(&recorded, MAX_OUTAGES);
         recorded.events.sort_by_key(|event| event.time);
         let steps = events::steps(&recorded.events, MAX_STEPS);

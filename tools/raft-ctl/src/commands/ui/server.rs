@@ -1,4 +1,5 @@
-//! The HTTP server. Any local client gets the files of the page, but data needs the token.
+//! The HTTP server of `raft-ctl ui`. Any local client gets the files of the page, but data needs a
+//! secret token. A browser gets that at `/api/enter`, for the one-time ticket in the printed link.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -83,6 +84,7 @@ type Response = hyper::Response<Full<Bytes>>;
 
 pub(super) struct Server {
     guard: Guard,
+    /// The latest report about the cluster, which another thread publishes.
     live: watch::Receiver<Live>,
     context: Context,
     /// A permit for each request that may read keys at the same time.
@@ -136,6 +138,7 @@ impl Server {
         let _ = http.serve_connection(TokioIo::new(stream), service).await;
     }
 
+    /// Routes a request. The order matters: each route is protected by all checks above it.
     async fn answer(&self, request: Parts, peer: Peer) -> Response {
         if !guard::is_local(&request.headers) {
             let why = "the page is served only as localhost, and to no other site";
