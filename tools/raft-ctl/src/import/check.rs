@@ -1,4 +1,8 @@
 //! The first pass over a source: counts its keys, and finds what can't be imported.
+//!
+//! A source returns a string as one *record*, and a large collection as several in a row. A key
+//! that the cluster can't hold is *left out*: [`Checked`] remembers it, and hides its records from
+//! the later passes, which write and compare.
 
 use std::collections::HashSet;
 
@@ -49,8 +53,9 @@ pub(super) struct Checked {
 }
 
 impl Checked {
-    /// Reads the source, and prints what can't be imported as it finds it. Without a `probe`, the
-    /// cluster isn't asked, and only the length of keys is checked.
+    /// Reads the source, and prints what can't be imported as it finds it. `probe` asks the cluster
+    /// about its limits and the user's permissions. Without one, only the length of keys is
+    /// checked.
     pub(super) fn new(
         source: &mut dyn Source,
         mut probe: Option<Probe<'_>>,
@@ -103,7 +108,7 @@ impl Checked {
             return Ok(None);
         }
         let why_unfit = match probe {
-            // The comparison at the end reads each key.
+            // Writing isn't enough: the comparison at the end reads each key.
             Some(probe) => probe.why_unfit(record, Permission::ReadWrite)?,
             None => input::check_key(&record.key).err(),
         };

@@ -27,8 +27,10 @@ struct Object {
     #[serde(rename = "type")]
     kind: String,
     elements: Vec<serde_json::Value>,
+    /// How many elements the earlier lines of the collection have.
     #[serde(default)]
     offset: u64,
+    /// Whether another line of the collection follows.
     #[serde(default)]
     more: bool,
     expires_at_ms: Option<i64>,
@@ -113,8 +115,10 @@ impl Sequence {
         Some(WrongLine { number: incomplete.first_line, reason })
     }
 
-    /// Takes the next line. If that continues a collection, its `key_start` is set accordingly.
+    /// Takes the next line. If that continues a collection, its `key_start` becomes the number of the
+    /// collection's first line.
     pub(super) fn add(&mut self, mut line: Line) -> Result<Line, WrongLine> {
+        // `end_unless_key_is` has run, so a collection that is still open has the key of this line.
         let previous = self.open.take();
         let Value::Part(part) = &line.record.value else { return Ok(line) };
         if part.offset > 0 {

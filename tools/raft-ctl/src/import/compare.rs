@@ -1,8 +1,12 @@
 //! The last pass over a source: reads each of its keys from the cluster, and compares type, value and
 //! time to live.
 //!
-//! The calling thread reads the source, and sends the [`Expected`] keys through a channel in batches.
-//! Several threads take them from there, and look them up in the cluster.
+//! The calling thread reads the source, and sends the [`Expected`] keys through a channel in
+//! batches. Several threads take them from there, and look them up in the cluster. Values are
+//! compared by their [`Fingerprint`]s, so none has to be kept.
+//!
+//! A file may have the same key twice, and then the cluster has only the later value. So if there are
+//! differences, the source is read once more, to drop those of records that were overwritten.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -63,6 +67,7 @@ enum Mismatch {
     TimeToLive,
 }
 
+/// How a key differs between the source and the cluster.
 struct Difference {
     /// As in [`Expected`].
     record_number: u64,
@@ -134,8 +139,10 @@ impl Compared {
     }
 }
 
+/// The settings of a comparison.
 pub(super) struct Comparison<'a> {
     pub(super) context: &'a Context,
+    /// How many threads look up keys, each with a connection of its own.
     pub(super) connections: u16,
     /// After `--follow`: the last entry before clients began to use the cluster. The keys that they have
     /// written since aren't compared.
@@ -169,7 +176,7 @@ impl Comparison<'_> {
         let mut client = Client::with(self.context.setup());
         loop {
             let Ok(batch) = lock(batches).recv() else { return };
-            // After a failure it still empties the channel, so that the sender doesn't block.
+            // After a failure the thread still empties the channel, so that the sender doesn't block.
             if lock(result).is_err() {
                 continue;
             }
@@ -195,6 +202,7 @@ impl Comparison<'_> {
         for (expected, found) in batch.into_iter().zip(all_found) {
             let mismatch = self.compare_key(client, &expected, found.as_ref())?;
             let mut result = lock(result);
+            // If another thread has failed, the rest of the batch no longer matters.
             let Ok(compared) = &mut *result else { break };
             if found.is_some() {
                 compared.found += 1;
@@ -207,6 +215,7 @@ impl Comparison<'_> {
         Ok(())
     }
 
+    /// Returns `None` if the key is as expected, or if it may rightly differ by now.
     fn compare_key(
         &self,
         client: &mut Client,
@@ -223,6 +232,7 @@ impl Comparison<'_> {
                 Fingerprint::of_string(found.key.value.as_deref().unwrap_or_default())
             }
         };
+        // This is checked after the reading, because the key may have expired during that.
         if expected.life.time_to_live().is_some_and(|time| time <= ABOUT_TO_EXPIRE) {
             return Ok(None);
         }
@@ -283,6 +293,7 @@ impl Found {
         Found { key, deadline_ms }
     }
 
+    /// Whether the key is permanent, has the lease, or has about the deadline, as the source says.
     fn has_life(&self, expected: Life) -> bool {
         match (expected, &self.key.life) {
             (Life::Permanent, KeyLife::Permanent) => true,
@@ -329,6 +340,7 @@ fn send_expected(
             batch.push(Expected { record_number, key, life, fingerprint });
         }
         let is_full = batch.len() == lookup::MAX_KEYS || batch_bytes >= BATCH_VALUE_BYTES;
+        // The first parts of a large collection may fill a batch that has no key yet.
         if is_full && !batch.is_empty() {
             send(mem::take(&mut batch));
             batch_bytes = 0;

@@ -122,6 +122,7 @@ impl Source for Export {
         sink_result?;
         parsed.map_err(|error| self.explain(error))?;
 
+        // Mistakes that only the whole file shows.
         if has_etcd_keys && !has_values {
             return sink(Item::Unsupported(NO_VALUES.to_owned()));
         }

@@ -26,6 +26,7 @@ const SIGNAL_EXIT_BASE: i32 = 128;
 const UNFINISHED: &str = "the switch is unfinished: the cluster may lack the last changes, and times \
     to live are still too long; keep the clients at the source, and import again with --follow --replace";
 
+/// Shows the operator the lag that a source reports, and tells the source when to stop.
 pub(super) struct Operator<'a> {
     out: &'a mut Output,
     progress: Progress,
@@ -35,6 +36,7 @@ pub(super) struct Operator<'a> {
     pub(super) changes: u64,
     /// When the cluster last lagged, or got a change.
     last_activity: Instant,
+    /// The last line about the lag that was printed; `None` before the first report.
     last_line: Option<PrintedLine>,
 }
 
@@ -76,6 +78,7 @@ impl Operator<'_> {
         })
     }
 
+    /// A line is printed at the first report, whenever `is_safe` changes, and otherwise now and then.
     fn is_line_due(&self, is_safe: bool) -> bool {
         let Some(last_line) = self.last_line else { return true };
         if last_line.was_safe != is_safe {

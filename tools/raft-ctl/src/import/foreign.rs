@@ -6,6 +6,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
+// What a line of another store is, and how to convert it.
+
 const CONSUL: &str = "a key of Consul, whose value is in base64: convert these lines with \
     `jq -c '{key, value: {b64: .value}}'`, or with `jq -c '{key, value}'` if they are plain text";
 
@@ -68,6 +70,7 @@ struct Marks {
     kvs: Option<IgnoredAny>,
 }
 
+/// The fields that may be in base64. One that is missing is `Null`.
 #[derive(Deserialize)]
 struct Pair {
     #[serde(default)]

@@ -1,4 +1,7 @@
 //! A file of JSON lines as a source, for an import that checks all lines before it writes any.
+//!
+//! A large collection has several lines in a row. It is identified by the number of its first line,
+//! which each of them has as `key_start`.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,13 @@
-//! Moves a source into the cluster: checks it, writes it, compares it, and perhaps follows it.
+//! Moves a source (a server, or a file that can be read again) into the cluster. The steps are:
+//!
+//! 1. *Check*: read the source, and find what can't be imported. Nothing is written yet.
+//! 2. With `--replace`, delete the cluster's keys in the source's ranges.
+//! 3. *Write*: read the source again, and write its keys.
+//! 4. *Compare*: read it a third time, and look up each key in the cluster.
+//! 5. With `--follow`, apply the server's changes until the operator presses Ctrl-C.
+//! 6. Then *switch*: tell the operator to point the clients at the cluster, and compare again.
+//!
+//! `--dry-run` ends after step 1, and `--compare` has only steps 1 and 4.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,26 +133,30 @@ impl Migration<'_> {
             return Ok(checked);
         }
 
-        // If nothing is left, the file is probably no export at all. Skipping would hide that.
-        let has_other_keys = checked.keys + checked.expired > 0 || self.args.follow;
-        if self.args.skip_unsupported && has_other_keys {
+        // If nothing is left, the file is probably no export at all. Skipping would hide that. A
+        // server that is followed may still get keys.
+        let has_rest = checked.keys + checked.expired > 0 || self.args.follow;
+        if self.args.skip_unsupported && has_rest {
             return Ok(checked);
         }
         let imported = if self.args.compare { "compared" } else { "imported" };
         let imports = if self.args.compare { "compares" } else { "imports" };
         let items = output::counted(checked.unsupported, "item", "items");
         let text = format!("{items} of {} can't be {imported}", self.source.name());
-        let hint = match has_other_keys {
+        let hint = match has_rest {
             true => format!("nothing was written; --skip-unsupported {imports} the rest"),
             false => "nothing was written; the source has no other keys".to_owned(),
         };
         Err(CliError::new(Code::NotImportable, text).hint(hint))
     }
 
+    /// Steps 2 to 6.
     fn import(&mut self, checked: &Checked) -> Result<(), CliError> {
         if self.args.replace {
             self.delete_existing_keys()?;
         }
+        // `switch` sets this. Until then, the handler of a second Ctrl-C warns that the move is
+        // unfinished.
         let is_switched = Arc::new(AtomicBool::new(false));
         let copied = self.copy_and_follow(checked, &is_switched);
         // This runs after a failure, too: it gives keys and leases their true times to live.
@@ -155,6 +168,7 @@ impl Migration<'_> {
         Ok(())
     }
 
+    /// Steps 3 to 5. The caller must call the source's `finish` afterwards, whatever the result.
     fn copy_and_follow(
         &mut self,
         checked: &Checked,
@@ -173,7 +187,8 @@ impl Migration<'_> {
 
     /// Tells the operator to start the clients, and meanwhile compares a new snapshot with the cluster.
     fn switch(&mut self, checked: &Checked, is_switched: &AtomicBool) -> Result<(), CliError> {
-        // An empty read returns the index of the cluster's last entry.
+        // An empty read returns the index of the cluster's last entry. It comes before the message,
+        // so that all writes of the clients have later indexes.
         let seen = self.context.request(|client| client.inspect(&Inspection::default()))?;
         let switched_at = seen.read_index;
         is_switched.store(true, Ordering::Relaxed);
@@ -214,7 +229,8 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// The third pass. `switched_at` is as in [`Comparison`].
+    /// The third pass. After the switch, keys that clients have written since the entry `switched_at`
+    /// aren't compared.
     fn compare(&mut self, checked: &Checked, switched_at: Option<Index>) -> Result<(), CliError> {
         let comparison =
             Comparison { context: self.context, connections: self.args.clients, switched_at };
@@ -262,6 +278,7 @@ fn counted_keys(count: u64) -> String {
     output::counted(count, "key", "keys")
 }
 
+/// Deletes all keys of these ranges, with as many transactions as that takes.
 fn delete_ranges(client: &mut Client, ranges: &[KeyRange]) -> Result<(), Failure> {
     // In a session, the client retries a write at the next leader.
     client.open_session(session::random_name().as_bytes())?;

@@ -83,6 +83,8 @@ fn open_file(args: &ImportArgs) -> Result<Input, CliError> {
     let (format, head) = recognize(&mut file).map_err(unreadable)?;
     check_options(args, format)?;
 
+    // `recognize` has consumed `head`. A pipe can't be rewound, so `head` is put in front of the
+    // rest.
     if format == Format::JsonLines && args.is_plain() {
         let whole_input = Cursor::new(head).chain(file);
         let reader = Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, whole_input));

@@ -21,7 +21,7 @@ const MAX_WRONG: usize = 1000;
 pub(crate) struct Imported {
     /// Lines that were read, without empty ones.
     pub(crate) lines: u64,
-    /// Lines that are done.
+    /// Lines that the cluster has acknowledged.
     pub(crate) done: u64,
     /// Bytes of their values.
     pub(crate) value_bytes: u64,
@@ -29,7 +29,8 @@ pub(crate) struct Imported {
     pub(crate) wrong: Vec<WrongLine>,
     /// Further wrong lines. A check reads on to the end, and only counts them.
     pub(crate) more_wrong: u64,
-    /// Whether other tools split the input into the same lines.
+    /// Whether other tools split the input into the same lines. Only then can the operator cut off
+    /// the lines that are done, and resume with the rest.
     pub(crate) can_be_cut: bool,
     /// Why the import ended early, if it did.
     pub(crate) stopped: Option<Stopped>,
@@ -128,6 +129,7 @@ pub(crate) fn import<R: BufRead>(
     let tally = Arc::clone(&pool.tally);
     let mut lines = Lines::new(input);
     let mut imported = Imported::default();
+    // The loop yields `None` at the end of the input, and if the cluster has failed.
     let input_problem = loop {
         let parsed = match lines.next() {
             Ok(Some(parsed)) => parsed,

@@ -1,5 +1,8 @@
 //! Distributes lines over several connections to the cluster. Each connection has a thread, its
 //! [`Worker`]. All lines of one key go to the same worker, which keeps them in order.
+//!
+//! A [`Line`] is a numbered record to write, whether or not it comes from a file. It first waits in
+//! its worker's *group*, which is sent through the worker's channel when it is full.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem;
@@ -30,11 +33,14 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub(super) struct Pool {
+    /// The counts of written lines, and the refused ones. All workers add to it.
     pub(super) tally: Arc<Tally>,
     /// A queue for each worker.
     queues: Vec<Queue>,
     threads: Vec<JoinHandle<Result<(), WorkerFailure>>>,
-    /// The first line that was lost because its worker had ended.
+    /// The number of the first line that was lost because its worker had ended. For a line that
+    /// continues a collection, it is that of the collection's first line, where an import can
+    /// resume.
     pub(super) first_unsent: Option<u64>,
 }
 
@@ -120,6 +126,7 @@ impl Pool {
             let result = thread.join().expect("a worker doesn't panic");
             failures.extend(result.err());
         }
+        // `false` sorts first, so the refusals come last.
         failures.sort_by_key(|failed| matches!(failed.failure, Failure::Refused(_)));
         failures
     }

@@ -24,12 +24,13 @@ pub(super) enum Permission {
     ReadWrite,
 }
 
-/// It remembers the cluster's answers, so that most records need no request.
+/// Checks records, and remembers the cluster's answers, so that most records need no request.
 pub(super) struct Probe<'a> {
     context: &'a Context,
     /// The prefixes for which the user is known to have a permission.
     granted: Vec<(Vec<u8>, Permission)>,
-    /// The longest value that is known to fit.
+    /// The longest value that is known to fit. `MaxValueSize` lies between this and
+    /// `refused_bytes`, and each answer narrows that range.
     fitting_bytes: usize,
     /// The shortest value that is known to be too long.
     refused_bytes: usize,
@@ -56,7 +57,7 @@ impl Probe<'_> {
         }
         self.authorize(&record.key, needed)?;
         let value_bytes = longest_value_bytes(record);
-        // It first tries a larger size: if that fits, slightly longer values need no request.
+        // A larger size is tried first: if that fits, slightly longer values need no request.
         for tried_bytes in [value_bytes.next_power_of_two(), value_bytes] {
             self.learn_about_size(&record.key, tried_bytes)?;
             if tried_bytes <= self.fitting_bytes {
@@ -97,7 +98,7 @@ impl Probe<'_> {
     ) -> Result<Option<&'key [u8]>, CliError> {
         let mut untried = 0..key.len() + 1;
         let mut shortest = None;
-        // It begins with the empty prefix, because most users may write all keys.
+        // The search begins with the empty prefix, because most users may write all keys.
         let mut length = 0;
         while !untried.is_empty() {
             let prefix = &key[..length];
@@ -125,14 +126,15 @@ impl Probe<'_> {
         let mut builder = TransactionBuilder::default();
         let transaction =
             builder.then_do(&deletion).transaction().expect("it is within the limits");
-        // Unlike a refused request, this question causes no event in the node's log. Nodes before
-        // version 0.8 don't know it, so only a denial counts as an answer.
+        // `check_permissions` is asked first: unlike a refused request, it causes no event in the
+        // node's log. Nodes before version 0.8 don't know it, so only a denial counts as an answer.
+        // Anything else is confirmed by real requests below.
         let intent = dry_run::write(&Command::Transact { session: None, transaction });
         let answer = self.context.client().check_permissions(vec![intent]);
         if answer.as_ref().is_err_and(Failure::is_permission_denied) {
             return answer;
         }
-        self.pretend(&deletion)?;
+        self.check_without_effect(&deletion)?;
         if needed == Permission::ReadWrite {
             self.context.client().scan(&scan_first_key(keys))?;
         }
@@ -145,7 +147,8 @@ impl Probe<'_> {
             return Ok(());
         }
         let put = Action::Change(Operation::Put { key, value: &vec![0; value_bytes] });
-        match self.pretend(&put).map_err(|failure| explain::failed(&failure, self.context)) {
+        let answer = self.check_without_effect(&put);
+        match answer.map_err(|failure| explain::failed(&failure, self.context)) {
             Ok(()) => self.fitting_bytes = value_bytes,
             Err(error) if error.code() == Code::TooLarge => self.refused_bytes = value_bytes,
             Err(error) => return Err(error),
@@ -154,7 +157,7 @@ impl Probe<'_> {
     }
 
     /// Has the leader check an action, in the branch of a transaction that is never taken.
-    fn pretend(&self, action: &Action<'_>) -> Result<(), Failure> {
+    fn check_without_effect(&self, action: &Action<'_>) -> Result<(), Failure> {
         let mut builder = TransactionBuilder::default();
         let transaction =
             builder.otherwise_do(action).transaction().expect("it is within the limits");

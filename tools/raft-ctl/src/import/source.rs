@@ -15,6 +15,9 @@ use crate::error::CliError;
 /// ```text
 /// read, prepare, read, read, [follow], finish, [refresh, read, read]
 /// ```
+///
+/// The last two reads count the new snapshot, and compare it. A comparison that finds a difference
+/// reads once more.
 pub(crate) trait Source {
     /// What messages call the source. This contains no password.
     fn name(&self) -> String;

@@ -15,7 +15,8 @@ use crate::{explain, output};
 pub(super) struct Writer<'a> {
     context: &'a Context,
     pool: Pool,
-    /// How many records it was given. The pool takes their numbers for the numbers of lines.
+    /// How many records it was given. The pool works with numbered lines, so each record becomes a
+    /// line, with this count as its number.
     record_count: u64,
     /// The number of the first record of the latest key.
     key_start: u64,
@@ -37,7 +38,7 @@ impl<'a> Writer<'a> {
         let line = Line { number: self.record_count, key_start: self.key_start, record };
         let added = self.pool.add(line);
         if added.is_err() || self.has_refusal() {
-            // This collects the error.
+            // A worker has failed, or the cluster has refused a record. `finish` returns that error.
             return self.finish();
         }
         Ok(())

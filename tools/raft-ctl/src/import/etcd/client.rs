@@ -37,13 +37,14 @@ pub(super) struct EtcdClient {
     /// How long a call may take, and how long it is retried.
     pub(super) timeout: Duration,
     runtime: Runtime,
+    /// `None` before the first call, and after `disconnect`.
     connection: Option<Connection>,
     /// What etcd has returned for the login. Each call carries it.
     token: Option<String>,
 }
 
 impl EtcdClient {
-    /// It doesn't connect yet.
+    /// Makes a client that connects at its first call.
     pub(super) fn new(remote: Remote, timeout: Duration) -> Result<EtcdClient, CliError> {
         // The runtime has a thread of its own, which answers etcd's pings between calls.
         let runtime = runtime::Builder::new_multi_thread()
@@ -93,6 +94,7 @@ impl EtcdClient {
         }
     }
 
+    /// Makes the next call connect and log in again.
     pub(super) fn disconnect(&mut self) {
         self.connection = None;
         self.token = None;

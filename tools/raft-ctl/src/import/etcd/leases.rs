@@ -2,6 +2,13 @@
 //!
 //! While the import runs, only etcd decides when a lease ends. So the cluster *holds* each one: it gives
 //! it a day to live. When the import ends, it *releases* them: each gets its true time to live.
+//!
+//! The life of a lease here:
+//!
+//! 1. [`Leases::life_of_key`] asks etcd about it, when the first key with it is read.
+//! 2. [`Leases::hold`] creates it in the cluster, before that key is written.
+//! 3. During `--follow`, [`Leases::sweep`] revokes it if it has ended in etcd, and otherwise renews it.
+//! 4. [`Leases::release`] starts its true time to live.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -36,6 +43,13 @@ const LEASES_PER_SWEEP: usize = 100;
 const MAX_CONNECTIONS: usize = 32;
 const MIN_CHANGES_PER_CONNECTION: usize = 32;
 
+/// What etcd has said about a lease.
+enum LeaseState {
+    Live(Lease),
+    /// It has expired or was revoked, so its keys count as expired.
+    Ended,
+}
+
 struct Lease {
     /// The time to live with which etcd has granted it.
     granted: Duration,
@@ -48,15 +62,15 @@ struct Lease {
 /// The leases of the keys that were read so far.
 #[derive(Default)]
 pub(super) struct Leases {
-    /// `None` if the lease had already ended when etcd was asked about it.
-    by_id: BTreeMap<i64, Option<Lease>>,
+    /// The state of each lease when etcd was first asked. A sweep removes those that have ended.
+    by_id: BTreeMap<i64, LeaseState>,
     /// The next sweep begins after this id, or else at the first.
     last_swept: Option<i64>,
 }
 
 /// The time to live with which a released lease starts.
 #[derive(Clone, Copy)]
-pub(super) enum Restart {
+pub(super) enum ReleaseWith {
     /// All that was granted, as after an election in etcd. This is for clients that go on renewing it.
     FullTime,
     /// What it had left in the snapshot.
@@ -84,13 +98,13 @@ impl Leases {
         if id == NO_LEASE {
             return Ok(Life::Permanent);
         }
-        let lease = match self.by_id.entry(id) {
+        let state = match self.by_id.entry(id) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => unknown.insert(fetch(id, etcd)?),
         };
-        match lease {
-            Some(_) => Ok(Life::Lease(id)),
-            None => Ok(Life::EXPIRED),
+        match state {
+            LeaseState::Live(_) => Ok(Life::Lease(id)),
+            LeaseState::Ended => Ok(Life::EXPIRED),
         }
     }
 
@@ -98,11 +112,12 @@ impl Leases {
         self.by_id.keys().copied().collect()
     }
 
-    /// Holds these leases in the cluster. It skips unknown ones, and those that were held recently.
+    /// Holds these leases in the cluster. It skips unknown and ended ones, and those that still
+    /// have half of [`HOLD_TIME`].
     pub(super) fn hold(&mut self, ids: Vec<i64>, context: &Context) -> Result<(), CliError> {
         let mut changes = Vec::new();
         for id in ids {
-            let Some(Some(lease)) = self.by_id.get_mut(&id) else { continue };
+            let Some(LeaseState::Live(lease)) = self.by_id.get_mut(&id) else { continue };
             let is_due = lease.held_at.is_none_or(|held_at| held_at.elapsed() > HOLD_TIME / 2);
             if is_due {
                 lease.held_at = Some(Instant::now());
@@ -128,11 +143,12 @@ impl Leases {
         let mut revocations = Vec::new();
         for &id in &ids {
             let in_etcd = fetch(id, etcd).map_err(|error| etcd.explain(error))?;
-            if in_etcd.is_some() {
+            if matches!(in_etcd, LeaseState::Live(_)) {
                 continue;
             }
-            let known = self.by_id.remove(&id).flatten();
-            if known.is_some() {
+            // A lease that had already ended when etcd was first asked never got into the cluster.
+            let earlier_state = self.by_id.remove(&id);
+            if matches!(earlier_state, Some(LeaseState::Live(_))) {
                 revocations.push((id, Change::Revoke));
             }
         }
@@ -141,13 +157,17 @@ impl Leases {
     }
 
     /// Gives the held leases their true times to live, so that they expire unless clients renew them.
-    pub(super) fn release(&mut self, restart: Restart, context: &Context) -> Result<(), CliError> {
+    pub(super) fn release(&mut self, time: ReleaseWith, context: &Context) -> Result<(), CliError> {
         let mut changes = Vec::new();
-        for (id, lease) in mem::take(&mut self.by_id) {
-            let Some(lease) = lease.filter(|lease| lease.held_at.is_some()) else { continue };
-            let time_to_live = match restart {
-                Restart::FullTime => lease.granted,
-                Restart::RemainingTime => lease.remaining,
+        for (id, state) in mem::take(&mut self.by_id) {
+            let LeaseState::Live(lease) = state else { continue };
+            let is_in_cluster = lease.held_at.is_some();
+            if !is_in_cluster {
+                continue;
+            }
+            let time_to_live = match time {
+                ReleaseWith::FullTime => lease.granted,
+                ReleaseWith::RemainingTime => lease.remaining,
             };
             changes.push((id, Change::Shorten(time_to_live)));
         }
@@ -155,18 +175,18 @@ impl Leases {
     }
 }
 
-/// Asks etcd about a lease. Returns `None` if it has ended.
-fn fetch(id: i64, etcd: &mut EtcdClient) -> Result<Option<Lease>, CallError> {
+/// Asks etcd about a lease.
+fn fetch(id: i64, etcd: &mut EtcdClient) -> Result<LeaseState, CallError> {
     let LeaseTimeToLiveResponse { ttl, granted_ttl } =
         etcd.with_retries(|etcd| etcd.call("Lease/LeaseTimeToLive", &LeaseRequest { id }))?;
     // Only `granted_ttl` shows the end: `ttl` is also negative while etcd is late in revoking a lease.
     if granted_ttl <= 0 {
-        return Ok(None);
+        return Ok(LeaseState::Ended);
     }
     let granted = Duration::from_secs(granted_ttl.cast_unsigned());
     // etcd rounds down, and a lease must not end early.
     let rounded_up = Duration::from_secs(ttl.max(0).cast_unsigned() + 1);
-    Ok(Some(Lease { granted, remaining: rounded_up.min(granted), held_at: None }))
+    Ok(LeaseState::Live(Lease { granted, remaining: rounded_up.min(granted), held_at: None }))
 }
 
 /// Applies each change to the lease with its id, on several threads.

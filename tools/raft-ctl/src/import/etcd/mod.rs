@@ -1,4 +1,9 @@
 //! A running etcd as the source of an import.
+//!
+//! The first pass downloads all keys at one revision, page by page (`pages.rs`), and keeps the
+//! pages in a temporary file: the *snapshot*. The later passes, which write and compare, read that
+//! file. With `--follow`, a watch then applies the changes since that revision (`watch.rs`). The
+//! leases of the keys are kept alive in the cluster until the import ends (`leases.rs`).
 
 mod client;
 mod grpc;
@@ -16,7 +21,7 @@ use raft_node::kv::KeyRange;
 
 use self::client::EtcdClient;
 use self::grpc::CallError;
-use self::leases::{Leases, Restart};
+use self::leases::{Leases, ReleaseWith};
 use self::messages::{KeyValue, RangeRequest, RangeResponse};
 use self::pages::Pages;
 use super::remote::Remote;
@@ -37,7 +42,7 @@ pub(super) struct Etcd {
     prefix: Vec<u8>,
     leases: Leases,
     /// The pages that the first pass has read. Later passes read this file, because etcd may compact
-    /// their revision meanwhile.
+    /// their revision meanwhile. While it is `None`, the next pass downloads the keys.
     snapshot: Option<File>,
     /// The revision of the snapshot, and later the one up to which the cluster has all changes.
     revision: i64,
@@ -105,6 +110,7 @@ impl Etcd {
         Ok(file)
     }
 
+    /// Gives the sink a record for each key of the page.
     fn pass_on(&mut self, page: RangeResponse, sink: &mut Sink<'_>) -> Result<(), CliError> {
         for pair in page.kvs {
             let record = self.record_of(pair)?;
@@ -113,7 +119,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// It asks etcd about the key's lease, if that is a new one.
+    /// Converts a key of etcd. This asks etcd about the key's lease, if that is a new one.
     fn record_of(&mut self, pair: KeyValue) -> Result<Record, CliError> {
         let life = self.leases.life_of_key(pair.lease, &mut self.client);
         let life = life.map_err(|error| self.client.explain(error))?;
@@ -154,8 +160,9 @@ impl Source for Etcd {
     }
 
     fn finish(&mut self, context: &Context) -> Result<(), CliError> {
-        let restart = if self.is_followed { Restart::FullTime } else { Restart::RemainingTime };
-        self.leases.release(restart, context)
+        let time_to_live =
+            if self.is_followed { ReleaseWith::FullTime } else { ReleaseWith::RemainingTime };
+        self.leases.release(time_to_live, context)
     }
 }
 

@@ -46,6 +46,7 @@ pub(super) struct Pages {
     scope_bytes: usize,
     /// The length of the prefix that all wanted keys have. No scope is shorter.
     prefix_bytes: usize,
+    /// The most keys that the next request asks for.
     limit: i64,
 }
 
@@ -98,9 +99,11 @@ impl Pages {
             (Some(first), Some(last)) if page.more => {
                 // `count` is the number of keys from the first one to the end of the scope.
                 if page.count > MAX_PAGES_IN_SCOPE * self.limit {
+                    // The new scope is what the keys of this page share, but at least a byte longer.
                     let common_bytes = common_prefix_bytes(&first.key, &last.key);
                     self.scope_bytes = common_bytes.max(self.scope_bytes + 1);
                 }
+                // The scope is a prefix of the last key, so it can't be longer than that.
                 self.scope_bytes = self.scope_bytes.min(last.key.len());
                 // This is the lowest key above the last one.
                 self.next_key = Some([&last.key[..], b"\0"].concat());
@@ -110,7 +113,8 @@ impl Pages {
         }
     }
 
-    /// Continues after a scope whose keys are all read, with a wider one.
+    /// Continues after a scope whose keys are all read, with a wider one. If no wanted key can
+    /// follow, `next_key` stays `None`.
     fn leave_scope(&mut self, scope: &[u8]) {
         let keys = KeyRange::prefix(scope);
         let Some(end) = keys.to() else { return };

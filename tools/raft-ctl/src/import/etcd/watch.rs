@@ -3,6 +3,10 @@
 //! It works in rounds: ask etcd for its newest revision, apply events for a while, and report the lag.
 //! A revision that changes only keys outside the prefix causes no event. So the watch also asks etcd for
 //! *progress reports*, which say up to which revision all events were sent.
+//!
+//! `etcd.revision` is the revision up to which all changes were given to the writer. It rises with
+//! each applied event, and with each progress report that has *settled*: no message has followed it
+//! for [`SETTLING_TIME`]. After a failure, a new watch begins there.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -30,7 +34,9 @@ const SETTLING_TIME: Duration = Duration::from_millis(500);
 struct Watch<'a> {
     etcd: &'a mut Etcd,
     context: &'a Context,
+    /// Queues the changes for the cluster. It is flushed after each successful round.
     writer: Writer<'a>,
+    /// Checks each change against the cluster's limits and the user's permissions.
     probe: Probe<'a>,
     /// `None` until the watch is opened, and after it has failed.
     stream: Option<Stream>,
@@ -54,6 +60,7 @@ enum RoundError {
     Apply(CliError),
 }
 
+/// Applies etcd's changes to the cluster until the operator stops that.
 pub(super) fn follow(
     etcd: &mut Etcd,
     context: &Context,
@@ -96,15 +103,20 @@ impl Watch<'_> {
                 Err(RoundError::Apply(error)) => return Err(error),
             }
             self.writer.flush()?;
-
-            // If etcd has only reported progress, its later revisions concern other keys, and are no lag.
-            let is_idle = self.changes == changes_before && self.progress.is_some();
-            let missing_revisions = newest.saturating_sub(self.etcd.revision).max(0);
-            let behind = if is_idle { 0 } else { missing_revisions.cast_unsigned() };
-            follower.report(Lag { behind, unit: "revisions", changes: self.changes });
+            follower.report(self.lag(newest, changes_before));
             self.etcd.leases.sweep(&mut self.etcd.client, self.context)?;
         }
         Ok(())
+    }
+
+    /// The lag after a round. `newest` is etcd's revision, and `changes_before` the count of
+    /// changes, when the round began.
+    fn lag(&self, newest: i64, changes_before: u64) -> Lag {
+        // If etcd has only reported progress, its later revisions concern other keys, and are no lag.
+        let is_idle = self.changes == changes_before && self.progress.is_some();
+        let missing_revisions = newest.saturating_sub(self.etcd.revision).max(0);
+        let behind = if is_idle { 0 } else { missing_revisions.cast_unsigned() };
+        Lag { behind, unit: "revisions", changes: self.changes }
     }
 
     fn ask_for_newest_revision(&mut self) -> Result<i64, CliError> {
@@ -160,6 +172,7 @@ impl Watch<'_> {
         }
     }
 
+    /// Advances the revision to that of the last progress report, if that has settled.
     fn accept_settled_progress(&mut self) {
         if let Some(report) = self.progress
             && report.received_at.elapsed() >= SETTLING_TIME
@@ -182,8 +195,11 @@ impl Watch<'_> {
         Ok(Some(response))
     }
 
+    /// Queues the events of a response for the cluster, or notes it as a progress report.
     fn apply(&mut self, response: WatchResponse) -> Result<(), CliError> {
         let WatchResponse { header, created, fragment: is_continued, events, .. } = response;
+        // The response that confirms a new watch has no events either, but says nothing about
+        // progress.
         let is_progress_report = events.is_empty() && !created;
         self.progress = match header {
             Some(header) if is_progress_report => {
@@ -194,6 +210,7 @@ impl Watch<'_> {
 
         let mut records = Vec::new();
         let mut lease_ids = Vec::new();
+        // The last revision of which all events have arrived.
         let mut complete_revision = self.etcd.revision;
         for event in events {
             let Some(pair) = event.kv else { continue };
@@ -217,6 +234,7 @@ impl Watch<'_> {
         Ok(())
     }
 
+    /// Queues a change. Fails if the cluster can't hold its key or value.
     fn write(&mut self, record: Record) -> Result<(), CliError> {
         self.changes += 1;
         let Some(why) = self.probe.why_unfit(&record, Permission::ReadWrite)? else {

@@ -78,8 +78,9 @@ pub(super) const STOP: &str = "";
 #[derive(Default)]
 pub(super) struct Position {
     bytes_read: Cell<u64>,
-    /// `bytes_read` at the end of the last entry.
+    /// `bytes_read` at the end of the last entry. The reader bounds the length of the next one by it.
     end_of_last_entry: Cell<u64>,
+    /// Set when a list of entries begins, and never cleared. [`is_export`] needs it after an error.
     has_entered_list: Cell<bool>,
 }
 
@@ -114,8 +115,12 @@ pub(crate) fn is_export(input: impl BufRead) -> bool {
         // An export without keys is an empty list, or only a header.
         Ok(Shape::List) => true,
         Ok(Shape::Object) => has_header,
-        // The first key is damaged. A list that spans lines can't be one of the JSON lines.
-        Err(error) => position.has_entered_list.get() && (has_header || error.line() > 1),
+        // The input is malformed before its first key is complete. It is a damaged export if a list
+        // has begun that follows etcd's header, or that spans lines, which no JSON line can.
+        Err(error) => {
+            let spans_lines = error.line() > 1;
+            position.has_entered_list.get() && (has_header || spans_lines)
+        }
     }
 }
 
@@ -241,7 +246,7 @@ impl<'de> Visitor<'de> for Document<'_, '_> {
                         self.report(Found::More)?;
                     }
                 }
-                // Its value needn't be read: both callbacks stop here.
+                // The value needn't be read: both `is_export` and `parse` stop at a lone key.
                 "key" => self.report(Found::LoneKey)?,
                 _ => {
                     object.next_value::<IgnoredAny>()?;

@@ -3,6 +3,9 @@
 //! During `--follow`, only Redis may let keys expire: the cluster lags, and would delete a key whose
 //! time to live Redis has just extended. So each key gets a deadline that is a year too late. The
 //! cluster thus remembers the true deadline, and the import needs no list of such keys.
+//!
+//! [`restore`] scans the cluster's keys. For each one whose time to live looks postponed, it sends a
+//! *correction*: a `PEXPIREAT` that is a year earlier.
 
 use std::thread;
 use std::time::Duration;
@@ -51,8 +54,8 @@ pub(super) fn restore(databases: Databases, context: &Context) -> Result<(), Cli
         let mut corrections = Vec::new();
         while pages.has_more() || !corrections.is_empty() {
             restored_keys += corrections.len() as u64;
-            // The clients are stopped until this is done, so it reads a page while it corrects the
-            // previous one.
+            // The operator's clients are stopped until this is done. To save time, the next page is
+            // read while the previous one is corrected.
             let read_next_page = || pages.next_corrections(&mut client, context);
             corrections = execute_during(&corrections, &mut runners, read_next_page)?;
             progress.set(restored_keys);

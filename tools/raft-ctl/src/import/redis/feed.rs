@@ -2,6 +2,14 @@
 //!
 //! Redis drops a replica that reads too slowly. So a thread reads the stream as it arrives, and appends
 //! it to temporary files, however far the cluster lags. If the link breaks, the thread reconnects.
+//!
+//! All offsets count bytes of the stream, as Redis does. Three of them follow each other:
+//!
+//! ```text
+//! ---- applied_offset ---------- Feed::offset ---------- received.offset ---->
+//!      the cluster has these     the reader has          the thread has written
+//!      changes; Redis is told    taken these bytes       these to the files
+//! ```
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -43,19 +51,21 @@ pub(super) struct Feed {
 
 /// What the reader and the receiving thread share.
 struct Shared {
-    backlog: Mutex<Backlog>,
+    buffered: Mutex<StreamBuffer>,
     /// Notified when bytes arrive, and when the thread ends.
     changed: Condvar,
 }
 
-struct Backlog {
+/// The part of the stream that has arrived, and the state of the thread.
+struct StreamBuffer {
     /// The end of what has arrived.
     received: Position,
     /// The offset up to which the cluster has the changes.
     applied_offset: u64,
-    /// The bytes that weren't read yet, oldest first.
+    /// The files with the bytes that weren't read yet, oldest first. The thread appends to the last
+    /// one, and the reader removes the first one when it reaches the second.
     segments: VecDeque<Segment>,
-    /// Why the thread has given up.
+    /// Why the thread has given up. Once it is set, it stays set, and no more bytes arrive.
     failure: Option<io::Error>,
     /// Whether the [`Feed`] was dropped. The thread then exits.
     is_abandoned: bool,
@@ -72,14 +82,14 @@ impl Feed {
     /// Starts the thread. `link` has just delivered a snapshot that was taken at `start`.
     pub(super) fn start(server: Server, link: Link, start: Position) -> Feed {
         let offset = start.offset;
-        let backlog = Backlog {
+        let buffered = StreamBuffer {
             received: start,
             applied_offset: offset,
             segments: VecDeque::new(),
             failure: None,
             is_abandoned: false,
         };
-        let shared = Arc::new(Shared { backlog: Mutex::new(backlog), changed: Condvar::new() });
+        let shared = Arc::new(Shared { buffered: Mutex::new(buffered), changed: Condvar::new() });
         let receiver = Arc::clone(&shared);
         thread::spawn(move || {
             let result = receiver.receive(&server, link);
@@ -106,9 +116,10 @@ impl Feed {
 
     /// Waits until the feed [is readable](Feed::is_readable), at most for `timeout`.
     pub(super) fn wait(&self, timeout: Duration) {
-        let backlog = self.shared.lock();
-        let is_idle = |backlog: &mut Backlog| !backlog.has_news_after(self.offset);
-        let _unlocked_on_return = self.shared.changed.wait_timeout_while(backlog, timeout, is_idle);
+        let buffered = self.shared.lock();
+        let is_idle = |buffered: &mut StreamBuffer| !buffered.has_news_after(self.offset);
+        let _unlocked_on_return =
+            self.shared.changed.wait_timeout_while(buffered, timeout, is_idle);
     }
 }
 
@@ -117,21 +128,22 @@ impl Read for Feed {
         while !self.is_readable() {
             self.wait(SILENCE_TIMEOUT);
         }
-        let mut backlog = self.shared.lock();
-        let unread_bytes = backlog.received.offset - self.offset;
+        let mut buffered = self.shared.lock();
+        let unread_bytes = buffered.received.offset - self.offset;
         if unread_bytes == 0 {
-            // An error can't be cloned, so later reads get a general one.
-            let failure = backlog.failure.replace(closed());
+            // The feed is readable without bytes, so the thread has failed. An error can't be
+            // cloned, so later reads get a general one.
+            let failure = buffered.failure.replace(closed());
             return Err(failure.unwrap_or_else(closed));
         }
         let has_reached_next_segment =
-            backlog.segments.get(1).is_some_and(|next| next.start == self.offset);
+            buffered.segments.get(1).is_some_and(|next| next.start == self.offset);
         if has_reached_next_segment {
-            backlog.segments.pop_front();
+            buffered.segments.pop_front();
         }
         // The file's length is no limit: a write that failed may have left more bytes in it.
         let wanted_bytes = unread_bytes.min(buffer.len() as u64) as usize;
-        let Segment { start, file } = &backlog.segments[0];
+        let Segment { start, file } = &buffered.segments[0];
         let read_bytes = file.read_at(&mut buffer[..wanted_bytes], self.offset - start)?;
         self.offset += read_bytes as u64;
         Ok(read_bytes)
@@ -145,8 +157,8 @@ impl Drop for Feed {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, StreamBuffer> {
+        self.buffered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The body of the thread. It succeeds when the [`Feed`] is dropped.
@@ -165,6 +177,8 @@ impl Shared {
         }
     }
 
+    /// Buffers what arrives on one link, and sends acknowledgements, until the link or the disk
+    /// fails. It succeeds when the [`Feed`] is dropped.
     fn receive_from(&self, link: &mut Link) -> io::Result<()> {
         // A read must time out when the next acknowledgement is due.
         link.socket.set_read_timeout(Some(ACK_INTERVAL))?;
@@ -210,6 +224,7 @@ impl Shared {
                     self.lock().received.id = stream_id;
                     return Ok(link);
                 }
+                // Redis answers, but can't continue at that position.
                 Ok((_, None)) => return Err(io::Error::other(GAP)),
                 Err(error) if lost_at.elapsed() > RECONNECT_TIMEOUT || self.lock().is_abandoned => {
                     return Err(error);
@@ -225,7 +240,7 @@ fn is_only_silence(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
-impl Backlog {
+impl StreamBuffer {
     /// Whether there are bytes or a failure for a reader at `offset`.
     fn has_news_after(&self, offset: u64) -> bool {
         self.received.offset != offset || self.failure.is_some()

@@ -1,4 +1,9 @@
 //! Turns the keys of an RDB file into the items of an import.
+//!
+//! An import reads the file several times (*passes*): to check, to write and to compare. Each pass
+//! gives the items to a *sink*. A string becomes one record, and a collection one for each *part*,
+//! so that it needn't fit into memory. A key that the cluster can't hold is *unfit*, and is
+//! reported as unsupported.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -36,7 +41,9 @@ pub(super) struct DumpFile {
     dump: Dump<BufReader<File>>,
     databases: Databases,
     mode: Mode,
-    /// Whether keys of the cluster may have [`postponed`] deadlines.
+    /// Whether keys of the cluster may have [`postponed`] deadlines. With `--follow`, deadlines are
+    /// moved into the future, so that only Redis lets keys expire. The owner clears this when it
+    /// restores them.
     pub(super) has_postponed: bool,
     /// The file offsets of the collections that turned out to be unfit after their first part was
     /// passed on. Later passes, such as the one that writes, pass on none of their parts.
@@ -73,6 +80,7 @@ impl DumpFile {
     /// Makes one pass over the file, from its beginning.
     pub(super) fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
         self.dump.rewind()?;
+        // The sink is wrapped, so that it gets a warning before the first HyperLogLog.
         let mut has_warned = false;
         let sink = &mut |item: Item| {
             if !has_warned && is_hyperloglog(&item) {
@@ -95,6 +103,8 @@ impl DumpFile {
         }
     }
 
+    /// Passes on the items of a key. Each path reads or skips its value, since the next key follows
+    /// that.
     fn read_key(&mut self, key: &Key, sink: &mut Sink<'_>) -> Result<(), CliError> {
         let is_left_out = self.databases != Databases::All
             && self.databases.get(key.database.cast_signed()).is_none();
@@ -146,6 +156,8 @@ impl DumpFile {
         destination: &Destination,
         sink: &mut Sink<'_>,
     ) -> Result<Outcome, CliError> {
+        // A collection that an earlier pass has found unfit is parsed again, but its parts are
+        // discarded.
         let start = self.dump.position();
         let discard = &mut |_item| Ok(());
         let is_known_unfit = self.unfit_collections.contains(&start);

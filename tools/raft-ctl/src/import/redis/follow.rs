@@ -1,4 +1,9 @@
 //! Applies the replication stream of Redis to the cluster, and reports the lag.
+//!
+//! It works in rounds of [`REPORT_INTERVAL`]: ask Redis how long its stream is, report the
+//! difference as the lag, and apply commands until the next round. When the operator stops the
+//! import, the length at that moment becomes the final offset, and the rounds go on until that is
+//! reached.
 
 use std::io::{self, BufReader};
 use std::time::{Duration, Instant};
@@ -20,10 +25,13 @@ const READ_BUFFER_BYTES: usize = 256 << 10;
 /// The import in the role of a replica of Redis. All offsets here count bytes of the stream.
 pub(super) struct Replica<'a> {
     server: &'a Server,
-    /// A second connection, for `INFO`: that of the stream answers no commands.
+    /// A second connection, for `INFO`: that of the stream answers no commands. It is `None` before
+    /// its first use, and after a failure.
     control: Option<Link>,
     stream: BufReader<Feed>,
+    /// Turns each command of the stream into steps for the cluster.
     translator: &'a mut Translator,
+    /// Queues these steps, and has the cluster execute them in batches.
     runner: Runner<'a>,
 }
 
@@ -42,6 +50,7 @@ impl<'a> Replica<'a> {
     pub(super) fn run(mut self, follower: &mut dyn Follower) -> Result<(), CliError> {
         // How far Redis was when the operator stopped the import.
         let mut final_offset = None;
+        // A series of failures to reach Redis gets only one warning.
         let mut has_warned = false;
         while final_offset.is_none_or(|end| self.offset() < end) {
             // This is read before Redis is asked, so the answer covers all writes before the stop.
@@ -54,6 +63,7 @@ impl<'a> Replica<'a> {
                     }
                     self.report_lag(final_offset.unwrap_or(redis_offset), follower);
                 }
+                // Without the final offset, nobody can tell whether the cluster has everything.
                 Err(error) if was_just_stopped => {
                     self.apply_all_received()?;
                     return Err(self.server.explain(&error).detail(
@@ -79,7 +89,7 @@ impl<'a> Replica<'a> {
         self.stream.get_ref()
     }
 
-    /// The offset of the next command.
+    /// The offset of the next command. The feed is ahead of that by what `stream` has buffered.
     fn offset(&self) -> u64 {
         self.feed().offset - self.stream.buffer().len() as u64
     }

@@ -58,10 +58,11 @@ struct Redis {
     name: String,
     file: DumpFile,
     databases: Databases,
+    /// What the operator should know about the server. Each pass begins with these.
     warnings: Vec<String>,
     /// `None` for a file.
     server: Option<Server>,
-    /// The changes since the snapshot, until `follow` takes them.
+    /// With `--follow`: the changes since the snapshot, until `follow` takes them.
     feed: Option<Feed>,
 }
 
@@ -83,6 +84,8 @@ pub(super) fn connect(
 }
 
 impl Redis {
+    /// Copies the server's keys into a temporary file: by replication, or one by one if it refuses
+    /// that.
     fn fetch(server: Server, databases: Databases, mode: Mode) -> Result<Redis, CliError> {
         let failed = |error: io::Error| server.explain(&error);
         let mut link = server.connect().map_err(failed)?;
@@ -177,6 +180,7 @@ impl Source for Redis {
     }
 
     fn finish(&mut self, context: &Context) -> Result<(), CliError> {
+        // If `follow` never ran, this ends the thread that receives the stream.
         self.feed = None;
         if !self.file.has_postponed {
             return Ok(());

@@ -15,7 +15,8 @@ use super::resp::put_command;
 pub(crate) struct Pipe {
     /// The database of the last `SELECT`.
     selected: Option<Database>,
-    /// The consumer groups of the stream that is being written.
+    /// The consumer groups of the stream that is being written. They are collected from its parts,
+    /// and taken at the last one, where their counters are set.
     groups: Vec<Element>,
     /// The commands for the current record.
     out: Vec<u8>,
@@ -65,6 +66,7 @@ impl Pipe {
         (database, key.slice_ref(database.name(key)))
     }
 
+    /// Adds the commands for one record of a collection. A large collection has several such parts.
     fn put_part(&mut self, target: &Target, part: &Collection) {
         // The first word of a stream's element says what it is.
         let has_tag = |element: &Element, tag: &str| {

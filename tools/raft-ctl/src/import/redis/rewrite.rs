@@ -1,4 +1,8 @@
 //! Adapts one command of the replication stream to the cluster: its form, and its size.
+//!
+//! [`rewrite`] changes the form. Above all, it *postpones* each deadline by a year: while Redis is
+//! followed, only Redis may let keys expire. [`split`] divides a command that would make too large
+//! a log entry.
 
 use bytes::Bytes;
 use raft_node::redis::{integer, table};
@@ -58,6 +62,7 @@ pub(super) fn rewrite(name: &[u8], command: Words) -> Result<Words, CliError> {
     rewritten.ok_or_else(|| cannot_apply(&command, NO_SUCH_COMMAND))
 }
 
+/// `PEXPIREAT` with the postponed deadline. `unit` and `time` are as for [`postponed_deadline`].
 fn pexpireat(key: &Bytes, unit: &[u8], time: &[u8]) -> Option<Words> {
     let deadline = postponed_deadline(unit, time)?;
     Some(vec!["PEXPIREAT".into(), key.clone(), deadline])
@@ -93,6 +98,7 @@ fn rewrite_set_options(options: &[Bytes]) -> Words {
         } else if !is_one_of(option, &["nx", "xx", "get"]) {
             // All other options have an argument: a time, or a value to compare with, as for IFEQ.
             let Some(argument) = options.next() else { break };
+            // A comparison gives no deadline, and is dropped like the other conditions.
             if let Some(deadline) = postponed_deadline(option, argument) {
                 kept.extend(["PXAT".into(), deadline]);
             }
@@ -118,6 +124,7 @@ fn without_unused_trim_options(command: &[Bytes]) -> Words {
             b"maxlen" | b"minid" => {
                 let has_sign =
                     words.get(index + 1).is_some_and(|next| is_one_of(next, &["=", "~"]));
+                // This skips the option, its sign, and its threshold.
                 index += if has_sign { 3 } else { 2 };
             }
             // Redis replicates an approximate trim as an exact one, but leaves its LIMIT for the

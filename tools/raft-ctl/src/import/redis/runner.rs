@@ -1,4 +1,7 @@
 //! Has the cluster execute commands of Redis in order, each exactly once.
+//!
+//! A [`Call`] is one command, or all commands of a transaction. Calls are queued, and sent to the
+//! leader as a [`Batch`], as the gate would send them.
 
 use std::time::Instant;
 
@@ -21,9 +24,9 @@ const BATCH_BYTES: usize = 1 << 20;
 /// in any order.
 pub(super) struct Runner<'a> {
     context: &'a Context,
-    /// It is opened for the first batch.
+    /// It is opened for the first batch, and again after a failure or a long idle time.
     connection: Option<Connection>,
-    /// The calls that weren't sent yet, and their size.
+    /// The calls that the cluster hasn't executed yet, and their size.
     queued: Batch,
     queued_bytes: usize,
 }
@@ -105,6 +108,7 @@ impl Runner<'_> {
             }
             _ => Pipeline::open_with(self.context.setup(), session::random_name().as_bytes())?,
         };
+        // A batch carries the wall clock of its sender.
         self.queued.wall = now_ms();
         pipeline.execute(&self.queued.encode()).expect("nothing else is in flight");
         let (_ticket, result) = pipeline.receive_encoded()?.pop().expect("one batch is in flight");

@@ -54,6 +54,7 @@ fn try_select(link: &mut Link, database: u64) -> io::Result<bool> {
 /// the numbers in ascending order.
 pub(super) fn fetch_keys(link: &mut Link, info: &Info, databases: &[u64]) -> io::Result<File> {
     let mut spool = Spool::new()?;
+    // The header tells the parser whose value types follow. It ignores the version in it.
     let is_valkey = info.get("server_name") == Some("valkey");
     let header = if is_valkey { b"VALKEY080" } else { b"REDIS0012" };
     spool.write_all(header)?;
@@ -87,6 +88,7 @@ fn copy_database(link: &mut Link, spool: &mut Spool) -> io::Result<()> {
     }
 }
 
+/// Sends `PTTL` and `DUMP` for all keys at once, and then copies the replies.
 fn copy_keys(link: &mut Link, keys: &[Bytes], spool: &mut Spool) -> io::Result<()> {
     let mut requests = Vec::new();
     for key in keys {
@@ -127,6 +129,7 @@ fn copy_key(key: &[u8], replies: &mut impl ReadResp, spool: &mut Spool) -> io::R
         spool.write_all(key)?;
         replies.copy_to(copied_bytes - value_type.len() as u64, spool)?;
     }
+    // What wasn't copied is discarded, so that the next reply can be read.
     let rest_of_reply = dump_bytes - copied_bytes + LINE_END.len() as u64;
     replies.copy_to(rest_of_reply, &mut io::sink())
 }

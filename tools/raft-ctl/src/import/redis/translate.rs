@@ -1,5 +1,8 @@
 //! Turns the commands of the replication stream into steps for the cluster. It keeps track of `SELECT`
 //! and `MULTI`; `rewrite.rs` adapts each single command.
+//!
+//! A write outside `MULTI` becomes a step at once. Those between `MULTI` and `EXEC` gather in a
+//! [`Block`], which becomes one step at `EXEC`.
 
 use raft_node::redis::{Call, Database, integer};
 
@@ -18,18 +21,21 @@ pub(super) enum Step {
 
 #[derive(Default)]
 pub(super) struct Translator {
+    /// The databases that are imported. Commands for others are dropped.
     databases: Databases,
     /// The number of the stream's last `SELECT`.
     selected: i64,
     /// Whether the stream is between `MULTI` and `EXEC`.
     is_in_multi: bool,
+    /// The writes since `MULTI` that aren't a step yet. It is `None` until there is one.
     block: Option<Block>,
     /// The output, which the caller drains.
     pub(super) steps: Vec<Step>,
     /// How many commands have certainly come from clients. `DEL` and `UNLINK` don't count, because
     /// Redis sends those itself when keys expire.
     pub(super) client_writes: u64,
-    /// Whether a command may have given a key a postponed deadline.
+    /// Whether a command may have given a key a postponed deadline: one that `rewrite` has moved
+    /// into the future. If so, the import must restore the true deadlines at its end.
     pub(super) has_postponed: bool,
 }
 
@@ -38,7 +44,7 @@ struct Block {
     call: Call,
     /// The database of the last command.
     database: Database,
-    /// The sum of the commands' [`weight`].
+    /// The sum of the commands' [`weight`]: about the bytes that they cause in a log entry.
     weight: usize,
 }
 
@@ -75,6 +81,7 @@ impl Translator {
     /// Translates a command that changes keys. `name` is in lower case.
     fn translate_write(&mut self, name: &[u8], command: Words) -> Result<(), CliError> {
         let database = self.databases.get(self.selected);
+        // MOVE and COPY can be applied only if both of their databases are imported, or neither is.
         if let Some(number) = destination_database(name, &command) {
             let is_destination_imported = self.databases.get(number).is_some();
             if is_destination_imported != database.is_some() {
@@ -143,7 +150,8 @@ fn destination_database(name: &[u8], command: &Words) -> Option<i64> {
     match name {
         // MOVE key database
         b"move" => integer_at(command, 2),
-        // COPY source destination [DB database] [REPLACE], with the options in any order
+        // COPY source destination [DB database] [REPLACE], with the options in any order. The
+        // database is the only number among them, and at the earliest word 4.
         b"copy" => (4..command.len()).find_map(|index| integer_at(command, index)),
         _ => None,
     }

@@ -53,7 +53,7 @@ pub(super) struct Input<R> {
     pub(super) position: u64,
     pub(super) size: u64,
     /// The length of the last string above [`MAX_STRING_BYTES`]. Such a string reads as empty, so that
-    /// parsing can go on. The caller checks this after each value, and resets it.
+    /// parsing can go on. `Dump` resets this before each key, and checks it after the key's value.
     pub(super) overlong_bytes: Option<u64>,
 }
 

@@ -13,8 +13,12 @@
 //! consumer  = name, time seen, since 7.2: time active, count, raw ids of its pending entries
 //! ```
 //!
-//! An id is two numbers, and a raw id 16 bytes. [`raft_node::redis::elements`] describes the elements
-//! that are made of this.
+//! An id is two numbers, and a raw id 16 bytes. A *node* is a block of consecutive entries.
+//!
+//! The stream is passed on as *elements*: lists of byte strings, of which the first is a tag. Each
+//! `group` is followed by the `pending` entries of a consumer and that `consumer`, for each of its
+//! consumers. Then comes each `entry`, and at last `end` with the counters.
+//! [`raft_node::redis::elements`] has the details.
 
 use std::cmp::Ordering;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -153,6 +157,7 @@ impl<R: Read + Seek> Input<R> {
                 self.skip_bytes(size_of::<RawId>() as u64)?;
             }
         }
+        // Each pending entry has at most one owner, so any that is missing from the sum is released.
         Ok(owned_count != pending.count)
     }
 
@@ -219,6 +224,7 @@ impl<R: Read + Seek> Input<R> {
         self.skip_numbers(2) // statistics
     }
 
+    /// Passes on the entries of a node, except for the deleted ones.
     fn read_node(&mut self, on_element: OnElement<'_>) -> Result<()> {
         let base_id = self.read_string()?;
         let listpack = self.read_string()?;
@@ -242,7 +248,14 @@ fn spool_failed(error: io::Error) -> CliError {
     CliError::local("a temporary file can't be used", error)
 }
 
-/// Consecutive entries of a stream, in one listpack.
+/// Consecutive entries of a stream, in one listpack with these words:
+///
+/// ```text
+/// node   = live count, deleted count, field count, fields, 0, entries
+/// entry  = flags, milliseconds and sequence after the base id, content, word count
+/// content with HAS_FIELDS_OF_NODE = a value for each field of the node
+/// content otherwise               = field count, fields with their values
+/// ```
 struct Node {
     /// The ids of the entries are stored as differences from this one.
     base_id: Id,
@@ -323,11 +336,13 @@ impl PendingEntries {
         self.file.write_all(&[&id[..], &last_time_ms, &deliveries].concat())
     }
 
-    /// A binary search.
+    /// Finds the delivery of an entry by a binary search in the file.
     fn find(&mut self, id: RawId) -> io::Result<Option<Delivery>> {
         let mut candidates = 0..self.count;
         while !candidates.is_empty() {
             let middle = candidates.start.midpoint(candidates.end);
+            // A record is four numbers of eight bytes: the two of the id, and the two of the
+            // delivery.
             let mut record = [[0; 8]; 4];
             self.file.seek(SeekFrom::Start(middle * Self::RECORD_BYTES))?;
             self.file.read_exact(record.as_flattened_mut())?;

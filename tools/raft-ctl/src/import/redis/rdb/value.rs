@@ -1,4 +1,8 @@
 //! Reads the value of a key in an RDB file, in the encoding that its value type names.
+//!
+//! A collection isn't held in memory: each *element* goes to a callback as it is read. An element
+//! is a list of *words* (byte strings): one for a list or set, a field and its value for a hash, a
+//! member and its score for a sorted set. A *packed* string is an intset, a ziplist or a listpack.
 
 use std::io::{Read, Seek};
 
