@@ -16,13 +16,15 @@ pub(crate) fn permit(intent: Intent, context: &Context) -> Result<(), CliError> 
     permit_all(vec![intent], context)
 }
 
-/// The same for commands, each in the session of `--client-id` if there is one.
+/// Like [`permit`], for commands of the store. With `--client-id`, the user must also be allowed to
+/// open that session.
 pub(crate) fn permit_commands(commands: &[Command<'_>], context: &Context) -> Result<(), CliError> {
     let session = context.global.client_id.as_ref().map(|name| opening(name.as_bytes()));
     permit_all(commands.iter().chain(&session).map(write).collect(), context)
 }
 
-/// If no node tells, that is only a warning: the other checks of a dry run need no cluster.
+/// Fails only on a denial. Any other failure, as when no node answers, is a warning: the other
+/// checks of a dry run need no cluster.
 fn permit_all(intents: Vec<Intent>, context: &Context) -> Result<(), CliError> {
     match context.client().check_permissions(intents) {
         Err(failure) if is_denial(&failure) => return Err(explain::failed(&failure, context)),
@@ -32,26 +34,31 @@ fn permit_all(intents: Vec<Intent>, context: &Context) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Whether the user lacks a permission, or wasn't authenticated in the handshake.
 fn is_denial(failure: &Failure) -> bool {
     let Failure::Refused(refused) = failure else { return false };
     failure.is_permission_denied()
         || matches!(refused.reason, Reason::Door { code: HelloRefusal::AUTHENTICATION, .. })
 }
 
+/// The intent to send this command. The node checks it without applying it.
 pub(crate) fn write(command: &Command<'_>) -> Intent {
     let mut encoded = Vec::new();
     command.encode(&mut encoded);
     Intent::Write(encoded.into())
 }
 
+/// The command for an operation outside of a session.
 pub(crate) const fn change(operation: Operation<'_>) -> Command<'_> {
     Command::Change { session: None, operation }
 }
 
+/// A stand-in for the session of this name. A dry run opens none, so it has no real time of opening.
 pub(crate) const fn session(name: &[u8]) -> SessionId<'_> {
     SessionId { name, opened_at: LogTime(0) }
 }
 
+/// The command that opens the session of this name.
 pub(crate) const fn opening(name: &[u8]) -> Command<'_> {
     Command::OpenSession { id: session(name), timeout: None }
 }

@@ -40,15 +40,19 @@ pub use crate::import::redis::rdb::fuzzing;
 use crate::kept::Kept;
 use crate::output::Output;
 
+/// The values of a variable that clap takes for true.
+const TRUE_WORDS: &[&str] = &["1", "y", "yes", "t", "true", "on"];
+
 /// Carries out the command line.
 pub fn run() -> ExitCode {
+    // The program also starts itself as a helper process, which has no ordinary command line.
     if let Some(exit) = commands::run_as_watchdog() {
         return exit;
     }
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let cli = match cli::read(arguments.clone()) {
         Ok(cli) => cli,
-        Err(error) => return refuse(&error, &arguments).into(),
+        Err(error) => return report_unparsed(&error, &arguments).into(),
     };
     let format = cli.global.format();
     notices::show(format);
@@ -67,24 +71,23 @@ pub fn run() -> ExitCode {
 }
 
 /// Prints help, the version, or what is wrong with the command line.
-fn refuse(error: &clap::Error, arguments: &[OsString]) -> Exit {
-    // clap quotes arguments and variables as they are, between its own styles.
+fn report_unparsed(error: &clap::Error, arguments: &[OsString]) -> Exit {
+    // clap quotes arguments and variables as they are, between its own styles. So its styled output
+    // is used only if none of them could control the terminal. Otherwise the text is printed with
+    // escapes. A failure to print is ignored throughout, since nothing else could be done about it.
     let variables = std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"RAFT_"));
     let mut given = arguments.iter().cloned().chain(variables.map(|(_, value)| value));
     if given.all(|text| output::is_harmless(text.to_string_lossy().as_bytes())) {
-        // If this can't be printed, there is nothing else to do.
         let _ = error.print();
     } else if error.use_stderr() {
         output::note(error.render().to_string().trim_end());
     } else {
-        // As above.
         let _ = write!(io::stdout(), "{}", output::printable(&error.render().to_string()));
     }
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Exit::Done,
         _ => {
             if wants_json(arguments) {
-                // As above.
                 let _ = writeln!(io::stdout(), "{}", CliError::command_line(error).json());
             }
             Exit::Usage
@@ -100,17 +103,16 @@ fn wants_json(arguments: &[OsString]) -> bool {
         return true;
     }
     let is_option = |text: &str| text == "-o" || text == "--output";
-    let apart = arguments.windows(2).find(|pair| is_option(&pair[0])).map(|pair| pair[1].as_str());
-    let joined = || arguments.iter().find_map(|argument| argument.strip_prefix("--output="));
-    match apart.or_else(joined) {
+    let as_two_words =
+        arguments.windows(2).find(|pair| is_option(&pair[0])).map(|pair| pair[1].as_str());
+    let as_one_word = || arguments.iter().find_map(|argument| argument.strip_prefix("--output="));
+    match as_two_words.or_else(as_one_word) {
         Some(format) => format == "json",
-        None => {
-            let variable = |name, values: &[&str]| {
-                std::env::var(name).is_ok_and(|it| values.contains(&it.to_lowercase().as_str()))
-            };
-            // Those that clap takes for true.
-            variable("RAFT_OUTPUT", &["json"])
-                || variable("RAFT_JSON", &["1", "y", "yes", "t", "true", "on"])
-        }
+        None => variable_is("RAFT_OUTPUT", &["json"]) || variable_is("RAFT_JSON", TRUE_WORDS),
     }
+}
+
+/// Whether a variable of the environment has one of these values, in upper or lower case.
+fn variable_is(name: &str, values: &[&str]) -> bool {
+    std::env::var(name).is_ok_and(|value| values.contains(&value.to_lowercase().as_str()))
 }

@@ -33,7 +33,7 @@ pub(crate) fn printable(text: &str) -> String {
     between_own_styles.join(STYLE_START)
 }
 
-/// The same for a text without styles.
+/// Like [`printable`], for a text without styles.
 pub(super) fn escaped(text: &str) -> Cow<'_, str> {
     replace_harmful(text, |letter, to| to.extend(letter.escape_default()))
 }

@@ -1,7 +1,7 @@
 //! Reads private keys in the forms that a node accepts: PKCS #8, SEC1 and PKCS #1.
 //!
-//! The library reads only PKCS #8. That form is one of the two others together with the name of its
-//! algorithm, so they are wrapped in it:
+//! `rcgen` reads only PKCS #8. That form is a key in one of the two others together with the name
+//! of its algorithm. So such a key is wrapped:
 //!
 //! ```text
 //! SEQUENCE { version 0, SEQUENCE { algorithm }, OCTET STRING { the key in SEC1 or PKCS #1 } }
