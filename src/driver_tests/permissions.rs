@@ -10,7 +10,7 @@ use crate::kv::{
 use crate::model::{
     Configuration, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, SnapshotId, Term,
 };
-use crate::node::driver::{Denial, Identity, Requester, Served};
+use crate::node::driver::{AuthorizeError, Identity, Requester, Served};
 use crate::wire::{Consistency, Intent, LogQuestion, NodeQuestion, RequestBody};
 
 const PAGE: &str = include_str!("../../docs/permissions.md");
@@ -135,13 +135,22 @@ fn authorize(
     requester: &Requester,
     request: &RequestBody,
     machine: &Machine,
-) -> Result<(), Denial> {
+) -> Result<(), AuthorizeError> {
     crate::node::driver::authorize(requester, request, &*crate::kv::Store::serve(machine.view().0))
 }
 
-fn check(user: &str, request: &RequestBody, machine: &Machine) -> Result<(), Denial> {
+fn check(user: &str, request: &RequestBody, machine: &Machine) -> Result<(), AuthorizeError> {
     let requester = Requester::new(&Identity::User(user.to_owned()), machine.permissions());
     authorize(&requester, request, machine)
+}
+
+/// The text for the client if a request was denied; `None` if it was authorized.
+fn denial_text(result: Result<(), AuthorizeError>) -> Option<String> {
+    match result {
+        Ok(()) => None,
+        Err(AuthorizeError::Denied(denial)) => Some(denial.to_string()),
+        Err(AuthorizeError::Malformed(error)) => panic!("the request is malformed: {error}"),
+    }
 }
 
 /// What a request needs, found out with clients that have just that.
@@ -396,7 +405,7 @@ fn a_permission_covers_the_keys_with_its_prefix_and_a_refusal_names_the_key() {
     ] {
         let found = check("alice", &request, &machine);
         let text = |what| format!("permission denied: user alice may not {what}; nothing was done");
-        assert_eq!(found.err(), refused.map(text).map(Denial::Denied), "{request:?}");
+        assert_eq!(denial_text(found), refused.map(text), "{request:?}");
     }
 }
 
@@ -418,14 +427,14 @@ fn only_users_can_use_sessions_and_only_if_they_may_write_the_keys() {
     let machine = machine();
     let unknown = Requester::new(&Identity::Unknown, machine.permissions());
     for request in [transact(None, None, false), in_session(b"new"), open_session(b"new")] {
-        assert!(matches!(authorize(&unknown, &request, &machine), Err(Denial::Denied(_))));
+        assert!(denial_text(authorize(&unknown, &request, &machine)).is_some());
         assert_eq!(check("nobody", &request, &machine), Ok(()));
     }
     for request in [in_session(b"s"), open_session(b"s")] {
         assert_eq!(check("writer", &request, &machine), Ok(()));
         let text = "permission denied: user alice may not use this session, because some of its keys \
                     need `write`; nothing was done";
-        assert_eq!(check("alice", &request, &machine), Err(Denial::Denied(text.to_owned())));
+        assert_eq!(denial_text(check("alice", &request, &machine)).as_deref(), Some(text));
     }
 }
 
@@ -444,7 +453,7 @@ fn a_session_that_is_named_after_a_user_belongs_to_that_user() {
         check("root", &own, &machine).unwrap();
         let text = "permission denied: user both may not use a session of user alice, which needs \
                     `admin`; nothing was done";
-        assert_eq!(check("both", &own, &machine), Err(Denial::Denied(text.to_owned())));
+        assert_eq!(denial_text(check("both", &own, &machine)).as_deref(), Some(text));
         for name in [&b"alice"[..], b"alice-2/job", b"/alice/job", b"a user/job", b"\xff/job"] {
             check("both", &request(name), &machine).unwrap();
         }
@@ -473,8 +482,7 @@ fn a_client_whose_token_or_certificate_names_no_user_is_told_so() {
         (Identity::User("guessed".to_owned()), "no user with the name in the certificate"),
     ] {
         let requester = Requester::new(&identity, machine.permissions());
-        let denied = authorize(&requester, &put(b"k"), &machine);
-        let Err(Denial::Denied(text)) = denied else { panic!("{denied:?}") };
+        let text = denial_text(authorize(&requester, &put(b"k"), &machine)).unwrap();
         assert!(text.contains("may not write \"k\"") && text.contains(reason), "{text}");
     }
 }
@@ -491,7 +499,7 @@ fn what_cannot_be_read_is_not_permitted_even_to_an_admin() {
         RequestBody::Watch { from: None, keys: bytes() },
     ] {
         let found = check("root", &request, &machine);
-        assert!(matches!(found, Err(Denial::Malformed(_))), "{request:?}: {found:?}");
+        assert!(matches!(found, Err(AuthorizeError::Malformed(_))), "{request:?}: {found:?}");
     }
 }
 

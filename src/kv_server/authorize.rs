@@ -11,10 +11,10 @@ use crate::kv::{
     RangeQuery, Right, Scan, State, Transaction, WatchQuery,
 };
 use crate::machine::command::Envelope;
-use crate::node::driver::{Denial, Requester};
+use crate::node::driver::{AuthorizeError, Denial, Requester};
 use crate::redis::link::Update;
 use crate::redis::typed_scan::{Detail, TypedScan};
-use crate::wire::{FOREIGN_SESSION, RequestBody};
+use crate::wire::RequestBody;
 
 /// Kubernetes notes its compactions in this key. Whoever may write it may compact.
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
@@ -24,7 +24,7 @@ pub(super) fn request(
     requester: &Requester,
     request: &RequestBody,
     state: &State,
-) -> Result<(), Denial> {
+) -> Result<(), AuthorizeError> {
     match request {
         RequestBody::Write(asked) => command(requester, asked, state),
         RequestBody::Read { query: asked, .. } | RequestBody::Scan { query: asked, .. } => {
@@ -37,7 +37,11 @@ pub(super) fn request(
     }
 }
 
-pub(super) fn command(requester: &Requester, command: &[u8], state: &State) -> Result<(), Denial> {
+pub(super) fn command(
+    requester: &Requester,
+    command: &[u8],
+    state: &State,
+) -> Result<(), AuthorizeError> {
     // The keys of a request that needs execution aren't known yet. The executor checks each one that it uses.
     let plain_command =
         if executor::is_request(command) { None } else { Some(Command::decode(command)?) };
@@ -60,7 +64,7 @@ fn authorize_transaction(
     requester: &Requester,
     transaction: &Transaction<'_>,
     state: &State,
-) -> Result<(), Denial> {
+) -> Result<(), AuthorizeError> {
     for Condition { key, operand, .. } in transaction.conditions() {
         match operand {
             Comparand::Range { to, .. } => {
@@ -99,7 +103,7 @@ pub(super) fn etcd_request(
     requester: &Requester,
     request: &etcd::Request,
     state: &State,
-) -> Result<(), Denial> {
+) -> Result<(), AuthorizeError> {
     let keys = |right, key: &[u8], end: &[u8]| requester.keys(right, &range_of(key, end));
     let write = |key: &[u8], end: &[u8], prev_kv: bool| {
         keys(Right::Write, key, end)?;
@@ -134,14 +138,21 @@ pub(super) fn etcd_request(
 }
 
 /// Checks that the requester may attach a key to a lease. If the lease has an owner, only that user may.
-fn authorize_lease(requester: &Requester, name: &[u8], state: &State) -> Result<(), Denial> {
+fn authorize_lease(
+    requester: &Requester,
+    name: &[u8],
+    state: &State,
+) -> Result<(), AuthorizeError> {
     if state.session_owner(name).is_some_and(|owner| requester.user() != Some(owner)) {
-        return Err(Denial::Denied(FOREIGN_SESSION.to_owned()));
+        return Err(AuthorizeError::Denied(Denial::ForeignSession));
     }
     authorize_session(requester, Right::Write, name, state)
 }
 
-fn authorize_operation(requester: &Requester, operation: &Operation<'_>) -> Result<(), Denial> {
+fn authorize_operation(
+    requester: &Requester,
+    operation: &Operation<'_>,
+) -> Result<(), AuthorizeError> {
     match operation {
         Operation::Put { key, .. }
         | Operation::PutFor { key, .. }
@@ -155,7 +166,11 @@ fn authorize_operation(requester: &Requester, operation: &Operation<'_>) -> Resu
     }
 }
 
-pub(super) fn query(requester: &Requester, query: &[u8], state: &State) -> Result<(), Denial> {
+pub(super) fn query(
+    requester: &Requester,
+    query: &[u8],
+    state: &State,
+) -> Result<(), AuthorizeError> {
     if executor::is_request(query) || Update::is_kind_of(query) {
         return requester.any_user("read");
     }
@@ -231,7 +246,7 @@ fn authorize_session(
     right: Right,
     name: &[u8],
     state: &State,
-) -> Result<(), Denial> {
+) -> Result<(), AuthorizeError> {
     requester.session_name(name, state)?;
     let mut from = Some(Vec::new());
     while let Some(key) = from.and_then(|from| state.key_of_session(name, &from)) {

@@ -9,16 +9,15 @@ use super::{PreparedStores, StoreService, authorize};
 use crate::etcd;
 use crate::kv::effect::{EXECUTE, EXECUTE_ETCD};
 use crate::kv::{Machine, SessionPart, State, UserCommand};
+use crate::machine::command::Rejected;
 use crate::machine::fields::reader_after;
 use crate::model::{EntryKind, Index, LogId, LogTime, Malformed};
 use crate::node::driver::{
-    Answered, Denial, Denied, Executed, Executor, Job, Read, Requester, Submitted, Unread, Writes,
-    refusal_of,
+    Answered, AuthorizeError, Denial, Executed, Executor, Job, Read, RequestRefusal, Requester,
+    Submitted, Unread, Writes,
 };
 use crate::redis::{self, Batch, Environment, Scripts, Spare, Unanswered};
-use crate::wire::{
-    RefusalCause, RefusalCode, encode_answer, encode_done, encode_refused, open_part,
-};
+use crate::wire::{encode_answer, encode_done, open_part};
 
 /// A longer query isn't even decoded on the event loop.
 const QUICK_QUERY_BYTES: usize = 512 << 10;
@@ -153,7 +152,7 @@ fn answer(
     } else if is_of_etcd(&request.bytes) {
         let asked = etcd_request(query, requester.as_ref(), state);
         match asked {
-            Ok(asked) if !asked.is_read() => Err(malformed_call()),
+            Ok(asked) if !asked.is_read() => Err(RequestRefusal::MalformedCall),
             Ok(asked) if asked.is_about_leases() => {
                 // An admin sees the leases of all users, and any other user only their own.
                 let restricted = requester.as_ref().filter(|requester| !requester.is_admin());
@@ -165,7 +164,7 @@ fn answer(
                 return Err(Unanswered::Expired);
             }
             Ok(asked) => Ok(etcd::read(state, &asked, is_on_event_loop).ok_or(Unanswered::Slow)?),
-            Err(denied) => Err(denied),
+            Err(refusal) => Err(refusal),
         }
     } else {
         let roles = requester.map(Requester::into_roles);
@@ -176,9 +175,7 @@ fn answer(
                 denial = take_denial(&environment);
                 Ok(answer)
             }
-            Err(error) => {
-                Err((RefusalCode::BadRequest, format!("the query is malformed: {error}")))
-            }
+            Err(error) => Err(RequestRefusal::Malformed { what: "query", error }),
         }
     };
     match answer {
@@ -186,18 +183,19 @@ fn answer(
             let last = put_parts(request.id, (index, *log_time), &answer, &mut frames);
             encode_answer(request.id, index, *log_time, *heard_ago, last, &mut frames);
         }
-        Err((code, text)) => {
-            encode_refused(request.id, code, None, &text, &mut frames);
-            denial =
-                RefusalCause::of(code, &text).is_some_and(RefusalCause::is_denial).then_some(text);
+        Err(refusal) => {
+            refusal.encode(request.id, &mut frames);
+            if let RequestRefusal::Denied(denied) = refusal {
+                denial = Some(denied);
+            }
         }
     }
     Ok(Answered { frames, denial })
 }
 
-/// Returns the reason for the audit if a command of the last batch was denied, and resets that flag.
-fn take_denial(environment: &Environment) -> Option<String> {
-    environment.has_denied.take().then(|| redis::DENIAL_REASON.to_owned())
+/// Returns a denial for the audit trail if a command of the last batch was denied, and resets that flag.
+fn take_denial(environment: &Environment) -> Option<Denial> {
+    environment.has_denied.take().then_some(Denial::WithinAnswer { reason: redis::DENIAL_REASON })
 }
 
 /// Reads a call of etcd, and checks the rights for all that it may do.
@@ -205,17 +203,13 @@ fn etcd_request(
     encoded: Bytes,
     requester: Option<&Requester>,
     state: &State,
-) -> Result<etcd::Request, Denied> {
-    let request = etcd::Request::read(encoded).ok_or_else(malformed_call)?;
+) -> Result<etcd::Request, RequestRefusal> {
+    let request = etcd::Request::read(encoded).ok_or(RequestRefusal::MalformedCall)?;
     match requester.map(|requester| authorize::etcd_request(requester, &request, state)) {
-        Some(Err(Denial::Denied(text))) => Err((RefusalCode::Unsupported, text)),
-        Some(Err(Denial::Malformed(_))) => Err(malformed_call()),
+        Some(Err(AuthorizeError::Denied(denial))) => Err(RequestRefusal::Denied(denial)),
+        Some(Err(AuthorizeError::Malformed(_))) => Err(RequestRefusal::MalformedCall),
         Some(Ok(())) | None => Ok(request),
     }
-}
-
-fn malformed_call() -> Denied {
-    (RefusalCode::BadRequest, "the call is malformed; nothing was done".to_owned())
 }
 
 /// Appends the frames for all parts of an answer but the last, and returns that.
@@ -261,7 +255,7 @@ fn execute_all(
         let id = LogId::new(writes.first.term, state.applied().index.next());
         let at = (id, writes.time);
         let (mut result, is_enough) = execute(&mut state, at, asked, &mut environment, scripts)
-            .unwrap_or_else(|denied| (Executed::Refused(denied), false));
+            .unwrap_or_else(|refusal| (Executed::Refused(refusal), false));
         // The node keeps only a few prepared stores. It applies the effects of further entries again.
         if results.len() >= room
             && let Executed::Entry { prepared, .. } = &mut result
@@ -283,15 +277,15 @@ fn execute(
     asked: &Submitted,
     environment: &mut Environment,
     scripts: &mut (dyn Scripts + 'static),
-) -> Result<(Executed, bool), Denied> {
-    let malformed = |error: Malformed| refusal_of(error.into());
-    let (session, start) = session_of(&asked.bytes).map_err(malformed)?;
+) -> Result<(Executed, bool), RequestRefusal> {
+    let (session, start) = session_of(&asked.bytes).map_err(Rejected::Malformed)?;
     // The users may have changed since the request arrived.
     let requester = requester(asked, state);
     if let Some(requester) = &requester
-        && let Err(Denial::Denied(text)) = authorize::command(requester, &asked.bytes, state)
+        && let Err(AuthorizeError::Denied(denial)) =
+            authorize::command(requester, &asked.bytes, state)
     {
-        return Err((RefusalCode::Unsupported, text));
+        return Err(RequestRefusal::Denied(denial));
     }
     let sent = requester.as_ref().and_then(|requester| requester.sign(&asked.bytes));
     let done = if is_of_etcd(&asked.bytes) {
@@ -301,7 +295,7 @@ fn execute(
         let environment = etcd::Environment { max_value_bytes, max_bytes, max_bytes_for_locks };
         etcd::execute(state, at, (session, sent), &request, &environment)
     } else {
-        let batch = Batch::decode(&asked.bytes.slice(start..)).map_err(malformed)?;
+        let batch = Batch::decode(&asked.bytes.slice(start..)).map_err(Rejected::Malformed)?;
         environment.roles = requester.clone().map(Requester::into_roles);
         let request = redis::Request { session, sent, batch: &batch };
         redis::execute(state, at, &request, environment, Some(scripts))

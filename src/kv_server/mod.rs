@@ -32,12 +32,12 @@ use crate::kv::{
     has_executed_answer, is_newer_answer, level_of_command,
 };
 use crate::machine::Error;
-use crate::machine::command::bounded;
+use crate::machine::command::{Rejected, bounded};
 use crate::machine::state::{Common, Replicated};
 use crate::model::{Batch, EntryRef, Index, LogId, LogTime, Time};
 use crate::node::driver::{
-    Denial, Denied, Driver, Executor, Growth, Halt, Limits, MachineType, Requester, Served,
-    Service, Usage, refusal_of,
+    AuthorizeError, Driver, Executor, Growth, Halt, Limits, MachineType, RequestRefusal, Requester,
+    Served, Service, Usage,
 };
 use crate::redis::Cursors;
 use crate::redis::link::Update;
@@ -146,19 +146,17 @@ impl Service for StoreService {
         }
     }
 
-    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, Denied> {
+    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, RequestRefusal> {
         if executor::is_request(command) {
             let (level, max_bytes) = match executor::is_of_etcd(command) {
                 true => (etcd::LEVEL, MAX_COMMAND_BYTES),
                 false => (MAPS_LEVEL, MAX_CALLS_BYTES),
             };
-            bounded("the command", command.len(), max_bytes as u64).map_err(refusal_of)?;
-            return match executor::session_of(command) {
-                Ok(_) => Ok(level),
-                Err(malformed) => Err(refusal_of(malformed.into())),
-            };
+            bounded("the command", command.len(), max_bytes as u64)?;
+            executor::session_of(command).map_err(Rejected::Malformed)?;
+            return Ok(level);
         }
-        level_of_command(command, limits.max_value_bytes).map_err(refusal_of)
+        level_of_command(command, limits.max_value_bytes).map_err(RequestRefusal::Rejected)
     }
 
     fn growth(&self, command: &[u8]) -> Option<Growth> {
@@ -169,7 +167,11 @@ impl Service for StoreService {
         growth::of(command, &self.machine)
     }
 
-    fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial> {
+    fn authorize(
+        &self,
+        requester: &Requester,
+        request: &RequestBody,
+    ) -> Result<(), AuthorizeError> {
         authorize::request(requester, request, &self.machine)
     }
 

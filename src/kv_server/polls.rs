@@ -14,8 +14,8 @@ use crate::etcd::messages::{Event, EventType, KeyValue};
 use crate::etcd::{Changes, Poll, header_of, key_value, range_of};
 use crate::kv::{Change, ChangeKind, KeyEnd, KeyRange, Right, State, Store};
 use crate::model::{Index, Time};
-use crate::node::driver::{BUSY, ClientId, ClientRead, Clients, Host, Requester, STOPPING};
-use crate::wire::{RefusalCode, encode_answer};
+use crate::node::driver::{ClientId, ClientRead, Clients, Host, RequestRefusal, Requester};
+use crate::wire::encode_answer;
 
 /// The most polls that wait, of all clients together and of one. A client's only poll is always admitted, so
 /// others can't stop a gate's watches.
@@ -68,13 +68,12 @@ impl Polls {
         let ClientRead { client, request, .. } = *read;
         let Some(Poll { from, spans, prev_kv, is_in_step }) = Poll::read(read.query.slice(1..))
         else {
-            let text = "the poll is malformed";
-            return host.clients.refuse(client, request, RefusalCode::BadRequest, text);
+            return host.clients.refuse(client, request, &RequestRefusal::MalformedPoll);
         };
         let polls_of_client = self.waiting.iter().filter(|poll| poll.client == client).count();
         let exceeds_total = polls_of_client > 0 && self.waiting.len() >= MAX_POLLS;
         if exceeds_total || polls_of_client >= MAX_POLLS_OF_CLIENT {
-            return host.clients.refuse(client, request, RefusalCode::Busy, BUSY);
+            return host.clients.refuse(client, request, &RequestRefusal::Busy);
         }
         let ranges =
             merged(spans.iter().map(|span| range_of(&span.key, &span.range_end)).collect());
@@ -135,7 +134,7 @@ impl Polls {
 
     pub(super) fn stop(&mut self, clients: &mut Clients) {
         for Waiting { client, request, .. } in self.waiting.drain(..) {
-            clients.refuse(client, request, RefusalCode::Stopping, STOPPING);
+            clients.refuse(client, request, &RequestRefusal::Stopping);
         }
     }
 }
@@ -270,7 +269,7 @@ impl Gathering<'_> {
         let ranges = &self.poll.ranges;
         let up_to_key = &ranges[..ranges.partition_point(|range| range.from() <= key)];
         let is_polled = up_to_key.last().is_some_and(|range| range.contains(key));
-        is_polled && self.requester.as_ref().is_none_or(|user| user.key(Right::Read, key).is_ok())
+        is_polled && self.requester.as_ref().is_none_or(|user| user.permits_key(Right::Read, key))
     }
 
     fn add(&mut self, change: &Change<'_>) {

@@ -9,9 +9,9 @@ use bytes::BytesMut;
 use crate::kv::living::FEW_HIDDEN;
 use crate::kv::{Inspection, InspectionPage, InspectionPosition, Query, Scan, State};
 use crate::model::{LogTime, Time};
-use crate::node::driver::{ClientId, ClientRead, Clients, Denied, Host};
+use crate::node::driver::{ClientId, ClientRead, Clients, Host, RequestRefusal};
 use crate::redis::typed_scan::TypedScan;
-use crate::wire::{RefusalCode, encode_refused, open_part};
+use crate::wire::open_part;
 
 /// The most scans that may be under way, of all clients together.
 const MAX_SCANS: usize = 64;
@@ -160,23 +160,23 @@ impl OpenScan {
 const CHECKED_ON_ARRIVAL: &str = "the query was checked when it came";
 
 /// Where the first page of a scan begins. Fails if that can't be the query of a scan.
-pub(super) fn first_cursor(query: &[u8]) -> Result<Cursor, String> {
+pub(super) fn first_cursor(query: &[u8]) -> Result<Cursor, RequestRefusal> {
     if Inspection::is_kind_of(query) {
         return match Inspection::decode(query) {
             Ok(_) => Ok(Cursor::Inspection(InspectionPosition::default())),
-            Err(error) => Err(format!("the inspection is malformed: {error}")),
+            Err(error) => Err(RequestRefusal::Malformed { what: "inspection", error }),
         };
     }
     if TypedScan::is_kind_of(query) {
-        let malformed = |error| format!("the scan is malformed: {error}");
+        let malformed = |error| RequestRefusal::Malformed { what: "scan", error };
         return TypedScan::decode(query).map(|_| Cursor::Typed).map_err(malformed);
     }
     match Query::decode(query) {
         Ok(Query::Scan(asked)) => {
             Ok(Cursor::Keys { next: asked.cursor().to_vec(), left: asked.limit })
         }
-        Ok(_) => Err("the query isn't a scan".to_owned()),
-        Err(error) => Err(format!("the scan is malformed: {error}")),
+        Ok(_) => Err(RequestRefusal::NotAScan),
+        Err(error) => Err(RequestRefusal::Malformed { what: "scan", error }),
     }
 }
 
@@ -211,8 +211,7 @@ impl Scans {
             if !page.is_last && !has_room {
                 page.is_last = true;
                 out.truncate(start);
-                let text = "too many scans are under way; try again in a moment";
-                encode_refused(read.request, RefusalCode::Busy, None, text, out);
+                RequestRefusal::TooManyScans.encode(read.request, out);
             }
         });
         match page.is_last {
@@ -248,14 +247,14 @@ impl Scans {
             && let Some(scan) = self.begun.remove(at)
         {
             let index = scan.state.applied().index;
-            let mut text = format!("the state at entry {index} is no longer kept for this scan");
-            text += &match &scan.cursor {
+            let refusal = match &scan.cursor {
                 Cursor::Keys { next, .. } => {
-                    format!("; start another one from the key \"{}\"", next.escape_ascii())
+                    let next_key = next.escape_ascii().to_string();
+                    RequestRefusal::ScanExpiredAtKey { index, next_key }
                 }
-                Cursor::Inspection(_) | Cursor::Typed => "; start it again".to_owned(),
+                Cursor::Inspection(_) | Cursor::Typed => RequestRefusal::ScanExpired { index },
             };
-            host.clients.refuse(scan.client, scan.request, RefusalCode::ScanExpired, &text);
+            host.clients.refuse(scan.client, scan.request, &refusal);
             host.free(scan.state);
         }
     }
@@ -264,12 +263,12 @@ impl Scans {
     pub(super) fn end(
         &mut self,
         host: &mut Host<'_>,
-        why: impl Fn(&mut Clients, ClientId, &[u8]) -> Option<Denied>,
+        why: impl Fn(&mut Clients, ClientId, &[u8]) -> Option<RequestRefusal>,
     ) {
         for scan in std::mem::take(&mut self.begun) {
             match why(host.clients, scan.client, &scan.query) {
-                Some((code, text)) => {
-                    host.clients.refuse(scan.client, scan.request, code, &text);
+                Some(refusal) => {
+                    host.clients.refuse(scan.client, scan.request, &refusal);
                     host.free(scan.state);
                 }
                 None => self.begun.push_back(scan),

@@ -11,10 +11,10 @@ use super::{Compaction, StoreService, authorize, scans};
 use crate::kv::{Right, WatchQuery};
 use crate::model::{Batch, Time};
 use crate::node::driver::{
-    BUSY, ClientId, ClientRead, Clients, Denial, Host, STOPPING, Streams, Watch,
+    AuthorizeError, ClientId, ClientRead, Clients, Host, RequestRefusal, Streams, Watch,
 };
 use crate::redis::link::Update;
-use crate::wire::{RefusalCode, Reply, ReplyBody, encode_refused};
+use crate::wire::{Reply, ReplyBody};
 
 /// The most bytes of pages that open scans get in one turn. The last page may exceed this.
 const PAGES_BYTES: usize = 1 << 20;
@@ -34,11 +34,6 @@ const COMPACTION_DELAY: Duration = Duration::from_secs(5);
 /// After that delay, each turn drops this many of the compacted changes.
 const TRIMMED_PER_TURN: usize = 2048;
 
-const CUT_OFF: &str =
-    "the node hears from no leader, so it may miss changes; watch at another node";
-
-const NOT_LEADING: &str = "only a leader serves the link of a gate";
-
 /// What is left of this turn's budgets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Budget {
@@ -54,14 +49,13 @@ pub(super) struct Budget {
 impl Streams for StoreService {
     fn watch(&mut self, host: &mut Host<'_>, watch: Watch, is_cut_off: bool) {
         let Watch { client, request, from, keys } = watch;
-        let mut refuse = |code, text: &str| host.clients.refuse(client, request, code, text);
+        let mut refuse = |refusal: RequestRefusal| host.clients.refuse(client, request, &refusal);
         let query = match WatchQuery::decode(&keys) {
             Err(error) => {
-                let text = format!("the range of keys is malformed: {error}");
-                return refuse(RefusalCode::BadRequest, &text);
+                return refuse(RequestRefusal::Malformed { what: "range of keys", error });
             }
-            Ok(_) if is_cut_off => return refuse(RefusalCode::NoLeader, CUT_OFF),
-            Ok(_) if !self.watches.has_room(client) => return refuse(RefusalCode::Busy, BUSY),
+            Ok(_) if is_cut_off => return refuse(RequestRefusal::CutOff),
+            Ok(_) if !self.watches.has_room(client) => return refuse(RequestRefusal::Busy),
             Ok(query) => query,
         };
         let first = self.history.first();
@@ -76,7 +70,7 @@ impl Streams for StoreService {
         host.clients.reply(client, |out| Reply { id: request, body }.encode(out));
     }
 
-    fn check_scan(&self, query: &[u8]) -> Result<(), String> {
+    fn check_scan(&self, query: &[u8]) -> Result<(), RequestRefusal> {
         // A gate's updates of its link and its polls also arrive as scans. They are checked when they begin.
         if Update::is_kind_of(query) || is_of_etcd(query) {
             return Ok(());
@@ -126,16 +120,16 @@ impl Streams for StoreService {
         let mut ended = BTreeSet::new();
         for (id @ (client, _), request, keys) in self.watches.all() {
             let requester = host.clients.requester(client, permissions);
-            if let Err(Denial::Denied(text)) = requester.keys(Right::Read, &keys) {
+            if let Err(AuthorizeError::Denied(denial)) = requester.keys(Right::Read, &keys) {
                 ended.insert(id);
-                end_watch(host.clients, (client, request), RefusalCode::Unsupported, &text);
+                host.clients.end_stream(client, request, &RequestRefusal::Denied(denial));
             }
         }
         self.watches.end(&ended);
         self.scans.end(host, |clients, client, query| {
             let requester = clients.requester(client, permissions);
             match authorize::query(&requester, query, &self.machine) {
-                Err(Denial::Denied(text)) => Some((RefusalCode::Unsupported, text)),
+                Err(AuthorizeError::Denied(denial)) => Some(RequestRefusal::Denied(denial)),
                 _ => None,
             }
         });
@@ -159,14 +153,14 @@ impl Streams for StoreService {
         }
         match is_cut_off {
             // A client can't tell a node that is cut off from one where nothing changes.
-            true => self.end_watches(host, RefusalCode::NoLeader, CUT_OFF),
+            true => self.end_watches(host, &RequestRefusal::CutOff),
             false => self.watches.tell_progress(host.now, self.history.last(), host.clients),
         }
     }
 
     fn work(&mut self, host: &mut Host<'_>) -> bool {
         if !host.leads && !self.hub.is_idle() {
-            let ended = self.hub.end_all(host.clients, RefusalCode::NoLeader, NOT_LEADING);
+            let ended = self.hub.end_all(host.clients, &RequestRefusal::LinkNeedsLeader);
             host.free(ended);
             return true;
         }
@@ -217,15 +211,15 @@ impl Streams for StoreService {
 
     fn forget(&mut self, host: &mut Host<'_>, gone: ClientId) {
         // The client has disconnected, so it doesn't matter which refusal ends its streams.
-        self.scans.end(host, |_, client, _| (client == gone).then(stopping));
+        self.scans.end(host, |_, client, _| (client == gone).then_some(RequestRefusal::Stopping));
         self.watches.forget(gone);
         self.polls.forget(gone);
-        self.hub.end(gone, host.clients, RefusalCode::Stopping, STOPPING);
+        self.hub.end(gone, host.clients, &RequestRefusal::Stopping);
     }
 
     fn stop(&mut self, host: &mut Host<'_>) {
-        self.scans.end(host, |_, _, _| Some(stopping()));
-        self.end_watches(host, RefusalCode::Stopping, STOPPING);
+        self.scans.end(host, |_, _, _| Some(RequestRefusal::Stopping));
+        self.end_watches(host, &RequestRefusal::Stopping);
         self.polls.stop(host.clients);
     }
 }
@@ -259,16 +253,11 @@ impl StoreService {
 
     fn update_link(&mut self, host: &mut Host<'_>, read: &ClientRead) {
         let mut refuse =
-            |code, text: &str| host.clients.refuse(read.client, read.request, code, text);
+            |refusal: RequestRefusal| host.clients.refuse(read.client, read.request, &refusal);
         let update = match Update::decode(&read.query) {
-            Ok(_) if !host.leads => return refuse(RefusalCode::NoLeader, NOT_LEADING),
+            Ok(_) if !host.leads => return refuse(RequestRefusal::LinkNeedsLeader),
             Ok(update) => update,
-            Err(error) => {
-                return refuse(
-                    RefusalCode::BadRequest,
-                    &format!("the update is malformed: {error}"),
-                );
-            }
+            Err(error) => return refuse(RequestRefusal::Malformed { what: "update", error }),
         };
         let permissions = self.machine.permissions();
         let is_checked = permissions.is_enabled() && !host.ignores_permissions;
@@ -277,24 +266,9 @@ impl StoreService {
         self.with_hub(host, |hub, context| hub.update(context, id, update, requester));
     }
 
-    fn end_watches(&mut self, host: &mut Host<'_>, code: RefusalCode, text: &str) {
-        for watch in self.watches.take_all() {
-            end_watch(host.clients, watch, code, text);
+    fn end_watches(&mut self, host: &mut Host<'_>, refusal: &RequestRefusal) {
+        for (client, request) in self.watches.take_all() {
+            host.clients.end_stream(client, request, refusal);
         }
     }
-}
-
-fn stopping() -> (RefusalCode, String) {
-    (RefusalCode::Stopping, STOPPING.to_owned())
-}
-
-fn end_watch(
-    clients: &mut Clients,
-    (client, request): (ClientId, u64),
-    code: RefusalCode,
-    text: &str,
-) {
-    // Not `refuse`, which would count the request as answered a second time: it was answered when the
-    // watch began.
-    clients.tell(client, |out| encode_refused(request, code, None, text, out));
 }

@@ -101,7 +101,7 @@ impl Link {
 
     pub(super) fn may_wait(&self, waiter: &Waiter) -> bool {
         let Some(requester) = &self.requester else { return true };
-        waiter.keys.iter().all(|key| requester.key(Right::Read, key).is_ok())
+        waiter.keys.iter().all(|key| requester.permits_key(Right::Read, key))
     }
 
     pub(super) fn may_read(&self, topic: &Topic) -> bool {
@@ -109,7 +109,7 @@ impl Link {
         match topic.prefix() {
             // A pattern needs the right to all channels that it could match.
             Some(prefix) => requester.keys(Right::Read, &KeyRange::prefix(prefix)).is_ok(),
-            None => requester.key(Right::Read, &topic.name).is_ok(),
+            None => requester.permits_key(Right::Read, &topic.name),
         }
     }
 

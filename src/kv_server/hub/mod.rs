@@ -30,10 +30,10 @@ use self::waiters::{WaiterId, Waiters};
 use super::history::History;
 use crate::kv::{Effect, Executed, State};
 use crate::model::{Index, Time};
-use crate::node::driver::{BUSY, ClientId, Clients, Requester};
+use crate::node::driver::{ClientId, Clients, RequestRefusal, Requester};
 use crate::redis::link::{Change, Notice, Refusal, Update};
 use crate::redis::{Counts, Subscriptions};
-use crate::wire::{RefusalCode, encode_refused, open_answer};
+use crate::wire::open_answer;
 
 const MAX_LINKS: usize = 1024;
 
@@ -115,10 +115,7 @@ impl Hub {
                 link.requester = requester;
                 link.schedule(&mut self.scheduled);
             }
-            _ => {
-                let text = "a link is opened once, and then takes one update at a time";
-                context.clients.refuse(client, request, RefusalCode::BadRequest, text);
-            }
+            _ => context.clients.refuse(client, request, &RequestRefusal::LinkOutOfOrder),
         }
     }
 
@@ -127,7 +124,7 @@ impl Hub {
         // The clean-up of the client's earlier link would remove the waiters of the new one.
         let is_cleaning_up = self.ended.iter().any(|(client, _)| *client == link.client);
         if is_full || is_cleaning_up {
-            context.clients.refuse(link.client, link.opening_request, RefusalCode::Busy, BUSY);
+            context.clients.refuse(link.client, link.opening_request, &RequestRefusal::Busy);
             return;
         }
         context.acknowledge(link.client, link.opening_request);
@@ -232,15 +229,15 @@ impl Hub {
             }
         }
         for client in outdated {
-            self.end(client, clients, RefusalCode::NotYet, "the user's rights have changed");
+            self.end(client, clients, &RequestRefusal::RightsChanged);
         }
     }
 
     /// Ends all links, and leaves an empty hub. Returns the old one, so that the caller can free it
     /// on another thread.
-    pub(super) fn end_all(&mut self, clients: &mut Clients, code: RefusalCode, text: &str) -> Hub {
+    pub(super) fn end_all(&mut self, clients: &mut Clients, refusal: &RequestRefusal) -> Hub {
         while let Some((client, _)) = self.links.first_key_value() {
-            self.end(*client, clients, code, text);
+            self.end(*client, clients, refusal);
         }
         mem::take(self)
     }
@@ -250,13 +247,12 @@ impl Hub {
         &mut self,
         client: ClientId,
         clients: &mut Clients,
-        code: RefusalCode,
-        text: &str,
+        refusal: &RequestRefusal,
     ) {
         let Some(link) = self.links.remove(&client) else { return };
-        clients.tell(client, |out| encode_refused(link.opening_request, code, None, text, out));
+        clients.end_stream(client, link.opening_request, refusal);
         if let Some(update) = link.pending_update {
-            clients.refuse(client, update.request, code, text);
+            clients.refuse(client, update.request, refusal);
         }
         self.ended.push((client, link.topics));
     }

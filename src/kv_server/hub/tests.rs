@@ -226,7 +226,7 @@ fn a_claim_passes_on_when_its_gate_reports_leaves_or_is_silent() {
 
     // The first gate responds again, and the one with the claim leaves.
     leader.change(A, []);
-    leader.act(|hub, context| hub.end(B, context.clients, RefusalCode::Stopping, ""));
+    leader.act(|hub, context| hub.end(B, context.clients, &RequestRefusal::Stopping));
     assert_eq!(leader.notices(A), [wake(6)]);
 
     leader.change(A, [Change::Forget(ticket(6))]);
@@ -332,7 +332,7 @@ fn patterns_beyond_the_limit_are_refused_until_others_have_gone() {
     assert_eq!(leader.notices(A), []);
     leader.change(B, [pattern(0)]);
     assert!(matches!(leader.notices(B)[..], [Notice::TopicRefused(_, Refusal::Full)]));
-    leader.act(|hub, context| hub.end(A, context.clients, RefusalCode::Stopping, ""));
+    leader.act(|hub, context| hub.end(A, context.clients, &RequestRefusal::Stopping));
     leader.change(B, [pattern(0)]);
     assert_eq!(leader.notices(B), []);
     assert_eq!(leader.hub.subscribers.weight, WEIGHT);

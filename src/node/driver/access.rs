@@ -11,11 +11,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Driver;
-use super::authorize::{Denial, authorize};
+use super::authorize::{AuthorizeError, authorize};
 use super::clients::{ClientId, ClientRead};
+use super::denial::Denial;
+use super::refusal::RequestRefusal;
 use crate::machine::users::{OWNERS_LEVEL, PermissionChange, Permissions};
 use crate::model::{Batch, EntryKind, Index, PermissionEntries};
-use crate::wire::{Consistency, PERMISSION_DENIED, RefusalCode, RequestBody};
+use crate::wire::{Consistency, RequestBody};
 
 /// The users and roles, as far as the driver has to remember anything about them.
 #[derive(Debug, Default)]
@@ -29,9 +31,6 @@ pub(super) struct Access {
     /// Those by which watches and scans were checked last.
     checked: Arc<Permissions>,
 }
-
-/// Why a request is refused.
-pub(crate) type Denied = (RefusalCode, String);
 
 impl Access {
     /// The entries after `keep` were replaced by these.
@@ -83,7 +82,11 @@ impl Driver {
     }
 
     /// Decides whether the client may make this request now.
-    pub(super) fn permit(&mut self, client: ClientId, request: &RequestBody) -> Result<(), Denied> {
+    pub(super) fn permit(
+        &mut self,
+        client: ClientId,
+        request: &RequestBody,
+    ) -> Result<(), RequestRefusal> {
         let machine = self.replica.machine.common();
         let leads = self.raft.leads().or(self.leadership.leads).is_some();
         if self.access.is_ignored || (!leads && is_for_leader(request)) {
@@ -92,19 +95,19 @@ impl Driver {
         let applied = machine.applied().index;
         let may_change = self.access.is_ahead_of(applied) && depends_on_log(request);
         if may_change && is_for_leader(request) {
-            return Err(not_yet());
+            return Err(RequestRefusal::PermissionsChanging);
         }
         let may_be_enabled = may_change && applied < self.access.entries.last_enabling;
         if !machine.permissions().is_enabled() && !may_be_enabled {
             return Ok(());
         }
         let requester = self.clients.requester(client, machine.permissions());
-        authorize(&requester, request, &*self.replica.machine).map_err(|denial| match denial {
-            Denial::Malformed(error) => {
-                (RefusalCode::BadRequest, format!("the request is malformed: {error}"))
+        authorize(&requester, request, &*self.replica.machine).map_err(|error| match error {
+            AuthorizeError::Malformed(error) => {
+                RequestRefusal::Malformed { what: "request", error }
             }
-            Denial::Denied(_) if may_change => not_yet(),
-            Denial::Denied(text) => (RefusalCode::Unsupported, text),
+            AuthorizeError::Denied(_) if may_change => RequestRefusal::PermissionsChanging,
+            AuthorizeError::Denied(denial) => RequestRefusal::Denied(denial),
         })
     }
 
@@ -113,7 +116,7 @@ impl Driver {
         &mut self,
         client: ClientId,
         command: Bytes,
-    ) -> Result<(EntryKind, Bytes), Denied> {
+    ) -> Result<(EntryKind, Bytes), RequestRefusal> {
         let machine = self.replica.machine.common();
         let is_checked = machine.permissions().is_enabled() && !self.access.is_ignored;
         let Some(term) = self.raft.leads().filter(|_| is_checked) else {
@@ -122,7 +125,11 @@ impl Driver {
         if machine.feature_level() < OWNERS_LEVEL {
             // Entries of earlier leaders may still raise the level, and open sessions with owners.
             let is_known = machine.applied().term == term;
-            return if is_known { Ok((EntryKind::COMMAND, command)) } else { Err(not_yet()) };
+            return if is_known {
+                Ok((EntryKind::COMMAND, command))
+            } else {
+                Err(RequestRefusal::PermissionsChanging)
+            };
         }
         let requester = self.clients.requester(client, machine.permissions());
         Ok(match requester.sign(&command) {
@@ -132,7 +139,7 @@ impl Driver {
     }
 
     /// Decides whether a read may be answered from the present state.
-    pub(super) fn permit_read(&mut self, read: &ClientRead) -> Result<(), Denied> {
+    pub(super) fn permit_read(&mut self, read: &ClientRead) -> Result<(), RequestRefusal> {
         let is_open = !self.state().permissions().is_enabled()
             && !self.access.is_ahead_of(self.state().applied().index);
         if is_open || self.access.is_ignored {
@@ -148,7 +155,7 @@ impl Driver {
         &mut self,
         client: ClientId,
         command: &[u8],
-    ) -> Result<(), Denied> {
+    ) -> Result<(), RequestRefusal> {
         let Ok(PermissionChange::Enable { by }) = PermissionChange::decode(command) else {
             return Ok(());
         };
@@ -157,11 +164,7 @@ impl Driver {
         if requester.user() == Some(by) || self.raft.leads().is_none() {
             return Ok(());
         }
-        let text = format!(
-            "{PERMISSION_DENIED}the client hasn't shown that it is user {by}; nothing was changed: \
-             connect with the token or certificate of this user, which proves that it works"
-        );
-        Err((RefusalCode::Unsupported, text))
+        Err(RequestRefusal::Denied(Denial::UnprovenUser { user: by.to_owned() }))
     }
 
     /// After a change of users and roles, ends the watches and scans that are no longer permitted.
@@ -178,12 +181,6 @@ impl Driver {
         let (machine, mut host) = self.streams();
         machine.review(&mut host);
     }
-}
-
-fn not_yet() -> Denied {
-    let text = "the node is about to apply a change of users and roles; nothing was done: try again \
-                in a moment";
-    (RefusalCode::NotYet, text.to_owned())
 }
 
 /// Whether only a leader carries out the request. Every other node refuses it and names the leader,

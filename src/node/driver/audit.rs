@@ -7,14 +7,13 @@
 
 use std::time::Duration;
 
-use super::authorize::{Identity, Requester, without_keys};
+use super::authorize::{Identity, Requester};
 use super::clients::{ClientId, ClientRead, Origin};
 use super::{Driver, Notice};
 use crate::daemon::Throttle;
 use crate::machine::users::PermissionChange;
 use crate::model::{Actor, Incident, IncidentKind, Index, MemberInfo, Time};
 use crate::raft::{Output, Token};
-use crate::wire::PERMISSION_DENIED;
 
 /// A change of users, roles or members that a client has asked for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -103,14 +102,12 @@ impl Driver {
     /// Notes the requests that were refused for lack of a permission. Returns whether there were any.
     pub(super) fn note_denials(&mut self) -> bool {
         let denials = std::mem::take(&mut self.clients.denials);
-        for (origin, text) in &denials {
+        for (origin, denial) in &denials {
             // Credentials that belong to no user are a failed login.
             let has_credentials = !matches!(origin.identity, Identity::Unknown | Identity::Node);
             let is_failed_login = has_credentials && !self.named_user(&origin.identity).exists;
             let kind = if is_failed_login { IncidentKind::Login } else { IncidentKind::Request };
-            // The text was written for the client. The operator gets only the reason.
-            let reason = without_keys(text.strip_prefix(PERMISSION_DENIED).unwrap_or(text));
-            let reason = reason.replace("; nothing was done", "");
+            let reason = denial.audit_reason();
             self.note_incident(Incident { kind, actor: self.actor(origin), reason, count: 1 });
         }
         !denials.is_empty()

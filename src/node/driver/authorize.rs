@@ -3,9 +3,9 @@
 //!
 //! docs/permissions.md lists what each request needs.
 
-use std::fmt;
 use std::sync::Arc;
 
+use super::denial::{Denial, Forbidden, ShownKey, verb};
 use super::service::Service;
 use crate::machine::command::Envelope;
 use crate::machine::sessions::{GATE_SESSION_PREFIX, SessionQuery};
@@ -15,12 +15,7 @@ use crate::machine::users::{
     UserQuery,
 };
 use crate::model::Malformed;
-use crate::wire::{
-    FOREIGN_SESSION, Intent, NOT_A_USER, NodeQuestion, PERMISSION_DENIED, RequestBody,
-};
-
-/// The longest part of a key in a refusal, in bytes.
-const SHOWN_BYTES: usize = 64;
+use crate::wire::{Intent, NodeQuestion, RequestBody};
 
 /// How a client has proved who it is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -61,13 +56,13 @@ pub(crate) struct Requester {
     advice: &'static str,
 }
 
-/// Why a request isn't carried out.
+/// Why a request isn't authorized.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Denial {
+pub(crate) enum AuthorizeError {
     /// It can't be read, so nobody knows what it needs.
     Malformed(Malformed),
     /// The client lacks a permission.
-    Denied(String),
+    Denied(Denial),
 }
 
 impl Requester {
@@ -106,23 +101,29 @@ impl Requester {
         self.roles
     }
 
-    pub(crate) fn key(&self, right: Right, key: &[u8]) -> Result<(), Denial> {
-        match self.roles.iter().any(|role| role.permits_key(right, key)) {
+    /// Like [`Requester::key`], for a caller that needs no reason.
+    pub(crate) fn permits_key(&self, right: Right, key: &[u8]) -> bool {
+        self.roles.iter().any(|role| role.permits_key(right, key))
+    }
+
+    pub(crate) fn key(&self, right: Right, key: &[u8]) -> Result<(), AuthorizeError> {
+        match self.permits_key(right, key) {
             true => Ok(()),
-            false => Err(self.denied(format_args!("{} {}", verb(right), Shown(key)))),
+            false => Err(self.denied(Forbidden::Key(right, ShownKey::of(key)))),
         }
     }
 
-    pub(crate) fn keys(&self, right: Right, keys: &KeyRange) -> Result<(), Denial> {
+    pub(crate) fn keys(&self, right: Right, keys: &KeyRange) -> Result<(), AuthorizeError> {
         if self.roles.iter().any(|role| role.permits_range(right, keys)) {
             return Ok(());
         }
-        let (verb, from) = (verb(right), Shown(keys.from()));
-        Err(match keys.to() {
-            None if keys.from().is_empty() => self.denied(format_args!("{verb} all keys")),
-            None => self.denied(format_args!("{verb} the keys from {from} on")),
-            Some(to) => self.denied(format_args!("{verb} the keys from {from} to {}", Shown(to))),
-        })
+        let from = ShownKey::of(keys.from());
+        let what = match keys.to() {
+            None if keys.from().is_empty() => Forbidden::Other(format!("{} all keys", verb(right))),
+            None => Forbidden::KeysFrom(right, from),
+            Some(to) => Forbidden::KeysBetween(right, from, ShownKey::of(to)),
+        };
+        Err(self.denied(what))
     }
 
     /// The command with this user's name, by which the state machine keeps users out of each other's
@@ -139,10 +140,10 @@ impl Requester {
         self.roles.iter().any(|role| role.is_admin())
     }
 
-    fn admin(&self, what: &str) -> Result<(), Denial> {
+    fn admin(&self, what: &str) -> Result<(), AuthorizeError> {
         match self.is_admin() {
             true => Ok(()),
-            false => Err(self.denied(format_args!("{what}, which needs `admin`"))),
+            false => Err(self.denied(Forbidden::Other(format!("{what}, which needs `admin`")))),
         }
     }
 
@@ -150,26 +151,27 @@ impl Requester {
         self.roles.iter().any(|role| role.is_admin() || role.has(privilege))
     }
 
-    fn privileged(&self, privilege: Privilege, what: &str) -> Result<(), Denial> {
+    fn privileged(&self, privilege: Privilege, what: &str) -> Result<(), AuthorizeError> {
         if self.has(privilege) {
             return Ok(());
         }
-        Err(self.denied(format_args!("{what}, which needs `{}`", privilege.name())))
+        let what = format!("{what}, which needs `{}`", privilege.name());
+        Err(self.denied(Forbidden::Other(what)))
     }
 
-    pub(crate) fn any_user(&self, what: &str) -> Result<(), Denial> {
+    pub(crate) fn any_user(&self, what: &str) -> Result<(), AuthorizeError> {
         match self.user {
             Some(_) => Ok(()),
-            None => Err(self.denied(format_args!("{what}"))),
+            None => Err(self.denied(Forbidden::Other(what.to_owned()))),
         }
     }
 
     /// Only the owner of a session and admins learn the answers to its requests.
-    fn session_answers(&self, name: &[u8], state: &Common) -> Result<(), Denial> {
+    fn session_answers(&self, name: &[u8], state: &Common) -> Result<(), AuthorizeError> {
         self.session_name(name, state)?;
         match state.session_owner(name) {
             Some(owner) if self.user() != Some(owner) && !self.is_admin() => {
-                Err(Denial::Denied(FOREIGN_SESSION.to_owned()))
+                Err(AuthorizeError::Denied(Denial::ForeignSession))
             }
             _ => Ok(()),
         }
@@ -177,7 +179,7 @@ impl Requester {
 
     /// A name that begins with a user's name and `/` is reserved for that user. Of other sessions,
     /// every user may learn whether they are open: the clients of a lock need that.
-    pub(crate) fn session_name(&self, name: &[u8], state: &Common) -> Result<(), Denial> {
+    pub(crate) fn session_name(&self, name: &[u8], state: &Common) -> Result<(), AuthorizeError> {
         self.any_user("use sessions")?;
         // The user after whom it is named may have been added later.
         if state.session_owner(name) == self.user() {
@@ -196,7 +198,7 @@ impl Requester {
 
     /// Only its name protects a session without an owner, and snapshots have that name. So `backup` alone
     /// must not reach it. Other users who write no key need it for their scripts at a gate.
-    fn unowned_session(&self, command: &[u8], state: &Common) -> Result<(), Denial> {
+    fn unowned_session(&self, command: &[u8], state: &Common) -> Result<(), AuthorizeError> {
         let writes =
             |role: &Arc<Role>| role.is_admin() || role.prefixes(Right::Write).next().is_some();
         if !self.has(Privilege::Backup) || self.roles.iter().any(writes) {
@@ -207,28 +209,25 @@ impl Requester {
                 || (state.session(name).is_some() && state.session_owner(name).is_none())
         };
         if Envelope::of(command)?.session_name().is_some_and(is_unowned) {
-            return Err(self.denied(format_args!(
-                "use a session without an owner, having `backup` and no right to write"
-            )));
+            let what = "use a session without an owner, having `backup` and no right to write";
+            return Err(self.denied(Forbidden::Other(what.to_owned())));
         }
         Ok(())
     }
 
     /// Decides about a key of a session. Returns a range around it that is permitted, too.
-    pub(crate) fn session_key(&self, right: Right, key: &[u8]) -> Result<KeyRange, Denial> {
+    pub(crate) fn session_key(&self, right: Right, key: &[u8]) -> Result<KeyRange, AuthorizeError> {
         self.roles.iter().find_map(|role| role.permitted_around(right, key)).ok_or_else(|| {
             // The user may not know the key, so the text doesn't name it.
-            let verb = verb(right);
-            self.denied(format_args!("use this session, because some of its keys need `{verb}`"))
+            let what = format!("use this session, because some of its keys need `{}`", verb(right));
+            self.denied(Forbidden::Other(what))
         })
     }
 
-    fn denied(&self, what: fmt::Arguments<'_>) -> Denial {
-        Denial::Denied(match &self.user {
-            Some(user) => {
-                format!("{PERMISSION_DENIED}user {user} may not {what}; nothing was done")
-            }
-            None => format!("{NOT_A_USER} may not {what}; nothing was done: {}", self.advice),
+    fn denied(&self, what: Forbidden) -> AuthorizeError {
+        AuthorizeError::Denied(match &self.user {
+            Some(user) => Denial::MissingPermission { user: user.clone(), what },
+            None => Denial::UnknownUser { what, advice: self.advice },
         })
     }
 }
@@ -239,7 +238,7 @@ pub(crate) fn authorize(
     requester: &Requester,
     request: &RequestBody,
     machine: &dyn Service,
-) -> Result<(), Denial> {
+) -> Result<(), AuthorizeError> {
     match request {
         RequestBody::Ping | RequestBody::Status => Ok(()),
         RequestBody::Write(command) if PermissionChange::is_kind_of(command) => {
@@ -276,7 +275,7 @@ pub(super) fn authorize_intent(
     requester: &Requester,
     intent: &Intent,
     machine: &dyn Service,
-) -> Result<(), Denial> {
+) -> Result<(), AuthorizeError> {
     match intent {
         Intent::Write(command) => {
             authorize(requester, &RequestBody::Write(command.clone()), machine)?;
@@ -285,7 +284,7 @@ pub(super) fn authorize_intent(
                 requester.sign(command).and_then(|_| Envelope::of(command).ok()?.session_name());
             match session.and_then(|name| machine.common().session_owner(name)) {
                 Some(owner) if requester.user() != Some(owner) => {
-                    Err(Denial::Denied(FOREIGN_SESSION.to_owned()))
+                    Err(AuthorizeError::Denied(Denial::ForeignSession))
                 }
                 _ => Ok(()),
             }
@@ -304,7 +303,7 @@ fn authorize_query(
     requester: &Requester,
     query: &[u8],
     machine: &dyn Service,
-) -> Result<(), Denial> {
+) -> Result<(), AuthorizeError> {
     let state = machine.common();
     if NodeQuestion::is_kind_of(query) {
         let monitor = |what| requester.privileged(Privilege::Monitor, what);
@@ -345,34 +344,8 @@ fn is_of_gate(name: &[u8]) -> bool {
     })
 }
 
-impl From<Malformed> for Denial {
-    fn from(error: Malformed) -> Denial {
-        Denial::Malformed(error)
-    }
-}
-
-const fn verb(right: Right) -> &'static str {
-    match right {
-        Right::Read => "read",
-        Right::Write => "write",
-    }
-}
-
-/// The text of a denial without its keys, which [`Shown`] puts between quotation marks.
-pub(super) fn without_keys(text: &str) -> String {
-    match (text.split_once('"'), text.rsplit_once('"')) {
-        (Some((before, _)), Some((_, after))) => format!("{before}(hidden){after}"),
-        _ => text.to_owned(),
-    }
-}
-
-/// A key in a text, cut if it is long.
-struct Shown<'a>(&'a [u8]);
-
-impl fmt::Display for Shown<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = &self.0[..self.0.len().min(SHOWN_BYTES)];
-        let more = if shown.len() < self.0.len() { "..." } else { "" };
-        write!(f, "\"{}{more}\"", shown.escape_ascii())
+impl From<Malformed> for AuthorizeError {
+    fn from(error: Malformed) -> AuthorizeError {
+        AuthorizeError::Malformed(error)
     }
 }

@@ -8,10 +8,12 @@ use bytes::{Bytes, BytesMut};
 
 use super::Download;
 use super::authorize::{Identity, Requester};
+use super::denial::Denial;
+use super::refusal::RequestRefusal;
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::users::Permissions;
 use crate::model::{LogTime, Time};
-use crate::wire::{Consistency, RefusalCause, RefusalCode, encode_refused};
+use crate::wire::Consistency;
 
 /// The number of a client's connection. Numbers are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -68,8 +70,8 @@ pub(crate) struct Clients {
     dirty_by_streams: Vec<ClientId>,
     /// The length of all parked queries.
     parked_bytes: usize,
-    /// The requests that were denied in this turn, with the text of each refusal.
-    pub(super) denials: Vec<(Origin, String)>,
+    /// The requests that were denied in this turn, for the audit trail.
+    pub(super) denials: Vec<(Origin, Denial)>,
 }
 
 #[derive(Debug, Default)]
@@ -136,9 +138,9 @@ impl Clients {
     }
 
     /// Notes that a request of this client, or a part of it, was denied.
-    pub(super) fn note_denial(&mut self, client: ClientId, text: &str) {
+    pub(super) fn note_denial(&mut self, client: ClientId, denial: Denial) {
         if let Some(state) = self.by_id.get(&client) {
-            self.denials.push((state.origin.clone(), text.to_owned()));
+            self.denials.push((state.origin.clone(), denial));
         }
     }
 
@@ -194,11 +196,18 @@ impl Clients {
         self.reply(client, |out| out.unsplit(frames));
     }
 
-    pub(crate) fn refuse(&mut self, client: ClientId, request: u64, code: RefusalCode, text: &str) {
-        if RefusalCause::of(code, text).is_some_and(RefusalCause::is_denial) {
-            self.note_denial(client, text);
+    /// Answers a request with a refusal. A denial is also noted for the audit trail.
+    pub(crate) fn refuse(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
+        if let RequestRefusal::Denied(denial) = refusal {
+            self.note_denial(client, denial.clone());
         }
-        self.reply(client, |out| encode_refused(request, code, None, text, out));
+        self.reply(client, |out| refusal.encode(request, out));
+    }
+
+    /// Ends a watch or a gate's link with a refusal. Its request was answered when it began, and
+    /// [`Clients::refuse`] would count it as answered a second time.
+    pub(crate) fn end_stream(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
+        self.tell(client, |out| refusal.encode(request, out));
     }
 
     /// Like [`Clients::reply`], for a request that gets more replies. Returns the length of this

@@ -16,11 +16,12 @@ use bytes::{Bytes, BytesMut};
 use super::clients::ClientRead;
 use super::executor::{Answered, Executed, Executor, JobReport, Read, Submitted, Unread, Writes};
 use super::proposals::{Proposal, Waiter};
+use super::refusal::RequestRefusal;
 use super::slow_jobs::SlowJobs;
 use super::{ClientId, Driver, DriverOutput};
 use crate::model::{Batch, Index, LogId, LogTime, Span, Time};
 use crate::raft::Refusal;
-use crate::wire::{Consistency, RefusalCode};
+use crate::wire::Consistency;
 
 /// The most bytes of requests that wait for a job, or for its end. A single request may be longer.
 const MAX_WAITING_BYTES: usize = 64 << 20;
@@ -43,10 +44,6 @@ const FEW_UNCOMMITTED_BYTES: usize = 16 << 10;
 /// read counts as a quarter, plus its reply.
 const UNANSWERED_READ_BYTES: usize = 256 << 10;
 const ANSWERED_READ_BYTES: usize = UNANSWERED_READ_BYTES / 4;
-
-/// Why a read that has waited for the executor is refused.
-pub(super) const EXECUTOR_BUSY: &str =
-    "timed out behind slow scripts or commands; nothing was done";
 
 #[derive(Debug, Default)]
 pub(super) struct Execution {
@@ -232,7 +229,7 @@ impl Driver {
 
     fn answer_read(&mut self, read: &ClientRead, Answered { frames, denial }: Answered) {
         match denial {
-            Some(text) => self.clients.note_denial(read.client, &text),
+            Some(denial) => self.clients.note_denial(read.client, denial),
             None => self.note_read(read),
         }
         self.figures.reads.record(self.now.since(read.since));
@@ -407,8 +404,8 @@ impl Driver {
             let waiter = writes.pop_front().expect("each result has its write").waiter;
             match result {
                 Executed::Entry { kind, payload, reply, denial, prepared } => {
-                    if let Some(text) = denial {
-                        self.clients.note_denial(waiter.client, &text);
+                    if let Some(denial) = denial {
+                        self.clients.note_denial(waiter.client, denial);
                     }
                     last.index = last.index.next();
                     self.propose(
@@ -426,8 +423,8 @@ impl Driver {
                         self.replica.machine.prepare(last, prepared);
                     }
                 }
-                Executed::Refused((code, text)) => {
-                    self.clients.refuse(waiter.client, waiter.request, code, &text);
+                Executed::Refused(refusal) => {
+                    self.clients.refuse(waiter.client, waiter.request, &refusal);
                 }
                 Executed::Answered(_) => unreachable!("a write isn't answered before its commit"),
             }
@@ -466,12 +463,7 @@ impl Driver {
                 self.execution.reads.push_back(read);
             } else {
                 self.execution.count_out(&read.query);
-                self.clients.refuse(
-                    read.client,
-                    read.request,
-                    RefusalCode::TimedOut,
-                    EXECUTOR_BUSY,
-                );
+                self.clients.refuse(read.client, read.request, &RequestRefusal::ExecutorBusy);
             }
         }
     }
@@ -484,8 +476,11 @@ impl Driver {
                 self.execution.note_deadline(waiter.deadline);
             } else {
                 self.execution.count_out(command);
-                let text = "timed out before the leader executed it; nothing was done";
-                self.clients.refuse(waiter.client, waiter.request, RefusalCode::TimedOut, text);
+                self.clients.refuse(
+                    waiter.client,
+                    waiter.request,
+                    &RequestRefusal::WriteNotExecuted,
+                );
             }
             has_time
         });

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::access::Denied;
 use super::authorize::Identity;
+use super::denial::Denial;
 use super::memory::SpareBytes;
+use super::refusal::RequestRefusal;
 use crate::model::{Batch, EntryKind, LogId, LogTime};
 
 /// A state machine that executes some requests. The leader runs such a write once, and only its
@@ -52,7 +53,7 @@ pub(crate) struct Read {
 pub(crate) struct Answered {
     pub(crate) frames: BytesMut,
     /// Why the read or a part of it was denied, if it was.
-    pub(crate) denial: Option<String>,
+    pub(crate) denial: Option<Denial>,
 }
 
 /// Why a read has no answer yet.
@@ -102,14 +103,14 @@ pub(crate) enum Executed {
         payload: Bytes,
         reply: Option<BytesMut>,
         /// Why a part of the request was denied, if one was.
-        denial: Option<String>,
+        denial: Option<Denial>,
         /// The state after the entry, which spares the leader the work of applying it.
         prepared: Option<Box<dyn Any + Send>>,
     },
     /// The reply to a read.
     Answered(Answered),
     /// A write that gets no entry.
-    Refused(Denied),
+    Refused(RequestRefusal),
 }
 
 impl Job {

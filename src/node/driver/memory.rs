@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::time::Duration;
 
+use super::refusal::RequestRefusal;
 use super::{Driver, Notice};
 use crate::model::{Member, NodeId, Time};
-use crate::wire::{MEMORY_FULL, RefusalCode};
 
 /// What a node needs without any data, mostly for buffers.
 const EMPTY_BYTES: u64 = 24 << 20;
@@ -170,7 +170,7 @@ impl Driver {
     }
 
     /// Why this leader refuses a command, if a member has no memory for what it may add.
-    pub(super) fn refuse_for_memory(&self, command: &[u8]) -> Option<(RefusalCode, String)> {
+    pub(super) fn memory_refusal(&self, command: &[u8]) -> Option<RequestRefusal> {
         let needed = self.needed_memory();
         let (node, limit) = self.least_memory()?;
         let awaited = self.awaited_memory();
@@ -185,19 +185,16 @@ impl Driver {
             return None;
         }
         if needed < limit + reserve {
-            let text = "until a snapshot is written, or the log of before the start is applied, there \
-                        is no memory for more data; nothing was written: try again in a moment";
-            return Some((RefusalCode::Busy, text.to_owned()));
+            return Some(RequestRefusal::MemoryFullForNow);
         }
-        let reason = match limit {
+        let shortage = match limit {
             0 => format!("the process of node {node} takes more than it may"),
             _ => {
                 let (needed, limit) = (mebibytes(needed), mebibytes(limit));
                 format!("a node needs {needed}, and node {node} may take {limit}")
             }
         };
-        let text = format!("{MEMORY_FULL}{reason}; nothing was written");
-        Some((RefusalCode::DiskFull, text))
+        Some(RequestRefusal::MemoryFull { shortage })
     }
 
     pub(super) fn spare_memory(&self) -> SpareBytes {

@@ -18,6 +18,7 @@ mod authorize;
 mod checkpoints;
 mod clients;
 pub(crate) mod content;
+mod denial;
 mod disk;
 mod disk_reads;
 mod execution;
@@ -41,6 +42,7 @@ mod proposals;
 mod questions;
 mod reads;
 mod recent;
+mod refusal;
 mod repair_source;
 mod replica;
 mod requests;
@@ -92,20 +94,20 @@ use crate::raft::{Input, Raft};
 use crate::storage::{FileReport, FileWork, LogReport, LogWork};
 use crate::wire::{KeptSnapshot, NodeQuestion, Request};
 
-pub(crate) use self::access::Denied;
 pub use self::audit::{AuditedChange, ChangeSubject, Download};
 pub use self::authorize::Identity;
 #[cfg(test)]
 pub(crate) use self::authorize::authorize;
-pub(crate) use self::authorize::{Denial, Requester};
+pub(crate) use self::authorize::{AuthorizeError, Requester};
 pub use self::clients::ClientId;
 pub(crate) use self::clients::{ClientRead, Clients};
+pub(crate) use self::denial::Denial;
 pub(crate) use self::executor::{Answered, Executed, Executor, Read, Submitted, Unread, Writes};
 pub use self::executor::{Job, JobReport};
 pub use self::figures::{Figures, PeerFigures};
 pub use self::notice::Notice;
+pub(crate) use self::refusal::RequestRefusal;
 pub use self::requests::Limits;
-pub(crate) use self::requests::{BUSY, STOPPING, refusal_of};
 pub(crate) use self::service::{Growth, Host, Served, Service, Streams, Usage, Watch};
 pub use self::service::{Machine, MachineType};
 pub use self::shutdown::Halt;
@@ -351,6 +353,7 @@ impl Driver {
             DriverInput::CertificatesNotLoaded(text) => self.facts.certificates_not_loaded = text,
             DriverInput::Request { client, request } => self.request(client, request),
             DriverInput::Answer { client, request, answer } => {
+                let answer = answer.map_err(RequestRefusal::QuestionFailed);
                 self.answer_about_node(client, request, answer);
             }
             DriverInput::ClientSent { client, bytes } => {

@@ -5,10 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::BytesMut;
 
-use super::access::Denied;
-use super::authorize::{Denial, Requester};
+use super::authorize::{AuthorizeError, Requester};
+use super::refusal::RequestRefusal;
 use super::service::{Growth, MachineType, Served, Service, Streams, Usage};
-use super::{Halt, Limits, refusal_of};
+use super::{Halt, Limits};
 use crate::daemon;
 use crate::machine::apply::Applied;
 use crate::machine::command::{Envelope, bounded};
@@ -19,7 +19,7 @@ use crate::machine::state::{Common, Replicated};
 use crate::machine::users::{Right, is_name};
 use crate::machine::{Error, Native, StateMachine};
 use crate::model::{EntryRef, Index, LogTime};
-use crate::wire::{RefusalCode, RequestBody};
+use crate::wire::RequestBody;
 
 impl MachineType {
     /// The type of a program's own machine.
@@ -91,15 +91,11 @@ impl<M: StateMachine> Service for OwnService<M> {
         Usage { bytes: self.state.machine.bytes(), ..Usage::default() }
     }
 
-    fn check(&self, command: &[u8], _: &Limits) -> Result<u32, Denied> {
-        bounded("the command", command.len(), MAX_COMMAND_BYTES as u64).map_err(refusal_of)?;
+    fn check(&self, command: &[u8], _: &Limits) -> Result<u32, RequestRefusal> {
+        bounded("the command", command.len(), MAX_COMMAND_BYTES as u64)?;
         match Replicated::<Own<M>>::decode(command) {
             Ok((envelope, _)) => Ok(envelope.feature_level()),
-            Err(error) => {
-                let text =
-                    format!("the state machine refuses the command: {error}; nothing was changed");
-                Err((RefusalCode::BadRequest, text))
-            }
+            Err(error) => Err(RequestRefusal::CommandFailed(error.to_string())),
         }
     }
 
@@ -108,7 +104,11 @@ impl<M: StateMachine> Service for OwnService<M> {
     }
 
     /// For permissions, the whole machine counts as one key, which is its name.
-    fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial> {
+    fn authorize(
+        &self,
+        requester: &Requester,
+        request: &RequestBody,
+    ) -> Result<(), AuthorizeError> {
         let RequestBody::Write(command) = request else {
             return requester.key(Right::Read, M::NAME.as_bytes());
         };

@@ -2,11 +2,10 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::authorize::{Denial, authorize_intent};
+use super::authorize::{AuthorizeError, authorize_intent};
+use super::refusal::RequestRefusal;
 use super::{ClientId, Driver, DriverOutput};
-use crate::wire::{
-    Consistency, Intent, NodeQuestion, RefusalCode, RequestBody, encode_refused, open_answer,
-};
+use crate::wire::{Consistency, Intent, NodeQuestion, RequestBody, open_answer};
 
 /// The most questions that are answered in one turn. A page of events is much longer than the request
 /// for it, and a list of clients takes a look at every connection.
@@ -22,13 +21,12 @@ impl Driver {
     pub(super) fn ask_about_node(&mut self, client: ClientId, request: u64, query: Bytes) {
         let question = NodeQuestion::decode(&query);
         let body = RequestBody::Read { consistency: Consistency::Stale, query };
-        if let Err((code, text)) = self.permit(client, &body) {
-            return self.clients.refuse(client, request, code, &text);
+        if let Err(refusal) = self.permit(client, &body) {
+            return self.clients.refuse(client, request, &refusal);
         }
         let is_question = |output: &&DriverOutput| matches!(output, DriverOutput::Question { .. });
         if self.outputs.iter().filter(is_question).count() >= TURN_QUESTIONS {
-            let text = "too many questions about this node at once";
-            return self.clients.refuse(client, request, RefusalCode::Busy, text);
+            return self.clients.refuse(client, request, &RequestRefusal::TooManyQuestions);
         }
         match question {
             Ok(NodeQuestion::Permits(intent)) => {
@@ -43,14 +41,18 @@ impl Driver {
                 self.outputs.push_back(DriverOutput::Question { client, request, question });
             }
             Err(error) => {
-                let text = format!("the question is malformed: {error}");
-                self.clients.refuse(client, request, RefusalCode::BadRequest, &text);
+                let refusal = RequestRefusal::Malformed { what: "question", error };
+                self.clients.refuse(client, request, &refusal);
             }
         }
     }
 
     /// The text with which the client would be refused this; empty if it may do it.
-    fn refusal_for(&mut self, client: ClientId, intent: &Intent) -> Result<Vec<u8>, String> {
+    fn refusal_for(
+        &mut self,
+        client: ClientId,
+        intent: &Intent,
+    ) -> Result<Vec<u8>, RequestRefusal> {
         let machine = &*self.replica.machine;
         let permissions = machine.common().permissions();
         if self.access.is_ignored || !permissions.is_enabled() {
@@ -58,8 +60,10 @@ impl Driver {
         }
         match authorize_intent(&self.clients.requester(client, permissions), intent, machine) {
             Ok(()) => Ok(Vec::new()),
-            Err(Denial::Denied(text)) => Ok(text.into_bytes()),
-            Err(Denial::Malformed(error)) => Err(format!("the command is malformed: {error}")),
+            Err(AuthorizeError::Denied(denial)) => Ok(denial.to_string().into_bytes()),
+            Err(AuthorizeError::Malformed(error)) => {
+                Err(RequestRefusal::Malformed { what: "command", error })
+            }
         }
     }
 
@@ -68,7 +72,7 @@ impl Driver {
         &mut self,
         client: ClientId,
         request: u64,
-        answer: Result<Vec<u8>, String>,
+        answer: Result<Vec<u8>, RequestRefusal>,
     ) {
         let applied = self.state().applied().index;
         let log_time = self.raft.log_time();
@@ -79,7 +83,7 @@ impl Driver {
                 out.put_slice(&answer);
                 frame.seal(out);
             }
-            Err(text) => encode_refused(request, RefusalCode::BadRequest, None, &text, out),
+            Err(refusal) => refusal.encode(request, out),
         });
     }
 }

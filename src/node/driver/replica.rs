@@ -5,13 +5,13 @@ use super::checkpoints::{Checkpoints, is_change};
 use super::disk_reads::{DiskRead, Reader, Source};
 use super::proposals::Outcome;
 use super::recent::Recent;
+use super::refusal::RequestRefusal;
 use super::service::Service;
 use super::turn::Budget;
 use super::{Driver, Halt, Notice};
 use crate::machine::apply::Applied;
 use crate::model::{Batch, EntryKind, EntryRef, Index, Span};
 use crate::raft::Input;
-use crate::wire::RefusalCode;
 
 /// How many bytes of entries are read from disk at a time.
 const READ_BYTES: u64 = 4 << 20;
@@ -237,13 +237,7 @@ impl Driver {
             },
             Some(Outcome::Replaced(waiter)) => {
                 self.figures.failed_writes += 1;
-                let text = "another leader has replaced this write, which has no effect";
-                self.clients.refuse(
-                    waiter.client,
-                    waiter.request,
-                    RefusalCode::LeadershipLost,
-                    text,
-                );
+                self.clients.refuse(waiter.client, waiter.request, &RequestRefusal::Replaced);
             }
             None => {}
         }

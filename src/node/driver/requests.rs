@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::access::Denied;
 use super::asked::Waiters;
 use super::clients::ClientRead;
-use super::execution::EXECUTOR_BUSY;
+use super::denial::Denial;
 use super::proposals::{Proposal, Proposals, Waiter};
 use super::reads::Reads;
+use super::refusal::RequestRefusal;
 use super::service::Watch;
 use super::{Asked, ClientId, Download, Driver};
+use crate::machine::Error;
 use crate::machine::checkpoint::Checkpoint;
 use crate::machine::command::{Envelope, Rejected};
 use crate::machine::fields::MAX_COMMAND_BYTES;
@@ -21,10 +22,10 @@ use crate::machine::users::{
     FOREIGN_SESSION_ANSWER, PRIVILEGES_LEVEL, PermissionChange, Permissions, UserQuery,
 };
 use crate::model::{BatchBuilder, EntryKind, LogId, Malformed, Time};
-use crate::raft::{ChangeRefusal, Input, Refusal};
+use crate::raft::{Input, Refusal};
 use crate::wire::{
-    Consistency, FOREIGN_SESSION, LeaderHint, NodeQuestion, OTHER_MACHINE, RefusalCode, Reply,
-    ReplyBody, Request, RequestBody, encode_done, encode_refused, open_answer,
+    Consistency, LeaderHint, NodeQuestion, Reply, ReplyBody, Request, RequestBody, encode_done,
+    open_answer,
 };
 
 /// What clients may ask of a node.
@@ -52,9 +53,6 @@ const QUERY_BYTES: usize = 64 << 20;
 /// A node that hasn't heard from a leader for this many election timeouts may miss changes, so it
 /// serves no watches.
 const CUT_OFF: u32 = 4;
-
-pub(crate) const BUSY: &str = "the node has too much unfinished work; try again in a moment";
-pub(crate) const STOPPING: &str = "the node is shutting down";
 
 /// The requests that clients wait for.
 #[derive(Debug)]
@@ -97,14 +95,13 @@ impl Driver {
         {
             let own = describe(self.machine_name);
             let wanted = describe(wanted);
-            let text = format!("{OTHER_MACHINE}{own}, not {wanted}; nothing was done");
-            return self.clients.refuse(client, id, RefusalCode::Unsupported, &text);
+            return self.clients.refuse(client, id, &RequestRefusal::OtherMachine { own, wanted });
         }
         let is_scan = matches!(body, RequestBody::Scan { .. });
         // A read is checked when it is answered, and a write when it is its turn.
         let is_later = is_scan || matches!(body, RequestBody::Read { .. } | RequestBody::Write(_));
-        if !is_later && let Err((code, text)) = self.permit(client, &body) {
-            return self.clients.refuse(client, id, code, &text);
+        if !is_later && let Err(refusal) = self.permit(client, &body) {
+            return self.clients.refuse(client, id, &refusal);
         }
         match body {
             RequestBody::Write(command) => self.write(waiter, command),
@@ -112,8 +109,8 @@ impl Driver {
                 self.ask_about_node(client, id, query);
             }
             RequestBody::Read { consistency, query } | RequestBody::Scan { consistency, query } => {
-                if is_scan && let Err(text) = self.replica.machine.check_scan(&query) {
-                    return self.clients.refuse(client, id, RefusalCode::BadRequest, &text);
+                if is_scan && let Err(refusal) = self.replica.machine.check_scan(&query) {
+                    return self.clients.refuse(client, id, &refusal);
                 }
                 self.read(ClientRead {
                     client,
@@ -161,28 +158,27 @@ impl Driver {
             return self.hold_write(waiter, command);
         }
         let body = RequestBody::Write(command);
-        if let Err((code, text)) = self.permit(client, &body) {
-            return self.clients.refuse(client, request, code, &text);
+        if let Err(refusal) = self.permit(client, &body) {
+            return self.clients.refuse(client, request, &refusal);
         }
         let RequestBody::Write(command) = body else { unreachable!("it was just made") };
         let is_executed = self.is_executed(&command);
         let (kind, level) = match self.kind_and_level(&command) {
             Ok(found) => found,
-            Err((code, text)) => return self.clients.refuse(client, request, code, &text),
+            Err(refusal) => return self.clients.refuse(client, request, &refusal),
         };
         if self.stopping.is_stopping() {
             return self.refuse_stopping(client, request);
         }
         if self.leadership.leads.is_some() && self.log.is_full() {
-            let text = "the leader's disk is full; nothing was written: free some space there";
-            return self.clients.refuse(client, request, RefusalCode::DiskFull, text);
+            return self.clients.refuse(client, request, &RequestRefusal::DiskFull);
         }
         if self.leadership.leads.is_some()
-            && let Some((code, text)) = self.refuse_for_memory(&command)
+            && let Some(refusal) = self.memory_refusal(&command)
             // Only the execution shows whether it adds data.
-            && !(is_executed && code == RefusalCode::DiskFull)
+            && !(is_executed && matches!(refusal, RequestRefusal::MemoryFull { .. }))
         {
-            return self.clients.refuse(client, request, code, &text);
+            return self.clients.refuse(client, request, &refusal);
         }
         if level > self.state().feature_level() {
             return self.refuse_for_level(client, request, level);
@@ -191,8 +187,8 @@ impl Driver {
             return self.queue_write(waiter, command);
         }
         if kind == EntryKind::PERMISSIONS {
-            if let Err((code, text)) = self.permit_enabling(client, &command) {
-                return self.clients.refuse(client, request, code, &text);
+            if let Err(refusal) = self.permit_enabling(client, &command) {
+                return self.clients.refuse(client, request, &refusal);
             }
             self.access.propose();
             let token = Asked::Proposal(self.requests.proposals.next_number()).token();
@@ -206,15 +202,14 @@ impl Driver {
             Ok((kind, payload)) => {
                 self.propose(kind, Proposal { waiter: Some(waiter), payload, time: None })
             }
-            Err((code, text)) => self.clients.refuse(client, request, code, &text),
+            Err(refusal) => self.clients.refuse(client, request, &refusal),
         }
     }
 
     /// The kind of entry for a client's command, and the feature level that the cluster needs for it.
-    fn kind_and_level(&self, command: &[u8]) -> Result<(EntryKind, u32), Denied> {
+    fn kind_and_level(&self, command: &[u8]) -> Result<(EntryKind, u32), RequestRefusal> {
         if PermissionChange::is_kind_of(command) {
-            let change =
-                PermissionChange::decode(command).map_err(|error| refusal_of(error.into()))?;
+            let change = PermissionChange::decode(command).map_err(Rejected::Malformed)?;
             return Ok((EntryKind::PERMISSIONS, change.feature_level()));
         }
         Ok((EntryKind::COMMAND, self.replica.machine.check(command, &self.requests.limits)?))
@@ -235,16 +230,11 @@ impl Driver {
             }
             Some(_) => {
                 let present = self.state().feature_level();
-                let text = format!(
-                    "the command needs feature level {level}, and the cluster's is {present}: some \
-                     member runs an older version or isn't connected; nothing was written"
-                );
                 // The members of a new cluster are about to connect.
-                let code = match present {
-                    0 if !self.has_peer_below(level) => RefusalCode::NotYet,
-                    _ => RefusalCode::Unsupported,
-                };
-                self.clients.refuse(client, request, code, &text);
+                let is_temporary = present == 0 && !self.has_peer_below(level);
+                let refusal =
+                    RequestRefusal::FeatureLevelTooLow { needed: level, present, is_temporary };
+                self.clients.refuse(client, request, &refusal);
             }
         }
     }
@@ -290,8 +280,8 @@ impl Driver {
     /// reply.
     pub(super) fn answer(&mut self, read: ClientRead) -> usize {
         let Some(mut read) = self.clients.admit(read) else { return 0 };
-        if let Err((code, text)) = self.permit_read(&read) {
-            self.clients.refuse(read.client, read.request, code, &text);
+        if let Err(refusal) = self.permit_read(&read) {
+            self.clients.refuse(read.client, read.request, &refusal);
             return 0;
         }
         let supports = self.clients.level_if_older(read.client);
@@ -339,9 +329,7 @@ impl Driver {
                         .is_some_and(|level| level < machine.level_of_answer(&out[begin..])) =>
                 {
                     out.truncate(start);
-                    let text =
-                        "a newer program made the request, and this one can't read the answer";
-                    encode_refused(read.request, RefusalCode::Unsupported, None, text, out);
+                    RequestRefusal::AnswerTooNew.encode(read.request, out);
                 }
                 Ok(()) => {
                     frame.seal(out);
@@ -349,10 +337,7 @@ impl Driver {
                 }
                 Err(error) => {
                     out.truncate(start);
-                    let is_malformed = error.is::<Malformed>();
-                    let what = if is_malformed { "is malformed" } else { "can't be answered" };
-                    let text = format!("the query {what}: {error}");
-                    encode_refused(read.request, RefusalCode::BadRequest, None, &text, out);
+                    refusal_of_query(error).encode(read.request, out);
                 }
             }
             length = out.len() - start;
@@ -368,8 +353,8 @@ impl Driver {
         }
         let answer = self.replica.machine.answer();
         if answer == FOREIGN_SESSION_ANSWER {
-            let Waiter { client, request, .. } = waiter;
-            return self.clients.refuse(client, request, RefusalCode::Unsupported, FOREIGN_SESSION);
+            let refusal = RequestRefusal::Denied(Denial::ForeignSession);
+            return self.clients.refuse(waiter.client, waiter.request, &refusal);
         }
         if answer.len() > MAX_COMMAND_BYTES {
             let text = format!("the command was applied, but its reply has {} bytes", answer.len());
@@ -389,13 +374,12 @@ impl Driver {
     /// Refuses a request for the core's reason. It has no effect, now or later.
     pub(super) fn refuse(&mut self, client: ClientId, request: u64, reason: Refusal) {
         let leader = self.leader_hint();
-        let (code, text) = explain(reason, leader.as_ref());
-        self.clients
-            .reply(client, |out| encode_refused(request, code, leader.as_ref(), &text, out));
+        let refusal = RequestRefusal::of_core(reason, leader.as_ref().map(|leader| leader.id));
+        self.clients.reply(client, |out| refusal.encode_with_leader(request, leader.as_ref(), out));
     }
 
     pub(super) fn refuse_stopping(&mut self, client: ClientId, request: u64) {
-        self.clients.refuse(client, request, RefusalCode::Stopping, STOPPING);
+        self.clients.refuse(client, request, &RequestRefusal::Stopping);
     }
 
     pub(super) fn reply(&mut self, client: ClientId, reply: Reply) {
@@ -420,26 +404,30 @@ impl Driver {
             self.unknown(waiter, "timed out; the write may still be committed");
         }
         for read in self.requests.reads.expired(self.now) {
-            let text = match read.log_time {
-                None => "timed out; no leader has confirmed the read",
+            let refusal = match read.log_time {
+                None => RequestRefusal::ReadNotConfirmed,
                 // The entry that would delete the expired key waits for the job.
-                Some(_) if self.execution.holds_log() => EXECUTOR_BUSY,
-                Some(_) => "timed out; the cluster hasn't deleted an expired key yet",
+                Some(_) if self.execution.holds_log() => RequestRefusal::ExecutorBusy,
+                Some(_) => RequestRefusal::ExpiredKeyNotDeleted,
             };
-            self.clients.refuse(read.client, read.request, RefusalCode::TimedOut, text);
+            self.clients.refuse(read.client, read.request, &refusal);
         }
         for waiter in self.snapshots.schedule.expired(self.now) {
-            let text = "timed out; the snapshot is still being taken";
-            self.clients.refuse(waiter.client, waiter.request, RefusalCode::TimedOut, text);
+            self.clients.refuse(
+                waiter.client,
+                waiter.request,
+                &RequestRefusal::SnapshotNotFinished,
+            );
         }
     }
 }
 
-/// The refusal of a command that can't be proposed.
-pub(crate) fn refusal_of(rejected: Rejected) -> Denied {
-    let code =
-        if rejected.is_too_large() { RefusalCode::TooLarge } else { RefusalCode::BadRequest };
-    (code, rejected.to_string())
+/// The refusal of a query for which the state machine has returned this error.
+fn refusal_of_query(error: Error) -> RequestRefusal {
+    match error.downcast::<Malformed>() {
+        Ok(error) => RequestRefusal::Malformed { what: "query", error: *error },
+        Err(error) => RequestRefusal::QueryFailed(error.to_string()),
+    }
 }
 
 /// The state machine that a request is for.
@@ -469,56 +457,5 @@ fn addressee(request: &RequestBody) -> Addressee<'_> {
         Ok((name, _)) => Addressee::Machine(name),
         // The check of the request's content refuses it.
         Err(_) => Addressee::AnyMachine,
-    }
-}
-
-fn explain(reason: Refusal, leader: Option<&LeaderHint>) -> (RefusalCode, String) {
-    let (code, text) = match reason {
-        Refusal::NotLeader(_) => match leader {
-            Some(leader) => return (RefusalCode::NotLeader, format!("node {} leads", leader.id)),
-            None => (RefusalCode::NoLeader, "the node knows no leader"),
-        },
-        Refusal::Busy => (RefusalCode::Busy, BUSY),
-        Refusal::Transferring => {
-            (RefusalCode::Transferring, "leadership is being transferred; try again in a moment")
-        }
-        Refusal::LeadershipLost => (
-            RefusalCode::LeadershipLost,
-            "leadership was lost before the request was confirmed; it has no effect: try again",
-        ),
-        Refusal::NoTarget => {
-            (RefusalCode::NoTarget, "no other voter that can take over is reachable")
-        }
-        Refusal::TransferFailed => (
-            RefusalCode::TransferFailed,
-            "the other node didn't take over in time; this one still leads",
-        ),
-        Refusal::NotYet => (
-            RefusalCode::NotYet,
-            "another membership change, or the first entry of this term, isn't committed yet; try \
-             again in a moment",
-        ),
-        Refusal::NoVacancy => {
-            (RefusalCode::BadRequest, "the configuration has no vacancy for this node")
-        }
-        Refusal::Change(reason) => return (change_code(reason), reason.to_string()),
-    };
-    (code, text.to_owned())
-}
-
-const fn change_code(reason: ChangeRefusal) -> RefusalCode {
-    match reason {
-        ChangeRefusal::NotInTerm { .. } | ChangeRefusal::NotHeard { .. } => RefusalCode::NotYet,
-        ChangeRefusal::UnderWay { .. } => RefusalCode::ChangeUnderWay,
-        ChangeRefusal::OtherInForce { .. } => RefusalCode::MembersChanged,
-        ChangeRefusal::NoLiveQuorum { .. } => RefusalCode::NoLiveQuorum,
-        ChangeRefusal::UsedBefore(_) => RefusalCode::UsedBefore,
-        ChangeRefusal::NoVoters
-        | ChangeRefusal::ListedTwice(_)
-        | ChangeRefusal::SameAddress(..)
-        | ChangeRefusal::BadAddress(_)
-        | ChangeRefusal::NoIncarnation(_)
-        | ChangeRefusal::NoGoal(_)
-        | ChangeRefusal::TooManyMembers { .. } => RefusalCode::BadMembers,
     }
 }

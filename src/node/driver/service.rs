@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::access::Denied;
-use super::authorize::{Denial, Requester};
+use super::authorize::{AuthorizeError, Requester};
 use super::clients::{ClientId, ClientRead, Clients};
 use super::executor::Executor;
 use super::files::Files;
+use super::refusal::RequestRefusal;
 use super::{Driver, Halt, Limits};
 use crate::machine::apply::Applied;
 use crate::machine::snapshot::{Image, Loader};
@@ -35,11 +35,12 @@ pub(crate) trait Service: Streams + Any + Send {
     fn usage(&self) -> Usage;
 
     /// Checks a command before it is proposed. Returns the feature level that it needs.
-    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, Denied>;
+    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, RequestRefusal>;
     /// How a command may make the state larger; `None` if it can't.
     fn growth(&self, command: &[u8]) -> Option<Growth>;
     /// Checks that a user may make a request: a command, a query or a watch.
-    fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial>;
+    fn authorize(&self, requester: &Requester, request: &RequestBody)
+    -> Result<(), AuthorizeError>;
 
     /// Applies the next entry. Also returns how many steps that took.
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt>;
@@ -102,8 +103,8 @@ pub(crate) trait Streams {
     /// Begins a watch. If the node `is_cut_off` from its leader, it may miss changes.
     fn watch(&mut self, _: &mut Host<'_>, _: Watch, _is_cut_off: bool) {}
 
-    /// Checks the query of a scan. The error is the text for the client.
-    fn check_scan(&self, _query: &[u8]) -> Result<(), String> {
+    /// Checks the query of a scan.
+    fn check_scan(&self, _query: &[u8]) -> Result<(), RequestRefusal> {
         Ok(())
     }
 

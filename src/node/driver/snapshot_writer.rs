@@ -2,24 +2,17 @@
 
 use super::disk_reads::{DiskRead, Reader, Source};
 use super::proposals::Waiter;
+use super::refusal::RequestRefusal;
 use super::snapshots::Taking;
 use super::{ClientId, Download, Driver, Notice};
 use crate::machine::snapshot::Image;
 use crate::model::{Index, LogId, LogTime, MAX_CHUNK_BYTES, SnapshotId, Time};
 use crate::raft::{Input, Refusal};
 use crate::storage::{SnapshotHead, StorageError};
-use crate::wire::{RefusalCode, Reply, ReplyBody};
+use crate::wire::{Reply, ReplyBody};
 
 /// The most reads of snapshots that may wait for clients.
 const MAX_READS: usize = 64;
-
-/// Why a client gets no snapshot while the log has no space.
-const LOG_FULL: &str = "the leader's disk is full";
-
-/// Why a client can't download a snapshot that may contain the wrong state.
-const DISPUTED: &str = "the nodes report different states at the end of this snapshot, and none of \
-                        the states has a majority yet: the snapshot may be wrong. `raft-ctl hash` \
-                        shows the state of each node";
 
 /// A snapshot that is written as soon as the log is durable up to its last entry. A snapshot must
 /// not contain entries that the log could lose in a power cut, since it would then contradict the
@@ -42,7 +35,7 @@ impl Driver {
             return self.refuse(client, request, Refusal::NotLeader(leader));
         }
         if self.log.is_full() {
-            return self.refuse_for_space(vec![waiter], LOG_FULL);
+            return self.clients.refuse(client, request, &RequestRefusal::DiskFullBeforeSnapshot);
         }
         self.snapshots.schedule.wait(waiter, self.raft.last().index);
     }
@@ -50,7 +43,7 @@ impl Driver {
     /// Refuses the clients whose snapshots wait for the log, because the disk has no space for it.
     pub(super) fn refuse_snapshots_of_full_log(&mut self) {
         let waiters = self.snapshots.schedule.take_unserved(self.raft.durable());
-        self.refuse_for_space(waiters, LOG_FULL);
+        self.refuse_all(waiters, &RequestRefusal::DiskFullBeforeSnapshot);
     }
 
     /// Begins a snapshot at a checkpoint that was just applied.
@@ -111,14 +104,12 @@ impl Driver {
         self.files.other_done();
         let (Taking { index, .. }, waiters) = self.snapshots.schedule.found_no_space(self.now);
         self.notice(Notice::NoRoomForSnapshot { index, text: error.to_string() });
-        self.refuse_for_space(waiters, "the leader's disk has no space for a snapshot");
+        self.refuse_all(waiters, &RequestRefusal::NoSpaceForSnapshot);
     }
 
-    /// Refuses clients because the disk has no space. `what` says which disk.
-    fn refuse_for_space(&mut self, waiters: Vec<Waiter>, what: &str) {
-        let text = format!("{what}; nothing was changed: free some space there");
+    fn refuse_all(&mut self, waiters: Vec<Waiter>, refusal: &RequestRefusal) {
         for waiter in waiters {
-            self.clients.refuse(waiter.client, waiter.request, RefusalCode::DiskFull, &text);
+            self.clients.refuse(waiter.client, waiter.request, refusal);
         }
     }
 
@@ -153,7 +144,7 @@ impl Driver {
             return self.tell_snapshot_gone(client, request);
         }
         if self.is_disputed(snapshot) {
-            return self.clients.refuse(client, request, RefusalCode::NotYet, DISPUTED);
+            return self.clients.refuse(client, request, &RequestRefusal::SnapshotDisputed);
         }
         if self.files.reads.of_snapshots_for_clients() >= MAX_READS {
             return self.refuse(client, request, Refusal::Busy);
@@ -165,8 +156,7 @@ impl Driver {
     }
 
     pub(super) fn tell_snapshot_gone(&mut self, client: ClientId, request: u64) {
-        let text = "this node doesn't have that snapshot, or no longer has it";
-        self.clients.refuse(client, request, RefusalCode::SnapshotGone, text);
+        self.clients.refuse(client, request, &RequestRefusal::SnapshotGone);
     }
 
     /// The last index and the log time of the newest snapshot.

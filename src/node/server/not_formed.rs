@@ -4,10 +4,11 @@ use super::Server;
 use super::phase::Phase;
 use crate::model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
 use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::driver::RequestRefusal;
 use crate::node::outside::Outside;
 use crate::wire::{
-    Awaited, HealthReason, NodeQuestion, RefusalCode, Reply, ReplyBody, Request, RequestBody,
-    StatusReply, StatusRole,
+    Awaited, HealthReason, NodeQuestion, Reply, ReplyBody, Request, RequestBody, StatusReply,
+    StatusRole,
 };
 
 impl<O: Outside> Server<O> {
@@ -26,8 +27,8 @@ impl<O: Outside> Server<O> {
             _ => None,
         };
         let body = body.unwrap_or_else(|| {
-            let text = self.missing_nodes();
-            ReplyBody::Refused { code: RefusalCode::NotFormed, leader: None, text }
+            let refusal = RequestRefusal::NotFormed(self.missing_nodes());
+            ReplyBody::Refused { code: refusal.code(), leader: None, text: refusal.to_string() }
         });
         Reply { id: request.id, body }
     }

@@ -4,11 +4,9 @@
 use super::Server;
 use super::inbound::Closed;
 use crate::node::connections::connection::{ConnectionId, Stage};
-use crate::node::driver::{ClientId, DriverInput};
+use crate::node::driver::{ClientId, DriverInput, RequestRefusal};
 use crate::node::outside::Outside;
-use crate::wire::{
-    NodeQuestion, RefusalCode, Request, RequestBody, encode_goodbye, encode_refused,
-};
+use crate::wire::{NodeQuestion, Request, RequestBody, encode_goodbye};
 
 /// The most clients beyond `MaxConnections`.
 pub(super) const MAX_OVER_LIMIT: usize = 16;
@@ -33,12 +31,10 @@ impl<O: Outside> Server<O> {
         request: Request,
     ) -> Result<bool, Closed> {
         if self.is_full() {
-            let most = self.config.client.max_connections;
-            let text = format!(
-                "this node has {most} clients, as many as may read and write; nothing was done"
-            );
+            let refusal =
+                RequestRefusal::TooManyClients { max: self.config.client.max_connections };
             self.send(id, |out| {
-                encode_refused(request.id, RefusalCode::Busy, None, &text, out);
+                refusal.encode(request.id, out);
                 // Both are sent together. Otherwise the client might send another request into the
                 // closing connection, and not know its outcome.
                 encode_goodbye("it has too many clients", out);
