@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::request::{Page, Response};
+use super::request::{Page, Response, StatusCode};
 use super::{etcd, process};
 use crate::metrics::{
     CERTIFICATE_END, Histogram, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample, UP, VERSION,
@@ -85,14 +85,14 @@ pub(crate) fn answer<'a>(
     unready: impl FnOnce() -> Option<String>,
     view: impl FnOnce() -> View<'a>,
 ) -> Response {
-    let metrics = |body| Response { status: "200 OK", content_type: METRICS, body };
+    let metrics = |body| Response { status: StatusCode::Ok, content_type: METRICS, body };
     match page {
         // An event loop that stands still doesn't answer.
-        Page::Live => Response::line("200 OK", "the node works"),
+        Page::Live => Response::line(StatusCode::Ok, "the node works"),
         Page::Ready => match unready() {
-            None => Response::line("200 OK", "the node can serve clients"),
+            None => Response::line(StatusCode::Ok, "the node can serve clients"),
             Some(reason) => {
-                Response::line("503 Service Unavailable", &format!("not ready: {reason}"))
+                Response::line(StatusCode::Unavailable, &format!("not ready: {reason}"))
             }
         },
         Page::Metrics => metrics(own(&view())),

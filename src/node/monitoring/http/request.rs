@@ -20,17 +20,40 @@ pub(crate) enum Page {
     Ready,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum StatusCode {
+    Ok,
+    BadRequest,
+    NotFound,
+    MethodNotAllowed,
+    HeadersTooLarge,
+    Unavailable,
+}
+
+impl StatusCode {
+    /// The number and the name, as the status line has them.
+    const fn text(self) -> &'static str {
+        match self {
+            StatusCode::Ok => "200 OK",
+            StatusCode::BadRequest => "400 Bad Request",
+            StatusCode::NotFound => "404 Not Found",
+            StatusCode::MethodNotAllowed => "405 Method Not Allowed",
+            StatusCode::HeadersTooLarge => "431 Request Header Fields Too Large",
+            StatusCode::Unavailable => "503 Service Unavailable",
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Response {
-    /// The status code and its name.
-    pub(super) status: &'static str,
+    pub(super) status: StatusCode,
     pub(super) content_type: &'static str,
     pub(super) body: String,
 }
 
 impl Response {
     /// A response of one line of plain text.
-    pub(super) fn line(status: &'static str, line: &str) -> Response {
+    pub(super) fn line(status: StatusCode, line: &str) -> Response {
         Response { status, content_type: "text/plain; charset=utf-8", body: format!("{line}\n") }
     }
 
@@ -38,7 +61,9 @@ impl Response {
     pub(super) fn encode(&self, is_head: bool) -> Vec<u8> {
         let Response { status, content_type, body } = self;
         let length = body.len();
-        let allow = if status.starts_with("405") { "Allow: GET, HEAD\r\n" } else { "" };
+        let allow =
+            if *status == StatusCode::MethodNotAllowed { "Allow: GET, HEAD\r\n" } else { "" };
+        let status = status.text();
         let body = if is_head { "" } else { body };
         let text = format!(
             "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n\
@@ -58,12 +83,12 @@ pub(super) fn parse(head: &[u8]) -> Option<Result<Page, Response>> {
         Ok(Status::Partial) if head.len() < HEAD_BYTES => return None,
         Ok(Status::Partial) | Err(Error::TooManyHeaders) => {
             let line = "the request's headers are too long";
-            return refused("431 Request Header Fields Too Large", line);
+            return refused(StatusCode::HeadersTooLarge, line);
         }
-        Err(error) => return refused("400 Bad Request", &format!("not HTTP/1.1: {error}")),
+        Err(error) => return refused(StatusCode::BadRequest, &format!("not HTTP/1.1: {error}")),
     }
     if !matches!(request.method, Some("GET" | "HEAD")) {
-        return refused("405 Method Not Allowed", "only GET and HEAD are possible");
+        return refused(StatusCode::MethodNotAllowed, "only GET and HEAD are possible");
     }
     Some(page(request.path.unwrap_or_default()))
 }
@@ -86,9 +111,11 @@ fn page(target: &str) -> Result<Page, Response> {
         ("/readyz" | "/health", _) => Ok(Page::Ready),
         ("/metrics", None | Some("raft")) => Ok(Page::Metrics),
         ("/metrics", Some("etcd")) => Ok(Page::EtcdMetrics),
-        ("/metrics", _) => Err(Response::line("400 Bad Request", "names must be raft or etcd")),
+        ("/metrics", _) => {
+            Err(Response::line(StatusCode::BadRequest, "names must be raft or etcd"))
+        }
         _ => Err(Response::line(
-            "404 Not Found",
+            StatusCode::NotFound,
             "the pages are /metrics, /livez, /readyz and /health",
         )),
     }
@@ -101,7 +128,7 @@ mod tests {
     use super::*;
 
     fn status(head: &str) -> &'static str {
-        &parse(head.as_bytes()).expect(head).expect_err(head).status[..3]
+        &parse(head.as_bytes()).expect(head).expect_err(head).status.text()[..3]
     }
 
     #[test]

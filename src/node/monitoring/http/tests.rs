@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use mio::{Events, Poll};
 
+use super::request::StatusCode;
 use super::*;
 
 /// How long anything here may take.
@@ -48,7 +49,7 @@ impl Port {
         }
         self.http.turn(self.now, |_| {
             self.answers += 1;
-            Response::line("200 OK", "the answer")
+            Response::line(StatusCode::Ok, "the answer")
         });
     }
 
