@@ -1,17 +1,32 @@
-//! What committed entries do to the state.
+//! Applies committed entries to the replicated state. Every node runs this on the same entries, so it
+//! must be deterministic.
+//!
+//! [`Replicated`] is a *machine*, such as the key-value store, with the sessions, users and settings
+//! around it. [`Replicated::apply`] takes an entry through these stages:
+//!
+//! 1. Decode it. Only this can fail, and nothing has changed yet.
+//! 2. [Begin](Replicated::begin) it: advance log time, and remove what has expired.
+//! 3. Carry it out. For a command, its [`Envelope`] comes first: the part that names the client's
+//!    session. The session may refuse the command, or recognise a retry and repeat the earlier
+//!    answer. Otherwise the machine runs it, and the session remembers the answer.
+//! 4. After a command or new settings, tell the machine which sessions have ended, and evict sessions
+//!    if there are too many.
+//!
+//! Throughout, `self.steps` counts the work of the present entry. The node uses that to end its turn,
+//! and this file to bound how many sessions one entry removes.
 
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 
 use super::checkpoint::{Checkpoint, CheckpointReport, FEATURE_LEVEL, FeatureLevel};
-use super::command::{CLOSE_SESSION, Envelope, OPEN_SESSION};
+use super::command::{CLOSE_SESSION, Envelope, OPEN_SESSION, SessionPart};
 use super::fields::{MAX_REMEMBERED_BYTES, MAX_REMOVED};
 use super::sessions::{Admission, CommandRefusal, Moment};
 use super::settings::Settings;
 use super::state::Replicated;
 use super::users::{FOREIGN_SESSION_ANSWER, PermissionChange, UserCommand};
-use super::{Context, Error, Native};
+use super::{Context, Error, Native, StateMachine};
 use crate::model::{Bootstrap, EntryKind, EntryRef, LogId, LogTime, Malformed};
 
 /// The result of applying an entry.
@@ -87,57 +102,74 @@ pub enum ApplyError {
     },
 }
 
-/// A decoded entry. Entries are decoded before anything is changed.
-enum Work<'a, M: Native> {
+/// What an entry asks for.
+enum DecodedEntry<'a, M: Native> {
+    /// A no-op or a configuration, which concern only Raft.
     Nothing,
+    /// The cluster's first entry, with its initial settings.
     Bootstrap(Settings),
     Settings(Settings),
-    Command(Decoded<'a, M>, Option<UserCommand<'a>>),
+    Command {
+        command: DecodedCommand<'a, M>,
+        /// The user who has sent it. An entry names one only while permissions are in force.
+        sender: Option<UserCommand<'a>>,
+    },
     Permissions(PermissionChange<'a>),
     Checkpoint(Checkpoint),
     FeatureLevel(u32),
 }
 
-/// A command's envelope, and the machine's own command. The latter is `None` if the command only opens or closes a
-/// session.
-type Decoded<'a, M> = (Envelope<'a>, Option<<M as super::StateMachine>::Command<'a>>);
+pub(crate) struct DecodedCommand<'a, M: Native> {
+    pub(crate) envelope: Envelope<'a>,
+    /// `None` if the command only opens or closes a session.
+    for_machine: Option<<M as StateMachine>::Command<'a>>,
+}
 
-impl<'a, M: Native> Work<'a, M> {
+impl<'a, M: Native> DecodedEntry<'a, M> {
     #[inline(always)]
-    fn decode(entry: EntryRef<'a>) -> Result<Self, Error> {
-        let (id, kind, payload) = (entry.id(), entry.kind(), entry.payload());
-        Ok(match kind {
-            EntryKind::NOOP | EntryKind::CONFIGURATION => Work::Nothing,
+    fn of(entry: EntryRef<'a>) -> Result<Self, Error> {
+        let id = entry.id();
+        let payload = entry.payload();
+        Ok(match entry.kind() {
+            EntryKind::NOOP | EntryKind::CONFIGURATION => DecodedEntry::Nothing,
             EntryKind::BOOTSTRAP => {
                 let bootstrap = Bootstrap::decode(payload)?;
                 let (settings, _) = Settings::decode_first(&bootstrap.settings)?;
-                Work::Bootstrap(settings)
+                DecodedEntry::Bootstrap(settings)
             }
-            EntryKind::COMMAND => Work::Command(Replicated::<M>::decode(payload)?, None),
+            EntryKind::COMMAND => {
+                let command = Replicated::<M>::decode(payload)?;
+                DecodedEntry::Command { command, sender: None }
+            }
             EntryKind::USER_COMMAND => {
-                let sent = UserCommand::decode(payload)?;
-                Work::Command(Replicated::<M>::decode(sent.command)?, Some(sent))
+                let sender = UserCommand::decode(payload)?;
+                let command = Replicated::<M>::decode(sender.command)?;
+                DecodedEntry::Command { command, sender: Some(sender) }
             }
-            EntryKind::SETTINGS => Work::Settings(Settings::decode(payload)?),
-            EntryKind::PERMISSIONS => Work::Permissions(PermissionChange::decode(payload)?),
-            EntryKind::CHECKPOINT => Work::Checkpoint(Checkpoint::decode(payload)?),
-            EntryKind::FEATURE_LEVEL => match FeatureLevel::decode(payload)? {
-                FeatureLevel { level, version } if level > FEATURE_LEVEL => {
-                    Err(ApplyError::NewerLevel { id, level, version: version.to_owned() })?
+            EntryKind::SETTINGS => DecodedEntry::Settings(Settings::decode(payload)?),
+            EntryKind::PERMISSIONS => DecodedEntry::Permissions(PermissionChange::decode(payload)?),
+            EntryKind::CHECKPOINT => DecodedEntry::Checkpoint(Checkpoint::decode(payload)?),
+            EntryKind::FEATURE_LEVEL => {
+                let FeatureLevel { level, version } = FeatureLevel::decode(payload)?;
+                if level > FEATURE_LEVEL {
+                    let version = version.to_owned();
+                    return Err(ApplyError::NewerLevel { id, level, version }.into());
                 }
-                raised => Work::FeatureLevel(raised.level),
-            },
-            _ => Err(ApplyError::NewerKind { id, kind })?,
+                DecodedEntry::FeatureLevel(level)
+            }
+            kind => return Err(ApplyError::NewerKind { id, kind }.into()),
         })
     }
 }
 
-/// Says which entry can't be decoded.
-fn undecodable(entry: EntryRef<'_>, error: Error) -> Error {
-    let (id, kind) = (entry.id(), entry.kind());
+/// Adds to an error of decoding which entry it is about, and what the operator can do.
+fn explain_undecodable(entry: EntryRef<'_>, error: Error) -> Error {
+    let id = entry.id();
     match error.downcast::<Malformed>() {
-        Ok(error) => ApplyError::Undecodable { id, kind, error: *error }.into(),
+        Ok(error) => ApplyError::Undecodable { id, kind: entry.kind(), error: *error }.into(),
+        // Such an error says both already.
         Err(error) if error.is::<ApplyError>() => error,
+        // Any other error comes from the machine of an embedding program.
         Err(error) => format!(
             "the state machine can't decode the command in entry {id}: {error}; nothing is lost: a \
              newer version of this program has accepted it: start that one on this directory"
@@ -146,13 +178,8 @@ fn undecodable(entry: EntryRef<'_>, error: Error) -> Error {
     }
 }
 
+/// Entries.
 impl<M: Native> Replicated<M> {
-    #[inline(always)]
-    pub(crate) fn decode(command: &[u8]) -> Result<Decoded<'_, M>, Error> {
-        let own = (!Envelope::is_whole(command)).then(|| M::decode(command)).transpose()?;
-        Ok((Envelope::of(command)?, own))
-    }
-
     /// Applies the next entry, and appends the answer to a command to `out`. An entry that can't be
     /// decoded changes nothing.
     pub(crate) fn apply(
@@ -162,84 +189,137 @@ impl<M: Native> Replicated<M> {
     ) -> Result<Applied, Error> {
         let id = entry.id();
         assert_eq!(id.index, self.applied.index.next(), "entries are applied one by one, in order");
-        let work = Work::<M>::decode(entry).map_err(|error| undecodable(entry, error))?;
+        let decoded =
+            DecodedEntry::<M>::of(entry).map_err(|error| explain_undecodable(entry, error))?;
         self.begin(id, entry.time());
-        Ok(match work {
-            Work::Nothing => Applied::Nothing,
-            Work::Bootstrap(settings) => {
+        Ok(match decoded {
+            DecodedEntry::Nothing => Applied::Nothing,
+            DecodedEntry::Bootstrap(settings) => {
                 self.change_settings(settings);
                 Applied::Nothing
             }
-            Work::Settings(settings) => {
+            DecodedEntry::Settings(settings) => {
                 self.change_settings(settings);
                 Applied::Settings
             }
-            Work::Command((envelope, command), sent) => {
-                self.steps += command.as_ref().map_or(0, M::steps);
-                // A user must not attach a key to another user's session.
-                let gives_to_foreign = sent.zip(command.as_ref()).is_some_and(|(sent, command)| {
-                    M::gives_to(command, &|name| self.is_foreign(name, sent.user))
-                });
-                let id =
-                    self.answer(envelope, sent, gives_to_foreign, out, |machine, context, out| {
-                        machine.apply(context, command.expect("the envelope isn't all of it"), out);
-                    });
+            DecodedEntry::Command { command, sender } => {
+                Applied::Answered { id: self.apply_command(command, sender, out) }
+            }
+            DecodedEntry::Permissions(change) => {
+                self.change_permissions(&change, out);
                 Applied::Answered { id }
             }
-            Work::Permissions(change) => {
-                self.steps += self.permissions.size();
-                let outcome = match self.permissions.changed(&change) {
-                    Ok(permissions) => {
-                        self.common.permissions = Arc::new(permissions);
-                        Ok(())
-                    }
-                    Err(refusal) => Err(refusal),
-                };
-                PermissionChange::encode_answer(outcome, out);
-                Applied::Answered { id }
-            }
-            Work::Checkpoint(Checkpoint { snapshot }) => {
-                self.call(None, None, M::clean_up);
+            DecodedEntry::Checkpoint(Checkpoint { snapshot }) => {
+                // The clean-up changes the state, so it must precede the hash.
+                self.call_machine(M::clean_up);
                 let report = CheckpointReport { index: id.index, hash: self.state_hash() };
                 Applied::Point { report, snapshot }
             }
-            Work::FeatureLevel(level) if level > self.feature_level => {
+            DecodedEntry::FeatureLevel(level) if level > self.feature_level => {
                 self.common.feature_level = level;
                 Applied::FeatureLevel(level)
             }
-            Work::FeatureLevel(_) => Applied::Nothing,
+            // A level may be proposed twice, and never falls.
+            DecodedEntry::FeatureLevel(_) => Applied::Nothing,
         })
     }
 
     /// Begins an entry of any kind: advances the log time, and removes the sessions and keys that have expired.
     #[inline(always)]
     pub(crate) fn begin(&mut self, id: LogId, time: LogTime) {
+        // Each entry counts as at least one step.
         self.steps = 1;
         self.common.applied = id;
         self.common.log_time = self.log_time.max(time);
         self.expire_sessions();
-        self.call(None, None, M::expire);
+        self.call_machine(M::expire);
     }
 
-    /// Does the work of an entry with a command, and appends the answer. `run` does the machine's part,
-    /// unless the command is refused or repeated. Returns the entry that has carried it out.
+    /// Sets the settings, and evicts the sessions that the new limits no longer allow.
+    fn change_settings(&mut self, settings: Settings) {
+        self.common.settings = settings;
+        self.expire_sessions();
+        self.tidy_sessions();
+    }
+
+    /// Changes users and roles, unless the change is invalid, and appends the answer.
+    fn change_permissions(&mut self, change: &PermissionChange<'_>, out: &mut BytesMut) {
+        // The change is made on a copy of all permissions.
+        self.steps += self.permissions.size();
+        let outcome = match self.permissions.changed(change) {
+            Ok(permissions) => {
+                self.common.permissions = Arc::new(permissions);
+                Ok(())
+            }
+            Err(refusal) => Err(refusal),
+        };
+        PermissionChange::encode_answer(outcome, out);
+    }
+}
+
+/// Commands. The methods that return a [`LogId`] return the entry that has carried the command out:
+/// the present one, or for a retry that of the first attempt.
+impl<M: Native> Replicated<M> {
+    #[inline(always)]
+    pub(crate) fn decode(command: &[u8]) -> Result<DecodedCommand<'_, M>, Error> {
+        let is_only_envelope = Envelope::is_whole(command);
+        let for_machine = if is_only_envelope { None } else { Some(M::decode(command)?) };
+        Ok(DecodedCommand { envelope: Envelope::of(command)?, for_machine })
+    }
+
+    #[inline(always)]
+    fn apply_command(
+        &mut self,
+        command: DecodedCommand<'_, M>,
+        sender: Option<UserCommand<'_>>,
+        out: &mut BytesMut,
+    ) -> LogId {
+        let DecodedCommand { envelope, for_machine } = command;
+        self.steps += for_machine.as_ref().map_or(0, M::steps);
+        // Only the machine knows to which sessions its command attaches keys.
+        let attaches_to_foreign_session = match (sender, &for_machine) {
+            (Some(sender), Some(command)) => {
+                M::gives_to(command, &|session| self.is_foreign(session, sender.user))
+            }
+            _ => false,
+        };
+        self.answer(envelope, sender, attaches_to_foreign_session, out, |machine, context, out| {
+            let command = for_machine.expect("the envelope isn't all of the command");
+            machine.apply(context, command, out);
+        })
+    }
+
+    /// Stages 3 and 4 for a command: carries it out, and appends its answer or its refusal to `out`.
+    ///
+    /// `run` does the machine's part, unless the command is refused or is a retry. It is a parameter
+    /// because the leader's executor comes through here too, with commands of Redis and etcd.
     #[inline(always)]
     pub(crate) fn answer(
         &mut self,
         envelope: Envelope<'_>,
-        sent: Option<UserCommand<'_>>,
-        gives_to_foreign: bool,
+        sender: Option<UserCommand<'_>>,
+        attaches_to_foreign_session: bool,
         out: &mut BytesMut,
         run: impl FnOnce(&mut M, &Context<'_>, &mut BytesMut),
     ) -> LogId {
-        let id = match self.command(envelope, sent, gives_to_foreign, out, run) {
-            Ok(id) => id,
-            Err(refusal) => {
-                refusal.encode(out);
-                self.applied
+        // A user may neither use the session of another user, nor attach a key to it.
+        let touches_foreign_session = sender.is_some_and(|sender| {
+            let is_foreign = |session: &[u8]| self.is_foreign(session, sender.user);
+            envelope.session_name().is_some_and(is_foreign) || attaches_to_foreign_session
+        });
+        let id = if touches_foreign_session {
+            out.extend_from_slice(FOREIGN_SESSION_ANSWER);
+            self.applied
+        } else {
+            match self.carry_out(envelope, sender, out, run) {
+                Ok(id) => id,
+                Err(refusal) => {
+                    refusal.encode(out);
+                    self.applied
+                }
             }
         };
-        self.settle();
+        self.tidy_sessions();
         id
     }
 
@@ -248,47 +328,18 @@ impl<M: Native> Replicated<M> {
         self.sessions.owner(session).is_some_and(|owner| owner != user)
     }
 
-    /// Calls a method of the machine, and counts its steps.
-    fn call(
-        &mut self,
-        session: Option<&[u8]>,
-        user: Option<&str>,
-        method: impl FnOnce(&mut M, &Context<'_>),
-    ) {
-        let context = Context { session, user, ..Context::new(&self.common) };
-        method(&mut self.machine, &context);
-        // Bounded, so that the sum can't overflow.
-        self.steps += context.steps.get().min(u32::MAX as usize);
-    }
-
-    /// Sets the settings, and evicts the sessions that the new limits no longer allow.
-    fn change_settings(&mut self, settings: Settings) {
-        self.common.settings = settings;
-        self.expire_sessions();
-        self.settle();
-    }
-
-    /// Applies a command and appends the answer. Returns the entry that has carried it out: an earlier
-    /// one if its session remembers the number.
-    fn command(
+    /// Does what the envelope says, and appends the answer. After a refusal, nothing has changed.
+    fn carry_out(
         &mut self,
         envelope: Envelope<'_>,
-        sent: Option<UserCommand<'_>>,
-        gives_to_foreign: bool,
+        sender: Option<UserCommand<'_>>,
         out: &mut BytesMut,
         run: impl FnOnce(&mut M, &Context<'_>, &mut BytesMut),
     ) -> Result<LogId, CommandRefusal> {
         let now = Moment { id: self.applied, time: self.log_time };
-        let user = sent.map(|sent| sent.user);
         // The owner of the session, if this command opens one.
-        let owner = sent.and_then(|sent| sent.owner());
-        if let Some(user) = user {
-            let is_foreign = |name: &[u8]| self.is_foreign(name, user);
-            if envelope.session_name().is_some_and(is_foreign) || gives_to_foreign {
-                out.extend_from_slice(FOREIGN_SESSION_ANSWER);
-                return Ok(now.id);
-            }
-        }
+        let owner = sender.and_then(|sender| sender.owner());
+        // Leases of etcd are sessions with further limits.
         if let Some(refusal) = self.refuse_lease(&envelope, now) {
             return Err(refusal);
         }
@@ -296,84 +347,119 @@ impl<M: Native> Replicated<M> {
             Envelope::Open { id, timeout } => {
                 let timeout = self.renewed_timeout(id.name, timeout);
                 self.common.sessions.open(id, timeout, owner, now)?;
+                // The answer to an opening or a closing is the command's own first byte.
                 out.put_u8(OPEN_SESSION);
             }
             Envelope::Close(id) => {
                 self.common.sessions.close(id, now)?;
                 out.put_u8(CLOSE_SESSION);
             }
-            Envelope::Command(part) => {
-                if let Some(part) = &part
-                    && let Admission::Repeated { id, answer } =
-                        self.common.sessions.admit(part, owner, now)?
-                {
-                    // This is a retry: repeat the remembered answer, and don't run the command again.
-                    out.extend_from_slice(&answer);
-                    return Ok(id);
-                }
-                let start = out.len();
-                let session = envelope.session_name();
-                self.call(session, user, |machine, context| run(machine, context, out));
-                if let Some(part) = &part {
-                    let max_bytes = self.settings.max_answer_bytes;
-                    let answer = &out[start..];
-                    let mut forgotten = Vec::new();
-                    if answer.len() as u64 > MAX_REMEMBERED_BYTES && !M::remembers_long(answer) {
-                        // The answer is too long to keep, so the session remembers a refusal in its place.
-                        // A retry still has no effect, but its client learns only that the outcome is unknown.
-                        let lowest = part.number + 1;
-                        CommandRefusal::NumberForgotten { lowest }.encode(&mut forgotten);
+            Envelope::Command(session) => {
+                if let Some(session) = &session {
+                    let admission = self.common.sessions.admit(session, owner, now)?;
+                    if let Admission::Repeated { id: first_attempt, answer } = admission {
+                        // This is a retry: repeat the remembered answer, and don't run the command again.
+                        out.extend_from_slice(&answer);
+                        return Ok(first_attempt);
                     }
-                    let answer = if forgotten.is_empty() { answer } else { &forgotten };
-                    self.common.sessions.remember(part, now, answer, max_bytes);
+                }
+                let answer_start = out.len();
+                let user = sender.map(|sender| sender.user);
+                self.call_machine_for(envelope.session_name(), user, |machine, context| {
+                    run(machine, context, out);
+                });
+                if let Some(session) = &session {
+                    self.remember_answer(session, now, &out[answer_start..]);
                 }
             }
         }
         Ok(now.id)
     }
 
-    /// Evicts the sessions that have expired. The work is bounded; later entries evict the rest.
+    /// Stores the answer to a command in its session, for retries.
+    fn remember_answer(&mut self, session: &SessionPart<'_>, now: Moment, answer: &[u8]) {
+        let max_bytes = self.settings.max_answer_bytes;
+        let is_too_long = answer.len() as u64 > MAX_REMEMBERED_BYTES && !M::remembers_long(answer);
+        if is_too_long {
+            // The session remembers a refusal in place of the answer. A retry still has no effect, but
+            // its client learns only that the outcome is unknown.
+            let mut refusal = Vec::new();
+            CommandRefusal::NumberForgotten { lowest: session.number + 1 }.encode(&mut refusal);
+            self.common.sessions.remember(session, now, &refusal, max_bytes);
+        } else {
+            self.common.sessions.remember(session, now, answer, max_bytes);
+        }
+    }
+}
+
+/// Calls of the machine.
+impl<M: Native> Replicated<M> {
+    /// Calls a method of the machine for no particular client, and counts its steps.
+    fn call_machine(&mut self, method: impl FnOnce(&mut M, &Context<'_>)) {
+        self.call_machine_for(None, None, method);
+    }
+
+    /// Calls a method of the machine for a command of this session and user, and counts its steps.
+    fn call_machine_for(
+        &mut self,
+        session: Option<&[u8]>,
+        user: Option<&str>,
+        method: impl FnOnce(&mut M, &Context<'_>),
+    ) {
+        let context = Context { session, user, ..Context::new(&self.common) };
+        method(&mut self.machine, &context);
+        // A machine may report any number. The bound keeps the sum from overflowing.
+        self.steps += context.steps.get().min(u32::MAX as usize);
+    }
+}
+
+/// The end of sessions. Keys can belong to a session, so the machine must learn when one ends.
+impl<M: Native> Replicated<M> {
+    /// Removes the sessions that have expired. The work is bounded; later entries remove the rest.
     fn expire_sessions(&mut self) {
-        let most = self.steps + MAX_REMOVED;
+        let step_limit = self.steps + MAX_REMOVED;
         let has_lease_limits = self.has_lease_limits();
         let now = self.log_time;
-        while self.steps < most {
+        while self.steps < step_limit {
             let has_expired_one =
                 self.common.sessions.expire_next(&self.common.settings, has_lease_limits, now);
             if !has_expired_one {
                 break;
             }
-            self.end_sessions();
+            self.report_ended_sessions();
         }
     }
 
-    /// Finishes a command or new settings: tells the machine which sessions have ended by it, and evicts
-    /// sessions if there are too many.
-    fn settle(&mut self) {
-        self.end_sessions();
+    /// Stage 4: tells the machine which sessions the entry has ended, and evicts sessions while there
+    /// are too many. The work is bounded; later entries evict the rest.
+    fn tidy_sessions(&mut self) {
+        self.report_ended_sessions();
+        // This must precede the eviction, which prefers sessions without keys.
         self.update_session_keys();
-        let most = self.steps + MAX_REMOVED;
-        while self.steps < most && self.evictable_sessions() > u64::from(self.settings.max_sessions)
-        {
-            let now = self.applied.index;
+        let step_limit = self.steps + MAX_REMOVED;
+        let max_sessions = u64::from(self.settings.max_sessions);
+        while self.steps < step_limit && self.evictable_sessions() > max_sessions {
+            // The session of the present entry is never evicted.
+            let present_entry = self.applied.index;
             let keeps_leases = self.keeps_leases();
-            self.common.sessions.evict_one(now, keeps_leases);
-            self.end_sessions();
+            self.common.sessions.evict_one(present_entry, keeps_leases);
+            self.report_ended_sessions();
         }
     }
 
-    /// Updates which sessions have keys: they are evicted last.
+    /// Learns from the machine which sessions have got their first key or lost their last one.
     pub(super) fn update_session_keys(&mut self) {
         while let Some((name, has_keys)) = self.machine.take_changed_session() {
             self.common.sessions.set_has_keys(name.bytes(), has_keys);
         }
     }
 
-    /// Tells the machine which sessions have ended since the last call.
-    fn end_sessions(&mut self) {
+    /// Tells the machine which sessions have ended since the last call, so that it deletes their keys.
+    /// Adds that work to `self.steps`, and a step for each session and answer that was removed.
+    fn report_ended_sessions(&mut self) {
         self.steps += self.common.sessions.take_removed();
         while let Some(name) = self.common.sessions.take_ended() {
-            self.call(None, None, |machine, context| machine.end_session(context, name.bytes()));
+            self.call_machine(|machine, context| machine.end_session(context, name.bytes()));
         }
     }
 }

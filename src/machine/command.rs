@@ -1,4 +1,15 @@
-//! What the commands of all machines begin with, and those that open and close sessions.
+//! What the commands of all machines begin with, and those that open and close sessions. This beginning
+//! is the *envelope*. The node reads it without knowing the machine. It has one of these layouts:
+//!
+//! ```text
+//! a command    kind  [name of the machine]  NO_FLAGS  ...
+//!              kind  [name of the machine]  IN_SESSION  session  number  lowest  ...
+//! an opening   OPEN_SESSION   NO_FLAGS  session  timeout
+//! a closing    CLOSE_SESSION  NO_FLAGS  session
+//! ```
+//!
+//! A session is its name and its opening time. Only the commands of a program's own machine, whose kind
+//! is `OWN`, have the machine's name.
 
 use std::time::Duration;
 
@@ -91,6 +102,7 @@ impl<'a> Envelope<'a> {
         matches!(command.first(), Some(&(OPEN_SESSION | CLOSE_SESSION)))
     }
 
+    /// Reads the envelope of an encoded command.
     #[inline(always)]
     pub(crate) fn of(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
         match command {

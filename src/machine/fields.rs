@@ -23,7 +23,8 @@ pub const MAX_KEYS: u32 = 1024;
 /// others, so that no entry takes long to apply.
 pub(crate) const MAX_REMOVED: usize = 1024;
 
-/// The longest answer that a session always remembers.
+/// The longest answer that a session always remembers. A full window of such answers fits into the
+/// lowest limit that the settings can put on all answers.
 pub(crate) const MAX_REMEMBERED_BYTES: u64 = 7360;
 
 /// Checks that the first byte is `kind`, and returns a reader for the rest. `field` names that byte in an error.
@@ -51,7 +52,7 @@ pub(crate) fn read_up_to(
     }
 }
 
-/// The number of a command in its session, from 1 to 2^64 - 2.
+/// The number of a command in its session, from 1 to 2^64 - 2. The highest value marks a closed session.
 pub(crate) fn read_number(reader: &mut ByteReader<'_>) -> Result<u64, Malformed> {
     match reader.u64("number")? {
         number @ (0 | u64::MAX) => Err(reader.invalid("number", 8, number)),

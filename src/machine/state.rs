@@ -37,6 +37,7 @@ pub struct Replicated<M> {
     pub(crate) steps: usize,
 }
 
+/// For reading, the common part is reached directly: `state.sessions`. A change needs `state.common`.
 impl<M> Deref for Replicated<M> {
     type Target = Common;
 
@@ -133,12 +134,14 @@ impl Common {
         self.sessions.answer_bytes()
     }
 
-    /// The share in the state hash of the three elements that every state has.
+    /// The share in the state hash of the three elements that every state has. They are in the head of
+    /// a snapshot. The state hash is the sum of the hashes of all elements.
     pub(super) fn head_sum(&self) -> u128 {
         let settings = Hash128::element(SETTINGS_ELEMENT).bytes(&self.settings.encode()).finish();
-        let mark = Hash128::element(FORGOTTEN_ELEMENT).u64(self.sessions.forgotten().0).finish();
+        let forgotten =
+            Hash128::element(FORGOTTEN_ELEMENT).u64(self.sessions.forgotten().0).finish();
         let level = Hash128::element(FEATURE_LEVEL_ELEMENT).u32(self.feature_level).finish();
-        settings.wrapping_add(mark).wrapping_add(level)
+        settings.wrapping_add(forgotten).wrapping_add(level)
     }
 
     /// The share of the sessions, users and settings in the state hash.

@@ -3,6 +3,9 @@
 //! It is a B+ tree with reference-counted nodes. A change copies the nodes on its path that a clone
 //! shares, and modifies the others in place. Keys that are inserted in order
 //! leave full leaves instead of half-empty ones.
+//!
+//! Each value has a *weight*, which is 1 unless it stands for several items, as a page of the store's
+//! keys does. Each node knows the weight below it, which gives lengths and [`ranks`].
 
 mod floor;
 mod ranks;
@@ -49,7 +52,8 @@ enum Node<K, V> {
 
 type Leaf<K, V> = ArrayVec<(K, V), WIDTH>;
 
-/// Children, each with the least key below it. The first child's key has no meaning and is never read.
+/// Children, each with the least key below it. A search never compares with the first child's
+/// key, so that one may be wrong.
 type Branch<K, V> = ArrayVec<Child<K, V>, WIDTH>;
 
 /// An item that is to be inserted into a leaf.
@@ -197,8 +201,8 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     ) {
         let root = self.root.get_or_insert_with(|| Node::leaf(Leaf::new()));
         let Some((right_key, right)) = root.alter_leaf(key, Edge::Rightmost, alter) else { return };
-        // The root has split, so the tree grows by a level. The first child's key is never read, so
-        // any will do.
+        // The root has split, so the tree grows by a level. No search uses the first child's key,
+        // so any will do.
         let left = self.root.take().expect("it was just split");
         let children = [(right_key.clone(), left), (right_key, right)];
         self.root = Some(Node::branch(Branch::from_iter(children)));

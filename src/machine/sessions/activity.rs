@@ -61,7 +61,8 @@ impl Activity {
         queue.insert(session.active_index, LastActive { time: session.active_at, name });
     }
 
-    /// Removes the session that was last active at this entry, and returns its name.
+    /// Removes the session that was last active at this entry, and returns its name. Its class may have
+    /// changed since it was added, so all queues are searched.
     pub(crate) fn remove(&mut self, has_keys: bool, index: Index) -> Option<Key> {
         for queue in self.queues_mut(has_keys) {
             if let Some(session) = queue.remove(&index) {
@@ -97,7 +98,8 @@ impl Activity {
     }
 
     /// The session to evict next when there are too many. It is never the one that the entry `now`
-    /// belongs to.
+    /// belongs to, nor a lease if `keeps_leases`. Sessions without keys go first, and among them the
+    /// longest inactive one.
     pub(crate) fn next_to_evict(&self, now: Index, keeps_leases: bool) -> Option<&Key> {
         let classes: &[Class] = if keeps_leases { &[Class::Ordinary] } else { &Class::ALL };
         [&self.without_keys, &self.with_keys].into_iter().find_map(|queues| {

@@ -40,13 +40,15 @@ pub struct Image {
     name: Option<&'static str>,
     /// The machine's own parts. The mutex is never locked: it only makes an image `Sync`.
     chunks: Mutex<Chunks>,
+    /// The bytes of all keys and values; 0 for a program's own machine.
     state_bytes: u64,
     position: Position,
     /// Bytes that are encoded already but didn't fit into the last chunk.
     rest: Bytes,
     /// The last part, with the answers written so far.
     end: End,
-    /// The sum of the hashes of all common elements written so far.
+    /// The sum of the hashes of the settings, users, sessions and answers written so far. See
+    /// [`Image::is_sound`].
     sum: u128,
     /// Whether the machine has found its own part damaged.
     is_damaged: bool,

@@ -1,5 +1,13 @@
 //! Reads the content of a snapshot, and checks that a real state could have written it. [`Part`]
 //! describes the content.
+//!
+//! The content is a sequence of *parts*, and arrives in *chunks* that may end in the middle of a part.
+//! [`Loader::take`] loads each part as soon as it is complete, and keeps the beginning of an incomplete
+//! one. The last part has the counts and the state hash, against which the whole result is checked.
+//!
+//! The functions that load a part return boxed errors, since the machine's own can be of any type.
+//! [`Loader::try_part`] sorts them: the part is only incomplete, the content is damaged, or the machine
+//! can't read it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,11 +46,15 @@ pub(crate) struct Loader<M> {
 /// Which parts may come next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Stage {
+    /// The machine's name. The key-value store has none, and begins with the head.
     #[default]
     Name,
     Head,
+    /// The permissions, the sessions with their answers, or a part of a later stage.
     Sessions,
+    /// Further parts of the machine, or the end.
     Machine,
+    /// Nothing may follow.
     Finished,
 }
 

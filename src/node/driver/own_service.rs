@@ -94,7 +94,7 @@ impl<M: StateMachine> Service for OwnService<M> {
     fn check(&self, command: &[u8], _: &Limits) -> Result<u32, RequestRefusal> {
         bounded("the command", command.len(), MAX_COMMAND_BYTES as u64)?;
         match Replicated::<Own<M>>::decode(command) {
-            Ok((envelope, _)) => Ok(envelope.feature_level()),
+            Ok(decoded) => Ok(decoded.envelope.feature_level()),
             Err(error) => Err(RequestRefusal::CommandFailed(error.to_string())),
         }
     }
