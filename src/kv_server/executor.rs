@@ -1,5 +1,9 @@
-//! Executes batches of Redis commands and calls of etcd for the driver: with the rights of their users, and
-//! into frames.
+//! Executes batches of Redis commands and calls of etcd for the driver. It checks the rights of their users,
+//! and encodes the replies.
+//!
+//! A read is first tried on the event loop. If it is too much work there, it runs again as a *job* on the
+//! executor thread. Writes always run as a job, on a clone of the state. Each becomes an entry with its
+//! effects, and a reply that the driver holds back until that entry is applied.
 
 use std::sync::{Arc, Mutex};
 
@@ -116,7 +120,7 @@ impl Executor for StoreService {
         let prepared = self.prepared.clone();
         Job(Box::new(move || {
             let mut scripts = scripts.lock().expect("a panic ends the process");
-            let results = execute_all((machine, prepared), &writes, environment, &mut *scripts);
+            let results = execute_all(machine, prepared, &writes, environment, &mut *scripts);
             scripts.end_turn();
             results
         }))
@@ -129,6 +133,13 @@ fn requester(asked: &Submitted, state: &State) -> Option<Requester> {
     Some(Requester::new(identity, state.permissions()))
 }
 
+/// Why a read gets no answer.
+enum NoAnswer {
+    Refused(RequestRefusal),
+    /// The driver will try it again.
+    NotYet(Unanswered),
+}
+
 /// Answers a read: a call of etcd, a batch of Redis commands, or a scan that was too slow for the event loop.
 /// `scripts` is `None` on the event loop, where a read may take only about a millisecond.
 fn answer(
@@ -138,34 +149,17 @@ fn answer(
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Result<Answered, Unanswered> {
     let Read { request, log_time, heard_ago, max_script_time } = read;
-    let index = state.applied().index;
-    let mut frames = BytesMut::new();
     let requester = requester(request, state);
     // The first byte only tells the kind of the query.
     let query = request.bytes.slice(1..);
-    let is_on_event_loop = scripts.is_none();
     let mut denial = None;
-    let answer = if !is_request(&request.bytes) {
+    let answer: Result<Vec<u8>, NoAnswer> = if !is_request(&request.bytes) {
         let mut page = BytesMut::new();
         state.query(&request.bytes, &mut page).expect("it was decoded as a scan");
         Ok(page.into())
     } else if is_of_etcd(&request.bytes) {
-        let asked = etcd_request(query, requester.as_ref(), state);
-        match asked {
-            Ok(asked) if !asked.is_read() => Err(RequestRefusal::MalformedCall),
-            Ok(asked) if asked.is_about_leases() => {
-                // An admin sees the leases of all users, and any other user only their own.
-                let restricted = requester.as_ref().filter(|requester| !requester.is_admin());
-                let owner = restricted.and_then(Requester::user);
-                let answer = etcd::read_leases((state, *log_time), &asked, owner, is_on_event_loop);
-                Ok(answer.ok_or(Unanswered::Slow)?)
-            }
-            Ok(asked) if etcd::might_show_expired(state, &asked, *log_time) => {
-                return Err(Unanswered::Expired);
-            }
-            Ok(asked) => Ok(etcd::read(state, &asked, is_on_event_loop).ok_or(Unanswered::Slow)?),
-            Err(refusal) => Err(refusal),
-        }
+        let is_on_event_loop = scripts.is_none();
+        read_for_etcd(state, *log_time, query, requester.as_ref(), is_on_event_loop)
     } else {
         let roles = requester.map(Requester::into_roles);
         let environment = Environment { roles, max_script_time: *max_script_time, ..environment };
@@ -175,22 +169,54 @@ fn answer(
                 denial = take_denial(&environment);
                 Ok(answer)
             }
-            Err(error) => Err(RequestRefusal::Malformed { what: "query", error }),
+            Err(error) => {
+                Err(NoAnswer::Refused(RequestRefusal::Malformed { what: "query", error }))
+            }
         }
     };
+
+    let index = state.applied().index;
+    let mut frames = BytesMut::new();
     match answer {
         Ok(answer) => {
             let last = put_parts(request.id, (index, *log_time), &answer, &mut frames);
             encode_answer(request.id, index, *log_time, *heard_ago, last, &mut frames);
         }
-        Err(refusal) => {
+        Err(NoAnswer::Refused(refusal)) => {
             refusal.encode(request.id, &mut frames);
             if let RequestRefusal::Denied(denied) = refusal {
                 denial = Some(denied);
             }
         }
+        Err(NoAnswer::NotYet(why)) => return Err(why),
     }
     Ok(Answered { frames, denial })
+}
+
+/// Answers a call of etcd that was sent as a read.
+fn read_for_etcd(
+    state: &State,
+    log_time: LogTime,
+    encoded: Bytes,
+    requester: Option<&Requester>,
+    is_on_event_loop: bool,
+) -> Result<Vec<u8>, NoAnswer> {
+    let call = etcd_request(encoded, requester, state).map_err(NoAnswer::Refused)?;
+    if !call.is_read() {
+        return Err(NoAnswer::Refused(RequestRefusal::MalformedCall));
+    }
+    let answer = if call.is_about_leases() {
+        // An admin sees the leases of all users, and any other user only their own.
+        let restricted = requester.filter(|requester| !requester.is_admin());
+        let owner = restricted.and_then(Requester::user);
+        etcd::read_leases((state, log_time), &call, owner, is_on_event_loop)
+    } else if etcd::might_show_expired(state, &call, log_time) {
+        return Err(NoAnswer::NotYet(Unanswered::Expired));
+    } else {
+        etcd::read(state, &call, is_on_event_loop)
+    };
+    // Both give up if the call is too much work for the event loop.
+    answer.ok_or(NoAnswer::NotYet(Unanswered::Slow))
 }
 
 /// Returns a denial for the audit trail if a command of the last batch was denied, and resets that flag.
@@ -236,7 +262,8 @@ pub(super) fn put_parts<'a>(
 /// Runs a job of writes on a clone of the machine. Returns a result for each request that it has reached; it stops
 /// early after a request that was much work.
 fn execute_all(
-    (mut machine, mut prepared): (Machine, PreparedStores),
+    mut machine: Machine,
+    mut prepared: PreparedStores,
     writes: &Writes,
     mut environment: Environment,
     scripts: &mut (dyn Scripts + 'static),
@@ -254,8 +281,13 @@ fn execute_all(
     for asked in &writes.requests {
         let id = LogId::new(writes.first.term, state.applied().index.next());
         let at = (id, writes.time);
-        let (mut result, is_enough) = execute(&mut state, at, asked, &mut environment, scripts)
-            .unwrap_or_else(|refusal| (Executed::Refused(refusal), false));
+        let ExecutedWrite { mut result, ends_job } =
+            match execute(&mut state, at, asked, &mut environment, scripts) {
+                Ok(executed) => executed,
+                Err(refusal) => {
+                    ExecutedWrite { result: Executed::Refused(refusal), ends_job: false }
+                }
+            };
         // The node keeps only a few prepared stores. It applies the effects of further entries again.
         if results.len() >= room
             && let Executed::Entry { prepared, .. } = &mut result
@@ -263,21 +295,27 @@ fn execute_all(
             *prepared = None;
         }
         results.push(result);
-        if is_enough {
+        if ends_job {
             break;
         }
     }
     results
 }
 
-/// Executes a write as the next entry. Also returns whether that was so much work that the job should end.
+struct ExecutedWrite {
+    result: Executed,
+    /// Whether it was so much work that the job should leave the remaining writes to the next one.
+    ends_job: bool,
+}
+
+/// Executes a write as the next entry, whose id and log time are `at`.
 fn execute(
     state: &mut State,
     at: (LogId, LogTime),
     asked: &Submitted,
     environment: &mut Environment,
     scripts: &mut (dyn Scripts + 'static),
-) -> Result<(Executed, bool), RequestRefusal> {
+) -> Result<ExecutedWrite, RequestRefusal> {
     let (session, start) = session_of(&asked.bytes).map_err(Rejected::Malformed)?;
     // The users may have changed since the request arrived.
     let requester = requester(asked, state);
@@ -287,6 +325,7 @@ fn execute(
     {
         return Err(RequestRefusal::Denied(denial));
     }
+    // While permissions are in force, the entry names the user.
     let sent = requester.as_ref().and_then(|requester| requester.sign(&asked.bytes));
     let done = if is_of_etcd(&asked.bytes) {
         let request = etcd_request(asked.bytes.slice(start..), requester.as_ref(), state)?;
@@ -315,8 +354,6 @@ fn execute(
     };
     let denial = take_denial(environment);
     let prepared = done.prepared.map(|store| Box::new(store) as _);
-    Ok((
-        Executed::Entry { kind, payload: Bytes::from(payload), reply, denial, prepared },
-        done.is_enough,
-    ))
+    let result = Executed::Entry { kind, payload: Bytes::from(payload), reply, denial, prepared };
+    Ok(ExecutedWrite { result, ends_job: done.is_enough })
 }

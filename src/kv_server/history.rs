@@ -1,5 +1,9 @@
 //! The latest applied entries, with the [changes](Change) that they have made to keys.
 //!
+//! Entries get here in two steps. [`History::apply`] applies one entry and collects its changes. After
+//! the last entry of a batch, [`History::extend`] adds the batch with these changes. Only then do
+//! watches, polls and the gates' links see them.
+//!
 //! This costs little memory of its own: the entries share their buffers with the log in memory, and the
 //! changes point into the entries.
 
@@ -21,6 +25,7 @@ const BATCH_BYTES: usize = 256;
 #[derive(Debug)]
 pub(crate) struct History {
     batches: VecDeque<AppliedBatch>,
+    /// What `batches` take in memory, roughly.
     bytes: usize,
     /// The last entry in `batches`, or the one after which the history begins.
     last: Index,
@@ -97,7 +102,7 @@ impl History {
     }
 
     /// The batch that holds the entry at `index`.
-    pub(crate) fn piece(&self, index: Index) -> Option<&AppliedBatch> {
+    pub(crate) fn batch_with(&self, index: Index) -> Option<&AppliedBatch> {
         let at = self.batches.partition_point(|batch| batch.last() < index);
         self.batches.get(at).filter(|batch| batch.first() <= index)
     }
@@ -158,8 +163,8 @@ impl AppliedBatch {
     }
 }
 
-/// Rearranges the changes of an executed command as docs/state-machine.md promises them to watches: sorted by key,
-/// and without a write that the same entry has deleted again.
+/// Rearranges the changes of an executed command, of Redis or etcd, as docs/state-machine.md promises them to
+/// watches: sorted by key, and without a write that the same entry has deleted again.
 ///
 /// The record itself has the changes of an etcd transaction in the order of its operations, because etcd's own
 /// watches expect that.

@@ -59,6 +59,7 @@ pub fn store_of(driver: &Driver) -> &Machine {
     driver.machine().expect("the driver runs the store")
 }
 
+/// The store with what this node keeps beside it. Only `machine` is replicated state.
 struct StoreService {
     machine: Machine,
     /// The latest entries that it applied, for watches.
@@ -67,11 +68,16 @@ struct StoreService {
     watches: Watches,
     polls: Polls,
     compaction: Compaction,
+    /// Redis' blocked clients and subscriptions. It is empty unless this node leads.
     hub: Hub,
+    /// How much work the streams may still do in this turn.
     budget: Budget,
+    /// What runs Lua scripts.
     scripts: executor::SharedScripts,
+    /// The keys that recent cursors of Redis' `SCAN` stand for.
     cursors: Cursors,
-    /// The large maps that the entries of this turn have dropped.
+    /// The large maps that the entries of this turn have dropped. Freeing them takes long, so they
+    /// are passed to the file thread.
     garbage: Vec<Value>,
     prepared: PreparedStores,
 }
@@ -196,6 +202,7 @@ impl Service for StoreService {
 
     fn install(&mut self, loaded: &mut dyn Any) {
         let loaded: &mut StoreService = loaded.downcast_mut().expect("it is of the same type");
+        // The snapshot skips entries, so no watch is up to date any more.
         self.watches.fall_behind(self.history.last());
         mem::swap(&mut self.machine, &mut loaded.machine);
         mem::swap(&mut self.prepared, &mut loaded.prepared);
@@ -203,7 +210,7 @@ impl Service for StoreService {
         // After the swaps, `loaded` has the state that was replaced.
         self.machine.store_mut().journal.inherit_from(&loaded.store().journal);
         // The snapshot may have other users and roles.
-        self.polls.rights = self.history.last();
+        self.polls.rights_changed_at = self.history.last();
     }
 
     fn continue_at(self: Box<Self>, index: Index) -> Box<dyn Service> {

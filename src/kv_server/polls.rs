@@ -1,5 +1,13 @@
 //! Polls: a client asks for the changes from some entry on, and waits a moment if there is no such entry
 //! yet. The gate serves all watches of etcd's clients with a few of them.
+//!
+//! A poll waits in a queue until its first entry is applied, or [`WAIT`] has passed. Then it gets one
+//! answer, and the node forgets it. The answer says `through` which entry it has all changes, and the
+//! client's next poll begins after that one.
+//!
+//! The changes come from one of two sources. The store's *journal* has old values, but only of keys that
+//! begin with the same byte as a key of etcd's clients. The [`History`] has all keys, but only
+//! the latest entries. An entry that neither can serve is reported as *compacted*.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,7 +48,7 @@ pub(super) struct Polls {
     waiting: VecDeque<Waiting>,
     /// Users and roles have been the same since this entry. Each answer reports it, so that the gate notices when
     /// it must check the rights of its watches again.
-    pub(super) rights: Index,
+    pub(super) rights_changed_at: Index,
 }
 
 /// A [`Poll`] that isn't answered yet.
@@ -54,6 +62,7 @@ struct Waiting {
     from: Index,
     /// In order, and without overlap.
     ranges: Vec<KeyRange>,
+    /// Whether each event also has the key's previous value.
     prev_kv: bool,
     /// Whether the watches that it serves are up to date. Then compactions don't apply to it.
     is_in_step: bool,
@@ -61,7 +70,7 @@ struct Waiting {
 
 impl Polls {
     pub(super) const fn after(applied: Index) -> Polls {
-        Polls { waiting: VecDeque::new(), rights: applied }
+        Polls { waiting: VecDeque::new(), rights_changed_at: applied }
     }
 
     pub(super) fn begin(&mut self, host: &mut Host<'_>, read: &ClientRead) {
@@ -118,8 +127,8 @@ impl Polls {
             too_long: None,
         };
         let changes = gathering.changes(history, id.index);
-        let answer =
-            Changes { header: header_of(id), rights: self.rights.0, ..changes }.encode_to_vec();
+        let answer = Changes { header: header_of(id), rights: self.rights_changed_at.0, ..changes }
+            .encode_to_vec();
         let time = state.log_time();
         let mut frames = BytesMut::new();
         let last = put_parts(poll.request, (id.index, time), &answer, &mut frames);
@@ -183,6 +192,7 @@ impl Gathering<'_> {
     /// The answer, without its header. `last` is the last applied entry.
     fn changes(&mut self, history: &History, last: Index) -> Changes {
         let journal = &self.store.journal;
+        // From this entry on, the journal has every change of all the ranges.
         let journaled_from =
             self.poll.ranges.iter().map(|range| journal.complete_from(range)).max();
         let journaled_from = journaled_from.unwrap_or(last.next());
@@ -236,6 +246,7 @@ impl Gathering<'_> {
         let mut entry = from;
         for journaled in self.store.journaled_within(&self.poll.ranges, from) {
             let index = journaled.id.index;
+            // A full answer ends only between two entries.
             if index > entry && self.work_bytes >= ANSWER_BYTES {
                 return index.previous();
             }
@@ -250,7 +261,7 @@ impl Gathering<'_> {
 
     /// Adds events from the history. Returns the last entry whose changes were all added.
     fn add_from_history(&mut self, history: &History, mut from: Index) -> Index {
-        while let Some(batch) = history.piece(from)
+        while let Some(batch) = history.batch_with(from)
             && self.work_bytes < ANSWER_BYTES
         {
             self.work_bytes += WORK_PER_CHANGE * batch.len();
@@ -265,6 +276,7 @@ impl Gathering<'_> {
         from.previous()
     }
 
+    /// Whether the key is in one of the poll's ranges, and the client may read it.
     fn wants(&self, key: &[u8]) -> bool {
         let ranges = &self.poll.ranges;
         let up_to_key = &ranges[..ranges.partition_point(|range| range.from() <= key)];
@@ -307,6 +319,7 @@ impl Gathering<'_> {
     }
 }
 
+/// The entry that has made an event: a revision is an index.
 fn index_of(event: &Event) -> Index {
     Index(event.kv.as_ref().map_or(0, |kv| kv.mod_revision.cast_unsigned()))
 }

@@ -1,4 +1,7 @@
 //! The stores that this node's executor has prepared for entries that aren't applied yet.
+//!
+//! The executor runs a write on a clone of the store. When the write's entry is applied, the leader adopts
+//! that clone, and so needn't apply the same effects a second time.
 
 use std::collections::VecDeque;
 

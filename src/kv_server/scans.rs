@@ -1,5 +1,12 @@
 //! Scans with many replies. All pages show the state at the same index. Each page is produced when
 //! the client has read the ones before it.
+//!
+//! [`Scans::begin`] sends the first page. If there are more, the scan keeps a copy-on-write clone of
+//! the state, and [`Scans::next_page`] continues from there. While such a clone exists, writes must copy
+//! what they change. So [`Scans::expire`] ends scans that take too long or cost too much memory.
+//!
+//! There are three kinds of scans: a [`Scan`] of keys and values, an [`Inspection`] of several ranges and
+//! sessions, and a [`TypedScan`] that knows Redis' types.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -49,9 +56,12 @@ struct OpenScan {
     request: u64,
     query: Vec<u8>,
     cursor: Cursor,
+    /// The clone that all pages are read from.
     state: State,
+    /// The log time and the age of the state when the scan began. Each page repeats both.
     log_time: LogTime,
     heard_ago: Option<Duration>,
+    /// When the scan began.
     since: Time,
     /// The value of [`Host::copied`] when the scan began.
     copied: u64,
@@ -105,6 +115,7 @@ impl Scans {
     /// have copied in between, but at most by a whole state, which takes `present` bytes. `copied` is the present
     /// value of [`Host::copied`].
     fn kept_bytes(&self, copied: u64, present: u64) -> u64 {
+        // `Host::copied` only grows, so the sorted values are in the order of the states.
         let mut moments: Vec<u64> = self.begun.iter().map(|scan| scan.copied).collect();
         moments.push(copied);
         moments.sort_unstable();
@@ -113,7 +124,8 @@ impl Scans {
 }
 
 impl OpenScan {
-    /// Appends the reply with the next page.
+    /// Appends the reply with the next page. For every kind of scan, the result says whether that was
+    /// the last page, and how many keys it has passed without sending them.
     fn put_page(&mut self, out: &mut BytesMut) -> InspectionPage {
         let read_index = self.state.applied().index;
         let frame = open_part(self.request, read_index, self.log_time, self.heard_ago, out);
@@ -202,6 +214,7 @@ impl Scans {
             copied: host.copied,
         };
         let has_room = self.has_room(read.client);
+        // If the client has disconnected, `tell` doesn't call the closure, and this ends the scan.
         let mut page = InspectionPage { is_last: true, counted: 0 };
         let length = host.clients.tell(read.client, |out| {
             let start = out.len();
@@ -238,14 +251,16 @@ impl Scans {
 
     /// Ends the oldest scans while their states have expired, or the kept states take too much memory.
     pub(super) fn expire(&mut self, host: &mut Host<'_>, present: &State, spare_memory: u64) {
-        let present = present.bytes() + present.keys() * KEY_BYTES;
-        let max_bytes = spare_memory.min(present + EXTRA_STATE_BYTES);
+        let present_bytes = present.bytes() + present.keys() * KEY_BYTES;
+        let max_bytes = spare_memory.min(present_bytes + EXTRA_STATE_BYTES);
         while let Some((at, oldest)) =
             self.begun.iter().enumerate().min_by_key(|(_, scan)| scan.since)
-            && (oldest.since + MAX_STATE_AGE <= host.now
-                || self.kept_bytes(host.copied, present) > max_bytes)
-            && let Some(scan) = self.begun.remove(at)
         {
+            let is_too_old = oldest.since + MAX_STATE_AGE <= host.now;
+            if !is_too_old && self.kept_bytes(host.copied, present_bytes) <= max_bytes {
+                return;
+            }
+            let scan = self.begun.remove(at).expect("it was just found");
             let index = scan.state.applied().index;
             let refusal = match &scan.cursor {
                 Cursor::Keys { next, .. } => {

@@ -1,4 +1,8 @@
 //! Scans, watches, polls and the gates' links in each turn: when they begin, reply, and end.
+//!
+//! These are the *streams*: requests that outlive the turn in which they arrive. Each kind has its own
+//! file. This one passes the driver's calls on to them, and shares the work of a turn among them: `tick`
+//! refills a [`Budget`], and `applied` and `work` use it up.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -58,6 +62,7 @@ impl Streams for StoreService {
             Ok(_) if !self.watches.has_room(client) => return refuse(RequestRefusal::Busy),
             Ok(query) => query,
         };
+        // A watch can begin only at an entry that the history still has.
         let first = self.history.first();
         let last = self.history.last();
         let next = from.unwrap_or(last.next());
@@ -114,7 +119,7 @@ impl Streams for StoreService {
 
     fn review(&mut self, host: &mut Host<'_>) {
         // Users or roles have changed: end each stream whose client has lost the right to its keys.
-        self.polls.rights = self.machine.applied().index;
+        self.polls.rights_changed_at = self.machine.applied().index;
         self.hub.review(host.clients, &self.machine);
         let permissions = self.machine.permissions();
         let mut ended = BTreeSet::new();
@@ -236,6 +241,7 @@ impl StoreService {
         }
     }
 
+    /// Calls the hub with the parts of the node that it uses.
     fn with_hub<T>(
         &mut self,
         host: &mut Host<'_>,

@@ -185,7 +185,7 @@ impl Watches {
         most: usize,
     ) -> Option<usize> {
         let (next, id) = *self.behind.first()?;
-        let Some(batch) = history.piece(next) else {
+        let Some(batch) = history.batch_with(next) else {
             self.behind.pop_first();
             return Some(self.leave_history(id, next, history, clients));
         };

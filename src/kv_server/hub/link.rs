@@ -28,6 +28,7 @@ const ENTRIES_PER_STEP: usize = 8;
 pub(super) struct Link {
     /// The gate's connection.
     pub(super) client: ClientId,
+    /// The number of the request that has opened the link. All notices are replies to it.
     pub(super) opening_request: u64,
     /// Its user; `None` if permissions aren't checked.
     pub(super) requester: Option<Arc<Requester>>,
@@ -40,7 +41,8 @@ pub(super) struct Link {
     pub(super) pending_update: Option<PendingUpdate>,
     /// Whether it is in the hub's queue.
     pub(super) is_scheduled: bool,
-    /// Whether its gate has let a claim expire, and has sent nothing since.
+    /// Whether its gate has let a claim expire, and has sent nothing since. Its clients are then
+    /// woken without claims, so that they don't hold up those of other gates.
     pub(super) is_unresponsive: bool,
 }
 
@@ -121,7 +123,7 @@ impl Link {
             return 1;
         }
         let next = self.delivered_through.next();
-        let Some(batch) = context.history.piece(next) else {
+        let Some(batch) = context.history.batch_with(next) else {
             // The history no longer has that entry.
             self.delivered_through = context.history.last();
             self.send_notice(&Notice::Gap, context.clients);

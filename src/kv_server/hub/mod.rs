@@ -8,6 +8,16 @@
 //! [`History`], which every node has, so a gate continues at the next leader where it left the
 //! previous one.
 //!
+//! The life of a link:
+//!
+//! 1. The gate *opens* it, and names the last entry whose messages it has.
+//! 2. The gate *restores* the waiters and subscriptions that it had at the previous leader.
+//!    Messages wait meanwhile.
+//! 3. From its first ordinary update on, the link follows the history. Whenever it may have
+//!    something to do, it is *scheduled*, and [`Hub::work`] serves it.
+//! 4. It *ends* with its connection, with this node's leadership, or with a change of its user's
+//!    rights. Its waiters and subscriptions are then removed one by one.
+//!
 //! The hub runs on the event loop. So its work is cut into small pieces, each of which returns its
 //! cost in *steps*.
 
@@ -26,10 +36,10 @@ use std::time::Duration;
 use self::link::{Link, PendingUpdate};
 use self::subscribers::Subscribers;
 use self::topics::Topics;
-use self::waiters::{WaiterId, Waiters};
-use super::history::History;
-use crate::kv::{Effect, Executed, State};
-use crate::model::{Index, Time};
+use self::waiters::{WaiterId, Waiters, WakeOutcome};
+use super::history::{AppliedBatch, History};
+use crate::kv::{ChangeKind, Effect, Executed, State};
+use crate::model::Time;
 use crate::node::driver::{ClientId, Clients, RequestRefusal, Requester};
 use crate::redis::link::{Change, Notice, Refusal, Update};
 use crate::redis::{Counts, Subscriptions};
@@ -58,8 +68,10 @@ const SILENT_ELECTION_TIMEOUTS: u128 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Hub {
+    /// The open links, by the connection of their gate.
     links: BTreeMap<ClientId, Link>,
-    /// The links that may have something to do, in the order in which they are served.
+    /// The links that may have something to do, in the order in which they are served. A link that
+    /// has ended may still be listed.
     scheduled: VecDeque<ClientId>,
     /// The links that have ended, and whose waiters and subscriptions are still to be removed.
     ended: Vec<(ClientId, Topics)>,
@@ -83,14 +95,15 @@ pub(super) struct Context<'a> {
 impl Hub {
     /// How many clients subscribe to each topic, and how many wait for an element of each key.
     pub(super) fn counts(&self) -> (Subscriptions, Counts) {
-        (self.subscribers.counts.clone(), self.waiters.counts.clone())
+        (self.subscribers.counts.clone(), self.waiters.earlier_clients.clone())
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.links.is_empty() && self.ended.is_empty()
     }
 
-    /// Handles a gate's request. The caller has checked that this node leads.
+    /// Handles a gate's request. The caller has checked that this node leads. `requester` is the
+    /// gate's user, or `None` if permissions aren't checked.
     pub(super) fn update(
         &mut self,
         context: &mut Context<'_>,
@@ -137,6 +150,33 @@ impl Hub {
             return;
         }
         let Some(batch) = context.history.latest() else { return };
+        let has_messages = self.note_effects(batch);
+        // A key can also vanish without an effect: when it expires, or another kind of client
+        // deletes it.
+        if self.waiters.wake_on_deletions() {
+            for change in batch.changes(batch.first()) {
+                if change.kind != ChangeKind::ExpiryChanged {
+                    self.waiters.mark_changed(change.key);
+                }
+            }
+        }
+        for link in self.links.values_mut() {
+            let may_get_messages = has_messages && (link.is_restoring || !link.topics.is_empty());
+            let was_up_to_date = link.delivered_through.next() == batch.first();
+            if was_up_to_date && !may_get_messages {
+                // The batch has nothing for this link, so it needn't be served.
+                link.delivered_through = batch.last();
+            } else {
+                link.schedule(&mut self.scheduled);
+            }
+        }
+        // This can't wait, since a short history may not keep the batch.
+        self.work(context);
+    }
+
+    /// Tells the waiters which keys the Redis commands of a batch have changed. Returns whether any
+    /// of these commands has published a message.
+    fn note_effects(&mut self, batch: &AppliedBatch) -> bool {
         let mut has_messages = false;
         let mut previous_key: &[u8] = &[];
         let effects =
@@ -150,24 +190,7 @@ impl Hub {
                 self.waiters.mark_changed(key);
             }
         }
-        // A key can also vanish without an effect: when it expires, or another kind of client
-        // deletes it.
-        if self.waiters.await_deletions() {
-            for change in batch.events(Index::ZERO) {
-                self.waiters.mark_changed(change.event.key);
-            }
-        }
-        for link in self.links.values_mut() {
-            let may_get_messages = has_messages && (link.is_restoring || !link.topics.is_empty());
-            let was_up_to_date = link.delivered_through.next() == batch.first();
-            if was_up_to_date && !may_get_messages {
-                link.delivered_through = batch.last();
-            } else {
-                link.schedule(&mut self.scheduled);
-            }
-        }
-        // This can't wait, since a short history may not keep the batch.
-        self.work(context);
+        has_messages
     }
 
     /// Begins a turn of the event loop, and sends heartbeats if they are due.
@@ -258,7 +281,7 @@ impl Hub {
     }
 }
 
-/// The pieces of work. Each returns its steps.
+/// The pieces of work. Each returns its steps: 0 or 1 if it has found nothing to do.
 impl Hub {
     /// Sends some messages to the next scheduled link, or carries out its update if that is due.
     fn serve_next_link(&mut self, context: &mut Context<'_>) -> usize {
@@ -276,12 +299,22 @@ impl Hub {
             return steps;
         }
 
-        let Some(PendingUpdate { request, changes, .. }) = link.pending_update.take() else {
-            return 1;
-        };
+        let Some(update) = link.pending_update.take() else { return 1 };
         if is_lagging {
+            // The link's messages continue after the update.
             link.schedule(&mut self.scheduled);
         }
+        self.carry_out_update(context, client, update)
+    }
+
+    /// Applies the changes of an update, tells the gate which of them are refused, and answers it.
+    fn carry_out_update(
+        &mut self,
+        context: &mut Context<'_>,
+        client: ClientId,
+        update: PendingUpdate,
+    ) -> usize {
+        let PendingUpdate { request, changes, .. } = update;
         let mut refusals = Vec::new();
         let mut steps = 1;
         for change in changes {
@@ -303,7 +336,7 @@ impl Hub {
                 self.waiters.remove(WaiterId { link: client, ticket });
             }
             Change::Wait(waiter) => {
-                // A client that waits again after a wake-up still has its claim.
+                // If the client waits again after a wake-up, this ends its claim.
                 self.waiters.remove(WaiterId { link: client, ticket: waiter.ticket });
                 if !link.may_wait(&waiter) {
                     return Err(Notice::WaitRefused(waiter.ticket, Refusal::Denied));
@@ -351,7 +384,7 @@ impl Hub {
             }
             return self.waiters.remove(waiter);
         }
-        let (woken, steps) = self.waiters.wake_next(context.state, context.now);
+        let WakeOutcome { woken, steps } = self.waiters.wake_next(context.state, context.now);
         let Some(waiter) = woken else { return steps };
         let link = self.links.get(&waiter.link);
         if let Some(link) = link {

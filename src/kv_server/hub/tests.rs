@@ -9,7 +9,7 @@ use crate::kv::effect::EffectLog;
 use crate::kv::{
     Command, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, MapKind, Operation,
 };
-use crate::model::{BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
+use crate::model::{BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term};
 use crate::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Topic, TopicKind, Waiter};
 use crate::wire::{FrameReader, Incoming, Reply, ReplyBody, Traffic};
 
@@ -212,7 +212,7 @@ fn a_claim_passes_on_when_its_gate_reports_leaves_or_is_silent() {
     leader.set("list", MapKind::List, &["a"]);
     leader.change(A, [pop(1), pop(2), pop(3), pop(6)]);
     leader.change(B, [pop(4), pop(5)]);
-    assert_eq!(leader.hub.waiters.counts.get(b"list"), 6);
+    assert_eq!(leader.hub.waiters.earlier_clients.get(b"list"), 6);
     assert_eq!(leader.notices(A), [wake(1)]);
 
     // The gate reports that its client has gone.
@@ -230,7 +230,7 @@ fn a_claim_passes_on_when_its_gate_reports_leaves_or_is_silent() {
     assert_eq!(leader.notices(A), [wake(6)]);
 
     leader.change(A, [Change::Forget(ticket(6))]);
-    assert_eq!(leader.hub.waiters.counts.get(b"list"), 0);
+    assert_eq!(leader.hub.waiters.earlier_clients.get(b"list"), 0);
     let Hub { waiters, ended, .. } = &leader.hub;
     assert!(waiters.is_empty() && waiters.weight() == 0 && ended.is_empty());
     assert_eq!(waiters.deadline(), None);

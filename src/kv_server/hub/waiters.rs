@@ -1,13 +1,24 @@
-//! The clients that are blocked on keys (`BLPOP`, `XREAD BLOCK` and the like), and which of them to
-//! wake.
+//! The *waiters*: clients of gates that are blocked on keys (`BLPOP`, `XREAD BLOCK` and the like).
+//! This file decides which of them to wake. The [hub](super) talks to the gates.
 //!
-//! A woken client repeats its command. Whom to wake depends only on the applied state, so nothing
-//! is missed between a client's attempt and its registration here.
+//! The leader hands no data to a waiter. It only wakes the client, whose gate then sends the command
+//! again. Each such run of the command is an *attempt*. A waiter's *ticket* is the place of its
+//! first attempt in the log, so tickets give the order of arrival, also across gates.
 //!
-//! - A list or sorted set wakes one client for each element, in the order of their tickets. The
-//!   element is then *claimed*: it wakes nobody else until the client's gate reports back, or the
-//!   claim expires.
-//! - A stream wakes all clients that may not have seen its last change.
+//! The life of a client that waits in `BLPOP`:
+//!
+//! 1. Its attempt finds no element, and its gate registers it: [`Waiters::add`].
+//! 2. An entry changes one of its keys: [`Waiters::mark_changed`].
+//! 3. [`Waiters::wake_next`] finds an element there, and wakes the waiter with the lowest ticket.
+//!    That client stops being a waiter, and gets a *claim*: one element is reserved for it, so that
+//!    this element wakes nobody else.
+//! 4. Its gate reports back after the new attempt, or the claim expires: [`Waiters::remove`].
+//!
+//! Sorted sets work like lists. Reading a stream takes nothing away, so its readers get no claims: a
+//! stream wakes all clients that may not have seen its last change.
+//!
+//! Whom to wake depends only on the applied state, not on events. So a change between a client's
+//! attempt and its registration isn't missed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,32 +34,38 @@ use crate::redis::link::{Awaited, Ticket, Waiter};
 /// How long an element is reserved for a woken client whose gate doesn't report.
 pub(super) const CLAIM_TIME: Duration = Duration::from_secs(1);
 
-/// A ticket is unique within its link.
+/// Identifies a waiter, and later its claim.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct WaiterId {
+    /// The connection of the client's gate.
     pub(super) link: ClientId,
+    /// No two waiters of one link have the same ticket.
     pub(super) ticket: Ticket,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    by_id: BTreeMap<WaiterId, Waiter>,
-    /// Each key that has waiters or claims.
+    /// The clients that aren't woken yet. Each has a place in the queue of each of its keys.
+    waiting: BTreeMap<WaiterId, Waiter>,
+    /// A key has a queue exactly while it has waiters or claims.
     queues: BTreeMap<Bytes, Queue>,
-    /// The keys that may have something for their waiters.
+    /// The keys that [`Waiters::wake_next`] still has to look at. A key stays here until it has
+    /// nobody left to wake. Its queue may be gone by then.
     changed_keys: VecDeque<Bytes>,
+    /// The claims of woken clients. No id is both here and in `waiting`.
     claims: BTreeMap<WaiterId, Claim>,
+    /// The same claims, in the order in which they expire.
     claims_by_expiry: BTreeSet<(Time, WaiterId)>,
-    /// For each key, its claims and the waiters that pop from it. A new client's command leaves
-    /// that many elements to them.
-    pub(super) counts: Counts,
-    /// How many wait for [`Awaited::Group`].
+    /// For each key, the number of its claims plus its waiters that want an element. The executor
+    /// reads this: a newly arrived `BLPOP` leaves that many elements to the earlier clients.
+    pub(super) earlier_clients: Counts,
+    /// How many clients wait in `XREADGROUP`.
     group_readers: usize,
-    /// An estimate of the waiters' memory in bytes.
+    /// An estimate of the memory of `waiting`, in bytes.
     weight: usize,
 }
 
-/// An element that is reserved for a woken client.
+/// An element that is reserved for a woken client. It is no particular one: claims are only counted.
 #[derive(Debug)]
 struct Claim {
     key: Bytes,
@@ -59,41 +76,58 @@ struct Claim {
 #[derive(Debug, Default)]
 struct Queue {
     places: BTreeSet<Place>,
-    claims: usize,
-    /// Whether the key is in `changed_keys`.
-    is_changed: bool,
+    /// How many elements of the key are reserved for woken clients.
+    claimed_elements: usize,
+    /// Whether the key is in `changed_keys`, so that further changes needn't add it again.
+    is_marked: bool,
 }
 
-/// A waiter's place in a queue. The derived order compares the fields from top to bottom.
+/// A waiter's place in a queue. The derived order compares the fields from top to bottom. So the
+/// waiters of each kind are adjacent, and the first of them is the next to be woken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Place {
+    /// The kind of waiter. Clients may wait on one key for different types of value.
     awaited: Awaited,
-    /// The entry of a stream reader's last attempt. It is 0 for those that pop, so they are ordered
-    /// by ticket.
+    /// For a reader of a stream, the entry of its last attempt: the reader that has seen least comes
+    /// first. For all others it is 0, so that their tickets decide.
     attempt: Index,
     ticket: Ticket,
     link: ClientId,
 }
 
+/// What one call of [`Waiters::wake_next`] has done.
+pub(super) struct WakeOutcome {
+    /// The client whose gate must be told.
+    pub(super) woken: Option<WaiterId>,
+    /// The work, in the hub's steps of about one lookup.
+    pub(super) steps: usize,
+}
+
+impl WakeOutcome {
+    const NOBODY: WakeOutcome = WakeOutcome { woken: None, steps: 1 };
+}
+
 impl Place {
     fn of(link: ClientId, waiter: &Waiter) -> Place {
-        let attempt = if pops(waiter.awaited) { Index::ZERO } else { waiter.attempt };
+        let attempt = if takes_element(waiter.awaited) { Index::ZERO } else { waiter.attempt };
         Place { awaited: waiter.awaited, attempt, ticket: waiter.ticket, link }
     }
 }
 
-/// Whether such a waiter takes an element away.
-const fn pops(awaited: Awaited) -> bool {
+/// Whether such a waiter removes an element when it is served, and so needs a claim.
+const fn takes_element(awaited: Awaited) -> bool {
     matches!(awaited, Awaited::List | Awaited::SortedSet)
 }
 
 impl Waiters {
+    /// Whether no key has waiters or claims.
     pub(super) fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
 
-    /// Whether the deletion of a key can wake a client.
-    pub(super) const fn await_deletions(&self) -> bool {
+    /// Whether the deletion of a key can wake a client. It wakes only those in `XREADGROUP`, which
+    /// get an error once their stream is gone.
+    pub(super) const fn wake_on_deletions(&self) -> bool {
         self.group_readers > 0
     }
 
@@ -101,6 +135,7 @@ impl Waiters {
         self.weight
     }
 
+    /// Whether [`Waiters::wake_next`] has a key to look at.
     pub(super) fn has_work(&self) -> bool {
         !self.changed_keys.is_empty()
     }
@@ -118,18 +153,22 @@ impl Waiters {
 
     /// Any client of this link that waits or has a claim.
     pub(super) fn any_of(&self, link: ClientId) -> Option<WaiterId> {
+        // Ids are sorted by link, so the first one from here on is of this link, if it has any.
         let lowest = WaiterId { link, ticket: Ticket::default() };
-        let waiting = self.by_id.range(lowest..).next().map(|(id, _)| *id);
+        let waiting = self.waiting.range(lowest..).next().map(|(id, _)| *id);
         let claiming = self.claims.range(lowest..).next().map(|(id, _)| *id);
         [waiting, claiming].into_iter().flatten().find(|id| id.link == link)
     }
 
     /// Adds a waiter. Its id must not be in use.
     pub(super) fn add(&mut self, link: ClientId, mut waiter: Waiter) {
+        // A command may name a key twice, but its client counts only once for it.
         waiter.keys.sort_unstable();
         waiter.keys.dedup();
         for key in &waiter.keys {
-            self.counts.change(key, 0, u32::from(pops(waiter.awaited)));
+            if takes_element(waiter.awaited) {
+                self.count_client(key);
+            }
             let queue = self.queues.entry(key.clone()).or_default();
             queue.places.insert(Place::of(link, &waiter));
             // The key may have got an element since the client's attempt.
@@ -137,16 +176,19 @@ impl Waiters {
         }
         self.group_readers += usize::from(waiter.awaited == Awaited::Group);
         self.weight += waiter.weight();
-        self.by_id.insert(WaiterId { link, ticket: waiter.ticket }, waiter);
+        self.waiting.insert(WaiterId { link, ticket: waiter.ticket }, waiter);
     }
 
-    /// Removes a waiter, or ends its claim. Returns the steps that this took.
+    /// Forgets a client, whether it still waits or has a claim. Returns the work in steps: one,
+    /// and one for each key that it waited on.
     pub(super) fn remove(&mut self, id: WaiterId) -> usize {
         self.end_claim(id);
-        let Some(waiter) = self.by_id.remove(&id) else { return 1 };
+        let Some(waiter) = self.waiting.remove(&id) else { return 1 };
         let place = Place::of(id.link, &waiter);
         for key in &waiter.keys {
-            self.counts.change(key, u32::from(pops(waiter.awaited)), 0);
+            if takes_element(waiter.awaited) {
+                self.uncount_client(key);
+            }
             self.edit_queue(key, |queue| {
                 queue.places.remove(&place);
             });
@@ -159,8 +201,8 @@ impl Waiters {
     fn end_claim(&mut self, id: WaiterId) {
         let Some(Claim { key, expires_at }) = self.claims.remove(&id) else { return };
         self.claims_by_expiry.remove(&(expires_at, id));
-        self.counts.change(&key, 1, 0);
-        self.edit_queue(&key, |queue| queue.claims -= 1);
+        self.uncount_client(&key);
+        self.edit_queue(&key, |queue| queue.claimed_elements -= 1);
         // If the client hasn't taken its element, the next one gets it.
         self.mark_changed(&key);
     }
@@ -168,71 +210,96 @@ impl Waiters {
     /// Notes that a key may have changed, so that [`Waiters::wake_next`] looks at it.
     pub(super) fn mark_changed(&mut self, key: &[u8]) {
         if let Some(queue) = self.queues.get_mut(key)
-            && !queue.is_changed
+            && !queue.is_marked
         {
-            queue.is_changed = true;
+            queue.is_marked = true;
             self.changed_keys.push_back(Bytes::copy_from_slice(key));
         }
     }
 
-    /// Looks at the next key that has changed. Returns a waiter to wake, if there is one, and the
-    /// steps that this took.
-    pub(super) fn wake_next(&mut self, state: &State, now: Time) -> (Option<WaiterId>, usize) {
-        let Some(key) = self.changed_keys.pop_front() else { return (None, 1) };
-        let ready =
-            self.queues.get(&key).and_then(|queue| queue.first_ready(living_value(state, &key)));
+    /// Looks at the next key that has changed, and wakes at most one of its waiters.
+    pub(super) fn wake_next(&mut self, state: &State, now: Time) -> WakeOutcome {
+        let Some(key) = self.changed_keys.pop_front() else { return WakeOutcome::NOBODY };
+        let ready = self.queues.get(&key).and_then(|queue| queue.first_ready(state, &key));
         let Some(Place { awaited, ticket, link, .. }) = ready else {
-            self.edit_queue(&key, |queue| queue.is_changed = false);
-            return (None, 1);
+            self.edit_queue(&key, |queue| queue.is_marked = false);
+            return WakeOutcome::NOBODY;
         };
         let id = WaiterId { link, ticket };
-        if pops(awaited) {
-            // The claim is counted first. Otherwise the queue would be dropped with its last waiter.
-            self.edit_queue(&key, |queue| queue.claims += 1);
-        }
-        let steps = self.remove(id);
-        if pops(awaited) {
-            let expires_at = now + CLAIM_TIME;
-            self.counts.change(&key, 0, 1);
-            self.claims.insert(id, Claim { key: key.clone(), expires_at });
-            self.claims_by_expiry.insert((expires_at, id));
-        }
-        // The key may be ready for further waiters.
+        let steps = if takes_element(awaited) {
+            self.turn_into_claim(id, &key, now + CLAIM_TIME)
+        } else {
+            self.remove(id)
+        };
+        // The key may be ready for further waiters, so it stays marked and is looked at next.
         self.changed_keys.push_front(key);
-        (Some(id), steps)
+        WakeOutcome { woken: Some(id), steps }
+    }
+
+    /// Removes a waiter from the queues of all its keys, and reserves an element of `key` for it.
+    /// Returns the work in steps.
+    fn turn_into_claim(&mut self, id: WaiterId, key: &Bytes, expires_at: Time) -> usize {
+        // Count the claim before the removal, which would drop a queue that it leaves empty.
+        self.edit_queue(key, |queue| queue.claimed_elements += 1);
+        let steps = self.remove(id);
+        // Record the claim after the removal, which would end it.
+        self.claims.insert(id, Claim { key: key.clone(), expires_at });
+        self.claims_by_expiry.insert((expires_at, id));
+        self.count_client(key);
+        steps
+    }
+
+    /// Adds one to the `earlier_clients` of a key.
+    fn count_client(&mut self, key: &[u8]) {
+        self.earlier_clients.change(key, 0, 1);
+    }
+
+    /// Subtracts one from the `earlier_clients` of a key.
+    fn uncount_client(&mut self, key: &[u8]) {
+        self.earlier_clients.change(key, 1, 0);
     }
 
     /// Changes the queue of a key, and drops it if it has become empty.
     fn edit_queue(&mut self, key: &[u8], change: impl FnOnce(&mut Queue)) {
         let Some(queue) = self.queues.get_mut(key) else { return };
         change(queue);
-        if queue.places.is_empty() && queue.claims == 0 {
+        if queue.places.is_empty() && queue.claimed_elements == 0 {
             self.queues.remove(key);
         }
     }
 }
 
-/// The value of a key that hasn't expired, and the entry that wrote it last.
-fn living_value<'a>(state: &'a State, key: &[u8]) -> Option<(Typed<'a>, Index)> {
+/// The value of a key, and the entry that wrote it last. `None` if the key is absent, or has expired
+/// and only waits for its deletion.
+fn unexpired_value<'a>(state: &'a State, key: &[u8]) -> Option<(Typed<'a>, Index)> {
     let living = state.living();
     living.store.typed(key).filter(|_| !living.hides(key))
 }
 
 impl Queue {
-    /// The first waiter for which the key is ready, given its value and the entry that wrote it last.
-    fn first_ready(&self, value: Option<(Typed<'_>, Index)>) -> Option<Place> {
-        // If the key is no stream any more, the readers of its groups must wake up to get their error.
-        let group_reader = || self.first(Awaited::Group);
-        let Some((Typed::Map(map), written_at)) = value else { return group_reader() };
+    /// The first waiter for which a new attempt is worthwhile. `key` is that of this queue.
+    fn first_ready(&self, state: &State, key: &[u8]) -> Option<Place> {
+        // If the key is no stream any more, clients in `XREADGROUP` must wake up to get their error.
+        let orphaned_group_reader = || self.first(Awaited::Group);
+        // The store keeps lists, sets, hashes and streams all as maps.
+        let Some((Typed::Map(collection), written_at)) = unexpired_value(state, key) else {
+            return orphaned_group_reader();
+        };
 
-        let if_unclaimed = |awaited| self.first(awaited).filter(|_| map.elements() > self.claims);
-        // With equal indexes, a later call in the attempt's own entry may have written the key.
-        let if_outdated = |awaited| self.first(awaited).filter(|place| place.attempt <= written_at);
-        match map.kind() {
-            MapKind::Stream => if_outdated(Awaited::Group).or_else(|| if_outdated(Awaited::Stream)),
-            MapKind::List => if_unclaimed(Awaited::List).or_else(group_reader),
-            MapKind::SortedSet => if_unclaimed(Awaited::SortedSet).or_else(group_reader),
-            MapKind::Hash | MapKind::Set => group_reader(),
+        let first_if_element_is_free =
+            |awaited| self.first(awaited).filter(|_| collection.elements() > self.claimed_elements);
+        // Equal indexes count, too: one entry has the commands of many clients, and a later one of
+        // them may have written the key.
+        let first_if_written_since_attempt =
+            |awaited| self.first(awaited).filter(|place| place.attempt <= written_at);
+        match collection.kind() {
+            MapKind::Stream => first_if_written_since_attempt(Awaited::Group)
+                .or_else(|| first_if_written_since_attempt(Awaited::Stream)),
+            MapKind::List => first_if_element_is_free(Awaited::List).or_else(orphaned_group_reader),
+            MapKind::SortedSet => {
+                first_if_element_is_free(Awaited::SortedSet).or_else(orphaned_group_reader)
+            }
+            MapKind::Hash | MapKind::Set => orphaned_group_reader(),
         }
     }
 
