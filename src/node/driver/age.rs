@@ -39,6 +39,7 @@ impl Driver {
         self.heard_at().map(|heard| self.now.since(heard))
     }
 
+    /// When this node last had reason to think that its state was current.
     fn heard_at(&self) -> Option<Time> {
         let leads = self.raft.leads().is_some();
         let (_, configuration) = self.raft.configuration();
@@ -48,6 +49,7 @@ impl Driver {
         }
         let heard = if leads { self.now } else { self.raft.leader_heard_at()? };
         match self.pause {
+            // What was read soon after the pause may have been sent before it.
             Some(pause) if heard <= pause.caught_up_at => pause.last_heard,
             _ => Some(heard),
         }

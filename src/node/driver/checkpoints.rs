@@ -3,7 +3,8 @@
 //! Like any entry, a checkpoint also moves log time on. So the leader proposes one when a key or
 //! session has expired.
 //!
-//! If the members report different hashes and none has a majority, that is a *dispute*.
+//! If the members report different hashes and none has a majority, that is a *dispute*. While it
+//! lasts, the node sends nobody a snapshot from that checkpoint on, since it may have the wrong state.
 
 use std::time::Duration;
 
@@ -20,13 +21,21 @@ const MAX_CHANGES: u64 = 1024;
 /// A checkpoint is proposed when nothing has changed for this long.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
+/// How often a leader checks whether something has expired, while nobody reads.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// For this long after a read, keys are deleted as soon as they expire: further reads would have to
+/// wait for that.
+const URGENT_AFTER_READ: Duration = Duration::from_secs(1);
+
 /// When to propose the next checkpoint, and what the members have reported at the latest ones.
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
+    /// The latest reports of all members. During a dispute it also holds those of its first checkpoint.
     keeper: CheckpointKeeper,
     /// How many changes were applied since the last checkpoint.
     changes: u64,
-    /// When the last of them was applied.
+    /// When the last of them was applied; `None` if there was none.
     changed_at: Option<Time>,
     /// Whether a checkpoint was proposed and isn't applied yet.
     is_proposed: bool,
@@ -52,6 +61,7 @@ impl Checkpoints {
         checkpoints
     }
 
+    /// Notes that an entry of this kind was applied.
     pub(crate) fn applied(&mut self, kind: EntryKind, now: Time) {
         if kind == EntryKind::CHECKPOINT {
             self.changes = 0;
@@ -73,7 +83,7 @@ impl Checkpoints {
 
     /// Until when expired keys are deleted at once, because of a read.
     fn urgent_until(&self) -> Option<Time> {
-        self.read_at.map(|read_at| read_at + QUIET_TIME)
+        self.read_at.map(|read_at| read_at + URGENT_AFTER_READ)
     }
 
     /// A snapshot is due. Returns the checkpoint to propose for it, unless another one is on its way.
@@ -102,7 +112,7 @@ impl Checkpoints {
         let is_urgent = self.urgent_until().is_some_and(|until| now < until);
         let checks_expiry = is_urgent || self.next_expiry_check.is_none_or(|check| check <= now);
         if !is_due && checks_expiry {
-            self.next_expiry_check = Some(now + QUIET_TIME);
+            self.next_expiry_check = Some(now + EXPIRY_CHECK_INTERVAL);
             is_due = next_expiry().is_some_and(|expiry| expiry <= now);
         }
         self.is_proposed = is_due;
@@ -117,6 +127,7 @@ impl Checkpoints {
         if self.changed_at.is_some() {
             self.changed_at = Some(now);
         }
+        // For the same reason, the last read no longer makes expiry urgent.
         self.read_at = None;
     }
 
@@ -197,6 +208,7 @@ impl Driver {
         self.judge(report.index);
     }
 
+    /// Compares the reports at a checkpoint, and acts on the verdict.
     fn judge(&mut self, index: Index) {
         let (_, members) = self.raft.configuration();
         match self.replica.checkpoints.judge(self.about.me, index, members) {
@@ -209,15 +221,18 @@ impl Driver {
             }
             Verdict::Differs { majority } => self.differ(index, majority),
         }
+        // If a dispute has ended, the snapshots that were held back may be sent now.
         self.retry_held_back();
     }
 
     /// The members have changed. A dispute ends if the member that reported another state was
     /// removed.
     pub(super) fn review_dispute(&mut self) {
+        // Among the new members, a majority may agree at the dispute's last checkpoint.
         if self.replica.checkpoints.disputed().is_some() {
             self.judge(self.replica.checkpoints.last_disputed);
         }
+        // If not, its first checkpoint shows whether the contradicting member is gone.
         match self.replica.checkpoints.disputed() {
             Some(index) => self.judge(index),
             None => self.retry_held_back(),

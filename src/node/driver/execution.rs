@@ -6,6 +6,15 @@
 //! results count only once its own entries are committed, whoever leads then. These entries must
 //! directly follow those that the job has seen. So other writes wait meanwhile, and if the log has
 //! changed all the same, the requests are executed again.
+//!
+//! The life of a write that needs execution:
+//!
+//! 1. [`Driver::queue_write`] puts it into `writes`.
+//! 2. [`Driver::begin_job`] moves it into a job. While that runs, it *holds the log*: all writes that
+//!    arrive wait in `held_writes`.
+//! 3. [`Driver::job_done`] proposes its entry, and keeps its reply in `replies`. Then the held writes
+//!    are handled as if they had just arrived.
+//! 4. When the entry is applied, [`Execution::take_reply`] gives the reply to the client.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -47,15 +56,16 @@ const ANSWERED_READ_BYTES: usize = UNANSWERED_READ_BYTES / 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Execution {
+    /// The job that the executor thread is working on.
     running: Option<RunningJob>,
     /// The writes and reads that wait for a job.
     writes: VecDeque<ClientWrite>,
     reads: VecDeque<ClientRead>,
     /// Writes of any kind that have arrived during a job of writes, and wait for its end.
     held_writes: VecDeque<ClientWrite>,
-    /// The memory of these three queues.
+    /// The memory of these three queues. It is 0 exactly if all are empty.
     waiting_bytes: usize,
-    /// No waiting request has an earlier deadline.
+    /// No waiting request has an earlier deadline. The request that had this one may be gone.
     earliest_deadline: Option<Time>,
     /// Reads and writes take turns.
     last_job_was_read: bool,
@@ -140,6 +150,7 @@ impl Execution {
         let write = self.writes.pop_front()?;
         self.count_out(&write.command);
         if self.writes.is_empty() && self.reads.is_empty() {
+            // Writes are taken only between two jobs, so none is held either.
             self.earliest_deadline = None;
         }
         Some(write)
@@ -152,6 +163,7 @@ impl Execution {
 
 /// Taking requests.
 impl Driver {
+    /// Whether the machine executes this command or query, instead of applying or answering it directly.
     pub(super) fn is_executed(&self, request: &[u8]) -> bool {
         self.replica.machine.executor().is_some_and(|executor| executor.executes(request))
     }
@@ -354,7 +366,9 @@ impl Driver {
 
 /// Ending a job.
 impl Driver {
+    /// Takes the results of the running job from the executor thread.
     pub(super) fn job_done(&mut self, JobReport(results): JobReport) {
+        // The report needs the job, so it comes before the job is taken.
         self.report_slow_job();
         match self.execution.running.take().expect("a job was given") {
             RunningJob::Writes(job) => {
@@ -390,6 +404,7 @@ impl Driver {
     /// Proposes the entries of a job, as long as each directly follows the one that the job has
     /// seen before it. The writes that are left go back to the front of the queue.
     fn propose_executed(&mut self, job: WriteJob, results: Vec<Executed>) {
+        // The entry that the next result must directly follow.
         let mut last = job.follows;
         let mut writes = VecDeque::from(job.writes);
         let mut results = results.into_iter();

@@ -42,13 +42,16 @@ pub(super) struct Preference {
     leader: Option<NodeId>,
     /// The target of the last transfer.
     chosen: Option<NodeId>,
+    /// When a leader that is outranked next checks who keeps up.
     next_check: Time,
 }
 
+/// Another node, as a candidate for a transfer.
 #[derive(Debug, Default)]
 struct Successor {
     priority: u16,
-    /// Since when it has kept up with this leader.
+    /// Since when it has kept up with this leader without a break. `None` while it lags, is disconnected,
+    /// or isn't watched.
     steady_since: Option<Time>,
     /// The number of its setbacks, and the time of the last one.
     setbacks: u32,

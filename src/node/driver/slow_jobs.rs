@@ -11,7 +11,10 @@ const LONG_JOB: Duration = Duration::from_millis(20);
 /// Long jobs are reported once they add up to this.
 const REPORT_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// Long jobs that have followed each other closely.
+/// A script is named as the cause if it took at least this part of its job: a quarter.
+const BLAMED_SCRIPT_DIVISOR: u32 = 4;
+
+/// Adds up the time of a *series*: long jobs that have followed each other closely.
 #[derive(Debug, Default)]
 pub(super) struct SlowJobs {
     /// When the running job began.
@@ -51,8 +54,8 @@ impl SlowJobs {
             return None;
         }
         let busy = std::mem::take(&mut self.busy);
-        // A script that took only a small part of the job isn't to blame.
-        let script = script.filter(|(_, ran)| *ran >= took / 4);
+        let script = script.filter(|(_, ran)| *ran >= took / BLAMED_SCRIPT_DIVISOR);
+        // If no write waits, the jobs have done no harm, and there is no report.
         let longest_wait = now.since(oldest_write?);
         // Behind a slow script, most writes wait in their gate, where the node doesn't see them.
         let has_waited = longest_wait >= REPORT_THRESHOLD || script.is_some();

@@ -1,7 +1,13 @@
 //! Writes the node's log events, each with its role and its term. docs/monitoring.md lists them.
 //!
 //! The rate of an event that repeats is [limited](repeats). Its detail `repeated` says how many
-//! were suppressed.
+//! were suppressed. The limiter is asked in one of two ways:
+//!
+//! - `allow` returns that number if the event may be logged now.
+//! - `route` also returns the *target* to write the event with. A repeat that stays out of the log may get
+//!   [`TO_RECORD`], and then goes only to the files of events that `raft-ctl explain` reads.
+//!
+//! This journal has nothing to do with the store's journal of old values.
 
 /// Like [`log::log!`], with the journal's term and role as the first details.
 macro_rules! event {
@@ -49,6 +55,7 @@ const WIRE: &str = "raft_node::wire";
 /// Writes the log events.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
+    /// The term and the role that each event shows. The core's events update them.
     term: Term,
     role: &'static str,
     /// This node's settings. `raft-ctl explain` compares them with those of the others.
@@ -58,18 +65,19 @@ pub(crate) struct Journal {
     repeats: Repeats,
     /// Counts events that unknown nodes and clients cause. They are counted apart, so that any
     /// number of them can't suppress the node's own.
-    refused: Repeats,
+    strangers: Repeats,
     /// Counts stalls of this node and silences of others. Nothing else can suppress them.
     troubles: Repeats,
     /// Counts reads of all keys, by user and host.
     key_reads: Repeats,
     /// The longest sync since `slow_sync` was last logged.
     slowest_sync: Duration,
-    /// The nodes that this one waits for to form a cluster, since when it has waited, and when that
-    /// was last logged.
-    waits: Vec<Awaited>,
-    waits_since: Option<Time>,
-    waits_told: Option<Time>,
+    /// The nodes that this one waits for to form a cluster, as of the last attempt to log them.
+    awaited: Vec<Awaited>,
+    /// When it began to wait for them.
+    waiting_since: Option<Time>,
+    /// When that was last logged.
+    waiting_logged_at: Option<Time>,
     /// When the present election began to lack votes.
     votes_missing_since: Option<Time>,
 }
@@ -209,8 +217,8 @@ impl Journal {
         let route =
             match self.repeats.allow(now, "connection_dropped", &drop_key(remote, node, reason)) {
                 Some(suppressed) => (WIRE, suppressed),
-                // The node may have been connected meanwhile. If not, the record leaves this out
-                // itself.
+                // A repeat about a node is still recorded, since that node may have been connected
+                // in between. If it wasn't, the recorder drops the repeat.
                 None if node.is_some() => (TO_RECORD, 0),
                 None => return,
             };
@@ -227,7 +235,7 @@ impl Journal {
         reason: &str,
     ) {
         let key = drop_key(remote, node, reason);
-        if let Some(suppressed) = self.refused.allow(now, "connection_dropped", &key) {
+        if let Some(suppressed) = self.strangers.allow(now, "connection_dropped", &key) {
             self.connection_dropped((WIRE, suppressed), level, remote, node, reason);
         }
     }
@@ -277,14 +285,15 @@ impl Journal {
     }
 
     /// Logs which nodes a node without a cluster waits for: after a first delay, when it changes,
-    /// and every ten seconds.
+    /// and every ten seconds. A node that `joins` waits to be added to an existing cluster.
     pub(crate) fn waits(&mut self, now: Time, waits: Vec<Awaited>, joins: bool) {
-        let since = *self.waits_since.get_or_insert(now);
+        let since = *self.waiting_since.get_or_insert(now);
         if since + SETTLING_TIME > now {
             return;
         }
-        let is_due = self.waits_told.is_none_or(|told| told + REPEAT_INTERVAL <= now);
-        if !is_due && self.waits == waits {
+        let is_due =
+            self.waiting_logged_at.is_none_or(|logged_at| logged_at + REPEAT_INTERVAL <= now);
+        if !is_due && self.awaited == waits {
             return;
         }
         let describe_node =
@@ -296,11 +305,11 @@ impl Journal {
         } else {
             "a member of the cluster that sends the bootstrap entry".to_owned()
         };
-        self.waits = waits;
-        // Two nodes that refuse each other both call, so the reason alternates with each call. It
-        // may quote any caller's hello.
-        if self.refused.allow(now, "waiting", &missing).is_some() || is_due {
-            self.waits_told = Some(now);
+        self.awaited = waits;
+        // Even a changed text is limited in rate: if two nodes refuse each other, the reason alternates
+        // with each attempt to connect. It may quote any caller's hello, so it counts as a stranger's.
+        if self.strangers.allow(now, "waiting", &missing).is_some() || is_due {
+            self.waiting_logged_at = Some(now);
             self.info(if joins { "waiting_to_join" } else { "waiting_to_form" }, &missing);
         }
     }
@@ -321,8 +330,8 @@ impl Journal {
 
     /// When [`Journal::waits`] has to be called again.
     pub(crate) fn waits_deadline(&self) -> Option<Time> {
-        let first = self.waits_since.map(|since| since + SETTLING_TIME);
-        self.waits_told.map(|told| told + REPEAT_INTERVAL).or(first)
+        let first = self.waiting_since.map(|since| since + SETTLING_TIME);
+        self.waiting_logged_at.map(|logged_at| logged_at + REPEAT_INTERVAL).or(first)
     }
 
     fn core(&mut self, now: Time, event: &Event) {
@@ -423,9 +432,12 @@ mod tests {
         let mut journal = Journal::new();
         let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
         journal.waits(at(1), Vec::new(), false);
-        assert_eq!((journal.waits_told, journal.waits_deadline()), (None, Some(at(3))));
+        assert_eq!((journal.waiting_logged_at, journal.waits_deadline()), (None, Some(at(3))));
         journal.waits(at(3), Vec::new(), false);
-        assert_eq!((journal.waits_told, journal.waits_deadline()), (Some(at(3)), Some(at(13))));
+        assert_eq!(
+            (journal.waiting_logged_at, journal.waits_deadline()),
+            (Some(at(3)), Some(at(13)))
+        );
     }
 
     #[test]
@@ -437,7 +449,7 @@ mod tests {
             let id = NodeId::new(2).unwrap();
             journal.waits(at(second), vec![Awaited { id, address: String::new(), why }], false);
         }
-        assert_eq!(journal.waits_told, Some(at(3)));
+        assert_eq!(journal.waiting_logged_at, Some(at(3)));
     }
 
     #[test]

@@ -12,9 +12,11 @@ const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Priority {
+    /// The `Priority` in raft.ini.
     configured: u16,
     /// What the others are told: 0 while this node is unfit to lead.
     pub(super) told: u16,
+    /// `told` doesn't change before this time.
     next_change: Time,
 }
 
