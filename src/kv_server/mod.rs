@@ -32,12 +32,12 @@ use crate::kv::{
     has_executed_answer, is_newer_answer, level_of_command,
 };
 use crate::machine::Error;
-use crate::machine::command::bounded;
+use crate::machine::command::{Rejected, bounded};
 use crate::machine::state::{Common, Replicated};
 use crate::model::{Batch, EntryRef, Index, LogId, LogTime, Time};
 use crate::node::driver::{
-    Denial, Denied, Driver, Executor, Growth, Halt, Limits, MachineType, Requester, Served,
-    Service, Usage, refusal_of,
+    AuthorizeError, Driver, Executor, Growth, Halt, Limits, MachineType, RequestRefusal, Requester,
+    Served, Service, Usage,
 };
 use crate::redis::Cursors;
 use crate::redis::link::Update;
@@ -59,6 +59,7 @@ pub fn store_of(driver: &Driver) -> &Machine {
     driver.machine().expect("the driver runs the store")
 }
 
+/// The store with what this node keeps beside it. Only `machine` is replicated state.
 struct StoreService {
     machine: Machine,
     /// The latest entries that it applied, for watches.
@@ -67,11 +68,16 @@ struct StoreService {
     watches: Watches,
     polls: Polls,
     compaction: Compaction,
+    /// Redis' blocked clients and subscriptions. It is empty unless this node leads.
     hub: Hub,
+    /// How much work the streams may still do in this turn.
     budget: Budget,
+    /// What runs Lua scripts.
     scripts: executor::SharedScripts,
+    /// The keys that recent cursors of Redis' `SCAN` stand for.
     cursors: Cursors,
-    /// The large maps that the entries of this turn have dropped.
+    /// The large maps that the entries of this turn have dropped. Freeing them takes long, so they
+    /// are passed to the file thread.
     garbage: Vec<Value>,
     prepared: PreparedStores,
 }
@@ -146,19 +152,17 @@ impl Service for StoreService {
         }
     }
 
-    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, Denied> {
+    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, RequestRefusal> {
         if executor::is_request(command) {
             let (level, max_bytes) = match executor::is_of_etcd(command) {
                 true => (etcd::LEVEL, MAX_COMMAND_BYTES),
                 false => (MAPS_LEVEL, MAX_CALLS_BYTES),
             };
-            bounded("the command", command.len(), max_bytes as u64).map_err(refusal_of)?;
-            return match executor::session_of(command) {
-                Ok(_) => Ok(level),
-                Err(malformed) => Err(refusal_of(malformed.into())),
-            };
+            bounded("the command", command.len(), max_bytes as u64)?;
+            executor::session_of(command).map_err(Rejected::Malformed)?;
+            return Ok(level);
         }
-        level_of_command(command, limits.max_value_bytes).map_err(refusal_of)
+        level_of_command(command, limits.max_value_bytes).map_err(RequestRefusal::Rejected)
     }
 
     fn growth(&self, command: &[u8]) -> Option<Growth> {
@@ -169,7 +173,11 @@ impl Service for StoreService {
         growth::of(command, &self.machine)
     }
 
-    fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial> {
+    fn authorize(
+        &self,
+        requester: &Requester,
+        request: &RequestBody,
+    ) -> Result<(), AuthorizeError> {
         authorize::request(requester, request, &self.machine)
     }
 
@@ -194,6 +202,7 @@ impl Service for StoreService {
 
     fn install(&mut self, loaded: &mut dyn Any) {
         let loaded: &mut StoreService = loaded.downcast_mut().expect("it is of the same type");
+        // The snapshot skips entries, so no watch is up to date any more.
         self.watches.fall_behind(self.history.last());
         mem::swap(&mut self.machine, &mut loaded.machine);
         mem::swap(&mut self.prepared, &mut loaded.prepared);
@@ -201,7 +210,7 @@ impl Service for StoreService {
         // After the swaps, `loaded` has the state that was replaced.
         self.machine.store_mut().journal.inherit_from(&loaded.store().journal);
         // The snapshot may have other users and roles.
-        self.polls.rights = self.history.last();
+        self.polls.rights_changed_at = self.history.last();
     }
 
     fn continue_at(self: Box<Self>, index: Index) -> Box<dyn Service> {

@@ -1,5 +1,12 @@
 //! Scans with many replies. All pages show the state at the same index. Each page is produced when
 //! the client has read the ones before it.
+//!
+//! [`Scans::begin`] sends the first page. If there are more, the scan keeps a copy-on-write clone of
+//! the state, and [`Scans::next_page`] continues from there. While such a clone exists, writes must copy
+//! what they change. So [`Scans::expire`] ends scans that take too long or cost too much memory.
+//!
+//! There are three kinds of scans: a [`Scan`] of keys and values, an [`Inspection`] of several ranges and
+//! sessions, and a [`TypedScan`] that knows Redis' types.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,9 +16,9 @@ use bytes::BytesMut;
 use crate::kv::living::FEW_HIDDEN;
 use crate::kv::{Inspection, InspectionPage, InspectionPosition, Query, Scan, State};
 use crate::model::{LogTime, Time};
-use crate::node::driver::{ClientId, ClientRead, Clients, Denied, Host};
+use crate::node::driver::{ClientId, ClientRead, Clients, Host, RequestRefusal};
 use crate::redis::typed_scan::TypedScan;
-use crate::wire::{RefusalCode, encode_refused, open_part};
+use crate::wire::open_part;
 
 /// The most scans that may be under way, of all clients together.
 const MAX_SCANS: usize = 64;
@@ -49,9 +56,12 @@ struct OpenScan {
     request: u64,
     query: Vec<u8>,
     cursor: Cursor,
+    /// The clone that all pages are read from.
     state: State,
+    /// The log time and the age of the state when the scan began. Each page repeats both.
     log_time: LogTime,
     heard_ago: Option<Duration>,
+    /// When the scan began.
     since: Time,
     /// The value of [`Host::copied`] when the scan began.
     copied: u64,
@@ -105,6 +115,7 @@ impl Scans {
     /// have copied in between, but at most by a whole state, which takes `present` bytes. `copied` is the present
     /// value of [`Host::copied`].
     fn kept_bytes(&self, copied: u64, present: u64) -> u64 {
+        // `Host::copied` only grows, so the sorted values are in the order of the states.
         let mut moments: Vec<u64> = self.begun.iter().map(|scan| scan.copied).collect();
         moments.push(copied);
         moments.sort_unstable();
@@ -113,7 +124,8 @@ impl Scans {
 }
 
 impl OpenScan {
-    /// Appends the reply with the next page.
+    /// Appends the reply with the next page. For every kind of scan, the result says whether that was
+    /// the last page, and how many keys it has passed without sending them.
     fn put_page(&mut self, out: &mut BytesMut) -> InspectionPage {
         let read_index = self.state.applied().index;
         let frame = open_part(self.request, read_index, self.log_time, self.heard_ago, out);
@@ -160,23 +172,23 @@ impl OpenScan {
 const CHECKED_ON_ARRIVAL: &str = "the query was checked when it came";
 
 /// Where the first page of a scan begins. Fails if that can't be the query of a scan.
-pub(super) fn first_cursor(query: &[u8]) -> Result<Cursor, String> {
+pub(super) fn first_cursor(query: &[u8]) -> Result<Cursor, RequestRefusal> {
     if Inspection::is_kind_of(query) {
         return match Inspection::decode(query) {
             Ok(_) => Ok(Cursor::Inspection(InspectionPosition::default())),
-            Err(error) => Err(format!("the inspection is malformed: {error}")),
+            Err(error) => Err(RequestRefusal::Malformed { what: "inspection", error }),
         };
     }
     if TypedScan::is_kind_of(query) {
-        let malformed = |error| format!("the scan is malformed: {error}");
+        let malformed = |error| RequestRefusal::Malformed { what: "scan", error };
         return TypedScan::decode(query).map(|_| Cursor::Typed).map_err(malformed);
     }
     match Query::decode(query) {
         Ok(Query::Scan(asked)) => {
             Ok(Cursor::Keys { next: asked.cursor().to_vec(), left: asked.limit })
         }
-        Ok(_) => Err("the query isn't a scan".to_owned()),
-        Err(error) => Err(format!("the scan is malformed: {error}")),
+        Ok(_) => Err(RequestRefusal::NotAScan),
+        Err(error) => Err(RequestRefusal::Malformed { what: "scan", error }),
     }
 }
 
@@ -202,6 +214,7 @@ impl Scans {
             copied: host.copied,
         };
         let has_room = self.has_room(read.client);
+        // If the client has disconnected, `tell` doesn't call the closure, and this ends the scan.
         let mut page = InspectionPage { is_last: true, counted: 0 };
         let length = host.clients.tell(read.client, |out| {
             let start = out.len();
@@ -211,8 +224,7 @@ impl Scans {
             if !page.is_last && !has_room {
                 page.is_last = true;
                 out.truncate(start);
-                let text = "too many scans are under way; try again in a moment";
-                encode_refused(read.request, RefusalCode::Busy, None, text, out);
+                RequestRefusal::TooManyScans.encode(read.request, out);
             }
         });
         match page.is_last {
@@ -239,23 +251,25 @@ impl Scans {
 
     /// Ends the oldest scans while their states have expired, or the kept states take too much memory.
     pub(super) fn expire(&mut self, host: &mut Host<'_>, present: &State, spare_memory: u64) {
-        let present = present.bytes() + present.keys() * KEY_BYTES;
-        let max_bytes = spare_memory.min(present + EXTRA_STATE_BYTES);
+        let present_bytes = present.bytes() + present.keys() * KEY_BYTES;
+        let max_bytes = spare_memory.min(present_bytes + EXTRA_STATE_BYTES);
         while let Some((at, oldest)) =
             self.begun.iter().enumerate().min_by_key(|(_, scan)| scan.since)
-            && (oldest.since + MAX_STATE_AGE <= host.now
-                || self.kept_bytes(host.copied, present) > max_bytes)
-            && let Some(scan) = self.begun.remove(at)
         {
+            let is_too_old = oldest.since + MAX_STATE_AGE <= host.now;
+            if !is_too_old && self.kept_bytes(host.copied, present_bytes) <= max_bytes {
+                return;
+            }
+            let scan = self.begun.remove(at).expect("it was just found");
             let index = scan.state.applied().index;
-            let mut text = format!("the state at entry {index} is no longer kept for this scan");
-            text += &match &scan.cursor {
+            let refusal = match &scan.cursor {
                 Cursor::Keys { next, .. } => {
-                    format!("; start another one from the key \"{}\"", next.escape_ascii())
+                    let next_key = next.escape_ascii().to_string();
+                    RequestRefusal::ScanExpiredAtKey { index, next_key }
                 }
-                Cursor::Inspection(_) | Cursor::Typed => "; start it again".to_owned(),
+                Cursor::Inspection(_) | Cursor::Typed => RequestRefusal::ScanExpired { index },
             };
-            host.clients.refuse(scan.client, scan.request, RefusalCode::ScanExpired, &text);
+            host.clients.refuse(scan.client, scan.request, &refusal);
             host.free(scan.state);
         }
     }
@@ -264,12 +278,12 @@ impl Scans {
     pub(super) fn end(
         &mut self,
         host: &mut Host<'_>,
-        why: impl Fn(&mut Clients, ClientId, &[u8]) -> Option<Denied>,
+        why: impl Fn(&mut Clients, ClientId, &[u8]) -> Option<RequestRefusal>,
     ) {
         for scan in std::mem::take(&mut self.begun) {
             match why(host.clients, scan.client, &scan.query) {
-                Some((code, text)) => {
-                    host.clients.refuse(scan.client, scan.request, code, &text);
+                Some(refusal) => {
+                    host.clients.refuse(scan.client, scan.request, &refusal);
                     host.free(scan.state);
                 }
                 None => self.begun.push_back(scan),

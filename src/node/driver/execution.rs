@@ -6,6 +6,15 @@
 //! results count only once its own entries are committed, whoever leads then. These entries must
 //! directly follow those that the job has seen. So other writes wait meanwhile, and if the log has
 //! changed all the same, the requests are executed again.
+//!
+//! The life of a write that needs execution:
+//!
+//! 1. [`Driver::queue_write`] puts it into `writes`.
+//! 2. [`Driver::begin_job`] moves it into a job. While that runs, it *holds the log*: all writes that
+//!    arrive wait in `held_writes`.
+//! 3. [`Driver::job_done`] proposes its entry, and keeps its reply in `replies`. Then the held writes
+//!    are handled as if they had just arrived.
+//! 4. When the entry is applied, [`Execution::take_reply`] gives the reply to the client.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -16,11 +25,12 @@ use bytes::{Bytes, BytesMut};
 use super::clients::ClientRead;
 use super::executor::{Answered, Executed, Executor, JobReport, Read, Submitted, Unread, Writes};
 use super::proposals::{Proposal, Waiter};
+use super::refusal::RequestRefusal;
 use super::slow_jobs::SlowJobs;
 use super::{ClientId, Driver, DriverOutput};
 use crate::model::{Batch, Index, LogId, LogTime, Span, Time};
 use crate::raft::Refusal;
-use crate::wire::{Consistency, RefusalCode};
+use crate::wire::Consistency;
 
 /// The most bytes of requests that wait for a job, or for its end. A single request may be longer.
 const MAX_WAITING_BYTES: usize = 64 << 20;
@@ -44,21 +54,18 @@ const FEW_UNCOMMITTED_BYTES: usize = 16 << 10;
 const UNANSWERED_READ_BYTES: usize = 256 << 10;
 const ANSWERED_READ_BYTES: usize = UNANSWERED_READ_BYTES / 4;
 
-/// Why a read that has waited for the executor is refused.
-pub(super) const EXECUTOR_BUSY: &str =
-    "timed out behind slow scripts or commands; nothing was done";
-
 #[derive(Debug, Default)]
 pub(super) struct Execution {
+    /// The job that the executor thread is working on.
     running: Option<RunningJob>,
     /// The writes and reads that wait for a job.
     writes: VecDeque<ClientWrite>,
     reads: VecDeque<ClientRead>,
     /// Writes of any kind that have arrived during a job of writes, and wait for its end.
     held_writes: VecDeque<ClientWrite>,
-    /// The memory of these three queues.
+    /// The memory of these three queues. It is 0 exactly if all are empty.
     waiting_bytes: usize,
-    /// No waiting request has an earlier deadline.
+    /// No waiting request has an earlier deadline. The request that had this one may be gone.
     earliest_deadline: Option<Time>,
     /// Reads and writes take turns.
     last_job_was_read: bool,
@@ -143,6 +150,7 @@ impl Execution {
         let write = self.writes.pop_front()?;
         self.count_out(&write.command);
         if self.writes.is_empty() && self.reads.is_empty() {
+            // Writes are taken only between two jobs, so none is held either.
             self.earliest_deadline = None;
         }
         Some(write)
@@ -155,6 +163,7 @@ impl Execution {
 
 /// Taking requests.
 impl Driver {
+    /// Whether the machine executes this command or query, instead of applying or answering it directly.
     pub(super) fn is_executed(&self, request: &[u8]) -> bool {
         self.replica.machine.executor().is_some_and(|executor| executor.executes(request))
     }
@@ -232,7 +241,7 @@ impl Driver {
 
     fn answer_read(&mut self, read: &ClientRead, Answered { frames, denial }: Answered) {
         match denial {
-            Some(text) => self.clients.note_denial(read.client, &text),
+            Some(denial) => self.clients.note_denial(read.client, denial),
             None => self.note_read(read),
         }
         self.figures.reads.record(self.now.since(read.since));
@@ -357,7 +366,9 @@ impl Driver {
 
 /// Ending a job.
 impl Driver {
+    /// Takes the results of the running job from the executor thread.
     pub(super) fn job_done(&mut self, JobReport(results): JobReport) {
+        // The report needs the job, so it comes before the job is taken.
         self.report_slow_job();
         match self.execution.running.take().expect("a job was given") {
             RunningJob::Writes(job) => {
@@ -393,6 +404,7 @@ impl Driver {
     /// Proposes the entries of a job, as long as each directly follows the one that the job has
     /// seen before it. The writes that are left go back to the front of the queue.
     fn propose_executed(&mut self, job: WriteJob, results: Vec<Executed>) {
+        // The entry that the next result must directly follow.
         let mut last = job.follows;
         let mut writes = VecDeque::from(job.writes);
         let mut results = results.into_iter();
@@ -407,8 +419,8 @@ impl Driver {
             let waiter = writes.pop_front().expect("each result has its write").waiter;
             match result {
                 Executed::Entry { kind, payload, reply, denial, prepared } => {
-                    if let Some(text) = denial {
-                        self.clients.note_denial(waiter.client, &text);
+                    if let Some(denial) = denial {
+                        self.clients.note_denial(waiter.client, denial);
                     }
                     last.index = last.index.next();
                     self.propose(
@@ -426,8 +438,8 @@ impl Driver {
                         self.replica.machine.prepare(last, prepared);
                     }
                 }
-                Executed::Refused((code, text)) => {
-                    self.clients.refuse(waiter.client, waiter.request, code, &text);
+                Executed::Refused(refusal) => {
+                    self.clients.refuse(waiter.client, waiter.request, &refusal);
                 }
                 Executed::Answered(_) => unreachable!("a write isn't answered before its commit"),
             }
@@ -466,12 +478,7 @@ impl Driver {
                 self.execution.reads.push_back(read);
             } else {
                 self.execution.count_out(&read.query);
-                self.clients.refuse(
-                    read.client,
-                    read.request,
-                    RefusalCode::TimedOut,
-                    EXECUTOR_BUSY,
-                );
+                self.clients.refuse(read.client, read.request, &RequestRefusal::ExecutorBusy);
             }
         }
     }
@@ -484,8 +491,11 @@ impl Driver {
                 self.execution.note_deadline(waiter.deadline);
             } else {
                 self.execution.count_out(command);
-                let text = "timed out before the leader executed it; nothing was done";
-                self.clients.refuse(waiter.client, waiter.request, RefusalCode::TimedOut, text);
+                self.clients.refuse(
+                    waiter.client,
+                    waiter.request,
+                    &RequestRefusal::WriteNotExecuted,
+                );
             }
             has_time
         });
