@@ -10,11 +10,13 @@
 //! the end.
 
 mod clients;
+mod processes;
 
 use std::env;
 use std::time::{Duration, Instant};
 
-use clients::{Adders, Nodes, check, heading, pauses, spread, verdict};
+use clients::{Adders, NODES, check, heading, pauses, spread, verdict};
+use processes::helpers::wait_until;
 
 /// Election timeouts are random, from 150 ms to twice that.
 const TIMINGS: &str = "ElectionTimeout = 150ms\nHeartbeatInterval = 15ms";
@@ -27,12 +29,12 @@ fn main() {
     let numbers: Vec<usize> = env::args().skip(1).filter_map(|word| word.parse().ok()).collect();
     let number = |place: usize, default| numbers.get(place).copied().unwrap_or(default);
     let (clients, count) = (number(0, 16), number(1, 100));
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room");
-    let mut nodes = Nodes::start(directory.path(), TIMINGS);
-    let mut operator = nodes.client();
+    let mut cluster = processes::cluster(NODES, TIMINGS);
+    cluster.start_all();
+    let mut operator = cluster.patient_client();
     operator.open_session(b"operator").expect("the cluster forms");
 
-    let adders = Adders::start(&nodes, clients);
+    let adders = Adders::start(&cluster, clients);
     let mut kills = Vec::with_capacity(count + 1);
     while kills.len() < count {
         // Only a leader answers this, so the client asks the leader for its status, too.
@@ -40,10 +42,14 @@ fn main() {
         let Some(leader) = operator.status().ok().and_then(|status| status.leader) else {
             continue;
         };
+        let leader = leader.number();
         kills.push(Instant::now());
-        nodes.kill(leader);
+        cluster.node(leader).kill();
         let served = operator.increment(b"operator", 1).expect("another one leads");
-        nodes.restart(leader, served.id.index);
+        cluster.start_node(leader);
+        wait_until("the killed node to catch up", || {
+            cluster.status(leader).is_some_and(|status| status.applied >= served.id.index)
+        });
     }
     kills.push(Instant::now());
     let all = adders.stop();

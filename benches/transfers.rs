@@ -12,8 +12,8 @@
 //! the end. For comparison, the same figures are taken before for as many periods without a
 //! transfer: they show how long the machine itself delays a client.
 
-#[expect(dead_code, reason = "the benchmark of fail-over needs more of it")]
 mod clients;
+mod processes;
 
 use std::env;
 use std::thread;
@@ -21,9 +21,10 @@ use std::time::{Duration, Instant};
 
 use raft_node::client::Client;
 use raft_node::model::NodeId;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use clients::{Adders, NODES, Nodes, check, heading, pauses, spread, verdict};
+use clients::{Adders, NODES, check, heading, pauses, spread, verdict};
+use processes::helpers::Cluster;
 
 /// The default of ElectionTimeout.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
@@ -57,7 +58,7 @@ fn transfers(client: &mut Client, count: usize) -> Vec<(Instant, Duration)> {
 }
 
 /// Transfers leadership to a paused node. Returns when each attempt began, and how long it took.
-fn failing(client: &mut Client, nodes: &Nodes) -> Vec<(Instant, Duration)> {
+fn failing(client: &mut Client, cluster: &mut Cluster) -> Vec<(Instant, Duration)> {
     let mut begun = Vec::with_capacity(FAILURES);
     while begun.len() < FAILURES {
         // Only a leader answers this, so the client asks the leader for the rest, too.
@@ -66,13 +67,13 @@ fn failing(client: &mut Client, nodes: &Nodes) -> Vec<(Instant, Duration)> {
         let Some(next) = leader.and_then(|leader| NodeId::new(leader.number() % NODES + 1)) else {
             continue;
         };
-        let still = Pid::from_child(&nodes.processes[usize::from(next.number()) - 1]);
-        kill_process(still, Signal::STOP).expect("a child of ours takes signals");
+        let paused = cluster.node(next.number());
+        paused.signal(Signal::STOP);
         let start = Instant::now();
         let taken_over = client.transfer_leadership(Some(next)).is_ok();
         begun.push((start, start.elapsed()));
         assert!(!taken_over, "a paused node can't take over");
-        kill_process(still, Signal::CONT).expect("a child of ours takes signals");
+        paused.signal(Signal::CONT);
         thread::sleep(STRETCH_OF_FAILURE.saturating_sub(start.elapsed()));
     }
     begun
@@ -82,12 +83,12 @@ fn main() {
     let numbers: Vec<usize> = env::args().skip(1).filter_map(|word| word.parse().ok()).collect();
     let number = |place: usize, default| numbers.get(place).copied().unwrap_or(default);
     let (clients, count) = (number(0, 16), number(1, 50));
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room");
-    let nodes = Nodes::start(directory.path(), "");
-    let mut operator = nodes.client();
+    let mut cluster = processes::cluster(NODES, "");
+    cluster.start_all();
+    let mut operator = cluster.patient_client();
     operator.increment(b"operator", 0).expect("the cluster forms");
 
-    let adders = Adders::start(&nodes, clients);
+    let adders = Adders::start(&cluster, clients);
     thread::sleep(Duration::from_secs(1));
     let quiet: Vec<Instant> = (0..=count)
         .map(|_| {
@@ -97,7 +98,7 @@ fn main() {
         })
         .collect();
     let handed = transfers(&mut operator, count);
-    let failed = failing(&mut operator, &nodes);
+    let failed = failing(&mut operator, &mut cluster);
     let end = Instant::now();
     let all = adders.stop();
 

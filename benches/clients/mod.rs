@@ -1,91 +1,16 @@
-// A cluster of three processes, and clients that increment numbers, one request at a time. It is
+// Clients that increment numbers in a cluster of three processes, one request at a time. They are
 // for benchmarks that measure how long clients wait while the leader changes.
 
-use std::fs;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Client, Endpoint, Failure, Options};
-use raft_node::model::{Index, NodeId};
+use raft_node::client::{Client, Failure};
+
+use crate::processes::helpers::Cluster;
 
 pub(crate) const NODES: u16 = 3;
-
-/// The nodes. They end when this is dropped.
-pub(crate) struct Nodes {
-    directory: PathBuf,
-    pub(crate) processes: Vec<Child>,
-    endpoints: Vec<Endpoint>,
-}
-
-impl Nodes {
-    /// Starts three nodes with their data in this directory and with these lines in `[Cluster]`.
-    pub(crate) fn start(directory: &Path, settings: &str) -> Nodes {
-        let listener = |_| TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let listeners: Vec<TcpListener> = (0..NODES).map(listener).collect();
-        let port = |listener: &TcpListener| listener.local_addr().expect("it is bound").port();
-        let ports: Vec<u16> = listeners.iter().map(port).collect();
-        drop(listeners);
-        let mut text =
-            format!("[Cluster]\nName = bench\nDataDirectory = data\n{settings}\n[Nodes]\n");
-        for id in 1..=NODES {
-            text += &format!("Node{id} = N{id}\n");
-        }
-        for (id, port) in (1..).zip(&ports) {
-            text += &format!("[Node.N{id}]\nHost = 127.0.0.1\nPort = {port}\n");
-        }
-        fs::write(directory.join("raft.ini"), text).expect("it can be written");
-        let endpoint = |port: &u16| Endpoint::parse(&format!("127.0.0.1:{port}")).expect("it is");
-        Nodes {
-            directory: directory.to_owned(),
-            processes: (1..=NODES).map(|id| process(directory, id)).collect(),
-            endpoints: ports.iter().map(endpoint).collect(),
-        }
-    }
-
-    pub(crate) fn client(&self) -> Client {
-        let timeout = Duration::from_secs(30);
-        Client::new(Options { timeout, ..Options::new(self.endpoints.clone()) })
-    }
-
-    /// Kills a node.
-    pub(crate) fn kill(&mut self, id: NodeId) {
-        let process = &mut self.processes[usize::from(id.number()) - 1];
-        process.kill().expect("a child of ours can be killed");
-        process.wait().expect("it was a child of ours");
-    }
-
-    /// Starts a killed node, and waits until it has applied this entry.
-    pub(crate) fn restart(&mut self, id: NodeId, entry: Index) {
-        let at = usize::from(id.number()) - 1;
-        self.processes[at] = process(&self.directory, id.number());
-        let endpoints = vec![self.endpoints[at].clone()];
-        let mut client = Client::new(Options { fixed: true, ..Options::new(endpoints) });
-        while client.status().map_or(Index::ZERO, |status| status.applied) < entry {
-            thread::sleep(Duration::from_millis(5));
-        }
-    }
-}
-
-fn process(directory: &Path, id: u16) -> Child {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raft"));
-    command.current_dir(directory).args(["-c", "raft.ini", "-n", &id.to_string()]);
-    let command = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    command.spawn().expect("raft starts")
-}
-
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
-}
 
 /// The measurements of a client.
 #[derive(Default)]
@@ -103,9 +28,9 @@ pub(crate) struct Adders {
 }
 
 impl Adders {
-    pub(crate) fn start(nodes: &Nodes, count: usize) -> Adders {
+    pub(crate) fn start(cluster: &Cluster, count: usize) -> Adders {
         let stop = Arc::new(AtomicBool::default());
-        let adding = |number| adding(nodes.client(), number, Arc::clone(&stop));
+        let adding = |number| adding(cluster.patient_client(), number, Arc::clone(&stop));
         let threads = (0..count).map(adding).collect();
         Adders { stop, threads }
     }

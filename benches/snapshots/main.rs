@@ -15,6 +15,8 @@
 #[path = "../../tests/driver_parts/mod.rs"]
 mod driver_parts;
 mod node;
+#[path = "../processes/mod.rs"]
+mod processes;
 mod start;
 mod turns;
 

@@ -2,17 +2,17 @@
 //! the same files.
 
 use std::fs::{self, File, OpenOptions, read_dir};
-use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
+use std::io::Read;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::fs::OFlags;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Pid;
 
 use crate::node::Node;
+use crate::processes;
 use crate::turns::mixed;
 
 /// How much a start reads at a time.
@@ -20,6 +20,9 @@ const READ_BYTES: usize = 1 << 20;
 
 /// The alignment that `O_DIRECT` requires of addresses and lengths.
 const ALIGNMENT: usize = 4096;
+
+/// How often the output of a starting node is read. This is the resolution of the start's time.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The results for a start and for plain reading.
 pub(crate) struct Figures {
@@ -91,38 +94,24 @@ fn read(path: &Path, buffer: &mut [u8]) -> u64 {
 /// Starts a node in a process of its own, waits until it reports that it listens, and stops it.
 /// Returns how long the start took, and how much processor time.
 fn start(data: &Path) -> (Duration, Duration) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("there is a free port");
-    let port = listener.local_addr().expect("it is bound").port();
-    drop(listener);
-    let file = data.join("raft.ini");
-    let text = format!(
-        "[Cluster]\nDataDirectory = {}\n[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = \
-         {port}\n",
-        data.display()
-    );
-    fs::write(&file, text).expect("there is room");
+    let mut cluster = processes::cluster(1, "");
+    let directory = data.join("1").display().to_string();
     let begun = Instant::now();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raft"));
-    command.arg("-c").arg(&file).args(["-n", "1"]).stderr(Stdio::piped());
-    let mut node = command.spawn().expect("it was built");
-    let mut said = BufReader::new(node.stderr.take().expect("it is piped"));
-    let mut line = String::new();
-    while !line.contains("listening on") {
-        line.clear();
-        let bytes = said.read_line(&mut line).expect("it says what it does in UTF-8");
-        assert!(bytes > 0, "the node didn't start: {:?}", node.wait());
+    cluster.start_node_with(1, &["--data", &directory]);
+    let node = cluster.node(1);
+    // `wait_for_output` polls too seldom, and gives up before a very large state is loaded.
+    while !node.output().contains("listening on") {
+        assert!(node.runs(), "the node didn't start");
+        thread::sleep(POLL_INTERVAL);
     }
-    let (took, processor) = (begun.elapsed(), processor_time_of(node.id()));
-    kill_process(Pid::from_child(&node), Signal::TERM).expect("it is a child");
-    let mut rest = Vec::new();
-    said.read_to_end(&mut rest).expect("a pipe can be read");
-    let status = node.wait().expect("it is a child");
-    assert!(status.success(), "{status}: {}", String::from_utf8_lossy(&rest));
+    let took = begun.elapsed();
+    let processor = processor_time_of(node.pid());
+    node.shut_down();
     (took, processor)
 }
 
 /// The processor time of all threads of a process, with a resolution of 10 ms.
-fn processor_time_of(process: u32) -> Duration {
+fn processor_time_of(process: Pid) -> Duration {
     let text = fs::read_to_string(format!("/proc/{process}/stat")).expect("Linux has it");
     let (_, fields) = text.rsplit_once(')').expect("the name stands in brackets");
     let ticks = fields.split(' ').skip(12).take(2).map(|field| field.parse::<u64>());

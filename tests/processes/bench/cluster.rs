@@ -70,23 +70,34 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// A cluster whose nodes haven't been started yet.
     pub(crate) fn new(shape: &Shape) -> Cluster {
+        // The tools are built now, while no node runs and nothing has a time limit.
         ctl::tool("raft-ctl");
+        let Shape { name, election_timeout, cluster, .. } = shape;
+        let settings = format!(
+            "Name = {name}\nElectionTimeout = {election_timeout}\nHeartbeatInterval = 50ms\n\
+             {cluster}\n[Storage]\nSegmentSize = 16MiB\nMinFreeSpace = 0\n"
+        );
+        Cluster::with_settings(shape.nodes, shape.spares, &settings)
+    }
+
+    /// The same without the settings and the tools of the tests, as benchmarks need it. `settings`
+    /// has lines of `[Cluster]`, then any further sections. All other keys keep their defaults.
+    pub(crate) fn with_settings(initial_members: u16, spares: u16, settings: &str) -> Cluster {
         let directory = tempfile::Builder::new()
             .prefix("raft-")
             .tempdir_in(env!("CARGO_TARGET_TMPDIR"))
             .expect("a directory can be made");
         let host = own_address();
         let next_port = AtomicU16::new(FIRST_PORT);
-        let ports = (0..shape.nodes + shape.spares).map(|_| free_port(host, &next_port));
+        let ports = (0..initial_members + spares).map(|_| free_port(host, &next_port));
         let ports: Vec<u16> = ports.collect();
         let data = directory.path().join("data");
-        let initial_members = &ports[..usize::from(shape.nodes)];
-        for (file, ports) in [(USUAL, initial_members), (GROWN, &ports)] {
-            let text = configuration(shape, host, ports, &data);
+        let initial_ports = &ports[..usize::from(initial_members)];
+        for (file, ports) in [(USUAL, initial_ports), (GROWN, &ports)] {
+            let text = configuration(settings, host, ports, &data);
             fs::write(directory.path().join(file), text).expect("a file can be written");
         }
         let nodes = ports.iter().map(|_| None).collect();
-        let initial_members = shape.nodes;
         let (starts, program) = (0.into(), raft().get_program().into());
         Cluster { nodes, initial_members, directory, ports, next_port, host, starts, program }
     }
@@ -291,14 +302,8 @@ fn free_port(host: IpAddr, next: &AtomicU16) -> u16 {
     }
 }
 
-fn configuration(shape: &Shape, host: IpAddr, ports: &[u16], data: &Path) -> String {
-    let Shape { name, election_timeout, cluster, .. } = shape;
-    let mut text = format!(
-        "[Cluster]\nName = {name}\nElectionTimeout = {election_timeout}\nHeartbeatInterval = 50ms\n\
-         DataDirectory = {}\n{cluster}\n\
-         [Storage]\nSegmentSize = 16MiB\nMinFreeSpace = 0\n\n[Nodes]\n",
-        data.display()
-    );
+fn configuration(settings: &str, host: IpAddr, ports: &[u16], data: &Path) -> String {
+    let mut text = format!("[Cluster]\nDataDirectory = {}\n{settings}\n[Nodes]\n", data.display());
     for (id, _) in (1..).zip(ports) {
         text += &format!("Node{id} = {}\n", label(id));
     }

@@ -1,4 +1,4 @@
-//! Helpers for tests with real processes.
+//! Helpers for tests with real processes. The benchmarks with real processes include them, too.
 
 mod client;
 mod cluster;
