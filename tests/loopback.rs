@@ -87,7 +87,7 @@ fn hello() -> Hello {
             term: Term(0),
             last: LogId::ORIGIN,
             nodes_hash: 0,
-            cluster_name: "raft".to_owned(),
+            cluster_name: "test".to_owned(),
             address: String::new(),
             restores: None,
         },

@@ -29,15 +29,18 @@ pub(crate) fn free_port() -> u16 {
     address.as_socket().expect("it has a port").port()
 }
 
-/// Starts a cluster of one node, in memory, on a free port.
+/// A raft.ini with one voter in memory at this port, and further lines in `[Nodes]` and after it.
+pub(crate) fn file(port: u16, nodes: &str, sections: &str) -> String {
+    format!(
+        "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
+         HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n{nodes}[Node.A]\nHost = 127.0.0.1\n\
+         Port = {port}\n{sections}"
+    )
+}
+
+/// Starts a cluster of one node, in memory, on a free port. It serves three clients at most.
 pub(crate) fn start() -> (SocketAddr, JoinHandle<Exit>) {
-    let port = free_port();
-    let file = format!(
-        "[Cluster]\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
-         HeartbeatInterval = 20ms\n[Client]\nMaxConnections = 3\n\
-         [Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = {port}\n"
-    );
-    start_from(&file, Begin::Together)
+    start_from(&file(free_port(), "", "[Client]\nMaxConnections = 3\n"), Begin::Together)
 }
 
 /// Starts node 1 of this raft.ini.

@@ -10,7 +10,7 @@ use raft_node::kv::{Permissions, Privilege};
 use raft_node::wire::{Consistency, ReplyBody, RequestBody};
 
 use crate::bench::{Cluster, Shape, assert_contains, field, raw, tool, wait_for};
-use crate::gate::Gate;
+use crate::gate::{Gate, cluster_with_gate};
 
 /// A cluster with TLS and permissions. The tokens of its users bot, dashboard and backup are in files.
 fn start() -> Cluster {
@@ -186,8 +186,7 @@ fn a_download_of_all_data_is_an_event_with_user_and_address() {
 
 #[test]
 fn a_range_of_all_keys_through_the_gate_is_an_event() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let mut gate = Gate::start(&cluster);
+    let (cluster, mut gate) = cluster_with_gate(&Shape::LONE);
     gate.process.wait_for_output("cluster_serves");
     for (body, expected_events) in [
         (r#"{"key":"YQ==","range_end":"AA=="}"#, 0),

@@ -6,7 +6,7 @@ use std::thread;
 
 use super::wait_for_cause;
 use crate::bench::{Cluster, Shape, wait_until};
-use crate::gate::Gate;
+use crate::gate::{Gate, cluster_with_gate};
 
 /// It runs until the node ends it.
 const ENDLESS: &str = "while true do end";
@@ -48,8 +48,7 @@ fn during_slow_scripts(
 
 #[test]
 fn a_script_that_blocks_writes_is_named() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let mut gate = Gate::start(&cluster);
+    let (cluster, mut gate) = cluster_with_gate(&Shape::LONE);
     gate.process.wait_for_output("cluster_serves");
     let digest: String =
         redis::cmd("SCRIPT").arg("LOAD").arg(ENDLESS).query(&mut gate.connect()).unwrap();

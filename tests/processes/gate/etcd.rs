@@ -88,7 +88,7 @@ impl Client {
     }
 }
 
-fn revision(answer: &str) -> u64 {
+pub(super) fn revision(answer: &str) -> u64 {
     let revision = field(answer, "revision").and_then(|revision| revision.parse().ok());
     revision.unwrap_or_else(|| panic!("no revision: {answer}"))
 }

@@ -6,7 +6,7 @@ use std::thread;
 use raft_node::kv::Operation;
 
 use super::etcd::Client;
-use super::{Gate, PATIENT, kill_leaders, start};
+use super::{Gate, PATIENT, cluster_with_gate, kill_leaders, start};
 use crate::bench::{
     Cluster, Outcome, Shape, assert_contains, field, wait_for, wait_for_more, wait_until,
 };
@@ -57,8 +57,7 @@ fn puts_in_flight_share_one_session_and_take_effect_once_while_leaders_are_kille
 #[test]
 fn a_deletion_that_is_too_large_for_one_entry_counts_all_keys() {
     const KEYS: usize = 2200;
-    let cluster = Cluster::elected(&Shape::LONE);
-    let gate = Gate::start_with(&cluster, &PATIENT);
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut pipeline = cluster.pipeline("loader");
     for number in 0..KEYS {
         let key = format!("k{number:04095}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use redis::{Commands, RedisResult};
 use rustix::process::{Signal, kill_process};
 
-use super::{Gate, PATIENT, ask, start};
+use super::{Gate, PATIENT, ask, cluster_with_gate, start};
 use crate::bench::{Cluster, Shape, wait_for_more, wait_until};
 use crate::changing::Tapped;
 use crate::scripts::interpreter_of;
@@ -114,8 +114,7 @@ fn a_read_that_takes_longer_than_a_node_may_be_silent_runs_once() {
 
 #[test]
 fn the_arguments_of_a_script_may_be_longer_than_an_entry_but_not_what_it_writes() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let mut gate = Gate::start(&cluster);
+    let (cluster, mut gate) = cluster_with_gate(&Shape::LONE);
     gate.process.wait_for_output("cluster_serves");
     let mut connection = gate.connect();
     // Together just below the 16 MiB of a request.

@@ -8,7 +8,7 @@ use redis::{RedisResult, Value};
 use rustix::process::Signal;
 
 use super::etcd::Client;
-use super::{Gate, PATIENT, ask, in_project, python, start};
+use super::{Gate, PATIENT, ask, cluster_with_gate, in_project, python, start};
 use crate::bench::{
     Cluster, Image, PATIENCE, Process, Ran, Shape, Taps, assert_contains, label, lead, run,
     wait_until,
@@ -258,8 +258,7 @@ fn a_gate_is_an_unhealthy_member_while_its_node_is_down_and_stays_ready() {
 #[test]
 #[ignore = "needs etcdctl"]
 fn maintenance_jobs_and_installers_get_what_etcd_3_5_24_promises() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let gate = Gate::start(&cluster);
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     gate.wait_until_writable();
     wait_until("the defragmentation", || gate.etcdctl("defrag").code == 0);
     assert_contains(&gate.page("/version").1, &[r#""etcdserver":"3.5.24""#]);

@@ -6,20 +6,14 @@ use raft_node::kv::{Action, TransactionBuilder};
 use rustix::process::Signal;
 
 use super::etcd::Client;
-use super::{Gate, PATIENT, start};
-use crate::bench::{Cluster, Shape, assert_contains, field, wait_for, wait_until};
+use super::{Gate, PATIENT, cluster_with_gate, start};
+use crate::bench::{Shape, assert_contains, field, wait_for, wait_until};
 
 /// In base64: "job", the range of its candidates, and the keys of those with the leases 1 and 26.
 const JOB: &str = "am9i";
 const CANDIDATES: &str = r#"{"key":"am9iLw==","range_end":"am9iMA=="}"#;
 const JOB_1: &str = "am9iLzE=";
 const JOB_1A: &str = "am9iLzFh";
-
-fn start_lone() -> (Cluster, Gate) {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let gate = Gate::start(&cluster);
-    (cluster, gate)
-}
 
 #[track_caller]
 fn grant(client: &mut Client, id: i64, seconds: u64) {
@@ -46,7 +40,7 @@ fn compete(gate: &Gate, path: &str, lease: i64, value: &str) -> Client {
 
 #[test]
 fn a_lease_has_any_length_that_etcd_grants() {
-    let (cluster, gate) = start_lone();
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut client = Client::connect(&gate);
     for (id, seconds) in [(1, 86_400), (-2, 9_000_000_000)] {
         grant(&mut client, id, seconds);
@@ -80,7 +74,7 @@ fn a_lease_has_any_length_that_etcd_grants() {
 #[test]
 fn a_full_lease_refuses_another_key_and_takes_all_keys_with_it() {
     const KEYS: u32 = 131_072;
-    let (cluster, gate) = start_lone();
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let (mut client, mut library) = (Client::connect(&gate), cluster.patient_client());
     grant(&mut client, 1, 3600);
     let session = b"etcd-lease-0000000000000001";
@@ -107,7 +101,7 @@ fn a_full_lease_refuses_another_key_and_takes_all_keys_with_it() {
 
 #[test]
 fn of_simultaneous_grants_of_one_id_one_succeeds() {
-    let (_cluster, gate) = start_lone();
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut clients = [(); 4].map(|()| Client::connect(&gate));
     for id in 1..=10 {
         let grant = format!(r#"{{"ID":{id},"TTL":600}}"#);
@@ -148,7 +142,7 @@ fn waiters_get_a_lock_in_their_order_also_after_an_election() {
 
 #[test]
 fn a_gate_takes_back_the_keys_of_its_waiters_but_no_lock_that_one_has_got_elsewhere() {
-    let (cluster, gate) = start_lone();
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let (mut client, mut paused) = (Client::connect(&gate), Gate::start(&cluster));
     [1, 2, 26].into_iter().for_each(|lease| grant(&mut client, lease, 3600));
     assert_eq!(field(&compete(&gate, "lock/lock", 1, "").answer(), "key"), Some(JOB_1));
@@ -178,7 +172,7 @@ fn a_gate_takes_back_the_keys_of_its_waiters_but_no_lock_that_one_has_got_elsewh
 
 #[test]
 fn an_observer_learns_each_leader_and_what_it_proclaims() {
-    let (_cluster, gate) = start_lone();
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     let (mut client, mut observer) = (Client::connect(&gate), Client::connect(&gate));
     let name = format!(r#"{{"name":"{JOB}"}}"#);
     assert_contains(&client.ask("election/leader", &name), &["election: no leader"]);

@@ -58,13 +58,24 @@ impl Gate {
 
     /// Starts the `raft-gate` at this path.
     fn start_of(cluster: &Cluster, path: &Path, arguments: &[&str]) -> Gate {
+        Gate::launch(cluster, Command::new(path), arguments)
+    }
+
+    /// Starts a gate through another program, as [`Cluster::start_node_under`] starts a node.
+    fn start_under(cluster: &Cluster, starter: &[&str]) -> Gate {
+        let mut command = Command::new(starter[0]);
+        command.args(&starter[1..]).arg(tool("raft-gate"));
+        Gate::launch(cluster, command, &PATIENT)
+    }
+
+    fn launch(cluster: &Cluster, mut command: Command, arguments: &[&str]) -> Gate {
         let host = cluster.address(1).0;
         let (port, etcd_port) = (cluster.another_port(), cluster.another_port());
-        let mut command = Command::new(path);
+        let name = command.get_program().display().to_string();
         command.args(["--config", "raft.ini"]);
         command.arg("--redis").arg(format!("{host}:{port}"));
         command.arg("--etcd").arg(format!("{host}:{etcd_port}")).args(arguments);
-        let mut process = cluster.launch(command, &path.display().to_string());
+        let mut process = cluster.launch(command, &name);
         process.wait_for_output("serving");
         Gate { process, host, port, etcd_port }
     }
@@ -78,6 +89,13 @@ impl Gate {
     fn output(&self) -> String {
         self.process.output()
     }
+}
+
+/// A cluster that has a leader, and a patient gate.
+pub(crate) fn cluster_with_gate(shape: &Shape) -> (Cluster, Gate) {
+    let cluster = Cluster::elected(shape);
+    let gate = Gate::start(&cluster);
+    (cluster, gate)
 }
 
 /// Three nodes that have a leader, and a gate with these flags.

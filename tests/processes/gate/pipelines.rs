@@ -3,20 +3,13 @@
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::sync::atomic::Ordering;
 
 use redis::Commands;
 use rustix::process::{Pid, Signal};
 
-use super::{Gate, PATIENT, Python, start};
-use crate::bench::{Cluster, PATIENCE, Shape, number_after, tool, wait_for, wait_until};
-
-fn lone() -> (Cluster, Gate) {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let gate = Gate::start(&cluster);
-    (cluster, gate)
-}
+use super::{Gate, Python, cluster_with_gate, start};
+use crate::bench::{Cluster, PATIENCE, Shape, number_after, wait_for, wait_until};
 
 impl Gate {
     /// Sends requests on a new connection.
@@ -56,20 +49,20 @@ fn pipelines_that_redis_py_repeats_take_effect_once() {
 #[test]
 #[ignore = "needs redis-py"]
 fn a_pipeline_with_100_mb_of_replies_is_carried_out_once() {
-    let (_cluster, gate) = lone();
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     Python::start(&gate, "pipelines.py", &["long"]).stop();
 }
 
 #[test]
 #[ignore = "needs redis-py"]
 fn the_end_of_a_pipeline_that_is_too_long_is_refused_and_nothing_is_repeated() {
-    let (_cluster, gate) = lone();
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     Python::start(&gate, "pipelines.py", &["too_long"]).stop();
 }
 
 #[test]
 fn all_commands_of_a_client_that_closes_without_reading_are_carried_out() {
-    let (_cluster, gate) = lone();
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut connection = gate.connect();
     drop(gate.send(&"GET f\r\nINCR f\r\n".repeat(20)));
     wait_for("the first command", || connection.exists("f").ok().filter(|is: &bool| *is));
@@ -81,7 +74,7 @@ fn all_commands_of_a_client_that_closes_without_reading_are_carried_out() {
 #[test]
 fn clients_that_ask_for_long_replies_and_never_read_stay_within_the_memory_limit() {
     const CLIENTS: u64 = 40;
-    let (_cluster, gate) = lone();
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut connection = gate.connect();
     let () = connection.set("k", vec![b'v'; 1_000_000]).expect("it is set");
     let request = format!("MGET{}\r\n", " k".repeat(60));
@@ -116,14 +109,7 @@ fn node_and_gate_return_the_memory_of_a_long_reply_to_the_system() {
     let mut cluster = Cluster::new(&Shape::LONE);
     cluster.start_node_under(1, &KEEPING);
     cluster.wait_for_leader();
-    let (host, _) = cluster.address(1);
-    let port = cluster.another_port();
-    let mut command = Command::new(KEEPING[0]);
-    command.args(&KEEPING[1..]).arg(tool("raft-gate"));
-    command.args(["--config", "raft.ini", "--redis", &format!("{host}:{port}")]).args(PATIENT);
-    let mut process = cluster.launch(command, "raft-gate");
-    process.wait_for_output("serving");
-    let gate = Gate { process, host, port, etcd_port: 0 };
+    let gate = Gate::start_under(&cluster, &KEEPING);
     let mut connection = gate.connect();
     wait_until("the value is set", || connection.set("k", vec![b'v'; 1 << 20]) == Ok(()));
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use super::{Gate, PATIENT, ask, in_project, python};
+use super::{Gate, PATIENT, ask, cluster_with_gate, in_project, python};
 use crate::bench::{Cluster, Shape, program, run, tool, wait_until};
 
 const LOG_LINES: usize = 300;
@@ -61,8 +61,7 @@ fn jobs_also_flow_through_the_two_fail_overs_of_redis() {
 #[test]
 fn a_transaction_adds_as_many_jobs_as_a_call_may_make_changes() {
     const CHANGES: usize = 150_000;
-    let cluster = Cluster::elected(&Shape::LONE);
-    let gate = Gate::start(&cluster);
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut connection = gate.connect();
     let mut transaction = redis::pipe();
     for job in 0..CHANGES {
@@ -89,8 +88,7 @@ fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &
 #[test]
 #[ignore = "needs BullMQ"]
 fn bullmq_drains_a_backlog_of_delayed_jobs_within_the_default_limits() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let gate = Gate::start(&cluster);
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut connection = gate.connect();
     fill(&mut connection, |transaction, id| {
         transaction.hset(format!("bull:jobs:{id}"), "data", "{}").zadd("bull:jobs:delayed", id, 1);
@@ -109,8 +107,7 @@ fn bullmq_drains_a_backlog_of_delayed_jobs_within_the_default_limits() {
 #[test]
 #[ignore = "needs RQ and redis-py"]
 fn rq_empties_a_backlog() {
-    let cluster = Cluster::elected(&UNHURRIED);
-    let gate = Gate::start(&cluster);
+    let (_cluster, gate) = cluster_with_gate(&UNHURRIED);
     let mut connection = gate.connect();
     fill(&mut connection, |transaction, id| {
         transaction.hset(format!("rq:job:{id}"), "data", "").rpush("rq:queue:default", id);
@@ -126,8 +123,7 @@ print(rq.Queue(connection=redis.Redis.from_url(sys.argv[1], socket_timeout=None)
 
 #[test]
 fn by_default_a_script_may_compute_for_a_second() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let gate = Gate::start(&cluster);
+    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut eval = redis::cmd("EVAL");
     eval.arg("while os.clock() < 1 do end return redis.call('incr', 'runs')").arg(0);
     assert_eq!(eval.query(&mut gate.connect()), Ok(1));

@@ -1,9 +1,9 @@
 //! A quiet watch resumes at another gate without "compacted", although the history before it is gone.
 //! Kubernetes rebuilds a cache for each watch that can't.
 
-use super::Gate;
-use super::etcd::Client;
-use crate::bench::{Cluster, Shape, assert_contains, field, wait_for};
+use super::etcd::{self, Client};
+use super::{Gate, cluster_with_gate};
+use crate::bench::{Cluster, Shape, assert_contains, wait_for};
 
 /// The keys "/quiet" and "/busy", in base64.
 const QUIET: &str = r#""key":"L3F1aWV0""#;
@@ -32,7 +32,7 @@ impl Watch {
     /// Reads notifications until one has reached this revision.
     fn follow_to(&mut self, revision: u64) {
         while self.revision < revision {
-            self.revision = revision_of(&self.stream.wait_for("{"));
+            self.revision = etcd::revision(&self.stream.wait_for("{"));
         }
     }
 
@@ -44,7 +44,7 @@ impl Watch {
                 return;
             }
             if line.contains('{') {
-                self.revision = revision_of(&line);
+                self.revision = etcd::revision(&line);
             }
         }
     }
@@ -64,25 +64,17 @@ impl Watch {
     }
 }
 
-fn revision_of(message: &str) -> u64 {
-    field(message, "revision").expect("it has a header").parse().expect("a number")
-}
-
 /// Returns the revision of the put.
 fn put(gate: &Gate, fields: &str) -> u64 {
-    revision_of(&Client::connect(gate).ask_for("revision", "kv/put", &format!("{{{fields}}}")))
+    etcd::revision(&Client::connect(gate).ask_for("revision", "kv/put", &format!("{{{fields}}}")))
 }
 
-/// One node with a short history, and a gate.
-fn start() -> (Cluster, Gate) {
-    let cluster = Cluster::elected(&Shape { cluster: "RecentBytes = 1MiB", ..Shape::LONE });
-    let gate = Gate::start(&cluster);
-    (cluster, gate)
-}
+/// One node with a short history.
+const SHORT_HISTORY: Shape = Shape { cluster: "RecentBytes = 1MiB", ..Shape::LONE };
 
 #[test]
 fn a_quiet_watch_resumes_after_a_backup_and_a_restart_of_node_and_gate() {
-    let (mut cluster, mut gate) = start();
+    let (mut cluster, mut gate) = cluster_with_gate(&SHORT_HISTORY);
     let mut watch = Watch::after(put(&gate, QUIET), &gate);
     put(&gate, BUSY);
     cluster.ctl("snapshot save --trigger backup.snap");
@@ -102,7 +94,7 @@ fn a_quiet_watch_resumes_after_a_backup_and_a_restart_of_node_and_gate() {
 
 #[test]
 fn a_quiet_watch_resumes_after_other_keys_have_filled_the_history_and_its_gate_is_killed() {
-    let (cluster, mut gate) = start();
+    let (cluster, mut gate) = cluster_with_gate(&SHORT_HISTORY);
     let first = put(&gate, QUIET);
     let mut watch = Watch::after(first, &gate);
     let large = format!(r#"{BUSY},"value":"{}""#, "AAAA".repeat(30_000));

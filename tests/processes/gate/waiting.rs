@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::{Gate, PATIENT, start, users};
+use super::{Gate, PATIENT, cluster_with_gate, start, users};
 use crate::bench::{Cluster, Shape, number_after, tool, wait_for_more, wait_until};
 
 /// A client that can send a command without reading its reply.
@@ -124,8 +124,7 @@ fn clients_of_both_gates_are_served_in_order_unless_they_have_left() {
 
 #[test]
 fn nothing_is_popped_for_a_client_that_leaves_while_the_gate_looks_for_a_leader() {
-    let mut cluster = Cluster::elected(&Shape::LONE);
-    let gate = Gate::start(&cluster);
+    let (mut cluster, gate) = cluster_with_gate(&Shape::LONE);
     let [mut stayer, mut leaver] = [(); 2].map(|()| Client::new(&gate));
     assert_eq!(stayer.ask("RPUSH jobs a b"), "2");
     cluster.node(1).kill();

@@ -11,8 +11,8 @@ use redis::{Connection, Value};
 use rustix::process::Signal;
 
 use self::data::{Writer, assert_same, content, write_large};
-use crate::bench::{Cluster, Process, Shape, assert_contains, run, tool, wait_until};
-use crate::gate::{Gate, ask};
+use crate::bench::{Cluster, Process, Shape, assert_contains, run, wait_until};
+use crate::gate::{Gate, ask, cluster_with_gate};
 
 struct Redis {
     _process: Process,
@@ -71,17 +71,10 @@ impl Redis {
     }
 }
 
-fn start(shape: &Shape) -> (Cluster, Gate) {
-    tool("raft-ctl");
-    let cluster = Cluster::elected(shape);
-    let gate = Gate::start(&cluster);
-    (cluster, gate)
-}
-
 #[test]
 #[ignore = "needs redis-server and redis-cli"]
 fn a_dump_comes_in_and_goes_back_with_types_databases_and_times_to_live() {
-    let (cluster, gate) = start(&Shape::LONE);
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut redis =
         Redis::start(&cluster, "--enable-debug-command yes --maxmemory-policy allkeys-lfu");
     redis.fill();
@@ -114,7 +107,7 @@ fn a_dump_comes_in_and_goes_back_with_types_databases_and_times_to_live() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_redis_that_refuses_replicas_is_scanned_with_tls_and_a_login() {
-    let (cluster, gate) = start(&Shape::LONE);
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let (host, port) = (cluster.address(1).0, cluster.another_port());
     let made = rcgen::generate_simple_self_signed([host.to_string()]).unwrap();
     fs::write(cluster.directory().join("redis.pem"), made.cert.pem()).unwrap();
@@ -151,7 +144,7 @@ fn a_redis_that_refuses_replicas_is_scanned_with_tls_and_a_login() {
 #[test]
 #[ignore = "needs redis-server"]
 fn what_the_cluster_cannot_take_is_named_before_anything_is_written() {
-    let (cluster, gate) = start(&Shape::LONE);
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut redis = Redis::start(&cluster, "--databases 20 --repl-diskless-sync no");
     let long_key = "k".repeat(5000);
     redis.ask(&format!("SET good 1; SET {long_key} 1; SETRANGE long 2000000 x; PFADD visitors a"));
@@ -179,7 +172,7 @@ fn what_the_cluster_cannot_take_is_named_before_anything_is_written() {
 #[test]
 #[ignore = "needs redis-server"]
 fn following_applies_each_write_once_through_killed_leaders_and_lost_links() {
-    let (mut cluster, gate) = start(&Shape::USUAL);
+    let (mut cluster, gate) = cluster_with_gate(&Shape::USUAL);
     let mut redis = Redis::start(&cluster, "--repl-backlog-size 64mb");
     redis.fill();
     let mut import = cluster.start_ctl(&format!("import redis://{} --follow", redis.address));
@@ -216,7 +209,7 @@ fn following_applies_each_write_once_through_killed_leaders_and_lost_links() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_replica_without_its_primary_is_neither_switched_from_nor_imported() {
-    let (cluster, gate) = start(&Shape::LONE);
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut primary = Redis::start(&cluster, "");
     let of = format!("--replicaof {}", primary.address.replace(':', " "));
     let mut replica = Redis::start(&cluster, &of);
@@ -246,7 +239,7 @@ fn a_replica_without_its_primary_is_neither_switched_from_nor_imported() {
 #[test]
 #[ignore = "needs redis-server"]
 fn following_ends_clearly_at_a_gap_or_an_unknown_command_and_can_be_repeated() {
-    let (cluster, gate) = start(&Shape::LONE);
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut redis = Redis::start(&cluster, "--repl-backlog-size 16kb");
     redis.ask("SET session 1 EX 3000; RPUSH queue old");
     let mut import = redis.follow(&cluster, &gate, "");

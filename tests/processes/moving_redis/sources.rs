@@ -5,9 +5,9 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::thread;
 
-use super::{Redis, start};
+use super::Redis;
 use crate::bench::{Cluster, Shape, assert_contains};
-use crate::gate::ask;
+use crate::gate::{ask, cluster_with_gate};
 
 fn start_valkey(cluster: &Cluster) -> Redis {
     let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/valkey/bin/valkey-server");
@@ -60,7 +60,7 @@ fn pass_requests(
 #[test]
 #[ignore = "needs valkey-server 9"]
 fn a_running_valkey_names_a_hash_whose_field_expires_and_gives_its_other_keys() {
-    let (cluster, gate) = start(&Shape::LONE);
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut valkey = start_valkey(&cluster);
     valkey.ask("SET good 1; HSET session token a; HEXPIRE session 3000 FIELDS 1 token");
     let ran = cluster.try_ctl(&format!("import --from redis://{} --dry-run", valkey.address));
@@ -72,7 +72,7 @@ fn a_running_valkey_names_a_hash_whose_field_expires_and_gives_its_other_keys() 
 #[test]
 #[ignore = "needs redis-server"]
 fn a_dry_run_warns_of_a_redis_that_evicts_keys() {
-    let (cluster, _gate) = start(&Shape::LONE);
+    let (cluster, _gate) = cluster_with_gate(&Shape::LONE);
     let mut redis = Redis::start(&cluster, "");
     for (most, policy, evicts) in
         [("1gb", "allkeys-lru", true), ("1gb", "noeviction", false), ("0", "allkeys-lru", false)]
@@ -87,7 +87,7 @@ fn a_dry_run_warns_of_a_redis_that_evicts_keys() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_server_that_does_not_list_its_databases_is_scanned_all_the_same() {
-    let (cluster, gate) = start(&Shape::LONE);
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut redis = Redis::start(&cluster, "--databases 4");
     redis.ask("SET a 0; SELECT 3; RPUSH b 3; ACL SETUSER default -psync");
     let proxy = start_proxy(&cluster, &redis, &[NO_KEYSPACE]);

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use h2::client::ResponseFuture;
-use raft_node::client::{self, Endpoint, Options};
+use raft_node::client;
 
 use crate::grpc::{self, CREATE_WATCH, Client, WATCH, finish};
 use crate::locks::{Cut, ask, relay};
-use crate::support::lone_node::{Begin, free_port, start_from};
-use crate::support::{Gate, PUT, cluster, file, post, wait_for};
+use crate::support::lone_node::free_port;
+use crate::support::{Gate, PUT, cluster, file, post, start_node, wait_for};
 
 const DEADLINE_EXCEEDED: &str = "4 context deadline exceeded";
 
@@ -23,9 +23,7 @@ struct Relayed {
 
 impl Relayed {
     fn start() -> Relayed {
-        let (node, _) = start_from(&file(free_port(), "", ""), Begin::Together);
-        let endpoint = Endpoint::parse(&node.to_string()).unwrap();
-        let cluster = client::Client::new(Options::new(vec![endpoint]));
+        let (node, cluster) = start_node();
         let replies = Cut::default();
         let port = relay(node, [Cut::default(), Arc::clone(&replies)]);
         let gate = Gate::start_for_etcd(&file(port, "", "")).serving();

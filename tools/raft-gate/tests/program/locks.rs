@@ -6,10 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use raft_node::client::{Client, Endpoint, Options};
-
-use crate::support::lone_node::{Begin, free_port, start_from};
-use crate::support::{Gate, PUT, file, post, wait_for};
+use crate::support::{Gate, PUT, file, post, start_node, wait_for};
 
 /// The lock "job" for lease 1, and its key.
 const LOCK: &str = r#"{"name":"am9i","lease":1}"#;
@@ -52,9 +49,8 @@ pub(crate) fn ask(gate: &mut Gate, path: &str, body: &str) -> (u16, String) {
 
 #[test]
 fn a_gate_takes_back_a_put_that_has_timed_out_but_not_the_one_that_replaces_it() {
-    let direct = file(free_port(), "", "");
-    let (node, _) = start_from(&direct, Begin::Together);
-    let mut cluster = Client::new(Options::new(vec![Endpoint::parse(&node.to_string()).unwrap()]));
+    let (node, mut cluster) = start_node();
+    let direct = file(node.port(), "", "");
     let mut has_key = || cluster.get_one(KEY).unwrap().answer.is_some();
     let [requests, replies] = [(); 2].map(|()| Cut::default());
     let relayed = file(relay(node, [&requests, &replies].map(Arc::clone)), "", "");

@@ -20,6 +20,7 @@ pub(crate) mod lone_node;
 #[path = "../../../../tests/processes/bench/process.rs"]
 mod process;
 
+pub(crate) use lone_node::file;
 use lone_node::{Begin, deadline, free_port, start_from};
 use process::Process;
 
@@ -47,21 +48,17 @@ pub(crate) fn raft_gate(arguments: &[&str]) -> Command {
     command
 }
 
-/// A raft.ini with one voter at this port, and further lines in `[Nodes]` and after it.
-pub(crate) fn file(port: u16, nodes: &str, sections: &str) -> String {
-    format!(
-        "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
-         HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n{nodes}[Node.A]\nHost = 127.0.0.1\n\
-         Port = {port}\n{sections}"
-    )
+/// Starts a cluster of one node. Returns the node's address, and a client.
+pub(crate) fn start_node() -> (SocketAddr, client::Client) {
+    let (node, _) = start_from(&file(free_port(), "", ""), Begin::Together);
+    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
+    (node, client::Client::new(Options::new(vec![endpoint])))
 }
 
-/// Starts a cluster of one node. Returns its raft.ini, and a client.
+/// The same, but returns a raft.ini in place of the address.
 pub(crate) fn cluster() -> (String, client::Client) {
-    let file = file(free_port(), "", "");
-    let (node, _) = start_from(&file, Begin::Together);
-    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
-    (file, client::Client::new(Options::new(vec![endpoint])))
+    let (node, client) = start_node();
+    (file(node.port(), "", ""), client)
 }
 
 /// The body of an etcd client's request that sets the key `a`.
