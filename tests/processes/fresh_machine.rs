@@ -9,7 +9,7 @@ use std::{env, fs};
 use rustix::process::{Signal, kill_process_group};
 use tempfile::TempDir;
 
-use crate::bench::{Process, Ran, deadline, program, run, tool, wait_until};
+use crate::bench::{Process, Ran, deadline, in_project, program, run, tool, wait_until};
 
 const README: &str = include_str!("../../README.md");
 
@@ -24,7 +24,7 @@ impl Checkout {
             fs::create_dir(checkout.path(folder)).expect("a directory can be made");
         }
         for file in ["raft.ini", "tools/run", "tools/test", "tools/install-test-tools"] {
-            let original = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
+            let original = in_project(file);
             symlink(original, checkout.path(file)).expect("a link can be made");
         }
         checkout

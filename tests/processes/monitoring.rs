@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
 
-use crate::bench::{Cluster, PATIENCE, Shape, label, wait_for, wait_until};
+use crate::bench::{Cluster, PATIENCE, Shape, in_project, label, wait_for, wait_until};
 
 /// A cluster whose nodes answer HTTP.
 struct Monitored {
@@ -174,7 +173,7 @@ fn the_rules_and_the_dashboard_use_only_metrics_that_a_node_has() {
     let page = monitored.page(1, "/metrics");
     let described = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     let described: BTreeSet<&str> = described.collect();
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/monitoring");
+    let folder = in_project("tools/monitoring");
     for file in ["raft.rules.yml", "dashboard.json"] {
         let text = fs::read_to_string(folder.join(file)).expect("the file is there");
         let used = metrics_in(&text);

@@ -67,10 +67,6 @@ fn balances(cluster: &Cluster) -> String {
     wait_for("the balances", || Some(ledger(cluster, "balances")).filter(|it| it.0)).1
 }
 
-fn patient(cluster: &Cluster) -> Client {
-    Client::new(Options { timeout: PATIENCE, ..cluster.options(cluster.ids()) })
-}
-
 /// Waits until this node has applied the account.
 #[track_caller]
 fn wait_for_account(cluster: &Cluster, id: u16, account: &str) -> u64 {
@@ -96,7 +92,7 @@ fn open(account: &str) -> machine::Command {
 fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
     let mut cluster = ledgers(&Shape::default());
     cluster.start_all();
-    let mut client = patient(&cluster);
+    let mut client = cluster.patient_client();
     client.open_session(b"test").unwrap();
     assert_eq!(client.propose::<Ledger>(&open("ann")).unwrap().answer, Ok(()));
     open_with_program(&cluster, "bob");
@@ -226,7 +222,7 @@ fn a_peer_and_a_log_of_another_machine_are_refused_by_name() {
 
     cluster.node(1).kill();
     [1, 3].into_iter().for_each(|id| cluster.start_node(id));
-    patient(&cluster).put(b"k", b"v").unwrap();
+    cluster.patient_client().put(b"k", b"v").unwrap();
     cluster.node(1).kill();
     let refused = Node::<Ledger>::start(embedded::Options::new(cluster.config_path(), "1"));
     let refused = refused.err().expect("it has the store's log");
@@ -263,7 +259,7 @@ fn embedded_nodes_tell_who_leads_and_start_again_in_the_same_process() {
     let mut client = nodes[0].client();
     wait_for("a session", || client.open_session(b"test").ok());
     let _ = wait_for("an account", || client.propose::<Ledger>(&open("ann")).ok());
-    let mut pipeline = Pipeline::open(patient(&cluster).options().clone(), b"many").unwrap();
+    let mut pipeline = Pipeline::open(cluster.patient(), b"many").unwrap();
     pipeline.propose::<Ledger>(&open("bob")).unwrap();
     assert_eq!(pipeline.receive_reply::<Ledger>().unwrap().unwrap().1.unwrap().answer, Ok(()));
     let remembered = wait_for("the reply", || client.remembered::<Ledger>(b"many", 1).ok());
@@ -322,7 +318,7 @@ impl SerdeMachine for NewLedger {
 fn a_rolling_upgrade_adds_a_command_and_an_old_node_that_meets_it_loses_nothing() {
     let mut cluster = ledgers(&Shape::default());
     cluster.start_all();
-    let mut client = patient(&cluster);
+    let mut client = cluster.patient_client();
     client.open_session(b"test").unwrap();
     let close = NewCommand::Close { account: "ann".into() };
     let refused = client.propose::<NewLedger>(&close).unwrap_err();
@@ -419,7 +415,10 @@ fn a_panic_in_apply_ends_a_program_and_names_the_entry() {
     command.current_dir(cluster.directory());
     let mut node = Process::start(command, "faulty", cluster.directory().join("output"));
     let index = cluster.wait_for_leading().last;
-    assert!(matches!(patient(&cluster).propose_bytes("faulty", b""), Err(Failure::Unknown(_))));
+    assert!(matches!(
+        cluster.patient_client().propose_bytes("faulty", b""),
+        Err(Failure::Unknown(_))
+    ));
     assert_eq!(node.wait(), 134);
     let output = node.output();
     let (_, named) = output.split_once("panicked while it applied entry ").expect(&output);

@@ -3,13 +3,12 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::process::Command;
 
 use raft_node::kv::{Permissions, Privilege};
 use raft_node::wire::{Consistency, ReplyBody, RequestBody};
 
-use crate::bench::{Cluster, Shape, assert_contains, field, raw, tool, wait_for};
+use crate::bench::{Cluster, Shape, assert_contains, field, in_project, raw, tool, wait_for};
 use crate::gate::{Gate, cluster_with_gate};
 
 /// A cluster with TLS and permissions. The tokens of its users bot, dashboard and backup are in files.
@@ -68,7 +67,7 @@ fn the_dashboard_and_the_nightly_backup_need_no_admin() {
     assert_contains(&cluster.ctl("role ls --json"), &[r#""monitor":true"#, r#""backup":true"#]);
 
     let directory = cluster.directory();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/debian/raft-ctl/raft-backup");
+    let script = in_project("tools/debian/raft-ctl/raft-backup");
     let script = fs::read_to_string(script).expect("it is there");
     let script = script.replace("/etc/raft", &directory.display().to_string());
     let programs = tool("raft-ctl").with_file_name("");

@@ -16,11 +16,11 @@ use raft_node::wire::{
     FrameReader, HelloAnswer, HelloVerdict, Incoming, Purpose, Reply, ReplyBody, Traffic,
 };
 
-use crate::bench::{Cluster, Shape, raw, run};
+use crate::bench::{Cluster, Shape, in_project, raw, run};
 
 /// The folder of each version.
 fn versions() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/versions");
+    let folder = in_project("tests/versions");
     let entries = fs::read_dir(folder).expect("the folder is there");
     let paths = entries.map(|entry| entry.expect("the folder can be read").path());
     let found: Vec<PathBuf> = paths.filter(|path| path.join("wire.txt").exists()).collect();

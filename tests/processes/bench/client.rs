@@ -155,6 +155,13 @@ impl Cluster {
         })
     }
 
+    /// Waits for a leader, and returns the other nodes in the order of their numbers.
+    #[track_caller]
+    pub(crate) fn wait_for_followers(&self) -> Vec<u16> {
+        let leader = self.wait_for_leader();
+        self.ids().filter(|id| *id != leader).collect()
+    }
+
     /// Waits until every node answers.
     #[track_caller]
     pub(crate) fn wait_until_all_answer(&self) {

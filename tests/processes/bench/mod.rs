@@ -14,6 +14,7 @@ mod process;
 pub(crate) mod raw;
 mod recorder;
 mod tap;
+mod wait;
 
 pub(crate) use client::Outcome;
 pub(crate) use cluster::{Cluster, NOTHING_STAYS, Shape, label};
@@ -26,35 +27,11 @@ pub(crate) use pretender::Pretender;
 pub(crate) use process::Process;
 pub(crate) use recorder::Recorder;
 pub(crate) use tap::{Tap, Taps, Withheld};
+pub(crate) use wait::{PATIENCE, wait_for, wait_until};
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
-
-/// How long a test waits for something before it fails. This is far longer than anything takes on
-/// an idle machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Waits until `condition` returns a value.
-#[track_caller]
-pub(crate) fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(result) = condition() {
-            return result;
-        }
-        assert!(Instant::now() < deadline, "waited {PATIENCE:?} for {what}");
-        thread::sleep(Duration::from_millis(10)); // polls
-    }
-}
-
-/// Waits until `condition` holds.
-#[track_caller]
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    wait_for(what, || condition().then_some(()));
-}
 
 /// Waits until other threads have counted so many more successes.
 #[track_caller]
@@ -82,6 +59,11 @@ pub(crate) fn number_after(text: &str, name: &str) -> u64 {
     let (_, rest) = text.split_once(name).expect(text);
     let digits: String = rest.trim_start().chars().take_while(char::is_ascii_digit).collect();
     digits.parse().expect(text)
+}
+
+/// The path of a file of this repository.
+pub(crate) fn in_project(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
 /// The binary under test, started by a program that gets it as its last argument.

@@ -114,7 +114,7 @@ fn a_read_that_takes_longer_than_a_node_may_be_silent_runs_once() {
 
 #[test]
 fn the_arguments_of_a_script_may_be_longer_than_an_entry_but_not_what_it_writes() {
-    let (cluster, mut gate) = cluster_with_gate(&Shape::LONE);
+    let (_cluster, mut gate) = cluster_with_gate(&Shape::LONE);
     gate.process.wait_for_output("cluster_serves");
     let mut connection = gate.connect();
     // Together just below the 16 MiB of a request.

@@ -96,16 +96,11 @@ impl Gate {
     }
 }
 
-fn followers(cluster: &Cluster) -> Vec<u16> {
-    let leader = cluster.wait_for_leader();
-    cluster.ids().filter(|id| *id != leader).collect()
-}
-
 #[test]
 fn all_checks_fail_without_a_majority_and_without_any_node() {
     let (mut cluster, gate) = start(&HASTY);
     gate.wait_until_writable();
-    for follower in followers(&cluster) {
+    for follower in cluster.wait_for_followers() {
         cluster.node(follower).kill();
     }
     gate.assert_unwritable("no leader that a majority follows");

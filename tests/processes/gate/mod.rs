@@ -29,8 +29,8 @@ use std::thread::{self, JoinHandle};
 use redis::{Commands, ErrorKind, FromRedisValue, RedisError, RedisResult, ServerErrorKind};
 
 use crate::bench::{
-    Cluster, Process, Shape, assert_contains, number_after, run, tool, wait_for, wait_for_more,
-    wait_until,
+    Cluster, Process, Shape, assert_contains, in_project, number_after, run, tool, wait_for,
+    wait_for_more, wait_until,
 };
 
 /// How many successes each round waits for, before and after it kills the leader.
@@ -170,10 +170,6 @@ fn count(answer: Result<(), RedisError>, done: &mut u64, unknown: &mut u64) {
         let is_loading = error.kind() == ErrorKind::Server(ServerErrorKind::BusyLoading);
         assert!(is_loading, "the gate hides what happens to the cluster: {error}");
     }
-}
-
-fn in_project(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
 /// A Python that has redis-py.

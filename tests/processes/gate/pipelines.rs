@@ -35,8 +35,7 @@ fn pipelines_that_redis_py_repeats_take_effect_once() {
     let (mut cluster, gate) = start(&[]);
     let mut python = Python::start(&gate, "pipelines.py", &["without_leader"]);
     wait_until("connections", || python.successes.load(Ordering::Relaxed) > 0);
-    let leader = cluster.wait_for_leader();
-    let followers: Vec<u16> = cluster.ids().filter(|id| *id != leader).collect();
+    let followers = cluster.wait_for_followers();
     followers.iter().for_each(|id| cluster.node(*id).signal(Signal::STOP));
     let errors = gate.info("total_error_replies:");
     drop(python.child.stdin.take());

@@ -2,15 +2,14 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::path::Path;
 use std::thread;
 
 use super::Redis;
-use crate::bench::{Cluster, Shape, assert_contains};
+use crate::bench::{Cluster, Shape, assert_contains, in_project};
 use crate::gate::{ask, cluster_with_gate};
 
 fn start_valkey(cluster: &Cluster) -> Redis {
-    let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/valkey/bin/valkey-server");
+    let own = in_project("target/valkey/bin/valkey-server");
     let program = if own.exists() { own } else { "valkey-server".into() };
     Redis::launch(cluster, &program, "")
 }

@@ -12,7 +12,7 @@ use raft_node::wire::{KeptSnapshot, RefusalCode};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::snapshot_files::stored;
-use crate::support::{FakeCluster, Giving, Mood, Ran, interruptible, raft_ctl};
+use crate::support::{FakeCluster, Giving, Mood, Ran, endpoints, interruptible, raft_ctl};
 
 const CHUNK: u64 = MAX_CHUNK_BYTES as u64;
 
@@ -31,9 +31,8 @@ impl Place {
 
     /// Runs `snapshot save` of the file against the nodes.
     fn save(&self, nodes: &[&FakeCluster], more: &[&str]) -> Ran {
-        let endpoints: Vec<String> =
-            nodes.iter().map(|node| format!("127.0.0.1:{}", node.port)).collect();
-        let (endpoints, file) = (endpoints.join(","), self.file.display().to_string());
+        let endpoints = endpoints(nodes);
+        let file = self.file.display().to_string();
         let command = ["-e", &endpoints, "-t", "1s", "snapshot", "save", &file];
         raft_ctl(&[&command[..], more].concat(), b"")
     }
@@ -176,7 +175,7 @@ fn nodes_that_stop_giving_leave_nothing() {
 fn a_save_that_is_interrupted_leaves_nothing() {
     let (file, place) = (file(), Place::new());
     let leader = leader(&file, Giving::SilentFrom(CHUNK));
-    let endpoint = format!("127.0.0.1:{}", leader.port);
+    let endpoint = leader.endpoint();
     for signal in [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM] {
         let mut save = interruptible(env!("CARGO_BIN_EXE_raft-ctl"))
             .args(["-e", &endpoint, "snapshot", "save"])
@@ -196,7 +195,7 @@ fn a_save_that_is_interrupted_leaves_nothing() {
 fn a_save_goes_on_after_a_signal_that_its_parent_ignores() {
     let (file, place) = (file(), Place::new());
     let leader = leader(&file, Giving::SilentFrom(CHUNK));
-    let endpoint = format!("127.0.0.1:{}", leader.port);
+    let endpoint = leader.endpoint();
     let mut save = Process::new("sh")
         .args(["-c", "trap '' HUP; exec \"$0\" -e \"$2\" snapshot save \"$1\""])
         .arg(env!("CARGO_BIN_EXE_raft-ctl"))
@@ -218,7 +217,7 @@ fn a_save_goes_on_after_a_signal_that_its_parent_ignores() {
 fn what_a_killed_save_has_left_is_no_obstacle_to_one_with_its_number() {
     let (file, place) = (file(), Place::new());
     let leader = leader(&file, Giving::Whole);
-    let endpoint = format!("127.0.0.1:{}", leader.port);
+    let endpoint = leader.endpoint();
     // The program replaces the shell, so it has the shell's process id.
     let saved = Process::new("sh")
         .args(["-c", "echo rest > \"$1.$$.tmp\" && exec \"$0\" -e \"$2\" snapshot save \"$1\""])

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{
-    FakeCluster, Mood, PROGRAM, interruptible, on_terminal, program, wait_for, with_terminal,
+    FakeCluster, Mood, PROGRAM, interruptible, on_terminal, program, wait_until, with_terminal,
 };
 
 /// Runs the program on a terminal, with what is typed there.
@@ -116,7 +116,7 @@ fn ctrl_c_ends_a_request_that_has_no_answer() {
         .unwrap();
     let mut input = shell.stdin.take().unwrap();
     input.write_all(b"get a\nget b\n").unwrap();
-    wait_for("a request", || cluster.count() > 0);
+    wait_until("a request", || cluster.count() > 0);
     kill_process(Pid::from_child(&shell), Signal::INT).unwrap();
     let ended = shell.wait_with_output().unwrap();
     let told = String::from_utf8(ended.stderr).unwrap();
@@ -170,7 +170,7 @@ fn the_background_job_of_a_script_ignores_ctrl_c() {
         .unwrap();
     let mut input = shell.stdin.take().unwrap();
     input.write_all(b"incr n\n").unwrap();
-    wait_for("a request", || cluster.count() > 0);
+    wait_until("a request", || cluster.count() > 0);
     kill_process(Pid::from_child(&shell), Signal::INT).unwrap();
     input.write_all(b"incr n\n").unwrap();
     drop(input);

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{FakeCluster, Mood, PROGRAM, interruptible, open_terminal, wait_for};
+use crate::support::{FakeCluster, Mood, PROGRAM, interruptible, open_terminal, wait_until};
 
 #[test]
 fn a_transaction_carries_out_one_list_or_the_other_and_says_which() {
@@ -244,7 +244,7 @@ fn a_command_ends_when_its_holder_is_killed() {
         let (mut holder, pid) = start(&cluster, &[], &["lock", &name, "--", "sh", "-c", &script]);
         kill_process(Pid::from_child(&holder), signal).unwrap();
         assert_eq!(holder.wait().unwrap().signal(), Some(signal.as_raw()));
-        wait_for(started, || process(&pid).is_none());
+        wait_until(started, || process(&pid).is_none());
     }
 }
 
@@ -277,7 +277,7 @@ fn a_lock_is_held_as_long_as_a_command_runs_that_cannot_be_signalled() {
         start(&cluster, &WITHOUT_KILL, &["lock", "l", "--", "sh", "-c", &script]);
     let (_, shell) = process(&pid).unwrap();
     kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
-    wait_for("the shell to end", || process(&shell.to_string()).is_none());
+    wait_until("the shell to end", || process(&shell.to_string()).is_none());
     let queue = cluster.out("scan l/ --keys-only");
     assert!(queue.starts_with("\"l/lock-"), "the lock was given back: {queue}");
     assert!(holder.try_wait().unwrap().is_none());

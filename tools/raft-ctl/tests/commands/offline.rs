@@ -6,18 +6,13 @@ use std::path::{Path, PathBuf};
 use raft_node::kv::{Command, Expected, Operation, Settings};
 use raft_node::model::{
     BatchBuilder, Bootstrap, BootstrapEntry, ClusterId, Configuration, EntryHeader, EntryKind,
-    Epoch, HardState, Incarnation, Index, LogId, LogTime, MemberInfo, MemberRole, NodeId, Term,
-    WriteSeq,
+    Epoch, HardState, Incarnation, Index, LogId, MemberInfo, MemberRole, NodeId, Term, WriteSeq,
 };
 use raft_node::storage::{
     Directory, LogWork, OpenOptions, Opened, RealDisk, SnapshotSink, SyncMode,
 };
 
-use crate::support::{Ran, member, raft_ctl};
-
-fn time(index: u64) -> LogTime {
-    LogTime((1_795_439_117 + index) * 1_000_000_000)
-}
+use crate::support::{member, raft_ctl, run_on, time};
 
 /// A directory with a bootstrap entry and three commands in two blocks.
 pub(crate) fn directory() -> (tempfile::TempDir, PathBuf) {
@@ -96,13 +91,6 @@ pub(crate) fn bootstrap() -> Bootstrap {
     }
 }
 
-fn run(arguments: &[&str], path: &Path) -> Ran {
-    let mut all = arguments.to_vec();
-    let path = path.display().to_string();
-    all.push(&path);
-    raft_ctl(&all, b"")
-}
-
 /// The only segment that holds entries.
 fn segment(path: &Path) -> PathBuf {
     let mut names: Vec<PathBuf> = fs::read_dir(path.join("log"))
@@ -117,7 +105,7 @@ fn segment(path: &Path) -> PathBuf {
 #[test]
 fn entries_are_printed_with_what_they_do() {
     let (_parent, path) = directory();
-    let ran = run(&["log", "dump"], &path);
+    let ran = run_on(&["log", "dump"], &path);
     assert_eq!(ran.code, 0, "{ran:?}");
     let lines: Vec<&str> = ran.out.lines().collect();
     assert_eq!(lines[0], "# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 4");
@@ -150,14 +138,14 @@ fn dates_of_the_log_are_compared_with_the_clock() {
         let note = ran.err.lines().find_map(|line| line.strip_prefix(note));
         assert!(note.is_some_and(|note| note.ends_with(" this clock")), "{ran:?}");
     }
-    let ran = run(&["log", "dump", "--json"], &path);
+    let ran = run_on(&["log", "dump", "--json"], &path);
     assert_eq!((ran.code, ran.err.as_str()), (0, ""));
 }
 
 #[test]
 fn entries_are_objects_with_the_promised_keys() {
     let (_parent, path) = directory();
-    let ran = run(&["log", "dump", "--from", "2", "--to", "3", "--json"], &path);
+    let ran = run_on(&["log", "dump", "--from", "2", "--to", "3", "--json"], &path);
     assert_eq!(ran.code, 0, "{ran:?}");
     let lines: Vec<&str> = ran.out.lines().collect();
     assert_eq!(lines.len(), 2);
@@ -197,10 +185,10 @@ fn one_entry_is_shown_with_its_bytes() {
 #[test]
 fn the_last_entries_and_their_kinds_are_told() {
     let (_parent, path) = directory();
-    let ran = run(&["log", "tail", "--lines", "2", "--json"], &path);
+    let ran = run_on(&["log", "tail", "--lines", "2", "--json"], &path);
     let indexes: Vec<&str> = ran.out.lines().map(|line| line.split(',').next().unwrap()).collect();
     assert_eq!(indexes, ["{\"index\":3", "{\"index\":4"]);
-    let ran = run(&["log", "stat", "--json"], &path);
+    let ran = run_on(&["log", "stat", "--json"], &path);
     assert!(
         ran.out
             .starts_with("{\"v\":1,\"live\":false,\"first\":1,\"last\":4,\"entries\":4,\"bytes\":"),
@@ -210,7 +198,7 @@ fn the_last_entries_and_their_kinds_are_told() {
     for kind in ["\"founding\":{", "\"put\":{", "\"cas\":{", "\"incr\":{"] {
         assert!(ran.out.contains(kind), "{kind}: {}", ran.out);
     }
-    let ran = run(&["log", "stat"], &path);
+    let ran = run_on(&["log", "stat"], &path);
     assert!(ran.out.contains("TYPE"), "{}", ran.out);
     assert!(ran.out.lines().all(|line| line.len() <= 80), "{}", ran.out);
 }
@@ -238,7 +226,7 @@ fn two_logs_are_compared_where_both_have_entries() {
     let ((_left, left), (_right, right)) = (directory(), directory());
     let diff = |arguments: &[&str]| {
         let other = right.display().to_string();
-        run(&[&["log", "diff"], arguments, &[&other]].concat(), &left)
+        run_on(&[&["log", "diff"], arguments, &[&other]].concat(), &left)
     };
     append(&left, 8);
     let ran = diff(&[]);
@@ -262,26 +250,26 @@ fn two_logs_are_compared_where_both_have_entries() {
 #[test]
 fn segments_are_listed() {
     let (_parent, path) = directory();
-    let ran = run(&["log", "ls", "--json"], &path);
+    let ran = run_on(&["log", "ls", "--json"], &path);
     assert_eq!(ran.code, 0, "{ran:?}");
     let head = "{\"v\":1,\"live\":false,\"segments\":[{\"name\":\"";
     assert!(ran.out.starts_with(head), "{}", ran.out);
     assert!(ran.out.contains("\"first\":1,\"last\":4,\"entries\":4,"), "{}", ran.out);
-    let ran = run(&["log", "ls"], &path);
+    let ran = run_on(&["log", "ls"], &path);
     assert!(ran.out.lines().all(|line| line.len() <= 80), "{}", ran.out);
 }
 
 #[test]
 fn a_whole_log_is_verified() {
     let (_parent, path) = directory();
-    let ran = run(&["log", "verify", "--json"], &path);
+    let ran = run_on(&["log", "verify", "--json"], &path);
     assert_eq!(ran.code, 0, "{ran:?}");
     assert!(
         ran.out.starts_with("{\"v\":1,\"verdict\":\"ok\",\"live\":false,\"first\":1,\"last\":4,"),
         "{}",
         ran.out
     );
-    let ran = run(&["log", "verify"], &path);
+    let ran = run_on(&["log", "verify"], &path);
     assert!(ran.out.starts_with("segment 0000000000000001  4 entries  1..4  "), "{}", ran.out);
     assert!(ran.out.ends_with("ok: entries 1..4 are intact\n"), "{}", ran.out);
 }
@@ -294,15 +282,15 @@ fn damage_below_what_was_durable_is_told_from_a_torn_end() {
     let at = bytes.windows(6).position(|window| window == b"user:1").unwrap();
     bytes[at] ^= 0x40;
     fs::write(&segment, &bytes).unwrap();
-    let ran = run(&["log", "verify", "--json"], &path);
+    let ran = run_on(&["log", "verify", "--json"], &path);
     assert_eq!(ran.code, 7, "{ran:?}");
     assert!(ran.out.contains("\"verdict\":\"corrupt\""), "{}", ran.out);
     assert!(ran.out.contains("\"kind\":\"corrupt\",\"file\":\""), "{}", ran.out);
-    let ran = run(&["log", "verify"], &path);
+    let ran = run_on(&["log", "verify"], &path);
     assert_eq!(ran.code, 7);
     assert!(ran.out.contains("\nBAD  "), "{}", ran.out);
     assert!(ran.out.contains("\ndamaged: "), "{}", ran.out);
-    let ran = run(&["log", "dump", "--json"], &path);
+    let ran = run_on(&["log", "dump", "--json"], &path);
     assert_eq!(ran.code, 7, "{ran:?}");
     assert!(ran.out.contains("\"code\":\"corrupt\""), "{}", ran.out);
 }
@@ -310,7 +298,7 @@ fn damage_below_what_was_durable_is_told_from_a_torn_end() {
 #[test]
 fn what_a_node_must_never_forget_is_shown() {
     let (_parent, path) = directory();
-    let ran = run(&["meta", "show", "--json"], &path);
+    let ran = run_on(&["meta", "show", "--json"], &path);
     assert_eq!(ran.code, 0, "{ran:?}");
     assert!(
         ran.out.starts_with(
@@ -323,7 +311,7 @@ fn what_a_node_must_never_forget_is_shown() {
         "{}",
         ran.out
     );
-    let ran = run(&["meta", "show"], &path);
+    let ran = run_on(&["meta", "show"], &path);
     assert!(ran.out.starts_with("node 3\n  incarnation  0000"), "{}", ran.out);
 }
 
@@ -334,7 +322,7 @@ fn what_is_no_directory_of_a_node_is_refused() {
         for command in [["log", "verify"], ["meta", "show"]] {
             let mut arguments = command.to_vec();
             arguments.push("--json");
-            let ran = run(&arguments, &path);
+            let ran = run_on(&arguments, &path);
             assert_eq!(ran.code, 2, "{ran:?}");
             assert!(ran.out.contains("\"code\":\"usage\""), "{}", ran.out);
             assert!(ran.err.contains("hint: give the directory of one node"), "{}", ran.err);

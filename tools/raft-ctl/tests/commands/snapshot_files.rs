@@ -12,7 +12,7 @@ use raft_node::storage::{FileReport, FileWork, Opened, SnapshotHead, SnapshotSou
 use raft_node::wire::KeptSnapshot;
 
 use crate::offline::{bootstrap, directory, open};
-use crate::support::{Ran, raft_ctl};
+use crate::support::run_on;
 
 /// A snapshot in a node's directory.
 pub(crate) struct Stored {
@@ -108,15 +108,10 @@ fn written(index: u64, source: Box<dyn SnapshotSource>) -> Stored {
     Stored { _parent: parent, path, kept }
 }
 
-fn run(arguments: &[&str], path: &Path) -> Ran {
-    let path = path.display().to_string();
-    raft_ctl(&[arguments, &[&path]].concat(), b"")
-}
-
 #[test]
 fn a_file_says_what_it_is() {
     let stored = stored(200, &[b'v'; 1000]);
-    let ran = run(&["snapshot", "show"], &stored.path);
+    let ran = run_on(&["snapshot", "show"], &stored.path);
     assert_eq!(ran.code, 0, "{ran:?}");
     let expected = format!(
         "snapshot 200@4\n\
@@ -132,7 +127,7 @@ fn a_file_says_what_it_is() {
     );
     assert_eq!(ran.out, expected);
     assert!(ran.out.lines().all(|line| line.len() <= 80), "{}", ran.out);
-    let ran = run(&["snapshot", "show", "--json"], &stored.path);
+    let ran = run_on(&["snapshot", "show", "--json"], &stored.path);
     let expected = format!(
         "{{\"v\":1,\"file\":\"{}\",\"cluster\":\"6f1d2c00000000000000000000000000\",\"epoch\":1,\
          \"index\":200,\"term\":4,\"time\":\"2026-11-23T11:08:37.000Z\",\
@@ -151,14 +146,14 @@ fn a_file_says_what_it_is() {
 fn a_whole_file_is_verified_with_what_it_holds() {
     let stored = stored(200, &[b'v'; 1000]);
     let state_hash = machine(200, &[b'v'; 1000]).state_hash();
-    let ran = run(&["snapshot", "verify"], &stored.path);
+    let ran = run_on(&["snapshot", "verify"], &stored.path);
     assert_eq!(ran.code, 0, "{ran:?}");
     let expected = format!(
         "snapshot 200@4  206.3 KiB  ok\n\
          ok: 200 keys and 0 sessions are intact, state hash {state_hash:032x}\n"
     );
     assert_eq!(ran.out, expected);
-    let ran = run(&["snapshot", "verify", "--json"], &stored.path);
+    let ran = run_on(&["snapshot", "verify", "--json"], &stored.path);
     let tail = format!(
         "\"hash\":\"{:032x}\",\"keys\":200,\"sessions\":0,\"state_hash\":\"{state_hash:032x}\",\
          \"findings\":[]}}\n",
@@ -178,12 +173,12 @@ fn every_damage_of_a_file_is_found() {
         let mut bytes = whole.to_vec();
         bytes[offset] ^= 0x10;
         fs::write(&stored.path, &bytes).unwrap();
-        let ran = run(&["snapshot", "verify", "--json"], &stored.path);
+        let ran = run_on(&["snapshot", "verify", "--json"], &stored.path);
         assert_eq!(ran.code, 7, "{offset}: {ran:?}");
         assert!(ran.out.starts_with("{\"v\":1,\"verdict\":\"corrupt\","), "{}", ran.out);
         let finding = "\"findings\":[{\"kind\":\"corrupt\",\"file\":\"";
         assert!(ran.out.contains(finding), "{}", ran.out);
-        let ran = run(&["snapshot", "verify"], &stored.path);
+        let ran = run_on(&["snapshot", "verify"], &stored.path);
         assert_eq!(ran.code, 7, "{offset}: {ran:?}");
         let place = format!("  offset {part:#x}  ");
         assert!(ran.out.contains("BAD  ") && ran.out.contains("\ndamaged: "), "{}", ran.out);
@@ -191,9 +186,9 @@ fn every_damage_of_a_file_is_found() {
     }
     for length in [0, 100, 4096, whole.len() - 1] {
         fs::write(&stored.path, &whole[..length]).unwrap();
-        let ran = run(&["snapshot", "verify"], &stored.path);
+        let ran = run_on(&["snapshot", "verify"], &stored.path);
         assert_eq!(ran.code, 7, "{length}: {ran:?}");
-        let ran = run(&["snapshot", "show", "--json"], &stored.path);
+        let ran = run_on(&["snapshot", "show", "--json"], &stored.path);
         assert_eq!(ran.code, 7, "{length}: {ran:?}");
         assert!(ran.out.contains("\"code\":\"corrupt\""), "{}", ran.out);
     }
@@ -208,7 +203,7 @@ fn all_damage_of_a_file_is_told_by_its_place() {
         let mut bytes = whole.to_vec();
         offsets.iter().for_each(|offset| bytes[*offset] ^= 0x10);
         fs::write(&stored.path, &bytes).unwrap();
-        run(&["snapshot", "verify"], &stored.path)
+        run_on(&["snapshot", "verify"], &stored.path)
     };
     // The first chunk, the last one, and the foot.
     let ran = damaged(&[5000, last - 100, last]);
@@ -221,7 +216,7 @@ fn all_damage_of_a_file_is_told_by_its_place() {
     let foot = format!("{:#x}", last + 1 - 64);
     assert_eq!(places, ["0x1000", "0x2e000", &foot], "{}", ran.out);
     assert_eq!(ran.out.matches("\ndamaged: ").count(), 1, "{}", ran.out);
-    let ran = run(&["snapshot", "verify", "--json"], &stored.path);
+    let ran = run_on(&["snapshot", "verify", "--json"], &stored.path);
     assert_eq!(ran.out.matches("\"kind\":\"corrupt\"").count(), 3, "{}", ran.out);
     // If the head is bad, nothing says where the rest is.
     let ran = damaged(&[20, 5000]);
@@ -231,7 +226,7 @@ fn all_damage_of_a_file_is_told_by_its_place() {
 #[test]
 fn good_bytes_that_mean_nothing_are_no_snapshot() {
     let stored = written(200, Box::new(Nonsense));
-    let ran = run(&["snapshot", "verify", "--json"], &stored.path);
+    let ran = run_on(&["snapshot", "verify", "--json"], &stored.path);
     assert_eq!(ran.code, 7, "{ran:?}");
     assert!(ran.out.contains("\"index\":200,"), "{}", ran.out);
     assert!(ran.out.contains("\"keys\":null,\"sessions\":null,"), "{}", ran.out);
@@ -243,7 +238,7 @@ fn good_bytes_that_mean_nothing_are_no_snapshot() {
     // The content is of another entry than the head says.
     let image = machine(3, b"v").image();
     let stored = written(200, Box::new(Content(image)));
-    let ran = run(&["snapshot", "verify"], &stored.path);
+    let ran = run_on(&["snapshot", "verify"], &stored.path);
     assert_eq!(ran.code, 7, "{ran:?}");
     assert!(ran.out.contains("the head names entry "), "{}", ran.out);
 }
@@ -251,7 +246,7 @@ fn good_bytes_that_mean_nothing_are_no_snapshot() {
 #[test]
 fn a_file_that_is_not_there_cannot_be_read() {
     for command in ["show", "verify"] {
-        let ran = run(&["snapshot", command, "--json"], Path::new("/nowhere/at/all.snap"));
+        let ran = run_on(&["snapshot", command, "--json"], Path::new("/nowhere/at/all.snap"));
         assert_eq!(ran.code, 8, "{ran:?}");
         assert!(ran.out.contains("\"code\":\"local_io\""), "{}", ran.out);
         let said = "error: can't open /nowhere/at/all.snap: No such file or directory";
@@ -265,12 +260,12 @@ fn a_file_that_is_not_there_cannot_be_read() {
 fn a_directory_names_its_snapshots() {
     let stored = stored(200, b"v");
     let node = stored.path.parent().unwrap().parent().unwrap();
-    let ran = run(&["log", "dump"], node);
+    let ran = run_on(&["log", "dump"], node);
     assert_eq!(ran.code, 0, "{ran:?}");
     let head = "# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 4  snapshot 200@4\n";
     assert!(ran.out.starts_with(head), "{}", ran.out);
-    let ran = run(&["meta", "show"], node);
+    let ran = run_on(&["meta", "show"], node);
     assert!(ran.out.contains("\n  snapshots    200@4\n"), "{}", ran.out);
-    let ran = run(&["meta", "show", "--json"], node);
+    let ran = run_on(&["meta", "show", "--json"], node);
     assert!(ran.out.ends_with("\"snapshots\":[{\"index\":200,\"term\":4}]}\n"), "{}", ran.out);
 }

@@ -1,6 +1,6 @@
 //! Taking and listing snapshots.
 
-use crate::support::{FakeCluster, Mood, Ran, kept, on_terminal, raft_ctl};
+use crate::support::{FakeCluster, Mood, Ran, endpoints, kept, on_terminal, raft_ctl};
 use raft_node::wire::RefusalCode;
 
 const HASH: u128 = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
@@ -9,12 +9,6 @@ const HASH: u128 = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
 fn run(nodes: &[&FakeCluster], arguments: &[&str]) -> Ran {
     let endpoints = endpoints(nodes);
     raft_ctl(&[&["-e", &endpoints][..], arguments].concat(), b"")
-}
-
-fn endpoints(nodes: &[&FakeCluster]) -> String {
-    let endpoints: Vec<String> =
-        nodes.iter().map(|node| format!("127.0.0.1:{}", node.port)).collect();
-    endpoints.join(",")
 }
 
 /// Removes the number after this key, which differs from run to run.

@@ -27,9 +27,12 @@ use raft_node::{model, wire};
 #[path = "../../../../src/client/tests/fake.rs"]
 mod fake;
 mod process;
+#[path = "../../../../tests/processes/bench/wait.rs"]
+mod wait;
 
 use fake::{FakeNode, Reaction};
 pub(crate) use process::*;
+pub(crate) use wait::wait_until;
 
 /// How a node misbehaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -234,8 +237,14 @@ pub(crate) fn kept(index: u64, bytes: u64, hash: u128) -> KeptSnapshot {
     KeptSnapshot { id, log_time: LogTime(time(0).0 - 7_200_000_000_000) }
 }
 
+/// The value of `--endpoints` for these nodes.
+pub(crate) fn endpoints(nodes: &[&FakeCluster]) -> String {
+    let endpoints: Vec<String> = nodes.iter().map(|node| node.endpoint()).collect();
+    endpoints.join(",")
+}
+
 /// The log time of an entry: they are a second apart, beginning on a Monday.
-fn time(index: u64) -> LogTime {
+pub(crate) fn time(index: u64) -> LogTime {
     LogTime((1_795_439_117 + index) * 1_000_000_000)
 }
 

@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::offline::directory;
 use crate::support::{
-    FakeCluster, Mood, PROGRAM, interruptible, on_terminal, program, raft_ctl, wait_for,
+    FakeCluster, Mood, PROGRAM, interruptible, on_terminal, program, raft_ctl, wait_until,
     with_terminal,
 };
 
@@ -92,7 +92,7 @@ fn what_goes_on_until_interrupted_ends_with_its_reader() {
         reader.read_line(&mut line).unwrap();
         assert!(!line.is_empty());
         drop(reader);
-        wait_for(&arguments.join(" "), || process.try_wait().unwrap().is_some());
+        wait_until(&arguments.join(" "), || process.try_wait().unwrap().is_some());
         assert_eq!(process.wait().unwrap().code(), Some(0), "{arguments:?}");
     }
 }

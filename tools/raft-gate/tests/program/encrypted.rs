@@ -118,7 +118,7 @@ fn after_it_stood_still_it_does_not_do_what_clients_with_tls_have_given_up() {
     let (mut gate, credentials, mut cluster) = gate_for_etcd();
     let mut stream = connect(&mut gate, &credentials);
     stream.establish().unwrap();
-    gate.pause();
+    gate.freeze();
     stream.write_all(post("kv/put", HEADERS, PUT).as_bytes()).unwrap();
     let (session, socket) = stream.parts();
     session.close(socket).unwrap();

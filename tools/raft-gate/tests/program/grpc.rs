@@ -180,7 +180,7 @@ async fn bursts_on_several_streams_of_watches_are_answered() {
         let (response, requests) = client.open(WATCH, "").await;
         streams.push((response.await.unwrap().into_body(), requests));
     }
-    gate.pause();
+    gate.freeze();
     for _ in 0..REQUESTS {
         for (_, requests) in &mut streams {
             requests.send_data(CREATE_WATCH.into(), false).unwrap();
@@ -241,7 +241,7 @@ async fn after_it_stood_still_it_does_not_do_what_clients_have_canceled() {
     let mut gate = Gate::start_for_etcd(&file).serving();
     let mut client = Client::connect(&mut gate).await;
     assert_eq!(client.call(PUT, put("first", 1)).await.1, "0");
-    gate.pause();
+    gate.freeze();
     let mut calls = Vec::new();
     for _ in 0..50 {
         let (response, mut requests) = client.open(PUT, "").await;

@@ -166,7 +166,7 @@ fn after_it_stood_still_it_does_not_do_what_etcd_clients_have_given_up() {
     let (file, mut cluster) = cluster();
     let mut gate = Gate::start_for_etcd(&file).serving();
     let mut client = gate.connect();
-    gate.pause();
+    gate.freeze();
     client.send(&post("kv/put", "", PUT));
     drop(client);
     gate.signal(Signal::CONT);

@@ -5,11 +5,8 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::ops::{Deref, DerefMut};
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use raft_node::client::{self, Endpoint, Options};
-use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
@@ -19,26 +16,14 @@ pub(crate) mod lone_node;
 #[expect(dead_code, reason = "the tests of the node need more of it")]
 #[path = "../../../../tests/processes/bench/process.rs"]
 mod process;
+#[expect(dead_code, reason = "the tests of the node need more of it")]
+#[path = "../../../../tests/processes/bench/wait.rs"]
+mod wait;
 
 pub(crate) use lone_node::file;
 use lone_node::{Begin, deadline, free_port, start_from};
 use process::Process;
-
-/// How long a test waits for something before it fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Waits until `condition` returns a value.
-#[track_caller]
-pub(crate) fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(result) = condition() {
-            return result;
-        }
-        assert!(Instant::now() < deadline, "waited {PATIENCE:?} for {what}");
-        thread::sleep(Duration::from_millis(10)); // polls
-    }
-}
+pub(crate) use wait::{PATIENCE, wait_for};
 
 /// The program, without environment variables that would change its settings.
 pub(crate) fn raft_gate(arguments: &[&str]) -> Command {
@@ -120,17 +105,6 @@ impl Gate {
         command.args(arguments).env_clear().current_dir(directory.path());
         let process = Process::start(command, "raft-gate", directory.path().join("output"));
         Gate { process, _directory: directory }
-    }
-
-    /// Pauses the process, and waits until all of its threads stand still.
-    pub(crate) fn pause(&mut self) {
-        self.signal(Signal::STOP);
-        let threads = format!("/proc/{}/task", self.pid().as_raw_nonzero());
-        wait_for("all threads to stand still", || {
-            let mut threads = fs::read_dir(&threads).unwrap().map(|thread| thread.unwrap().path());
-            let stands = |stat: String| stat.contains(") T ");
-            threads.all(|it| fs::read_to_string(it.join("stat")).is_ok_and(stands)).then_some(())
-        });
     }
 
     /// Where it listens, as it says.

@@ -2,9 +2,9 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
+use std::path::Path;
 use std::process::{Command as Process, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -48,15 +48,6 @@ pub(crate) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-#[track_caller]
-pub(crate) fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_so() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
-        thread::sleep(Duration::from_millis(10)); // polls
-    }
-}
-
 /// The program with these arguments, and without an environment.
 pub(crate) fn program(arguments: &[&str]) -> Process {
     let mut process = Process::new(PROGRAM);
@@ -71,6 +62,12 @@ pub(crate) fn interruptible(program: &str) -> Process {
     // `env` would take a path with `=` for a variable.
     process.args(["--default-signal", "/bin/sh", "-c", "exec \"$0\" \"$@\"", program]);
     process
+}
+
+/// Runs the program with this path as its last argument.
+pub(crate) fn run_on(arguments: &[&str], path: &Path) -> Ran {
+    let path = path.display().to_string();
+    raft_ctl(&[arguments, &[&path]].concat(), b"")
 }
 
 /// Runs the program.
