@@ -6,7 +6,6 @@ or hung. README.md explains the set-up and the columns.
 
 import argparse
 import shutil
-import signal
 import sys
 import tempfile
 import time
@@ -16,7 +15,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from record import Record
-from stores import Host, Program, Raft, RedisPair
+from stores import Host, ProcessGroup, Raft, RedisPair
 
 HERE = Path(__file__).resolve().parent
 LIBRARIES = {
@@ -49,7 +48,7 @@ class Run:
         urls = [f"redis://127.0.0.1:{port}" for port in store.ports * WORKERS][:WORKERS]
         self.workers, self.producers = (
             [
-                Program(host, f"{role}{n}", *LIBRARIES[library], role, urls[n])
+                ProcessGroup(host, f"{role}{n}", *LIBRARIES[library], role, urls[n])
                 for n in range(WORKERS)
             ]
             for role in ("work", "produce")
@@ -105,17 +104,19 @@ class Run:
         self.due += count
         if not self.flow_until(lambda: self.record.front >= self.due - count * 2 // 3):
             return False
-        self.host.log.write(f"demo: {fault} process {leader.process.pid}\n".encode())
-        leader.send(signal.SIGKILL if fault == "kills" else signal.SIGSTOP)
+        self.host.log.write(f"demo: {fault} {leader.name}, process {leader.processes()}\n".encode())
+        if fault == "kills":
+            leader.kill()
+        else:
+            leader.pause()
         self.counts[fault] += 1
         self.flow_for(FAIL_OVER_SECONDS)
         self.store.fail_over()
         self.flow_for(DOWN_SECONDS - FAIL_OVER_SECONDS)
         if fault == "kills":
-            leader.process.wait()
             leader.start()
         else:
-            leader.send(signal.SIGCONT)
+            leader.resume()
         self.store.rejoin()
         return True
 

@@ -1,18 +1,20 @@
 """The two stores that the jobs go through, and the processes that they consist of."""
 
-import json
 import os
-import random
 import signal
 import socket
 import subprocess
+import sys
 import threading
 import time
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from redis import Redis
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tools/raft-gate/checks"))
+
+from programs import Cluster, Program, free_ports, is_served, wait_for
 
 
 class Host:
@@ -22,20 +24,16 @@ class Host:
         self.directory = directory
         self.stack = stack
         self.log = stack.enter_context((directory / "log").open("ab", buffering=0))
-        # Below the ports of outgoing connections, which could take that of a killed server.
-        self.ports = iter(random.sample(range(10_000, 32_000), 1000))
-
-    def free_port(self) -> int:
-        while True:
-            with suppress(OSError), socket.create_server(("127.0.0.1", next(self.ports))) as free:
-                return int(free.getsockname()[1])
 
 
-class Program:
-    """A process with its children."""
+class ProcessGroup(Program):
+    """A program on a host, with its children: the workers of some libraries fork."""
 
-    def __init__(self, host: Host, name: str, *words: object) -> None:
-        self.host, self.name, self.words = host, name, [str(word) for word in words]
+    process: subprocess.Popen[bytes]
+
+    def __init__(self, host: Host, name: str, *words: str) -> None:
+        super().__init__(name, list(words), host.directory)
+        self.log = host.log
         self.start()
         host.stack.callback(self.kill)
 
@@ -43,12 +41,12 @@ class Program:
         self.process = subprocess.Popen(
             # It ends with this program, even if this one is killed.
             ["setpriv", "--pdeathsig", "KILL", *self.words],
-            cwd=self.host.directory,
+            cwd=self.directory,
             env={**os.environ, "PROGRAM": self.name},
             bufsize=0,
             stdin=subprocess.PIPE,
-            stdout=self.host.log,
-            stderr=self.host.log,
+            stdout=self.log,
+            stderr=self.log,
             start_new_session=True,
         )
 
@@ -59,56 +57,29 @@ class Program:
         if self.runs():
             os.killpg(self.process.pid, number)
 
-    def kill(self) -> None:
-        self.send(signal.SIGKILL)
-        self.process.wait()
-
-
-def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited a minute for {what}")
-        time.sleep(0.05)
-
 
 def wait_for_port(port: int) -> None:
-    def is_open() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    wait_until(f"a server on port {port}", is_open)
+    wait_for(f"a server on port {port}", lambda: is_served(port))
 
 
-class Raft:
+class Raft(Cluster):
     """Three nodes and two gates, with default settings."""
 
     def __init__(self, host: Host, binaries: Path) -> None:
-        self.host, self.binaries = host, binaries
-        ids = (1, 2, 3)
-        lines = ["[Cluster]", "Name = queues", "DataDirectory = data", "[Nodes]"]
-        lines += [f"Node{n} = N{n}" for n in ids]
-        lines += [f"[Node.N{n}]\nHost = 127.0.0.1\nPort = {host.free_port()}" for n in ids]
-        (host.directory / "raft.ini").write_text("\n".join(lines) + "\n")
-        self.nodes = {n: Program(host, "node", *self.command("raft"), "-n", n) for n in ids}
-        self.leader()
-        self.ports = [host.free_port(), host.free_port()]
+        self.host = host
+        super().__init__(binaries, host.directory, host.stack)
+        self.ports = free_ports(2)
         for port in self.ports:
-            listeners = ["--redis", f"127.0.0.1:{port}", "--etcd", "off"]
-            Program(host, "gate", *self.command("raft-gate"), *listeners)
-            wait_for_port(port)
+            self.gate("redis", port)
 
-    def command(self, program: str) -> list[str]:
-        return [str(self.binaries / program), "-c", "raft.ini"]
-
-    def wait(self, *condition: str) -> bytes:
-        words = [*self.command("raft-ctl"), "--timeout", "60s", "--json", "wait", *condition]
-        return subprocess.check_output(words, cwd=self.host.directory, stderr=self.host.log)
+    def start(self, name: str, program: str, *arguments: str) -> Program:
+        """Starts a node or a gate on the host, so that its output is in the common log."""
+        return ProcessGroup(self.host, name, *self.command(program, *arguments))
 
     def leader(self) -> Program:
         """Waits until all nodes are up, and returns the one that leads."""
         self.wait("--applied", "1")
-        return self.nodes[json.loads(self.wait("--leader"))["leader"]]
+        return super().leader()
 
     def fail_over(self) -> None:
         """The nodes do that by themselves."""
@@ -125,16 +96,16 @@ class RedisPair:
 
     def __init__(self, host: Host) -> None:
         self.servers: dict[int, Program] = {}
-        self.primary, self.replica = host.free_port(), host.free_port()
+        self.primary, self.replica = free_ports(2)
         for port in (self.primary, self.replica):
             (host.directory / str(port)).mkdir()
             words = f"--bind 127.0.0.1 --port {port} --dir {port} --repl-diskless-sync-delay 0"
             words += " --appendonly yes --appendfsync always"
-            self.servers[port] = Program(host, "redis", "redis-server", *words.split())
+            self.servers[port] = ProcessGroup(host, f"redis-{port}", "redis-server", *words.split())
         wait_for_port(self.primary)
         self.rejoin()
         self.connections: set[socket.socket] = set()
-        self.ports = [host.free_port()]
+        self.ports = free_ports(1)
         listener = host.stack.enter_context(socket.create_server(("127.0.0.1", self.ports[0])))
         threading.Thread(target=self.accept, args=[listener], daemon=True).start()
 
@@ -144,7 +115,7 @@ class RedisPair:
             # The replica gets new writes only some time after it reports that it is connected.
             mark = str(time.time()).encode()
             primary.set("mark", mark)
-            wait_until("the replica", lambda: other.get("mark") == mark)
+            wait_for("the replica", lambda: other.get("mark") == mark)
         return self.servers[self.primary]
 
     def fail_over(self) -> None:
@@ -168,7 +139,7 @@ class RedisPair:
     def serve(self, client: socket.socket) -> None:
         """Connects a client with the primary. If that is dead, the client waits for the next."""
         with client, socket.socket() as server, suppress(TimeoutError):
-            wait_until("a primary", lambda: server.connect_ex(("127.0.0.1", self.primary)) == 0)
+            wait_for("a primary", lambda: server.connect_ex(("127.0.0.1", self.primary)) == 0)
             self.connections.add(server)
             threading.Thread(target=forward, args=[client, server], daemon=True).start()
             forward(server, client)

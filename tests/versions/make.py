@@ -18,42 +18,45 @@ import tempfile
 import threading
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "tools/raft-gate/checks"))
+
+from programs import Program, configuration, free_ports, wait_for
+
 PROGRAMS, RESULT = (pathlib.Path(argument).absolute() for argument in sys.argv[1:3])
 WORK = pathlib.Path(tempfile.mkdtemp(prefix="raft-versions-"))
 HOST = "127.0.0.1"
-LOG = (WORK / "output").open("w")
+PORTS = dict(enumerate(free_ports(2), 1))
+
+# The files of the log are as small as they can be.
+STORAGE = "[Storage]\nSegmentSize = 16MiB\nMinFreeSpace = 0\n"
 
 
-def free_port():
-    with socket.create_server((HOST, 0)) as listener:
-        return listener.getsockname()[1]
+def configure(file: str, nodes: list[int]) -> None:
+    """Write a configuration. It isn't called raft.ini, because raft-ctl would read that one."""
+    ports = {node: PORTS[node] for node in nodes}
+    (WORK / file).write_text(configuration("versions", ports) + STORAGE)
 
 
-PORTS = {1: free_port(), 2: free_port()}
+def start(program: str, *arguments: str, file: str = "one.ini") -> Program:
+    """Start one of the version's programs."""
+    started = Program(program, [str(PROGRAMS / program), "-c", file, *arguments], WORK)
+    started.start()
+    # If this program fails, no process stays behind.
+    atexit.register(started.kill)
+    return started
 
 
-def configuration(name, nodes):
-    """Write a raft.ini. The files of the log are as small as they can be."""
-    labels = "".join(f"Node{node} = N{node}\n" for node in nodes)
-    places = "".join(f"[Node.N{node}]\nHost = {HOST}\nPort = {PORTS[node]}\n" for node in nodes)
-    (WORK / name).write_text(
-        "[Cluster]\nName = versions\nDataDirectory = data\n"
-        f"[Storage]\nSegmentSize = 16MiB\nMinFreeSpace = 0\n[Nodes]\n{labels}{places}"
-    )
+def start_node() -> Program:
+    """Start node 1, and wait until it leads."""
+    node = start("raft", "-n", "1")
+    ctl("wait", "--leader")
+    return node
 
 
-class Node:
-    """A running node."""
-
-    def __init__(self, node, *flags, file="one.ini"):
-        command = [PROGRAMS / "raft", "-c", file, "-n", str(node), *flags]
-        self.process = subprocess.Popen(command, cwd=WORK, stdout=LOG, stderr=LOG)
-        # If this program fails, no node stays behind.
-        atexit.register(self.process.kill)
-
-    def end(self, number=signal.SIGTERM):
-        self.process.send_signal(number)
-        self.process.wait()
+def shut_down(program: Program) -> None:
+    """End a program in good order. Unlike `Program.stop`, this never falls back to a kill."""
+    program.send(signal.SIGTERM)
+    wait_for(f"the end of {program.name}", lambda: not program.processes())
 
 
 def ctl(*arguments, port=PORTS[1], may_fail=False, **options):
@@ -132,12 +135,10 @@ def write_collections() -> None:
 
 def use_gate():
     """Leave a session of RAFT.ONCE, a lease of etcd's API with a key, and entries of its calls."""
-    redis, etcd = free_port(), free_port()
+    redis, etcd = free_ports(2)
     addresses = ["--redis", f"{HOST}:{redis}", "--etcd", f"{HOST}:{etcd}"]
-    command = [PROGRAMS / "raft-gate", "-c", "one.ini", *addresses]
-    gate = subprocess.Popen(command, cwd=WORK, stderr=subprocess.PIPE, text=True)
-    atexit.register(gate.kill)
-    assert any("cluster_serves" in line for line in gate.stderr)
+    gate = start("raft-gate", *addresses)
+    wait_for("the gate", lambda: "cluster_serves" in (WORK / "raft-gate.log").read_text())
     with socket.create_connection((HOST, redis), timeout=60) as client:
         client.sendall(b"RAFT.ONCE payments 1 INCRBY paid 7\r\n")
         assert client.makefile("rb").readline() == b":7\r\n"
@@ -160,19 +161,18 @@ def use_gate():
         deleted = post("kv/deleterange", key=gone)
         post("kv/compaction", revision=deleted["header"]["revision"])
         LISTED.append("ttl long-leased --json")
-    gate.terminate()
-    gate.communicate(timeout=60)
+    shut_down(gate)
 
 
 def change_members():
     """Add node 2 and remove it, which writes configurations of all kinds."""
-    configuration("two.ini", [1, 2])
-    second = Node(2, "--join", file="two.ini")
+    configure("two.ini", [1, 2])
+    second = start("raft", "-n", "2", "--join", file="two.ini")
     while '"up":true' not in ctl("ping", "--count", "1", "--json", port=PORTS[2], may_fail=True):
         time.sleep(0.1)
     ctl("members", "add", f"{HOST}:{PORTS[2]}", "--yes")
     ctl("members", "rm", "2", "--yes")
-    second.end()
+    shut_down(second)
 
 
 def status():
@@ -208,12 +208,11 @@ def keep(name, node):
     archive = RESULT / f"{name}.tar.gz"
     command = ["tar", "--sparse", "--owner=0", "--group=0", "-I", "gzip -9", "-cf", archive, "1"]
     subprocess.run(command, cwd=WORK / "data", check=True)
-    again = Node(1)
-    ctl("wait", "--leader")
+    again = start_node()
     lines = [f"$ state\n{node['state_hash_index']} {node['state_hash']}\n"]
     lines += (f"$ {line}\n{ctl(*line.split(), may_fail=True)}" for line in LISTED)
     (RESULT / f"{name}.txt").write_text("".join(lines))
-    again.end()
+    shut_down(again)
     shutil.rmtree(WORK / "data" / "1")
     subprocess.run(["tar", "-xzf", archive], cwd=WORK / "data", check=True)
 
@@ -292,22 +291,21 @@ class Recorder:
 
 def record():
     """Write down what raft-ctl and the node say to each other."""
-    node, recorder = Node(1), Recorder()
-    ctl("wait", "--leader")
+    node = start_node()
+    recorder = Recorder()
     for line in RECORDED:
         recorder.lines.append(f"$ {line}")
         arguments = [part.replace("\0", " ") for part in line.replace("\\ ", "\0").split()]
         ctl(*arguments, port=recorder.port, may_fail=True)
     (RESULT / "wire.txt").write_text("\n".join(recorder.lines) + "\n")
-    node.end()
+    shut_down(node)
 
 
 def main():
     RESULT.mkdir(parents=True, exist_ok=True)
-    configuration("one.ini", [1])
+    configure("one.ini", [1])
 
-    node = Node(1)
-    ctl("wait", "--leader")
+    node = start_node()
     write_everything()
     write_collections()
     if HAS_GATE:
@@ -322,13 +320,12 @@ def main():
     client = subprocess.Popen(command, cwd=WORK, stdout=subprocess.DEVNULL)
     while status()["applied"] < before["applied"] + 100:
         pass
-    node.end(signal.SIGKILL)
+    node.kill()
     client.kill()
     tear()
     keep("killed", before)
 
-    node = Node(1)
-    ctl("wait", "--leader")
+    node = start_node()
     backup = RESULT / "backup.snap"
     ctl("snapshot", "save", "--trigger", backup, "--force")
     verified = ctl("snapshot", "verify", "backup.snap", "--json", cwd=RESULT)
@@ -336,7 +333,7 @@ def main():
     (RESULT / "backup.txt").write_text(listing)
     ctl("put", "after", "the snapshot")
     after = settled()
-    node.end()
+    shut_down(node)
     keep("stopped", after)
     record()
     shutil.rmtree(WORK)

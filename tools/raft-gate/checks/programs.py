@@ -1,4 +1,7 @@
-"""Programs that the tests in this folder start on loopback, and end afterwards."""
+"""Programs that tests start on loopback, and end afterwards.
+
+Besides the checks in this folder, examples/queues/stores.py and tests/versions/make.py import this.
+"""
 
 import argparse
 import json
@@ -11,7 +14,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 Found = TypeVar("Found")
 
@@ -121,6 +124,16 @@ def is_served(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+def configuration(name: str, ports: dict[int, int]) -> str:
+    """Returns the raft.ini of a cluster on loopback. `ports` has the port of each node's number."""
+    text = f"[Cluster]\nName = {name}\nDataDirectory = data\n[Nodes]\n"
+    text += "".join(f"Node{number} = N{number}\n" for number in ports)
+    text += "".join(
+        f"[Node.N{number}]\nHost = 127.0.0.1\nPort = {port}\n" for number, port in ports.items()
+    )
+    return text
+
+
 class Cluster:
     """Three nodes with their raft.ini in a directory, and gates for them."""
 
@@ -132,21 +145,19 @@ class Cluster:
         self.directory = directory
         self.stack = stack
         ports = dict(enumerate(free_ports(3), 1))
-        text = "[Cluster]\nName = test\nDataDirectory = data\n[Nodes]\n"
-        text += "".join(f"Node{number} = N{number}\n" for number in ports)
-        text += "".join(
-            f"[Node.N{number}]\nHost = 127.0.0.1\nPort = {port}\n" for number, port in ports.items()
-        )
-        (directory / "raft.ini").write_text(text + settings)
+        (directory / "raft.ini").write_text(configuration("test", ports) + settings)
         self.nodes = {
             number: self.start(f"raft-{number}", "raft", "-n", str(number)) for number in ports
         }
         self.leader()
 
+    def command(self, program: str, *arguments: str) -> list[str]:
+        """Returns the command line of one of the project's programs with this raft.ini."""
+        return [str(self.binaries / program), "-c", "raft.ini", *arguments]
+
     def start(self, name: str, program: str, *arguments: str) -> Program:
         """Starts one of the project's programs with this raft.ini, until the stack ends it."""
-        words = [str(self.binaries / program), "-c", "raft.ini", *arguments]
-        started = Program(name, words, self.directory)
+        started = Program(name, self.command(program, *arguments), self.directory)
         self.stack.callback(started.stop)
         started.start()
         return started
@@ -159,12 +170,14 @@ class Cluster:
         wait_for(f"the gate on port {port}", lambda: is_served(port))
         return gate
 
+    def wait(self, *condition: str) -> Any:
+        """Runs `raft-ctl wait`, and returns its JSON."""
+        words = self.command("raft-ctl", "-t", "60s", "--json", "wait", *condition)
+        return json.loads(subprocess.check_output(words, cwd=self.directory))
+
     def leader(self) -> Program:
         """Finds the node that leads."""
-        options = ["-c", "raft.ini", "-t", "60s", "--json"]
-        words = [str(self.binaries / "raft-ctl"), *options, "wait", "--leader"]
-        output = subprocess.run(words, cwd=self.directory, check=True, capture_output=True).stdout
-        return self.nodes[json.loads(output)["leader"]]
+        return self.nodes[self.wait("--leader")["leader"]]
 
 
 def etcd_servers(count: int, directory: Path, stack: ExitStack) -> dict[str, Program]:

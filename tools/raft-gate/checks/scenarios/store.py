@@ -119,8 +119,7 @@ class Raft(Store):
         self.leader()
 
     def ctl(self, line: str) -> str:
-        words = [str(self.cluster.binaries / "raft-ctl"), "-c", "raft.ini", "-t", "60s"]
-        return self.run(*words, *line.split())
+        return self.run(*self.cluster.command("raft-ctl", "-t", "60s", *line.split()))
 
     def leader(self) -> Program:
         self.ctl("wait --applied 1")
