@@ -5,11 +5,8 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::ops::{Deref, DerefMut};
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use raft_node::client::{self, Endpoint, Options};
-use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
@@ -19,25 +16,14 @@ pub(crate) mod lone_node;
 #[expect(dead_code, reason = "the tests of the node need more of it")]
 #[path = "../../../../tests/processes/bench/process.rs"]
 mod process;
+#[expect(dead_code, reason = "the tests of the node need more of it")]
+#[path = "../../../../tests/processes/bench/wait.rs"]
+mod wait;
 
+pub(crate) use lone_node::file;
 use lone_node::{Begin, deadline, free_port, start_from};
 use process::Process;
-
-/// How long a test waits for something before it fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Waits until `condition` returns a value.
-#[track_caller]
-pub(crate) fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(result) = condition() {
-            return result;
-        }
-        assert!(Instant::now() < deadline, "waited {PATIENCE:?} for {what}");
-        thread::sleep(Duration::from_millis(10)); // polls
-    }
-}
+pub(crate) use wait::{PATIENCE, wait_for};
 
 /// The program, without environment variables that would change its settings.
 pub(crate) fn raft_gate(arguments: &[&str]) -> Command {
@@ -47,21 +33,17 @@ pub(crate) fn raft_gate(arguments: &[&str]) -> Command {
     command
 }
 
-/// A raft.ini with one voter at this port, and further lines in `[Nodes]` and after it.
-pub(crate) fn file(port: u16, nodes: &str, sections: &str) -> String {
-    format!(
-        "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
-         HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n{nodes}[Node.A]\nHost = 127.0.0.1\n\
-         Port = {port}\n{sections}"
-    )
+/// Starts a cluster of one node. Returns the node's address, and a client.
+pub(crate) fn start_node() -> (SocketAddr, client::Client) {
+    let (node, _) = start_from(&file(free_port(), "", ""), Begin::Together);
+    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
+    (node, client::Client::new(Options::new(vec![endpoint])))
 }
 
-/// Starts a cluster of one node. Returns its raft.ini, and a client.
+/// The same, but returns a raft.ini in place of the address.
 pub(crate) fn cluster() -> (String, client::Client) {
-    let file = file(free_port(), "", "");
-    let (node, _) = start_from(&file, Begin::Together);
-    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
-    (file, client::Client::new(Options::new(vec![endpoint])))
+    let (node, client) = start_node();
+    (file(node.port(), "", ""), client)
 }
 
 /// The body of an etcd client's request that sets the key `a`.
@@ -123,17 +105,6 @@ impl Gate {
         command.args(arguments).env_clear().current_dir(directory.path());
         let process = Process::start(command, "raft-gate", directory.path().join("output"));
         Gate { process, _directory: directory }
-    }
-
-    /// Pauses the process, and waits until all of its threads stand still.
-    pub(crate) fn pause(&mut self) {
-        self.signal(Signal::STOP);
-        let threads = format!("/proc/{}/task", self.pid().as_raw_nonzero());
-        wait_for("all threads to stand still", || {
-            let mut threads = fs::read_dir(&threads).unwrap().map(|thread| thread.unwrap().path());
-            let stands = |stat: String| stat.contains(") T ");
-            threads.all(|it| fs::read_to_string(it.join("stat")).is_ok_and(stands)).then_some(())
-        });
     }
 
     /// Where it listens, as it says.
