@@ -1,5 +1,13 @@
-//! A worker that sends the calls of etcd's API, as a gate does for Kubernetes: it compares and writes keys,
-//! some with a lease, lists them in pages and at earlier revisions, compacts, and polls for changes.
+//! A *worker* (a simulated client) that sends the calls of etcd's API, as a gate does for Kubernetes. It
+//! compares and writes keys, some with a lease, lists them in pages and at earlier revisions, compacts, and
+//! polls for changes. It also makes *plain* writes, with the store's own API, to some of the same keys.
+//!
+//! The worker has one call in flight at a time. `worker.rs` gets it from [`Client::draw_etcd`], and hands its
+//! answer to [`Client::told_of_etcd`]. Both record what they see in [`Revisions`], which all workers of etcd
+//! share, and which is compared with a replay of the log when the world ends. A revision is the index of an
+//! entry. Throughout this file, `latest` is the highest one that any of these workers has seen.
+//!
+//! One worker of a world also runs a [`WatchGate`], and carries that gate's questions between its own calls.
 
 mod watch_client;
 mod watch_gate;
@@ -20,14 +28,15 @@ use raft_node::model::{Index, LogTime};
 use raft_node::wire::{Consistency, ReplyBody};
 
 use self::watch_gate::WatchGate;
-use super::worker::Work;
+use super::worker::{NumberedWrite, Work};
 use super::{Client, Purpose};
 use crate::check::revisions::{MIXED, ONLY_ETCD, Revisions, Told};
 use crate::world::journal;
 use crate::world::random::Random;
 use crate::world::scenario::Scenario;
 
-/// How many keys of each prefix etcd's calls write. Plain writes go to twice as many.
+/// How many keys of each prefix etcd's calls write: "y0" to "y4" ([`MIXED`]), and "z0" to "z4" ([`ONLY_ETCD`]).
+/// Plain writes go to twice as many, but only with the prefix "y".
 const KEYS: u64 = 5;
 
 /// The `key` and `range_end` of reads and polls: both prefixes, the prefix "y", the prefix "z" (twice, to
@@ -37,69 +46,112 @@ const SPANS: [(&str, &str); 5] = [("y", "\0"), ("y", "z"), ("z", "{"), ("z", "{"
 /// Each client numbers its values and leases in a block of its own, of this size.
 const NUMBERS_PER_CLIENT: u64 = 1_000_000;
 
-/// A call that is drawn with a number from this one up to 99 is a numbered write.
-const WRITE_KIND: u64 = 60;
+/// A read, poll or compaction of the past goes back by fewer revisions than this.
+const MAX_REVISIONS_BACK: u64 = 300;
 
-/// What a call asks for, unless it is a numbered write.
+/// The bounds of a lease's time to live, in milliseconds.
+const MIN_LEASE_MS: u64 = 1000;
+const MAX_LEASE_MS: u64 = 2000;
+
+/// The kinds of calls that the worker makes for itself.
+#[derive(Clone, Copy)]
+enum CallKind {
+    PlainWrite,
+    /// The beginning or the end of a lease.
+    Lease,
+    Poll,
+    Read(Consistency),
+    /// A transaction or a compaction. Only these calls get a number in the worker's session.
+    NumberedWrite,
+}
+
+/// What the call in flight asks for, unless it is a numbered write.
 #[derive(Clone, Debug)]
 pub(super) enum Asked {
     Read(Request),
     Poll(Poll),
-    /// A plain write, or the beginning or end of a lease. The log shows what it has done.
+    /// A plain write, or the beginning or end of a lease. The replay of the log shows what it has done, so its
+    /// answer isn't recorded.
     Plain,
-    /// The question of its gate with this number.
+    /// A question of the worker's gate. The gate recognises the answer by this number.
     ForGate(u64),
 }
 
+/// The state that only a worker of etcd has.
 #[derive(Debug)]
 pub(super) struct EtcdClient {
     random: Random,
-    /// How many of a thousand calls are plain writes, and how many of a thousand writes are compactions.
+    /// How many of a thousand calls are plain writes.
     plain_permille: u64,
+    /// How many of a thousand numbered writes are compactions.
     compaction_permille: u64,
     /// The least and the most padding of a value.
     padding_bytes: (u64, u64),
-    /// The number of its last value. No other client has these numbers.
-    values: u64,
-    /// Its last lease, which may have ended.
+    /// The number with which its last value begins. It makes each value unique in the world.
+    last_value_number: u64,
+    /// Its last lease, which may have ended. A lease is a session, so its id includes when it was opened.
     lease_id: i64,
     lease_opened_at: LogTime,
-    /// The log time of the last read.
+    /// The log time of the last read. The next lease is opened at that time.
     log_time: LogTime,
-    /// A key that the last read has shown, and its `mod_revision`.
-    seen: (Bytes, i64),
-    /// A key that it has given a time to live. Its next write goes to that key, and races with the expiry.
-    expiring: Option<Bytes>,
-    /// The next page of a list.
-    page: Option<RangeRequest>,
-    /// Where the next poll begins.
-    from: u64,
-    /// The gate whose watches it serves, if any.
+    /// The last key that a read has returned, and its `mod_revision` there. Conditional updates compare these.
+    seen_key: Bytes,
+    seen_mod_revision: i64,
+    /// A key that a plain write has given a time to live. While this is set, the next numbered write is brought
+    /// forward, and takes it: that write puts the key, and so races with its expiry.
+    expiring_key: Option<Bytes>,
+    /// The request for the next page, if the last read has left keys out. The next read takes it.
+    next_page: Option<RangeRequest>,
+    /// The revision at which a poll continues the last one.
+    next_poll_from: u64,
+    /// The gate whose questions this worker carries, if any.
     gate: Option<WatchGate>,
 }
 
 impl EtcdClient {
     pub(super) fn new(scenario: &Scenario, index: usize) -> EtcdClient {
         // All clients of a world draw the same rates from this stream.
-        let mut world = Random::stream(scenario.seed, "calls of etcd");
-        let first = (index as u64 + 1) * NUMBERS_PER_CLIENT;
-        // Without compactions, and at times without plain writes, the journal grows long.
-        let is_long = scenario.has_long_history();
+        let mut rates = Random::stream(scenario.seed, "calls of etcd");
+        let first_number = (index as u64 + 1) * NUMBERS_PER_CLIENT;
+        // In some worlds the nodes keep more changes than one poll returns. To fill that history, values are
+        // large, nothing is compacted, and half of these worlds have no plain writes.
+        let has_long_history = scenario.has_long_history();
         EtcdClient {
             random: Random::stream(scenario.seed, &format!("calls of etcd by {index}")),
-            plain_permille: if is_long && world.coin() { 0 } else { world.spread(2, 200) },
-            compaction_permille: if is_long { 0 } else { world.spread(2, 100) },
-            padding_bytes: if is_long { (2048, 4096) } else { (1, 64) },
-            values: first,
-            lease_id: first.cast_signed(),
+            plain_permille: if has_long_history && rates.coin() { 0 } else { rates.spread(2, 200) },
+            compaction_permille: if has_long_history { 0 } else { rates.spread(2, 100) },
+            padding_bytes: if has_long_history { (2048, 4096) } else { (1, 64) },
+            last_value_number: first_number,
+            lease_id: first_number.cast_signed(),
             lease_opened_at: LogTime(0),
             log_time: LogTime(0),
-            seen: ("z0".into(), 0),
-            expiring: None,
-            page: None,
-            from: 0,
+            seen_key: "z0".into(),
+            seen_mod_revision: 0,
+            expiring_key: None,
+            next_page: None,
+            next_poll_from: 0,
             gate: WatchGate::of(scenario, index),
         }
+    }
+
+    fn draw_call_kind(&mut self, revisions: &Revisions) -> CallKind {
+        // Plain writes begin after etcd's first write has succeeded. Until then the cluster may be at a
+        // feature level at which a key lacks its creation index, which the model expects.
+        let allows_plain = revisions.written > Index::ZERO;
+        let is_plain = allows_plain && self.random.permille(self.plain_permille);
+        let etcd_kind = if self.expiring_key.is_some() {
+            CallKind::NumberedWrite
+        } else {
+            match self.random.below(100) {
+                0..4 => CallKind::Lease,
+                4..20 => CallKind::Poll,
+                20..30 => CallKind::Read(Consistency::Stale),
+                30..35 => CallKind::Read(Consistency::Lease),
+                35..60 => CallKind::Read(Consistency::Linearizable),
+                _ => CallKind::NumberedWrite,
+            }
+        };
+        if is_plain { CallKind::PlainWrite } else { etcd_kind }
     }
 
     fn key(&mut self) -> Bytes {
@@ -108,9 +160,9 @@ impl EtcdClient {
     }
 
     fn value(&mut self) -> Bytes {
-        self.values += 1;
+        self.last_value_number += 1;
         let padding = self.random.spread(self.padding_bytes.0, self.padding_bytes.1);
-        format!("{}{}", self.values, "e".repeat(padding as usize)).into()
+        format!("{}{}", self.last_value_number, "e".repeat(padding as usize)).into()
     }
 
     fn span(&mut self) -> Span {
@@ -120,9 +172,10 @@ impl EtcdClient {
 
     /// A revision up to `latest`, usually a recent one.
     fn revision(&mut self, latest: Index) -> u64 {
-        (latest.0 + 1).saturating_sub(self.random.spread(1, 300)).max(1)
+        (latest.0 + 1).saturating_sub(self.random.spread(1, MAX_REVISIONS_BACK)).max(1)
     }
 
+    /// Draws a read of a span. In etcd's API, revision 0 means the present, and limit 0 means all keys.
     fn range(&mut self, latest: Index) -> RangeRequest {
         let Span { key, range_end } = self.span();
         let is_earlier = latest > Index::ZERO && self.random.permille(700);
@@ -132,7 +185,8 @@ impl EtcdClient {
     }
 
     fn put(&mut self, key: Bytes) -> RequestOp {
-        let lease = if self.random.permille(250) { self.lease_id } else { 0 };
+        let has_lease = self.random.permille(250);
+        let lease = if has_lease { self.lease_id } else { 0 };
         let value = self.value();
         let prev_kv = self.random.coin();
         let put = PutRequest { key, value, lease, prev_kv, ..PutRequest::default() };
@@ -144,8 +198,9 @@ impl EtcdClient {
         RequestOp { request_delete_range: Some(delete), ..RequestOp::default() }
     }
 
+    /// Draws a transaction or a compaction.
     fn draw_write(&mut self, latest: Index) -> Request {
-        if let Some(key) = self.expiring.take() {
+        if let Some(key) = self.expiring_key.take() {
             return Request::of(self.put(key));
         }
         if latest > Index::ZERO && self.random.permille(self.compaction_permille) {
@@ -157,6 +212,7 @@ impl EtcdClient {
         }
         let key = self.key();
         let mut txn = TxnRequest::default();
+        // No operation comes before a put. The put fails if its lease has ended, and the model has no rollback.
         txn.success = match self.random.below(100) {
             0..40 => vec![self.put(key)],
             40..50 => vec![self.delete(key, Bytes::new())],
@@ -165,7 +221,8 @@ impl EtcdClient {
             70..80 => vec![self.put(key), read(self.range(latest))],
             // An update as Kubernetes makes it: put if the key is unchanged, and else read it.
             _ => {
-                let (key, mod_revision) = self.seen.clone();
+                let key = self.seen_key.clone();
+                let mod_revision = self.seen_mod_revision;
                 let target = CompareTarget::Mod.into();
                 txn.compare =
                     vec![Compare { target, key: key.clone(), mod_revision, ..Compare::default() }];
@@ -188,14 +245,14 @@ impl EtcdClient {
             0 => Operation::Put { key, value },
             1 => Operation::Delete { key },
             _ => {
-                self.expiring = Some(Bytes::copy_from_slice(key));
+                self.expiring_key = Some(Bytes::copy_from_slice(key));
                 Operation::PutFor { key, value, lifetime }
             }
         };
         Ask::command(&Command::Change { session: None, operation }).expect("it is short")
     }
 
-    /// Revokes its lease, or leaves that to expire and opens another.
+    /// Draws a call that revokes the worker's lease, or one that opens another and leaves the old one to expire.
     fn draw_lease(&mut self) -> Ask {
         let revokes = self.random.permille(300);
         if !revokes {
@@ -203,7 +260,7 @@ impl EtcdClient {
             self.lease_opened_at = self.log_time;
         }
         let id = SessionId { name: &session_name(self.lease_id), opened_at: self.lease_opened_at };
-        let timeout = Some(Duration::from_millis(self.random.between(1000, 2000)));
+        let timeout = Some(Duration::from_millis(self.random.between(MIN_LEASE_MS, MAX_LEASE_MS)));
         let command =
             if revokes { Command::CloseSession(id) } else { Command::OpenSession { id, timeout } };
         Ask::command(&command).expect("it is short")
@@ -215,7 +272,7 @@ impl EtcdClient {
             // A poll from 0 begins at the earliest entry whose changes the node knows.
             0 => 0,
             1..4 => self.revision(latest),
-            _ => self.from,
+            _ => self.next_poll_from,
         };
         let spans = (0..self.random.between(1, 2)).map(|_| self.span()).collect();
         Poll { from, spans, prev_kv: self.random.permille(800), is_in_step: self.random.coin() }
@@ -234,25 +291,29 @@ impl EtcdClient {
             return;
         };
         let last_write = written.min(index).0.cast_signed();
-        if (1..last_write).contains(&asked.revision) {
+        let is_before_a_write = (1..last_write).contains(&asked.revision);
+        if is_before_a_write {
             journal::mark("world", "an earlier revision is read");
         }
         let Some(last) = found.kvs.last() else { return };
-        self.seen = (last.key.clone(), last.mod_revision);
+        self.seen_key = last.key.clone();
+        self.seen_mod_revision = last.mod_revision;
         // The next page begins just after the last key, and is read at the same revision as this one.
-        self.page = found.more.then(|| RangeRequest {
+        self.next_page = found.more.then(|| RangeRequest {
             key: [&last.key[..], &[0]].concat().into(),
             revision: if asked.revision == 0 { index.0.cast_signed() } else { asked.revision },
             ..asked.clone()
         });
     }
 
+    /// Takes the answer to a poll, notes where the next one continues, and marks the rare cases that it shows.
     fn told_of_changes(&mut self, changes: &Changes) {
         let applied = changes.header.as_ref().map_or(0, |header| header.revision.cast_unsigned());
         if changes.compact_revision == 0 && changes.through < applied {
             journal::mark("world", "a poll is cut short");
         }
-        self.from = changes.compact_revision.max(changes.through + 1);
+        // After "compacted", the next poll begins at the earliest entry whose changes the node knows.
+        self.next_poll_from = changes.compact_revision.max(changes.through + 1);
         for event in &changes.events {
             let Some(previous) = &event.prev_kv else { continue };
             journal::mark("world", "a previous value is polled");
@@ -268,7 +329,8 @@ impl Client {
         self.worker().etcd.as_mut().expect("it is a client of etcd")
     }
 
-    /// Draws the worker's next call: one for its gate, or else one of its own.
+    /// Draws the worker's next call: one for its gate, or else one of its own. In the returned purpose, `since`
+    /// is the oldest entry whose state the answer may show.
     pub(super) fn draw_etcd(
         &mut self,
         session: Vec<u8>,
@@ -276,48 +338,39 @@ impl Client {
     ) -> (Ask, Purpose) {
         let etcd = self.etcd();
         let latest = revisions.latest();
-        // The answer must not be from before this entry.
         let mut since = Index::ZERO;
         if let Some((ask, call)) = etcd.gate.as_mut().and_then(|gate| gate.next_call(revisions)) {
             return (ask, Purpose::Work { work: Work::Etcd(Asked::ForGate(call)), since });
         }
-        // Plain writes begin after etcd's first write has succeeded. Until then the cluster may be at a
-        // feature level at which a key lacks its creation index, which the model expects.
-        let is_plain = revisions.written > Index::ZERO && etcd.random.permille(etcd.plain_permille);
-        let kind = if etcd.expiring.is_some() { WRITE_KIND } else { etcd.random.below(100) };
-        let (ask, asked) = match kind {
-            _ if is_plain => (etcd.draw_plain(), Asked::Plain),
-            0..4 => (etcd.draw_lease(), Asked::Plain),
-            4..20 => {
+        let (ask, asked) = match etcd.draw_call_kind(revisions) {
+            CallKind::PlainWrite => (etcd.draw_plain(), Asked::Plain),
+            CallKind::Lease => (etcd.draw_lease(), Asked::Plain),
+            CallKind::Poll => {
                 let poll = etcd.draw_poll(latest);
                 (Ask::poll(&poll), Asked::Poll(poll))
             }
-            20..WRITE_KIND => {
-                let consistency = match kind {
-                    20..30 => Consistency::Stale,
-                    30..35 => Consistency::Lease,
-                    _ => Consistency::Linearizable,
-                };
-                since = if consistency == Consistency::Stale { Index::ZERO } else { latest };
-                let range = etcd.page.take().unwrap_or_else(|| etcd.range(latest));
+            CallKind::Read(consistency) => {
+                if consistency != Consistency::Stale {
+                    since = latest;
+                }
+                let range = etcd.next_page.take().unwrap_or_else(|| etcd.range(latest));
                 let request = Request::of(read(range));
                 (Ask::etcd_read(&request, consistency).expect("it is short"), Asked::Read(request))
             }
-            _ => {
+            CallKind::NumberedWrite => {
                 let request = etcd.draw_write(latest);
                 let ask = self.numbering.ask(|session| Ask::etcd_write(session, &request));
                 let ask = ask.expect("it is short");
-                let id = (session, self.number);
-                self.number += 1;
+                let id = self.take_request_id(session);
                 revisions.sent.insert(id.clone(), request);
-                let work = Work::Write { ask: ask.clone(), id, is_repeated: false };
-                return (ask, Purpose::Work { work, since: latest });
+                let write = NumberedWrite { ask: ask.clone(), id, is_repeated: false };
+                return (ask, Purpose::Work { work: Work::Write(write), since: latest });
             }
         };
         (ask, Purpose::Work { work: Work::Etcd(asked), since })
     }
 
-    /// Takes an answer. Returns the index of the entry whose state it shows.
+    /// Records an answer, and plans what follows from it. Returns the index of the entry whose state it shows.
     pub(super) fn told_of_etcd(
         &mut self,
         work: Work,
@@ -326,11 +379,12 @@ impl Client {
     ) -> Result<Index, String> {
         let decode = |answer| Answer::read(answer).ok_or("an answer of etcd's API is malformed");
         let (index, told) = match (work, body) {
-            (Work::Write { ask, id, is_repeated }, ReplyBody::Done { at, answer }) => {
-                if is_repeated {
+            (Work::Write(write), ReplyBody::Done { at, answer }) => {
+                if write.is_repeated {
                     journal::mark("world", "a transaction is repeated");
                 }
-                self.worker().maybe_plan_repetition(ask, &id);
+                let id = write.id.clone();
+                self.worker().maybe_repeat_answered(write);
                 revisions.written = revisions.written.max(at.index);
                 (at.index, Told::Executed(id, decode(answer)?))
             }

@@ -1,5 +1,6 @@
-//! A client of a custom state machine. It sends the commands and queries that the user's workload draws,
-//! and records their answers for the check at the end (see `world/own.rs`).
+//! The clients in a world of `simulate`, whose nodes run a program's *own* state machine instead of the store.
+//! They send the commands and queries that the program's `Workload` draws, and record the answers in it. When
+//! the world ends, `world/own.rs` compares these answers with a replay of the log.
 
 use raft_node::client::{Ask, Failure, Reason};
 use raft_node::model::Index;
@@ -9,7 +10,8 @@ use super::{Client, Purpose};
 use crate::world::own::{Request, Told, Workload};
 
 impl Client {
-    /// Draws the next request. A client without a session first opens one.
+    /// Draws the next request. A client without a session first opens one. The returned purpose comes back to
+    /// [`Client::told_own`] with the result.
     pub(super) fn draw_own(&mut self, workload: &mut Workload) -> (Ask, Purpose) {
         if self.session.is_none() {
             return self.draw_opening();
@@ -26,8 +28,10 @@ impl Client {
         (ask.expect("the workload's request isn't too long"), Purpose::Own { query, since })
     }
 
-    /// Takes the result of a request. `query` is `None` for a command. An answer from before the entry
-    /// `since` is a finding.
+    /// Takes the result of a request at the time `now`, in nanoseconds. `query` is `None` for a command.
+    ///
+    /// An invalid request, or an answer from before the entry `since`, is a finding: it goes to `self.wrong`,
+    /// and the world ends with that text.
     pub(super) fn told_own(
         &mut self,
         now: u64,
@@ -37,6 +41,7 @@ impl Client {
     ) {
         let (index, answer) = match result {
             Ok(ReplyBody::Done { at, answer }) => {
+                // Only commands count for the check that every client makes progress.
                 let now_us = now / 1000;
                 self.is_answered(now_us);
                 (at.index, answer)
@@ -50,6 +55,7 @@ impl Client {
                     Some(format!("the workload made an invalid {what}: {}", refused.reason));
                 return;
             }
+            // Any other failure leaves no answer to check. Now and then the client then begins a new session.
             _ => return self.end_session(),
         };
         if index < since {

@@ -1,110 +1,179 @@
-//! A worker whose `BLPOP` has found nothing waits as a gate does. It turns its connection into a *link*, on
-//! which the leader sends notices. Then it registers as a waiter, and pops when it is woken.
+//! How a *worker*, a simulated client that sends batches of Redis commands, waits after its `BLPOP` has found
+//! nothing. It does what a gate does for a blocked client. It turns its connection into a *link*, on which the
+//! leader sends notices, and registers there as a waiter:
 //!
-//! The last key of its `BLPOP` is its *mailbox*, a list for which no other client ever waits. So a job
-//! there must wake this worker, and the check at the end reports it if the leader hasn't done so.
+//! ```text
+//! worker                               leader          the worker's stage afterwards
+//!   |--- Update::Open ------------------>|             Opening
+//!   |<-- Answer -------------------------|
+//!   |--- Update::Change, with a waiter ->|             Registering
+//!   |<-- Answer -------------------------|             Registered
+//!   |<-- Events without notices ---------|             Registered (a heartbeat, any number of times)
+//!   |<-- Events with Notice::Wake -------|             the wait ends
+//! ```
+//!
+//! The wait also ends if the node refuses or ends the link, or when the worker's alarm goes off. In each case
+//! the worker closes the connection, and its next batch of writes pops from the keys that it has waited for.
+//! It sends no other request while it waits.
+//!
+//! The purpose is to find lost wake-ups. The last key of the `BLPOP` is the worker's *mailbox*: a list with a
+//! fresh name, for which no other client ever waits. Other workers push to it. So if the mailbox has an element
+//! and the leader sends a heartbeat instead of waking this worker, the check at the end of the world fails.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::model::Index;
 use raft_node::redis::link::{Awaited, Change, Notice, Ticket, Update, Waiter};
-use raft_node::redis::{Call, Database, Outcome};
+use raft_node::redis::{Call, Database, Outcome, Wait};
 use raft_node::wire::{Consistency, Reply, ReplyBody, RequestBody};
 
 use super::Client;
 use crate::check::batches::{Batches, Told};
 use crate::world::journal;
 
-/// The shortest and the longest time that a worker waits, in nanoseconds.
-const PATIENCE: (u64, u64) = (20_000_000, 1_000_000_000);
+/// The bounds of the time after which a worker gives up waiting.
+const MIN_WAIT_NANOS: u64 = 20_000_000;
+const MAX_WAIT_NANOS: u64 = 1_000_000_000;
 
-/// A link that is opened at a future entry begins at the present one.
+/// [`Update::Open`] names the entry after which the link begins. The leader takes an index beyond its log to
+/// mean its last applied entry.
 const FROM_NOW: Index = Index(u64::MAX);
 
+/// A wait in progress. It is in `Client::waiting` from [`Client::wait_if_blocked`] to [`Client::end_waiting`].
 #[derive(Debug)]
 pub(super) struct Waiting {
+    /// What the worker registers with the leader: the keys, and the ticket by which a wake-up names it.
     waiter: Waiter,
     mailbox: Bytes,
-    /// The id of the request that opens the link. The next request registers the waiter.
-    opening: u64,
-    is_registered: bool,
+    /// The id of the request that opens the link. Ids rise, so a reply with a lower one isn't about this link.
+    opening_request_id: u64,
+    stage: Stage,
+}
+
+/// How far the exchange at the top of this file has got.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// The request that opens the link has no answer yet.
+    Opening,
+    /// The request that registers the waiter has no answer yet.
+    Registering,
+    /// The leader knows the waiter, and must wake it when its mailbox gets an element.
+    Registered,
+}
+
+impl Waiting {
+    /// Takes a heartbeat, which says that the leader has applied the entry `through`. If the leader knows the
+    /// waiter and hasn't woken it, the mailbox must be empty after that entry. This records that claim.
+    fn record_heartbeat(&self, through: Index, batches: &mut Batches) {
+        if self.stage == Stage::Registered {
+            batches.tell(through, Told::NotWoken(self.mailbox.clone()));
+        }
+    }
 }
 
 impl Client {
-    /// Begins to wait if a command of a batch has blocked. `attempt` is the entry that executed the batch.
-    pub(super) fn begin_waiting(
+    /// Begins to wait if a command of an answered batch has blocked. The entry `executed_at` has executed the
+    /// batch, with these outcomes. `now` is in nanoseconds.
+    pub(super) fn wait_if_blocked(
         &mut self,
         now: u64,
-        attempt: Index,
+        executed_at: Index,
         outcomes: &[Outcome],
         batches: &mut Batches,
     ) {
-        let wait = outcomes.iter().zip(0..).find_map(|(outcome, position)| match outcome {
-            Outcome::Wait(wait) => Some((wait.keys.clone(), wait.keys.last()?.clone(), position)),
-            Outcome::Reply(_) => None,
-        });
-        let Some((keys, mailbox, position)) = wait else { return };
-        let ticket = Ticket(attempt, position);
-        let waiter = Waiter { ticket, awaited: Awaited::List, attempt, keys };
+        let Some((position, wait)) = first_blocked(outcomes) else { return };
+        let Some(mailbox) = wait.keys.last().cloned() else { return };
+        let waiter = Waiter {
+            // The leader wakes the waiters for a key in the order of their tickets.
+            ticket: Ticket(executed_at, position),
+            awaited: Awaited::List,
+            attempt: executed_at,
+            keys: wait.keys.clone(),
+        };
+        // From now on, other workers push to the mailbox.
         batches.mailboxes.push(mailbox.clone());
-        self.update_link(&Update::Open(FROM_NOW));
-        self.waiting =
-            Some(Waiting { waiter, mailbox, opening: self.request, is_registered: false });
-        let patience = self.worker().random.spread(PATIENCE.0, PATIENCE.1);
-        self.alarm.set(now + patience);
+
+        let opening_request_id = self.send_update(&Update::Open(FROM_NOW));
+        self.waiting = Some(Waiting { waiter, mailbox, opening_request_id, stage: Stage::Opening });
+
+        // This replaces the usual pause between two requests. It also ends a wait whose connection has broken.
+        let wait_nanos = self.worker().random.spread(MIN_WAIT_NANOS, MAX_WAIT_NANOS);
+        self.alarm.set(now + wait_nanos);
     }
 
-    /// Closes the link, if there is one, and plans to pop from the keys.
+    /// Ends the wait, if there is one, and plans to pop from its keys. The client calls this whenever its alarm
+    /// goes off, before it draws the next request.
     pub(super) fn end_waiting(&mut self, batches: &mut Batches) {
         let Some(Waiting { waiter, mailbox, .. }) = self.waiting.take() else { return };
         batches.mailboxes.retain(|other| *other != mailbox);
+        // Dropping the connection closes the link, so the leader forgets the waiter.
         self.line = None;
         let pop = |key| Call::one(Database::default(), vec![Bytes::from("LPOP"), key]);
-        self.worker().next_calls.extend(waiter.keys.into_iter().map(pop));
+        self.worker().planned_calls.extend(waiter.keys.into_iter().map(pop));
     }
 
-    /// Takes a reply on the link. Replies to requests from before the link was opened are ignored.
+    /// Takes a reply that arrives while the client has no ordinary request in flight. Unless the reply is about
+    /// the link of the present wait, it is ignored.
     pub(super) fn told_on_link(&mut self, now: u64, reply: Reply, batches: &mut Batches) {
-        let Some(waiting) = self.waiting.as_mut().filter(|waiting| reply.id >= waiting.opening)
-        else {
+        let Some(waiting) = &mut self.waiting else { return };
+        if reply.id < waiting.opening_request_id {
             return;
-        };
+        }
         match reply.body {
-            ReplyBody::Answer { .. } if reply.id == waiting.opening => {
-                let update = Update::Change(vec![Change::Wait(waiting.waiter.clone())]);
-                return self.update_link(&update);
+            ReplyBody::Answer { .. } if reply.id == waiting.opening_request_id => {
+                waiting.stage = Stage::Registering;
+                let registration = Update::Change(vec![Change::Wait(waiting.waiter.clone())]);
+                self.send_update(&registration);
             }
-            ReplyBody::Answer { .. } => {
-                waiting.is_registered = true;
-                return;
-            }
+            // The only other request on the link is the registration.
+            ReplyBody::Answer { .. } => waiting.stage = Stage::Registered,
             ReplyBody::Events { through, events } => match Notice::decode_all(&events).as_deref() {
-                Ok([]) if !waiting.is_registered => return,
-                // The leader has applied `through`, and wakes nobody: the mailbox must be empty there.
-                Ok([]) => return batches.tell(through, Told::NotWoken(waiting.mailbox.clone())),
+                Ok([]) => waiting.record_heartbeat(through, batches),
                 Ok([Notice::Wake(ticket)]) if *ticket == waiting.waiter.ticket => {
                     journal::mark("world", "a worker is woken");
+                    self.resume_work(now, batches);
                 }
-                other => self.wrong = Some(format!("a waiting worker is told {other:?}")),
+                unexpected => {
+                    // This is a finding, which ends the world.
+                    self.wrong = Some(format!("a waiting worker is told {unexpected:?}"));
+                    self.resume_work(now, batches);
+                }
             },
-            // The node doesn't lead any more.
-            _ => {}
+            // The node has refused or ended the link, usually because it doesn't lead any more.
+            _ => self.resume_work(now, batches),
         }
+    }
+
+    /// Ends the wait before its time, and makes the worker draw its next request at once.
+    fn resume_work(&mut self, now: u64, batches: &mut Batches) {
         self.end_waiting(batches);
         self.alarm.set(now);
     }
 
-    fn update_link(&mut self, update: &Update) {
+    /// Sends an update on the client's connection, `self.line`, and returns the id of that request. If the
+    /// connection is broken, the update is lost, and the worker waits for its alarm.
+    fn send_update(&mut self, update: &Update) -> u64 {
         self.request += 1;
-        let Some(line) = &mut self.line else { return };
-        // On the wire, the updates of a link travel as scans.
+        let request_id = self.request;
+        let Some(line) = &mut self.line else { return request_id };
+        // On the wire, an update travels as the query of a scan.
         let query = update.encode().into();
         let body = RequestBody::Scan { consistency: Consistency::Lease, query };
-        line.channel.request(self.request, Duration::from_nanos(PATIENCE.1), body);
+        let timeout = Duration::from_nanos(MAX_WAIT_NANOS);
+        line.channel.request(request_id, timeout, body);
         let failure = line.flush();
         if failure.is_some() {
             self.line = None;
         }
+        request_id
     }
+}
+
+/// The first call of a batch that has blocked: its position in the batch, and what it waits for.
+fn first_blocked(outcomes: &[Outcome]) -> Option<(u32, &Wait)> {
+    outcomes.iter().zip(0..).find_map(|(outcome, position)| match outcome {
+        Outcome::Wait(wait) => Some((position, wait)),
+        Outcome::Reply(_) => None,
+    })
 }

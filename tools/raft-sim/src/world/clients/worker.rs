@@ -1,16 +1,30 @@
-//! A client that sends batches of Redis commands, as a gate does. It pushes jobs to lists, pops and moves
-//! them, and counts the moves in a hash.
+//! A *worker* is a simulated client that sends the nodes what a gate would: requests that the leader's
+//! executor runs. Most of this file is about workers of Redis, which send *batches*. A batch is a list of
+//! `Call`s, each a Redis command or a `MULTI` transaction, which [`commands`] draws. Workers of etcd share only
+//! the handling of repetitions and failures, and have the rest in `etcd.rs`.
+//!
+//! A worker has one request in flight at a time. `clients.rs` carries it to the cluster, and calls this file:
+//!
+//! 1. [`Client::draw_work`] chooses the request. A write gets the next number of the worker's session.
+//! 2. [`Client::told_of_work`] takes the answer, or [`Client::work_failed`] the failure.
+//! 3. Either may plan a *repetition*: the next request is then the same write with the same number. The
+//!    cluster must not execute it twice.
+//!
+//! All workers record their requests and answers in one [`Batches`]. When the world ends, that record is
+//! compared with a replay of the committed log.
 
-use std::collections::BTreeSet;
+mod commands;
+
 use std::mem::take;
 
-use bytes::Bytes;
 use raft_node::client::{Ask, Failure, Reason};
-use raft_node::kv::{Answer, Command, Operation, State};
+use raft_node::kv::{Answer, Command, Operation};
 use raft_node::model::{Index, LogTime};
-use raft_node::redis::{self, Batch, Call, Database, Environment, Outcome, Reply, Watched};
+use raft_node::redis::{Call, Outcome, Reply, Watched};
 use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
 
+use self::commands::Names;
+pub(in crate::world) use self::commands::read_all;
 use super::etcd::{Asked, EtcdClient};
 use super::{Client, Purpose};
 use crate::check::batches::{Batches, RequestId, SHARED, Told};
@@ -18,132 +32,106 @@ use crate::world::journal;
 use crate::world::random::Random;
 use crate::world::scenario::{Fault, Scenario};
 
-const LISTS: [&str; 3] = ["w0", "w1", "w2"];
+/// The most calls that are drawn for one batch. A batch of writes also gets the planned calls.
+const MAX_DRAWN_CALLS: u64 = 4;
 
-const HASH: &str = "wh";
+/// Of a thousand answered writes, how many are repeated as if the answer had been lost.
+const REPEAT_ANSWERED_PERMILLE: u64 = 50;
 
-/// The keys that get a time to live.
-const EXPIRING: [&str; 2] = [LISTS[2], HASH];
+/// Of a thousand writes of unknown outcome, how many are repeated. The worker abandons the others.
+const REPEAT_UNKNOWN_PERMILLE: u64 = 800;
 
-/// A job that is too long for a short remembered answer.
-const LONG_JOB_BYTES: usize = 7_400;
+const NANOS_PER_MICROSECOND: u64 = 1000;
 
-/// `EXISTS` with so many keys is too much work for the event loop, and ends its batch.
-const MANY_KEYS: usize = 8_200;
-
-/// What a worker's call asks for.
+/// What the request in flight asks for. The worker gets this back together with the answer.
 #[derive(Clone, Debug)]
 pub(super) enum Work {
-    /// `is_repeated`: an earlier call has had the same number.
-    Write {
-        ask: Ask,
-        id: RequestId,
-        is_repeated: bool,
-    },
+    /// A batch of Redis commands that may write, or a write of etcd's API.
+    Write(NumberedWrite),
+    /// A batch of these Redis commands, which only read.
     Read(Vec<Call>),
+    /// An increment of the key [`SHARED`] by a plain command of the store, which bypasses the executor.
     Increment,
+    /// Any other request of a worker of etcd.
     Etcd(Asked),
 }
 
+/// A write with a number in the worker's session, which lets the cluster recognise a repetition.
+#[derive(Clone, Debug)]
+pub(super) struct NumberedWrite {
+    /// The encoded request, which a repetition sends again.
+    pub(super) ask: Ask,
+    pub(super) id: RequestId,
+    /// Whether the worker has sent this write before, so that it may already have taken effect.
+    pub(super) is_repeated: bool,
+}
+
+/// The state that a [`Client`] has only if it is a worker.
 #[derive(Debug)]
 pub(super) struct Worker {
-    index: usize,
     pub(super) random: Random,
-    /// How many jobs and mailboxes it has named.
-    names: u64,
-    /// The write that it sends once more.
-    again: Option<Work>,
-    /// What its next batch begins with.
-    pub(super) next_calls: Vec<Call>,
-    /// If this is set, the worker sends calls of etcd's API instead of batches.
+    names: Names,
+    /// The write to send again. It is set when a write ends, and the next request takes it.
+    repetition: Option<NumberedWrite>,
+    /// The calls with which the next new batch of writes begins. They follow from earlier requests: the
+    /// unexecuted rest of a batch, a transaction after `RAFT.WATCH`, or the pops after a wait.
+    pub(super) planned_calls: Vec<Call>,
+    /// If this is set, the worker sends requests of etcd's API instead of batches.
     pub(super) etcd: Option<EtcdClient>,
 }
 
 impl Worker {
+    /// Creates the worker of the client with this index.
     pub(super) fn new(scenario: &Scenario, index: usize) -> Worker {
-        let random = Random::stream(scenario.seed, &format!("worker {index}"));
-        let is_etcd = index >= scenario.all_clients() - scenario.workers_of(Fault::Etcd);
-        let etcd = is_etcd.then(|| EtcdClient::new(scenario, index));
-        Worker { index, random, names: 0, again: None, next_calls: Vec::new(), etcd }
+        // The workers of etcd are the last of all clients.
+        let first_of_etcd = scenario.all_clients() - scenario.workers_of(Fault::Etcd);
+        Worker {
+            random: Random::stream(scenario.seed, &format!("worker {index}")),
+            names: Names::new(index),
+            repetition: None,
+            planned_calls: Vec::new(),
+            etcd: (index >= first_of_etcd).then(|| EtcdClient::new(scenario, index)),
+        }
     }
 
-    /// Now and then plans to send an answered write again, as if its reply had been lost.
+    /// Now and then plans to send an answered write again, as if its answer had been lost.
     /// Returns whether it has planned that.
-    pub(super) fn maybe_plan_repetition(&mut self, ask: Ask, id: &RequestId) -> bool {
-        let again = Work::Write { ask, id: id.clone(), is_repeated: true };
-        self.again = self.random.permille(50).then_some(again);
-        self.again.is_some()
-    }
-
-    fn unique_name(&mut self) -> String {
-        self.names += 1;
-        format!("{}.{}", self.index, self.names)
-    }
-
-    fn one_of(&mut self, keys: &[&'static str]) -> &'static str {
-        keys[self.random.below(keys.len() as u64) as usize]
-    }
-
-    fn draw_write(&mut self, mailboxes: &[Bytes]) -> Call {
-        let list = self.one_of(&LISTS);
-        match self.random.below(100) {
-            0..30 => {
-                let padding = if self.random.permille(60) { LONG_JOB_BYTES } else { 0 };
-                let mut push = call(&["RPUSH", list, &(self.unique_name() + &"j".repeat(padding))]);
-                // Half of the jobs go to a waiting worker instead, if there is one. Word 1 is the key.
-                if let Some(mailbox) = self.random.pick(mailboxes)
-                    && self.random.coin()
-                {
-                    push.commands[0][1] = mailbox.clone();
-                }
-                push
-            }
-            30..58 => call(&["LPOP", list]),
-            // The second key is a new mailbox (see `waiting.rs`).
-            58..66 => call(&["BLPOP", list, &format!("wm{}", self.unique_name()), "0"]),
-            66..78 => self.draw_move(Vec::new()),
-            78..86 => {
-                let ms = self.random.spread(5, 2_000).to_string();
-                call(&["PEXPIRE", self.one_of(&EXPIRING), &ms])
-            }
-            86..94 => call(&["INCR", SHARED]),
-            _ => self.draw_read(),
+    pub(super) fn maybe_repeat_answered(&mut self, write: NumberedWrite) -> bool {
+        let will_repeat = self.random.permille(REPEAT_ANSWERED_PERMILLE);
+        if will_repeat {
+            self.plan_repetition(write);
         }
+        will_repeat
     }
 
-    /// Draws a transaction that moves a job to the next list and counts the move.
-    fn draw_move(&mut self, watched: Vec<Watched>) -> Call {
-        let from = self.random.below(LISTS.len() as u64) as usize;
-        let commands = vec![
-            words(&["LMOVE", LISTS[from], LISTS[(from + 1) % LISTS.len()], "LEFT", "RIGHT"]),
-            words(&["HINCRBY", HASH, "moves", "1"]),
-        ];
-        Call { is_transaction: true, watched, commands, ..Call::default() }
+    fn plan_repetition(&mut self, mut write: NumberedWrite) {
+        write.is_repeated = true;
+        self.repetition = Some(write);
     }
 
-    fn draw_read(&mut self) -> Call {
-        let list = self.one_of(&LISTS);
-        match self.random.below(100) {
-            0..2 => call(&[&["EXISTS"], &vec![list; MANY_KEYS][..]].concat()),
-            2..40 => call(&["LRANGE", list, "0", "-1"]),
-            40..55 => call(&["HGET", HASH, "moves"]),
-            55..70 => call(&["GET", SHARED]),
-            _ => call(&["RAFT.WATCH", self.one_of(&[list, HASH])]),
-        }
+    fn draw_read_batch(&mut self, call_count: u64, consistency: Consistency) -> (Ask, Work) {
+        let calls: Vec<Call> =
+            (0..call_count).map(|_| commands::draw_read(&mut self.random)).collect();
+        let ask = Ask::execute_read(&commands::batch(&calls).encode(), consistency);
+        (ask.expect("it is short"), Work::Read(calls))
     }
 
-    /// Plans a watched transaction for each reply to `RAFT.WATCH`, which is the only array of two integers:
-    /// the key's `mod_index` and its expiry.
-    fn watch(&mut self, calls: &[Call], outcomes: &[Outcome]) {
+    /// For each `RAFT.WATCH key` in an answered batch, plans a transaction that aborts if the key has changed
+    /// since. A gate turns a client's `WATCH` and `EXEC` into the same two steps.
+    fn plan_watched_transactions(&mut self, calls: &[Call], outcomes: &[Outcome]) {
         for (call, outcome) in calls.iter().zip(outcomes) {
+            // Of the commands that workers send, only `RAFT.WATCH` replies with an array of two integers.
             if let Outcome::Reply(Reply::Array(numbers)) = outcome
-                && let [Reply::Integer(written), Reply::Integer(end)] = numbers[..]
+                && let [Reply::Integer(mod_index), Reply::Integer(expires_at)] = numbers[..]
             {
-                let key = call.commands[0][1].clone();
-                let mod_index = Index(written as u64);
-                let expires_at = LogTime(end as u64);
-                let transaction = self.draw_move(vec![Watched { key, mod_index, expires_at }]);
-                self.next_calls.push(transaction);
+                let words = &call.commands[0];
+                let watched = Watched {
+                    key: words[1].clone(),
+                    mod_index: Index(mod_index as u64),
+                    expires_at: LogTime(expires_at as u64),
+                };
+                let transaction = commands::draw_move(&mut self.random, vec![watched]);
+                self.planned_calls.push(transaction);
             }
         }
     }
@@ -154,55 +142,67 @@ impl Client {
         self.worker.as_mut().expect("it is a worker")
     }
 
-    /// Draws the worker's next call. A planned repetition of a write comes first.
+    /// Draws the worker's next request. In the returned purpose, `since` is the oldest entry whose state the
+    /// answer may show.
     pub(super) fn draw_work(&mut self, batches: &mut Batches) -> (Ask, Purpose) {
-        let repetition = self.worker().again.take();
-        if let Some(Work::Write { ask, id, is_repeated }) = repetition {
-            let work = Work::Write { ask: ask.clone(), id, is_repeated };
+        if let Some(write) = self.worker().repetition.take() {
+            let ask = write.ask.clone();
             // The answer may be that of the first attempt, from an entry of any age.
-            return (ask, Purpose::Work { work, since: Index::ZERO });
+            return (ask, Purpose::Work { work: Work::Write(write), since: Index::ZERO });
         }
-        let Some((session, _)) = self.session.clone() else { return self.draw_opening() };
+        let Some((session_name, _)) = self.session.clone() else {
+            // The worker has no session, so this request begins one.
+            return self.draw_opening();
+        };
         if self.worker().etcd.is_some() {
-            return self.draw_etcd(session, &mut batches.revisions);
+            return self.draw_etcd(session_name, &mut batches.revisions);
         }
-        let worker = self.worker();
+
         // Some worker has already seen this entry, so only a stale read may show an older one.
         let mut since = batches.latest();
-        let count = worker.random.spread(1, 4);
-        let (ask, work) = match worker.random.below(100) {
-            0..15 => {
-                let operation = Operation::Increment { key: SHARED.as_bytes(), by: 1 };
-                let ask = Ask::command(&Command::Change { session: None, operation });
-                (ask.expect("it is short"), Work::Increment)
+        let call_count = self.worker().random.spread(1, MAX_DRAWN_CALLS);
+        let percentile = self.worker().random.below(100);
+        let (ask, work) = match percentile {
+            0..15 => (plain_increment(), Work::Increment),
+            15..20 => {
+                since = Index::ZERO;
+                self.worker().draw_read_batch(call_count, Consistency::Stale)
             }
-            kind @ 15..40 => {
-                let consistency = match kind {
-                    15..20 => Consistency::Stale,
-                    20..25 => Consistency::Lease,
-                    _ => Consistency::Linearizable,
-                };
-                if consistency == Consistency::Stale {
-                    since = Index::ZERO;
-                }
-                let calls: Vec<Call> = (0..count).map(|_| worker.draw_read()).collect();
-                let ask = Ask::execute_read(&batch(&calls).encode(), consistency);
-                (ask.expect("it is short"), Work::Read(calls))
-            }
-            _ => {
-                let mut calls = take(&mut worker.next_calls);
-                calls.extend((0..count).map(|_| worker.draw_write(&batches.mailboxes)));
-                let ask = self.numbering.execute(&batch(&calls).encode()).expect("it is short");
-                let id = (session, self.number);
-                self.number += 1;
-                batches.sent.insert(id.clone(), calls);
-                (ask.clone(), Work::Write { ask, id, is_repeated: false })
-            }
+            20..25 => self.worker().draw_read_batch(call_count, Consistency::Lease),
+            25..40 => self.worker().draw_read_batch(call_count, Consistency::Linearizable),
+            _ => self.draw_write_batch(session_name, call_count, batches),
         };
         (ask, Purpose::Work { work, since })
     }
 
-    /// Takes an answer, which must not be from before the entry `since`.
+    /// Makes a batch of the planned calls and `call_count` new ones, and records it as sent.
+    fn draw_write_batch(
+        &mut self,
+        session_name: Vec<u8>,
+        call_count: u64,
+        batches: &mut Batches,
+    ) -> (Ask, Work) {
+        let Worker { random, names, planned_calls, .. } = self.worker();
+        let mut calls = take(planned_calls);
+        for _ in 0..call_count {
+            calls.push(commands::draw_write(random, names, &batches.mailboxes));
+        }
+        let ask = self.numbering.execute(&commands::batch(&calls).encode()).expect("it is short");
+        let id = self.take_request_id(session_name);
+        batches.sent.insert(id.clone(), calls);
+        (ask.clone(), Work::Write(NumberedWrite { ask, id, is_repeated: false }))
+    }
+
+    /// Returns the id of the write that the client library (`self.numbering`) has just numbered. The library
+    /// keeps its counter to itself, so `self.number` counts along. Call this once for each such write.
+    pub(super) fn take_request_id(&mut self, session_name: Vec<u8>) -> RequestId {
+        let number = self.number;
+        self.number += 1;
+        (session_name, number)
+    }
+
+    /// Takes the answer to a request. Fails if it is malformed, or shows a state from before the entry `since`.
+    /// `now` is in nanoseconds.
     pub(super) fn told_of_work(
         &mut self,
         now: u64,
@@ -210,11 +210,11 @@ impl Client {
         body: ReplyBody,
         batches: &mut Batches,
     ) -> Result<(), String> {
-        let now_us = now / 1000;
-        self.is_answered(now_us);
+        // This counts the answer, for the check that every client makes progress.
+        self.is_answered(now / NANOS_PER_MICROSECOND);
         let index = match self.worker().etcd {
             Some(_) => self.told_of_etcd(work, body, &mut batches.revisions)?,
-            None => self.told_of_batch(now, work, body, batches)?,
+            None => self.told_of_redis(now, work, body, batches)?,
         };
         if index < since {
             return Err(format!(
@@ -224,8 +224,9 @@ impl Client {
         Ok(())
     }
 
-    /// Records an answer for the check at the end. Returns the index of the entry whose state it shows.
-    fn told_of_batch(
+    /// Records an answer to a worker of Redis, and plans what follows from it. Returns the index of the entry
+    /// whose state the answer shows.
+    fn told_of_redis(
         &mut self,
         now: u64,
         work: Work,
@@ -236,24 +237,15 @@ impl Client {
             Outcome::decode_all(answer).map_err(|error| format!("an answer is malformed: {error}"))
         };
         let (index, told) = match (work, &body) {
-            (Work::Write { ask, id, is_repeated }, ReplyBody::Done { at, answer }) => {
+            (Work::Write(write), ReplyBody::Done { at, answer }) => {
                 let outcomes = decode(answer)?;
-                let worker = self.worker();
-                if is_repeated {
-                    journal::mark("world", "a batch is repeated");
-                }
-                let will_repeat = worker.maybe_plan_repetition(ask, &id);
-                if !will_repeat {
-                    // A node may stop before the end of a batch. The rest goes into the next one.
-                    let unexecuted = batches.sent[&id].iter().skip(outcomes.len());
-                    worker.next_calls.extend(unexecuted.cloned());
-                    self.begin_waiting(now, at.index, &outcomes, batches);
-                }
+                let id = write.id.clone();
+                self.plan_after_write(now, write, at.index, &outcomes, batches);
                 (at.index, Told::Executed(id, outcomes))
             }
             (Work::Read(calls), ReplyBody::Answer { read_index, log_time, answer, .. }) => {
                 let outcomes = decode(answer)?;
-                self.worker().watch(&calls, &outcomes);
+                self.worker().plan_watched_transactions(&calls, &outcomes);
                 (*read_index, Told::Read(calls, *log_time, outcomes))
             }
             (Work::Increment, ReplyBody::Done { at, answer }) => match Answer::decode(answer) {
@@ -266,58 +258,68 @@ impl Client {
         Ok(index)
     }
 
-    /// Takes the failure of a call. A write of unknown outcome is usually sent again, with the same number.
+    /// Plans what follows a batch of writes that the entry `executed_at` has executed with these outcomes.
+    fn plan_after_write(
+        &mut self,
+        now: u64,
+        write: NumberedWrite,
+        executed_at: Index,
+        outcomes: &[Outcome],
+        batches: &mut Batches,
+    ) {
+        if write.is_repeated {
+            journal::mark("world", "a batch is repeated");
+        }
+        let sent_calls = &batches.sent[&write.id];
+        let will_repeat = self.worker().maybe_repeat_answered(write);
+        if will_repeat {
+            // The worker pretends that it hasn't got this answer. It acts on that of the repetition.
+            return;
+        }
+        // A node may execute only the beginning of a batch. The calls without an outcome go into the next one.
+        let unexecuted = sent_calls.iter().skip(outcomes.len());
+        self.worker().planned_calls.extend(unexecuted.cloned());
+        self.wait_if_blocked(now, executed_at, outcomes, batches);
+    }
+
+    /// Takes the failure of a request. A write of unknown outcome is usually repeated. Any other request is
+    /// dropped.
     pub(super) fn work_failed(&mut self, work: Work, failure: &Failure, batches: &mut Batches) {
+        self.check_refusal(failure);
+        let Work::Write(write) = work else { return };
+        // The refusal of a repetition proves nothing, since an earlier attempt may have taken effect.
+        let has_no_effect = matches!(failure, Failure::Refused(_)) && !write.is_repeated;
+        if failure.is_by_end_of_session() {
+            // The write can't be repeated without its session. The next request begins a new one.
+            self.session = None;
+        } else if has_no_effect {
+            batches.refused.insert(write.id);
+            // This ends the session only now and then.
+            self.end_session();
+        } else if self.worker().random.permille(REPEAT_UNKNOWN_PERMILLE) {
+            self.worker().plan_repetition(write);
+        }
+    }
+
+    /// Workers send only valid requests, so a node that calls one bad or unsupported is a finding. The
+    /// exception is a cluster that hasn't reached the request's feature level yet.
+    fn check_refusal(&mut self, failure: &Failure) {
         if let Failure::Refused(refused) = failure
             && let Reason::Node { code: RefusalCode::Unsupported | RefusalCode::BadRequest, text } =
                 &refused.reason
         {
-            match text.contains("needs feature level") {
-                true => journal::mark("world", "a batch comes before its level"),
-                false => self.wrong = Some(format!("a worker's request is refused: {text}")),
+            if text.contains("needs feature level") {
+                journal::mark("world", "a batch comes before its level");
+            } else {
+                self.wrong = Some(format!("a worker's request is refused: {text}"));
             }
         }
-        let Work::Write { ask, id, is_repeated } = work else { return };
-        if failure.is_by_end_of_session() {
-            self.session = None;
-        } else if matches!(failure, Failure::Refused(_)) && !is_repeated {
-            // Only the refusal of a first attempt proves that the write has no effect.
-            batches.refused.insert(id);
-            self.end_session();
-        } else if self.worker().random.permille(800) {
-            self.worker().again = Some(Work::Write { ask, id, is_repeated: true });
-        }
     }
 }
 
-/// Reads every key that a worker has written from a node's state, as if a worker had asked.
-pub(in crate::world) fn read_all(state: &State, batches: &mut Batches) -> Result<(), String> {
-    let commands = batches.sent.values().flatten().flat_map(|call| &call.commands);
-    let pushed = commands.filter(|words| words[0] == "RPUSH").map(|words| &words[1][..]);
-    let lists = BTreeSet::from_iter(pushed.chain(LISTS.map(str::as_bytes)));
-    let mut calls = vec![call(&["HGET", HASH, "moves"]), call(&["GET", SHARED])];
-    for list in lists {
-        calls.push(call(&["LRANGE", &String::from_utf8_lossy(list), "0", "-1"]));
-    }
-    // Each call is a batch of its own, since a node may stop before the end of a longer one.
-    for calls in calls.chunks(1) {
-        let time = state.log_time();
-        let answer = redis::read(state, time, &batch(calls), &Environment::default(), None)
-            .map_err(|why| format!("the last state doesn't answer {calls:?}: {why:?}"))?;
-        let outcomes = Outcome::decode_all(&answer.into()).map_err(|error| error.to_string())?;
-        batches.tell(state.applied().index, Told::Read(calls.into(), time, outcomes));
-    }
-    Ok(())
-}
-
-fn batch(calls: &[Call]) -> Batch {
-    Batch { calls: calls.into(), ..Batch::default() }
-}
-
-fn call(texts: &[&str]) -> Call {
-    Call::one(Database::default(), words(texts))
-}
-
-fn words(texts: &[&str]) -> Vec<Bytes> {
-    texts.iter().map(|text| Bytes::copy_from_slice(text.as_bytes())).collect()
+/// Increments the key that batches also increment. The executor must take such a write into account, although
+/// it doesn't run it.
+fn plain_increment() -> Ask {
+    let operation = Operation::Increment { key: SHARED.as_bytes(), by: 1 };
+    Ask::command(&Command::Change { session: None, operation }).expect("it is short")
 }

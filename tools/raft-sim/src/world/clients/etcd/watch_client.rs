@@ -1,5 +1,15 @@
-//! A client with one stream of watches. Like etcd's Go client, it creates them one at a time, and after
-//! a broken stream resumes each after its last event or progress message.
+//! A simulated client of etcd with one stream of watches. It talks directly to the `Feed`, the part of
+//! `raft-gate` that serves watches. `watch_gate.rs` owns both, and decides when the client acts.
+//!
+//! Like etcd's Go client, it creates its watches one at a time. A watch moves through three fields:
+//!
+//! ```text
+//! add_watch -> `unsent` -> begin_check, create -> `unconfirmed` -> the client reads "created" -> `open`
+//! ```
+//!
+//! Between `begin_check` and `create`, the gate asks the cluster whether the user may read the keys. A watch
+//! ends when the client reads "canceled". If the stream breaks, all watches go back to `unsent`, and each
+//! resumes after its last event or progress message.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
@@ -20,24 +30,30 @@ use crate::world::random::Random;
 const RANGES: [(&str, &str); 7] =
     [("y", "\0"), ("y", "z"), ("z", "{"), ("y3", "z2"), ("y1", ""), ("z1", ""), ("z2", "")];
 
+/// The most watches of one client.
 const MAX_WATCHES: usize = 3;
 
 /// The id in a progress message for all watches of the stream.
 const ALL_WATCHES: i64 = -1;
 
-/// A watch, as the request that would resume it.
+/// A watch, as the request that would resume it: `start_revision` is the first revision that it still needs.
+/// Until the watch is created, that may be 0, which means "from now".
 type Watch = WatchCreateRequest;
 
 pub(super) struct WatchClient {
+    /// The number of its present stream in the feed.
     pub(super) stream: Serial,
+    /// Whether it asks the gate to end its stream when the cluster has no leader.
     requires_leader: bool,
     /// How often the client reads when it has the chance, in thousandths. A low rate makes it slow.
     read_permille: u64,
-    /// The watches that the feed hasn't got yet. The gate checks the first one.
+    /// The watches that the feed hasn't got yet.
     unsent: VecDeque<Watch>,
+    /// Whether the gate's access check for the first of `unsent` is in progress.
     is_being_checked: bool,
     /// The watches that the feed has got, until the client has read their ids.
     unconfirmed: VecDeque<Watch>,
+    /// The confirmed watches, by the ids that the feed has given them.
     open: BTreeMap<i64, Watch>,
 }
 
@@ -66,13 +82,15 @@ impl WatchClient {
         self.unsent.extend(take(&mut self.open).into_values());
     }
 
-    /// Plans another watch: from now, from the past, or from the near future.
+    /// Plans another watch: from now, from the past, or from the near future. `latest` is the highest revision
+    /// that any client has seen.
     pub(super) fn add_watch(&mut self, random: &mut Random, latest: Index) {
         if self.unsent.len() + self.unconfirmed.len() + self.open.len() >= MAX_WATCHES {
             return;
         }
+        let from_now = 0;
         let start = match random.below(10) {
-            0..4 => 0,
+            0..4 => from_now,
             4..9 => latest.0.saturating_sub(random.spread(1, 200)).max(1),
             _ => latest.0 + random.spread(1, 20),
         };
@@ -90,7 +108,8 @@ impl WatchClient {
         });
     }
 
-    /// The watch whose access the gate must check next, if no check is in progress.
+    /// Returns the watch whose access the gate must check next, unless a check is in progress. The check lasts
+    /// until [`WatchClient::create`], or until the stream breaks.
     pub(super) fn begin_check(&mut self) -> Option<&Watch> {
         if self.is_being_checked {
             return None;
@@ -100,7 +119,8 @@ impl WatchClient {
         Some(watch)
     }
 
-    /// Hands the feed the watch that the gate has checked at this revision.
+    /// Hands the feed the watch that the gate has checked at this revision. `permit` is the watch's share of the
+    /// gate's limit on watches.
     pub(super) fn create(&mut self, feed: &mut Feed, revision: u64, permit: Option<Permit>) {
         let watch = self.unsent.pop_front().expect("a watch was being checked");
         self.is_being_checked = false;
@@ -108,6 +128,7 @@ impl WatchClient {
         self.unconfirmed.push_back(watch);
     }
 
+    /// Asks the feed to cancel a random watch. The watch stays open until the client reads "canceled".
     pub(super) fn cancel_any(&self, feed: &mut Feed, random: &mut Random) {
         let ids: Vec<i64> = self.open.keys().copied().collect();
         if let Some(&id) = random.pick(&ids) {
@@ -119,9 +140,10 @@ impl WatchClient {
         random.permille(self.read_permille)
     }
 
-    /// Reads all that waits. If the stream has ended, it resumes on a new one.
+    /// Reads all messages that the feed has for the stream. If the stream has ended, resumes on a new one.
     pub(super) fn read(&mut self, feed: &mut Feed, revisions: &mut Revisions) {
         while let Poll::Ready(messages) = feed.poll_take(self.stream, Waker::noop()) {
+            // Each message puts its own revision into this header. The client looks at no other field.
             let header = Some(ResponseHeader::default());
             let responses = messages.into_iter().map(|message| message.responses(header.clone()));
             for response in responses.flatten() {
@@ -139,6 +161,7 @@ impl WatchClient {
         if response.created {
             assert!(!response.canceled, "a watch is refused: {response:?}");
             let mut watch = self.unconfirmed.pop_front().expect("the client has asked for it");
+            // A watch "from now" gets its position here, so that it can resume without a gap.
             if watch.start_revision == 0 {
                 watch.start_revision = revision_of(&response) + 1;
             }
@@ -146,6 +169,7 @@ impl WatchClient {
         } else if response.canceled {
             assert!(response.cancel_reason.is_empty(), "a watch fails: {response:?}");
             let mut watch = self.open.remove(&id).expect("only an open watch ends");
+            // Without a `compact_revision`, this only confirms the client's own cancellation.
             if response.compact_revision != 0 {
                 journal::mark("world", "a watch of etcd is compacted");
                 record(&mut watch, response, revisions);
@@ -156,6 +180,7 @@ impl WatchClient {
                 record(watch, response.clone(), revisions);
             }
         } else {
+            // A response without events is a progress notification for this one watch.
             match response.events.is_empty() {
                 true => journal::mark("world", "a watch of etcd is notified"),
                 false => journal::mark("world", "a watch of etcd gets events"),
@@ -166,7 +191,7 @@ impl WatchClient {
     }
 }
 
-/// Keeps a response for the check at the end, and moves the watch past it.
+/// Records a response for the check at the end of the world, and moves the watch past it.
 fn record(watch: &mut Watch, response: WatchResponse, revisions: &mut Revisions) {
     let index = Index(revision_of(&response).cast_unsigned());
     let delivery = Delivery { watch: watch.clone(), response };

@@ -1,8 +1,15 @@
-//! A gate that serves watches with the real feed of `raft-gate`.
+//! A simulated gate that serves etcd's watches to a few [`WatchClient`]s. It runs the real [`Feed`] of
+//! `raft-gate`, which has the rules for watches, but no sockets or clocks.
 //!
-//! A worker carries the gate's questions to the nodes, one at a time. The gate chooses among its open
-//! questions at random, and keeps each answer back for a random while. So the feed sees its jobs overlap
-//! and overtake each other, as they do on a real gate's connections.
+//! The gate has no connection either. It belongs to a *worker*, a simulated client that carries its questions
+//! to the nodes, one per call. Each question is an [`Errand`], and moves through three fields:
+//!
+//! 1. `unasked`: the feed or a client needs an answer from the cluster.
+//! 2. `in_flight`: [`WatchGate::next_call`] has chosen the errand at random, and given it to the worker.
+//! 3. `answered`: [`WatchGate::told`] has got the answer, or the call has failed.
+//!
+//! Some later random step hands the result to the feed. So the feed sees its jobs overlap and overtake each
+//! other, as they do on a real gate's connections, although the worker makes only one call at a time.
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,7 +43,8 @@ const MAX_STEPS: u64 = 16;
 
 const MAX_CLIENTS: u64 = 3;
 
-/// The least and the most bytes of an outbox. They are small, so that slow clients fall behind.
+/// The bounds of the size of an outbox, in which a stream's messages wait for its client. Outboxes are small,
+/// so that slow clients fall behind.
 const OUTBOX_BYTES: (u64, u64) = (128, 16 << 10);
 
 /// The bounds of how far the feed's clock advances for each call, in milliseconds. That clock only spaces
@@ -45,31 +53,39 @@ const STEP_MS: (u64, u64) = (5, 5_000);
 
 /// Something for which the gate must ask the cluster.
 enum Errand {
+    /// A job of the feed: a poll for changes, or a new check of the access to watched keys.
     Job(Job),
-    /// A client's request for a watch of these keys.
+    /// The client of this stream wants to watch these keys. The gate must check its access first.
     Create(Serial, Span),
-    /// A client's request for progress.
+    /// The client of this stream asks for progress. The gate needs the cluster's revision for that.
     Progress(Serial),
 }
 
 /// What the cluster has answered to an errand.
 enum Reply {
+    /// The answer to a poll.
     Changes(Changes),
+    /// The answer to any other errand. These are all access checks, whose header tells the revision.
     Header(ResponseHeader),
 }
 
 pub(super) struct WatchGate {
     random: Random,
+    /// The feed's own clock: see [`STEP_MS`].
     now: Time,
+    /// A restart of the gate replaces the feed.
     feed: Feed,
+    /// The gate's limit on the number of watches. It is never reached here.
     quota: Arc<Quota>,
+    /// Counts and limits the bytes in all outboxes.
     backlog: Arc<Backlog>,
     clients: Vec<WatchClient>,
     unasked: Vec<Errand>,
-    /// The errand of the worker's last call. `calls` is the number of that call.
+    /// The errand of the last call, until its answer arrives or the next call begins.
     in_flight: Option<Errand>,
+    /// How many calls the worker has made for the gate. That is also the number of the last one.
     calls: u64,
-    /// The errands whose outcome the feed hasn't got yet.
+    /// The errands whose result the feed hasn't got yet.
     answered: Vec<(Errand, Result<Reply, Problem>)>,
 }
 
@@ -107,7 +123,7 @@ impl WatchGate {
     /// Lets the gate and its clients act. Returns the worker's next call with its number, unless the worker
     /// is free for one of its own.
     pub(super) fn next_call(&mut self, revisions: &mut Revisions) -> Option<(Ask, u64)> {
-        // The worker has given up its last call.
+        // The worker reports no failures. If an errand is still in flight, its call has failed.
         if let Some(errand) = self.in_flight.take() {
             self.answered.push((errand, Err(TIMED_OUT)));
         }
@@ -126,7 +142,7 @@ impl WatchGate {
         Some((ask, self.calls))
     }
 
-    /// Takes the answer to a call. Returns the index of the entry whose state it shows.
+    /// Takes the answer to the call with this number. Returns the index of the entry whose state it shows.
     pub(super) fn told(
         &mut self,
         call: u64,
@@ -187,6 +203,7 @@ impl WatchGate {
     fn restart(&mut self, revisions: &mut Revisions) {
         let is_clean_stop = self.random.coin();
         if is_clean_stop {
+            // Unlike a kill, a clean stop lets the clients read their last messages.
             for client in &mut self.clients {
                 // Clients resume after any error, so it needn't be that of a real stop.
                 self.feed.end_stream(client.stream, NO_LEADER);
@@ -201,6 +218,7 @@ impl WatchGate {
         }
     }
 
+    /// Adds the new questions of the feed and of the clients to `unasked`.
     fn gather_errands(&mut self) {
         while let Some(job) = self.feed.next_job(Waker::noop()) {
             self.unasked.push(Errand::Job(job));
@@ -213,6 +231,7 @@ impl WatchGate {
         }
     }
 
+    /// Hands the result of a random answered errand to the feed.
     fn finish_any_errand(&mut self) {
         let Some(answered) = take_any(&mut self.answered, &mut self.random) else { return };
         match answered {
@@ -223,21 +242,18 @@ impl WatchGate {
             (Errand::Create(stream, _), Ok(Reply::Header(header))) => {
                 self.feed.note_header(&header);
                 // The stream may have ended meanwhile.
-                if let Some(client) = self.clients.iter_mut().find(|client| client.stream == stream)
-                {
-                    client.create(
-                        &mut self.feed,
-                        header.revision.cast_unsigned(),
-                        self.quota.take(),
-                    );
+                let client = self.clients.iter_mut().find(|client| client.stream == stream);
+                if let Some(client) = client {
+                    let revision = header.revision.cast_unsigned();
+                    client.create(&mut self.feed, revision, self.quota.take());
                 }
             }
             (Errand::Progress(stream), Ok(Reply::Header(header))) => {
                 self.feed.note_header(&header);
                 self.feed.request_progress(stream, header.revision.cast_unsigned());
             }
-            // The gate repeats the check of a request until it succeeds.
-            (request, _) => self.unasked.push(request),
+            // The check for a client's request has failed. The gate repeats it until it succeeds.
+            (errand, _) => self.unasked.push(errand),
         }
     }
 }
@@ -249,6 +265,7 @@ impl fmt::Debug for WatchGate {
 }
 
 impl Errand {
+    /// The request to the cluster: a poll, or else an access check.
     fn ask(&self) -> Ask {
         let span = match self {
             Errand::Job(job) => match &job.question {
@@ -263,6 +280,7 @@ impl Errand {
     }
 }
 
+/// Puts the result of a job into the form that the feed takes. One access check counts for all its spans.
 fn outcome_of(question: &Question, reply: Result<Reply, Problem>) -> Outcome {
     match (question, reply) {
         (Question::Poll(_), Ok(Reply::Changes(changes))) => Outcome::Polled(Ok(changes)),
@@ -275,8 +293,9 @@ fn outcome_of(question: &Question, reply: Result<Reply, Problem>) -> Outcome {
     }
 }
 
+/// Removes a random item.
 fn take_any<T>(items: &mut Vec<T>, random: &mut Random) -> Option<T> {
-    // The number is drawn even if there are no items.
+    // The number is drawn even if there are no items. Skipping that would change the world of each seed.
     let chosen = random.below(items.len() as u64) as usize;
     (!items.is_empty()).then(|| items.swap_remove(chosen))
 }
