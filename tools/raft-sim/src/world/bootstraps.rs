@@ -1,16 +1,18 @@
-//! Worlds in which a cluster forms as soon as there is a quorum, with many faults meanwhile:
-//! initial members crash before they have told any other node, links are cut, and others bootstrap
-//! the cluster again. In the end one bootstrap entry must remain.
+//! The fault `Bootstraps`: worlds in which a cluster forms as soon as there is a quorum, with many faults
+//! meanwhile. A node *bootstraps* a cluster by writing the first entry of the log. Here it often crashes or is
+//! cut off before it has told any other node, so the others bootstrap a rival cluster. In the end one
+//! bootstrap entry must remain.
 
 use raft_node::node::Begin;
 
 use super::queue::Event;
 use super::{Fault, Phase, Scenario, World};
 
-/// Most of the faults happen within this time, in nanoseconds.
+/// The planned faults happen within this time from the start of the world, in nanoseconds. The processes start
+/// within its first half.
 const FAULT_WINDOW: u64 = 2_000_000_000;
 
-/// In other worlds, all processes start within this time, in nanoseconds.
+/// In worlds without this fault, all processes start within this time, in nanoseconds.
 const USUAL_START_WINDOW: u64 = 50_000_000;
 
 /// Of a thousand nodes that bootstrap a cluster, how many are then cut off from the others.
@@ -22,6 +24,7 @@ const PAUSE_PERMILLE: u64 = 200;
 /// The bounds of such an absence, in nanoseconds. The others bootstrap the cluster after a second.
 const LONG_ABSENCE: (u64, u64) = (2_500_000_000, 8_000_000_000);
 
+/// The kinds of the planned faults.
 const KINDS: [Fault; 4] = [Fault::Cuts, Fault::Crashes, Fault::PowerCuts, Fault::Pauses];
 
 /// How an initial member starts with an empty directory.
@@ -49,7 +52,7 @@ impl World {
         }
     }
 
-    /// Strikes a random node with a fault from [`KINDS`].
+    /// Handles an [`Event::Bootstrap`]: strikes a random node with a fault from [`KINDS`].
     pub(super) fn trouble_a_bootstrap(&mut self) {
         if self.phase != Phase::Faulty {
             return;
@@ -70,6 +73,7 @@ impl World {
         if self.faults.random.permille(PAUSE_PERMILLE) {
             return self.strike_for(Fault::Pauses, machine, length);
         }
-        self.isolate(machine, self.scenario.nodes, self.now + length);
+        let initial_members = self.scenario.nodes;
+        self.isolate(machine, initial_members, self.now + length);
     }
 }

@@ -1,5 +1,12 @@
 //! Clients that share the client library's `Dispatcher`, as the tasks of a program share an `AsyncClient`.
 //! Their requests are in flight together, on one connection.
+//!
+//! A dispatcher has neither sockets nor a clock, so this file is the loop around it:
+//!
+//! 1. A client leaves a [`Submission`], and [`World::dispatch_request`] gives that to the dispatcher.
+//! 2. [`World::run_dispatcher`] runs the dispatcher then, whenever something happens on its socket, and when
+//!    its timer is due. The dispatcher finds the leader and retries by itself.
+//! 3. When a request ends, `run_dispatcher` hands the result back to the client.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -37,14 +44,17 @@ pub(super) struct Submission {
 
 /// A dispatcher, and the loop around it.
 pub(super) struct SharedDispatcher {
+    /// Its name in the simulated network, which wakes it for the events of its sockets.
     party: Party,
-    /// The tag of a request is the index of its client.
+    /// The dispatcher returns each result with the tag of its request, which here is the index of the client.
     dispatcher: Dispatcher<Stream, usize>,
+    /// Tells the dispatcher which node leads, if its own is silent.
     lookout: Arc<FedLookout>,
-    /// The socket that is being connected.
+    /// The socket that is being connected. Once it is, the dispatcher owns it.
     dialing: Option<Stream>,
-    /// How many requests haven't ended.
+    /// How many requests haven't ended. This serves only to mark worlds in which requests overlap.
     requests: usize,
+    /// It is set to the dispatcher's timer, or to an earlier time.
     alarm: Alarm,
 }
 
@@ -95,6 +105,7 @@ impl SharedDispatcher {
         }
     }
 
+    /// Hands the dispatcher the socket that is being connected, or its error, once the attempt has ended.
     fn finish_dialing(&mut self) {
         let Some(stream) = self.dialing.take() else { return };
         match stream.has_connected() {
@@ -144,10 +155,15 @@ impl World {
             let node = shared.dispatcher.endpoint().node;
             self.clients[client].dispatched(self.now, &mut self.history, node, result);
             self.plan_alarm(client);
-            if let Some(wrong) = self.clients[client].wrong.take() {
-                self.found(wrong);
+            if let Some(finding) = self.clients[client].wrong.take() {
+                self.found(finding);
             }
         }
+        self.plan_dispatcher(number);
+    }
+
+    /// Schedules the next run of a dispatcher, for when its timer is due.
+    fn plan_dispatcher(&mut self, number: usize) {
         let shared = &mut self.dispatchers[number];
         let Some(timer) = shared.dispatcher.timer() else { return };
         let at = timer.as_nanos().max(self.now);

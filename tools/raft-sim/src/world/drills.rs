@@ -1,4 +1,14 @@
-//! Drills: one fault at a time hits a healthy cluster, so it is known what must follow, and how soon.
+//! Drills: one fault at a time hits the leader of a healthy cluster, so it is known what must follow, and how
+//! soon. A world with drills has no other faults.
+//!
+//! ```text
+//! Event::Drill                                             Event::Drill
+//!      |---- the fault lasts ----|---- the cluster recovers ----|---- the next fault ...
+//! ```
+//!
+//! [`World::drill`] causes the fault. Until the next drill, [`World::check_drill`] looks at the cluster after
+//! every event, and [`World::violation`] has the rules. All times are in nanoseconds of simulated time, and
+//! `self.faults.election` is the election timeout.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -11,12 +21,13 @@ use super::{Fault, Phase, Scenario, World, journal};
 /// For how many election timeouts the fault of a drill lasts.
 const FAULT_TIMEOUTS: u64 = 8;
 
-/// The time after that in which all connections come back, in nanoseconds.
+/// The least time from the end of a fault to the next drill, in nanoseconds. All connections come back in it.
 const RECOVERY_TIME: u64 = 5_000_000_000;
 
 /// How long the messages and syncs of an election may take on the slowest disks, in nanoseconds.
 const ELECTION_ALLOWANCE: u64 = 60_000_000;
 
+/// The fault of a drill.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     /// The leader's process is killed.
@@ -45,22 +56,25 @@ const KINDS: [Kind; 7] = [
     Kind::FlappingLeader,
 ];
 
+/// A drill, and what the cluster has done in it so far.
 #[derive(Clone, Copy, Debug)]
 struct Drill {
     kind: Kind,
-    began: u64,
-    /// The leader's term at that time.
-    term: u64,
-    /// How long it took until a new leader had committed.
-    took: Option<u64>,
-    /// By how much the term has risen.
+    began_at: u64,
+    /// The leader's term when the drill began.
+    old_term: u64,
+    /// How long it took until a new leader had committed an entry of its own term. `None` while none has.
+    failover_nanos: Option<u64>,
+    /// By how much the highest term of any node has risen.
     elections: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Drills {
     random: Random,
+    /// The drill that is being checked. `None` before the first, after the last, and if one was skipped.
     present: Option<Drill>,
+    /// The earlier drills, whose times the tests below look at.
     done: Vec<Drill>,
 }
 
@@ -82,12 +96,14 @@ enum Packets {
 /// A time in which the link between two machines doesn't work.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outage {
+    /// The two machines. Both directions fail.
     link: (usize, usize),
     until: u64,
     packets: Packets,
 }
 
 impl World {
+    /// In a world with drills, schedules the next one: after `pause`, and up to an election timeout later.
     pub(super) fn plan_drill(&mut self, pause: u64) {
         if self.scenario.has(Fault::Drills) {
             let pause = pause + self.drills.random.below(self.faults.election);
@@ -95,14 +111,15 @@ impl World {
         }
     }
 
-    /// Such a cluster isn't healthy yet. The world may slow the transfer down, and a new leader may need that node.
+    /// Whether a node's last entry is outside the leader's log, so that it must catch up by a snapshot. Such a
+    /// cluster isn't healthy yet: the world may slow the transfer down, and a new leader may need that node.
     fn some_node_needs_snapshot(&self) -> bool {
         let Some(leader) = self.leading() else { return false };
         let nodes = &self.seen[..self.scenario.nodes];
         nodes.iter().any(|node| leader.id(node.last.index).is_none())
     }
 
-    /// Ends the present drill and begins the next one.
+    /// Ends the present drill and begins the next one. That one is skipped if the cluster isn't healthy.
     pub(super) fn drill(&mut self) {
         self.drills.done.extend(self.drills.present.take());
         let now = self.now;
@@ -117,30 +134,36 @@ impl World {
             return;
         }
         let kind = KINDS[self.drills.random.below(KINDS.len() as u64) as usize];
-        let term = self.seen[leader].term.0;
-        self.drills.present = Some(Drill { kind, began: now, term, took: None, elections: 0 });
+        let old_term = self.seen[leader].term.0;
+        self.drills.present =
+            Some(Drill { kind, began_at: now, old_term, failover_nanos: None, elections: 0 });
         self.note(Some(leader), || format!("leads at the start of the drill {kind:?}"));
         journal::mark("world", "drill");
+        self.cause_drill_fault(kind, leader, now + length);
+    }
+
+    /// Causes the fault of a drill at the machine `leader`, from now until `end`.
+    fn cause_drill_fault(&mut self, kind: Kind, leader: usize, end: u64) {
+        let now = self.now;
         let others: Vec<usize> = (0..self.scenario.nodes).filter(|node| *node != leader).collect();
         match kind {
             Kind::Crash | Kind::Restart | Kind::Silence => {
+                // The peers of a killed process see its connections close. A power cut tells them nothing.
                 let death = if kind == Kind::Crash { Death::Killed } else { Death::PowerCut };
                 self.kill(leader, death);
-                let at = if kind == Kind::Restart { now } else { now + length };
-                self.queue.push(at, Event::Start { machine: leader });
+                let restart_at = if kind == Kind::Restart { now } else { end };
+                self.queue.push(restart_at, Event::Start { machine: leader });
             }
-            Kind::Firewall => {
-                self.plan_outages(leader, &others, now..now + length, Packets::Rejected)
-            }
+            Kind::Firewall => self.plan_outages(leader, &others, now..end, Packets::Rejected),
             // An outage without duration only breaks the existing connections.
             Kind::Reset => self.plan_outages(leader, &others, now..now, Packets::Rejected),
             Kind::FlappingLink => {
                 let other = others[self.drills.random.below(others.len() as u64) as usize];
                 let rejects = self.drills.random.permille(500);
                 let packets = if rejects { Packets::Rejected } else { Packets::Dropped };
-                self.flap(leader, &[other], now + length, packets);
+                self.flap(leader, &[other], end, packets);
             }
-            Kind::FlappingLeader => self.flap(leader, &others, now + length, Packets::Dropped),
+            Kind::FlappingLeader => self.flap(leader, &others, end, Packets::Dropped),
         }
     }
 
@@ -155,6 +178,7 @@ impl World {
         }
     }
 
+    /// Plans one outage of each link from `machine` to `others`.
     fn plan_outages(
         &mut self,
         machine: usize,
@@ -179,16 +203,16 @@ impl World {
         }
     }
 
-    /// Checks the present drill after an event.
+    /// Updates the present drill after an event, and reports a finding if the cluster has broken a rule.
     pub(super) fn check_drill(&mut self) {
         let Some(mut drill) = self.drills.present else { return };
-        let term = self.seen.iter().map(|seen| seen.term.0).max().unwrap_or_default();
-        drill.elections = drill.elections.max(term.saturating_sub(drill.term));
+        let highest_term = self.seen.iter().map(|seen| seen.term.0).max().unwrap_or_default();
+        drill.elections = drill.elections.max(highest_term.saturating_sub(drill.old_term));
         let leader_term = self.leading().and_then(|raft| raft.leads());
-        let has_new_leader = leader_term.is_some_and(|term| term.0 > drill.term);
-        let lasted = self.now - drill.began;
-        if drill.took.is_none() && has_new_leader && self.leader_can_commit() {
-            drill.took = Some(lasted);
+        let has_new_leader = leader_term.is_some_and(|term| term.0 > drill.old_term);
+        let lasted = self.now - drill.began_at;
+        if drill.failover_nanos.is_none() && has_new_leader && self.leader_can_commit() {
+            drill.failover_nanos = Some(lasted);
             self.note(None, || format!("a new leader commits after {lasted} ns"));
         }
         self.drills.present = Some(drill);
@@ -204,7 +228,9 @@ impl World {
         let has_leases = self.scenario.lease_reads;
         // How long the followers may wait before they begin an election.
         let allowed_wait = match drill.kind {
+            // Such a leader may be replaced or not, so there is no rule.
             Kind::FlappingLeader => return None,
+            // A majority can still reach the leader.
             Kind::Reset | Kind::FlappingLink => {
                 return (drill.elections > 0).then_some("a working leader is deposed");
             }
@@ -220,7 +246,8 @@ impl World {
         } else if drill.elections > 0 && has_leases && lasted < lease_remaining {
             Some("an election begins while the leader has its lease")
         } else {
-            let is_late = drill.took.is_none() && lasted > allowed_wait + ELECTION_ALLOWANCE;
+            let is_late =
+                drill.failover_nanos.is_none() && lasted > allowed_wait + ELECTION_ALLOWANCE;
             is_late.then_some("no new leader has committed")
         }
     }
@@ -258,7 +285,7 @@ mod tests {
     fn times(drills: &[Drill], kind: Kind) -> (u64, u64) {
         let drills: Vec<&Drill> = drills.iter().filter(|drill| drill.kind == kind).collect();
         let mut times: Vec<u64> =
-            drills.iter().map(|drill| drill.took.unwrap_or(0) / 1_000_000).collect();
+            drills.iter().map(|drill| drill.failover_nanos.unwrap_or(0) / 1_000_000).collect();
         times.sort_unstable();
         let elections: u64 = drills.iter().map(|drill| drill.elections).sum();
         let count = times.len();

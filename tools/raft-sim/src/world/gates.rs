@@ -1,5 +1,15 @@
-//! Gates for Redis clients. They run the code of `raft-gate`, reach the nodes over the simulated network, and
-//! see of their clients only bytes.
+//! Simulated gates for Redis clients. They run the code of `raft-gate` and reach the nodes over the simulated
+//! network. Their clients ([`client`]) hand them bytes directly, without a network.
+//!
+//! A gate does all its work in *turns*:
+//!
+//! 1. An event on one of its sockets is only noted ([`World::wake_gate`]).
+//! 2. [`World::plan_gate`] schedules a turn for shortly after the gate or a client next has something to do.
+//! 3. In the turn ([`World::gate_is_due`]) the clients send, the gate runs, and its outputs are carried out:
+//!    it opens sockets to nodes, sends replies to clients, and closes their connections.
+//!
+//! The clients record their replies in one [`GateHistory`]. When the world ends, [`World::check_gates`] compares
+//! that with the log and the final state.
 
 mod client;
 mod resp;
@@ -48,22 +58,28 @@ pub(super) struct Gates {
 
 /// A gate with its sockets and its clients.
 struct Gate {
+    /// Its name in the simulated network, which wakes it for the events of its sockets.
     party: Party,
+    /// The real code of `raft-gate`.
     process: RedisGate<Stream>,
+    /// Tells the gate which node leads, if its own is silent.
     lookout: Arc<FedLookout>,
-    /// The sockets to the nodes, by the number of their upstream connection.
+    /// The sockets to the nodes, by the gate's own number for each *upstream* connection. When the gate connects
+    /// anew under such a number, the new socket replaces the old one here.
     sockets: BTreeMap<usize, Socket>,
     clients: Vec<RedisClient>,
     /// The highest term of a leader that the gate has seen. It serves only to mark changes of leader.
     term: Term,
     random: Random,
+    /// When the next turn is planned.
     alarm: Alarm,
 }
 
+/// A socket from a gate to a node.
 struct Socket {
     /// Its number in the network.
     connection: usize,
-    /// The socket itself, until it is connected and the gate gets it.
+    /// While it is connecting: the gate's request for it, and the socket itself. Afterwards the gate owns it.
     dialing: Option<(Dial, Stream)>,
 }
 
@@ -79,7 +95,8 @@ impl Gates {
         self.all.iter().all(|gate| gate.clients.iter().any(|client| client.served_at > time))
     }
 
-    /// Describes a client that still waits for a reply or a message, if there is one.
+    /// Describes why the world can't end yet: a client still waits for a reply or a message, or a gate for the
+    /// cluster. `None` if nothing is open.
     pub(super) fn unfinished(&self) -> Option<String> {
         let mut clients = self.all.iter().flat_map(|gate| &gate.clients);
         let awaited = clients.find_map(|client| client.awaited(&self.history));
@@ -110,6 +127,7 @@ impl Gate {
         }
     }
 
+    /// Feeds the present leader to the gate's lookout.
     fn see_leader(&mut self, leader: Option<Leader>) {
         if let Some(term) = leader.as_ref().map(Leader::term).filter(|term| *term > self.term) {
             self.term = term;
@@ -123,8 +141,10 @@ impl Gate {
     /// Passes an event of the socket with this number in the network on to the gate.
     fn wake(&mut self, connection: usize) {
         let found = self.sockets.iter_mut().find(|(_, socket)| socket.connection == connection);
+        // If the socket isn't found, a newer one has replaced it.
         let Some((upstream, socket)) = found else { return };
         let Some((asked, stream)) = socket.dialing.take() else {
+            // The socket is connected, so the gate reads and writes it by itself.
             return self.process.ready(*upstream);
         };
         match stream.has_connected() {
@@ -155,11 +175,12 @@ impl Gate {
         Ok(())
     }
 
-    /// The client that has this connection, unless it has left.
+    /// The client whose connection to the gate has this number, unless it has left.
     fn client_at(&mut self, connection: u64) -> Option<&mut RedisClient> {
         self.clients.iter_mut().find(|client| client.has_connection(connection))
     }
 
+    /// Begins to connect a socket that the gate has asked for. [`Gate::wake`] later hands it over.
     fn open_socket(&mut self, network: &SharedNetwork, asked: Dial) {
         let upstream = asked.upstream;
         match dial(network, self.party, &asked.address) {
@@ -193,6 +214,7 @@ impl Gate {
 }
 
 impl World {
+    /// Schedules the first turn of each gate.
     pub(super) fn start_gates(&mut self) {
         (0..self.gates.all.len()).for_each(|number| self.plan_gate(number));
     }
@@ -214,6 +236,7 @@ impl World {
         let gate = &mut all[number];
         gate.alarm.clear();
         gate.see_leader(leader);
+        // In the quiet phase, the world waits for all clients to finish.
         let is_ending = self.phase == Phase::Quiet;
         let context = &mut Context { now: self.now, is_ending, history };
         if let Err(text) = gate.turn(&self.network, context) {
@@ -222,6 +245,7 @@ impl World {
         self.plan_gate(number);
     }
 
+    /// Schedules the gate's next turn, unless an earlier one is planned.
     fn plan_gate(&mut self, number: usize) {
         let gate = &mut self.gates.all[number];
         let Some(deadline) = gate.deadline() else { return };

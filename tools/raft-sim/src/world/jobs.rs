@@ -1,5 +1,11 @@
-//! Simulates a node's executor thread, which runs Redis commands and etcd's calls as *jobs*, and checks
-//! their replies when a world ends. Some jobs take so long that faults and other entries overlap them.
+//! Simulates a node's executor thread, which runs Redis commands and etcd's calls as *jobs*.
+//!
+//! [`World::give_job`] only keeps the job and draws its duration. The job really runs when that time is over, in
+//! [`World::job_done`]. It works on a clone of the state from the time when it began.
+//! Some jobs take so long that faults and other entries overlap them. The world then often plans an
+//! [`Event::Upset`], a fault that is meant to replace the leader.
+//!
+//! When a world ends, [`World::check_batches`] checks the replies of all jobs.
 
 use raft_node::kv::State;
 use raft_node::node::{Job, Report};
@@ -10,8 +16,8 @@ use super::queue::Event;
 use super::{Fault, Phase, World, journal};
 use crate::check::revisions::Revisions;
 
-/// The shortest and the longest duration of a usual job, in nanoseconds.
-const USUAL: (u64, u64) = (20_000, 2_000_000);
+/// The shortest and the longest duration of a usual job.
+const USUAL_NANOS: (u64, u64) = (20_000, 2_000_000);
 
 /// How many of a thousand jobs take long.
 const LONG_PERMILLE: u64 = 30;
@@ -26,35 +32,42 @@ impl World {
     /// Hands a job to the executor of a machine, and schedules its end.
     pub(super) fn give_job(&mut self, machine: usize, job: Job) {
         let random = &mut self.job_times;
-        let election = self.faults.election;
+        let election_timeout = self.faults.election;
         let is_long = self.phase == Phase::Faulty && random.permille(LONG_PERMILLE);
-        let (least, most) = if is_long { (election / 8, 4 * election) } else { USUAL };
+        let long_nanos = (election_timeout / 8, 4 * election_timeout);
+        let (least, most) = if is_long { long_nanos } else { USUAL_NANOS };
         let duration = random.spread(least, most);
         if is_long && random.permille(UPSET_PERMILLE) {
             self.queue.push(self.now + random.below(duration / 2), Event::Upset);
         }
         let host = &mut self.hosts[machine];
-        let leading_term = self.seen[machine].leads;
-        host.process.job = Some((job, leading_term));
+        // The job is kept with the term that the node leads now, or with `None` if it doesn't lead.
+        let led_term = self.seen[machine].leads;
+        host.process.job = Some((job, led_term));
         self.queue.push(self.now + duration, Event::JobDone { machine, epoch: host.epoch });
     }
 
-    /// Runs a job whose time is over, and reports its result to the node. If the host's `epoch` has changed,
-    /// the process that began the job has died, and nothing happens.
+    /// Runs a job whose time is over, and reports its result to the node. A host's `epoch` counts its
+    /// processes, so it identifies the one that began the job.
     pub(super) fn job_done(&mut self, machine: usize, epoch: u64) {
-        if self.hosts[machine].epoch == epoch && self.draw_prolongation(machine) {
-            let election = self.faults.election;
-            self.queue.push(self.now + self.job_times.below(election), Event::Upset);
-            return self.queue.push(self.now + 2 * election, Event::JobDone { machine, epoch });
+        let has_process_died = self.hosts[machine].epoch != epoch;
+        if has_process_died {
+            return;
+        }
+        if self.draw_prolongation(machine) {
+            let election_timeout = self.faults.election;
+            self.queue.push(self.now + self.job_times.below(election_timeout), Event::Upset);
+            self.queue.push(self.now + 2 * election_timeout, Event::JobDone { machine, epoch });
+            return;
         }
         let host = &mut self.hosts[machine];
-        let Some((job, led)) = host.process.job.take_if(|_| host.epoch == epoch) else { return };
+        let Some((job, led_term)) = host.process.job.take() else { return };
         self.steps += 1;
         self.trace.add(self.now);
         journal::mark("world", "a job is done");
-        match (led, self.seen[machine].leads) {
+        match (led_term, self.seen[machine].leads) {
             (Some(_), None) => journal::mark("world", "a job outlasts its leadership"),
-            (Some(led), Some(leads)) if led < leads => journal::mark("world", "a job spans terms"),
+            (Some(then), Some(now)) if then < now => journal::mark("world", "a job spans terms"),
             _ => {}
         }
         host.process.reports.push(Report::Executed(job.run()));
@@ -64,12 +77,14 @@ impl World {
     /// Draws whether the job of a deposed leader goes on. The caller then strikes the new leader, so that
     /// the old one may win again before its job ends. It must then discard the result of the earlier term.
     fn draw_prolongation(&mut self, machine: usize) -> bool {
-        let has_led = matches!(self.hosts[machine].process.job, Some((_, Some(_))));
-        let is_deposed = has_led && self.seen[machine].leads.is_none();
+        let job = self.hosts[machine].process.job.as_ref();
+        let began_as_leader = job.is_some_and(|(_, led_term)| led_term.is_some());
+        let is_deposed = began_as_leader && self.seen[machine].leads.is_none();
         is_deposed && self.phase == Phase::Faulty && self.job_times.permille(PROLONG_PERMILLE)
     }
 
-    /// Compares the workers' replies, and the state that all nodes end with, with the model.
+    /// Checks the *workers*, the clients whose requests become jobs. Their replies, and the `state` that all
+    /// nodes end with, must agree with a replay of the committed log on a model.
     pub(super) fn check_batches(&mut self, state: &State) -> Result<(), Broken> {
         if self.scenario.workers() == 0 {
             return Ok(());
@@ -82,9 +97,10 @@ impl World {
         }
     }
 
+    /// The same for the workers that send etcd's calls. This replay needs the bootstrap entry, too.
     fn check_revisions(&self, revisions: &Revisions) -> Result<(), Broken> {
         let driver = self.leader().and_then(|leader| self.hosts[leader].driver());
-        let driver = driver.expect("it has recovered");
+        let driver = driver.expect("the cluster has a leader when a world ends");
         revisions.check(driver.bootstrap().batch().iter().chain(self.committed_entries()))
     }
 }

@@ -1,5 +1,5 @@
-//! What all kinds of simulated clients share: a [`Line`], which is a connection to a node, and an
-//! [`Alarm`], which schedules their next run.
+//! What all kinds of simulated clients share: the addresses of the nodes, a [`Line`], which is a connection
+//! to a node, and an [`Alarm`], which schedules their next run.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,8 +16,8 @@ use super::network::{Party, address, place_of};
 use super::outside::{SharedNetwork, Stream};
 use super::scenario::{Fault, Scenario};
 
-/// How long bytes that a client sent may stay unacknowledged, in nanoseconds.
-const PATIENCE: u64 = 5_000_000_000;
+/// A client's connection breaks if bytes that it has sent stay unacknowledged for this long.
+const SEND_TIMEOUT_NANOS: u64 = 5_000_000_000;
 
 /// The most bytes of one read.
 const READ_BYTES: usize = 64 << 10;
@@ -26,11 +26,14 @@ const READ_BYTES: usize = 64 << 10;
 /// that the alarm had when it was set. An event with an older number is ignored.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Alarm {
+    /// The time of the planned run, in nanoseconds. `None` if no run is planned.
     pub(super) at: Option<u64>,
+    /// It rises whenever the alarm is set or cleared.
     pub(super) number: u64,
 }
 
 impl Alarm {
+    /// Replaces the planned run. It happens only once an event with the new number is in the world's queue.
     pub(super) const fn set(&mut self, at: u64) {
         *self = Alarm { at: Some(at), number: self.number + 1 };
     }
@@ -63,18 +66,22 @@ pub(super) fn endpoint(number: usize, is_named: bool) -> Endpoint {
 pub(super) fn endpoints(scenario: &Scenario) -> Vec<Endpoint> {
     let moves = scenario.has(Fault::Moves);
     let machines = scenario.nodes + scenario.spares;
-    let copies = usize::from(scenario.has(Fault::Clones));
-    let places = machines + if moves { copies + FREE_PLACES } else { 0 };
+    // A node may also move to a free address, or to that of the extra machine on which a clone runs.
+    let clone_machines = usize::from(scenario.has(Fault::Clones));
+    let addresses = machines + if moves { clone_machines + FREE_PLACES } else { 0 };
     // If nodes move, any node may answer at an address.
     let is_named = !moves;
-    (1..=places).map(|number| endpoint(number, is_named)).collect()
+    (1..=addresses).map(|number| endpoint(number, is_named)).collect()
 }
 
-/// Begins to connect a client's socket. Fails at once if no machine has the address.
+/// Begins to connect a socket. The network wakes `party`, the socket's owner, when something happens on it.
+/// Fails at once if no machine has the address.
 pub(super) fn dial(network: &SharedNetwork, party: Party, to: &Address) -> io::Result<Stream> {
     let host = to.host.parse().map_err(|_| ErrorKind::HostUnreachable)?;
+    // The simulated network knows an address by its number, its *place*.
     let place = place_of(SocketAddr::new(host, to.port));
-    Stream::call(network, party, place, PATIENCE).ok_or_else(|| ErrorKind::HostUnreachable.into())
+    Stream::call(network, party, place, SEND_TIMEOUT_NANOS)
+        .ok_or_else(|| ErrorKind::HostUnreachable.into())
 }
 
 /// What a client is told if no machine has the address that it calls.
@@ -82,15 +89,23 @@ pub(super) fn unreachable() -> Event {
     Event::Unopened(Unopened::Unreachable(ErrorKind::HostUnreachable.into()))
 }
 
+/// A client's connection to a node.
+///
+/// The client calls [`Line::open`], and then [`Line::poll`] whenever the network wakes it. The first news is
+/// [`News::Accepted`], unless the connection fails. From then on the client writes requests into `channel`, and
+/// calls [`Line::flush`]. It closes the connection by dropping the line.
 #[derive(Debug)]
 pub(super) struct Line {
+    /// The simulated socket.
     stream: Stream,
+    /// The client library's end of the wire protocol. It buffers the bytes in both directions, and does no I/O.
     pub(super) channel: Channel,
     pub(super) address: Address,
-    /// The node that has accepted the handshake.
+    /// The node that has accepted the handshake. `None` until one has.
     pub(super) accepted_by: Option<wire::Party>,
-    /// How the last read has ended, until its bytes are handled.
-    read: Option<FillEnd>,
+    /// Why the last read from the socket has stopped. The line acts on that only after it has handed out the
+    /// frames of that read, so that a reply isn't lost to the end of the stream that follows it.
+    last_read: Option<FillEnd>,
 }
 
 /// What has happened to a line.
@@ -99,6 +114,14 @@ pub(super) enum News {
     Reply(Reply),
     /// The connection has ended, with [`Event::Unopened`] or [`Event::Lost`].
     Ended(Event),
+}
+
+/// The result of [`Line::exchange`].
+enum Exchange {
+    /// The channel may have new frames.
+    HasRead,
+    /// There is nothing to do until the next wake-up.
+    Blocked,
 }
 
 impl Line {
@@ -110,16 +133,21 @@ impl Line {
         greeting: &Greeting,
     ) -> Option<Line> {
         let stream = dial(network, Party::Client(client), &to.address).ok()?;
-        // The peer poses as localhost, since without TLS the client sends its token only there.
+        // Only the channel is kept, so the connection gets a dummy socket. The peer poses as localhost, since
+        // without TLS the client sends its token only there.
         let begun = Connection::begin(greeting, to.node, io::empty(), Ipv4Addr::LOCALHOST.into());
         let channel = begun.expect("tokens are sent to the own host").channel;
-        Some(Line { stream, channel, address: to.address, accepted_by: None, read: None })
+        Some(Line { stream, channel, address: to.address, accepted_by: None, last_read: None })
     }
 
-    /// Handles a wake-up of the network's connection with this number, which may be an earlier one of the
-    /// same client. Returns the next news. Call it until it returns `None`.
+    /// Returns the next news, after the network has woken the client for its `connection` of this number. Call
+    /// it until it returns `None` or [`News::Ended`].
     pub(super) fn poll(&mut self, connection: usize) -> Option<News> {
-        while self.stream.connection == connection {
+        if self.stream.connection != connection {
+            // The wake-up is for an earlier connection of the same client.
+            return None;
+        }
+        loop {
             // First hand out what is already buffered, then read more.
             match self.channel.next_event() {
                 Ok(None) => {}
@@ -127,12 +155,11 @@ impl Line {
                 Err(error) => return Some(News::Ended(Event::Lost(Lost::Malformed(error)))),
             }
             match self.exchange() {
-                Ok(true) => {}
-                Ok(false) => break,
+                Ok(Exchange::HasRead) => {}
+                Ok(Exchange::Blocked) => return None,
                 Err(error) => return Some(News::Ended(self.broken(error))),
             }
         }
-        None
     }
 
     /// Sends the channel's output. Returns how the line has ended if that fails.
@@ -140,18 +167,19 @@ impl Line {
         self.channel.write_to(&mut self.stream).err().map(|error| self.broken(error))
     }
 
-    /// Writes and reads. Returns false if there is nothing to do until the next wake-up.
-    fn exchange(&mut self) -> io::Result<bool> {
-        match self.read.take() {
-            Some(FillEnd::Closed) => Err(ErrorKind::UnexpectedEof.into()),
-            Some(FillEnd::Blocked) => Ok(false),
-            _ if !self.stream.has_connected()? => Ok(false),
-            _ => {
-                self.channel.write_to(&mut self.stream)?;
-                self.read = Some(self.channel.read_from(&mut self.stream, READ_BYTES)?);
-                Ok(true)
-            }
+    /// Writes what the channel has to send, and reads what has arrived.
+    fn exchange(&mut self) -> io::Result<Exchange> {
+        match self.last_read.take() {
+            Some(FillEnd::Closed) => return Err(ErrorKind::UnexpectedEof.into()),
+            Some(FillEnd::Blocked) => return Ok(Exchange::Blocked),
+            Some(FillEnd::Budget) | None => {}
         }
+        if !self.stream.has_connected()? {
+            return Ok(Exchange::Blocked);
+        }
+        self.channel.write_to(&mut self.stream)?;
+        self.last_read = Some(self.channel.read_from(&mut self.stream, READ_BYTES)?);
+        Ok(Exchange::HasRead)
     }
 
     fn news(&mut self, event: ChannelEvent) -> News {
@@ -170,6 +198,7 @@ impl Line {
         }
     }
 
+    /// The event for an error of the socket. Before the handshake is accepted, the node counts as unreachable.
     fn broken(&self, error: io::Error) -> Event {
         match self.accepted_by {
             Some(_) => Event::Lost(Lost::Cut),

@@ -1,5 +1,6 @@
-//! A lookout tells a dispatcher whose node is silent which node leads now. The real one has threads that ask
-//! the nodes. The simulated one is *fed* the leader by the world, before each turn of its process.
+//! If the node of a dispatcher (the client library's request loop) is silent, the dispatcher asks its *lookout*
+//! which node leads now. The real lookout has threads that ask the other nodes. The simulated one needs no
+//! messages: the world *feeds* it the leader before each turn of the dispatcher, or of the gate that owns it.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -9,20 +10,20 @@ use raft_node::model::Term;
 use super::line::endpoint;
 use super::{World, journal};
 
-/// The lookout of one simulated process.
+/// The lookout of one simulated dispatcher or gate. The mutex is there only because a lookout must be `Sync`.
 #[derive(Debug, Default)]
 pub(super) struct FedLookout(Mutex<Leaders>);
 
 #[derive(Debug, Default)]
 struct Leaders {
-    /// The leader that a look would find now.
+    /// The leader that the world has fed last. The dispatcher learns of it only by calling `look`.
     present: Option<Leader>,
-    /// The last one that a look has found. It may have been replaced long ago.
+    /// The last leader that `look` has returned. It may have been replaced long ago.
     seen: Option<Leader>,
 }
 
 impl FedLookout {
-    /// Sets what the next looks find.
+    /// Sets what the next calls of `look` return.
     pub(super) fn feed(&self, leader: Option<Leader>) {
         self.leaders().present = leader;
     }
@@ -43,10 +44,12 @@ impl Lookout for FedLookout {
         Some(leader)
     }
 
+    /// Returns nothing if the caller already knows the leader of that term.
     fn last_seen(&self, known: Term) -> Option<Leader> {
         self.leaders().seen.clone().filter(|leader| leader.term() != known)
     }
 
+    /// The simulated lookout makes no connections, so it is the same for any credentials.
     fn for_greeting(self: Arc<Self>, _: &Greeting) -> Arc<dyn Lookout> {
         self
     }
@@ -59,6 +62,7 @@ impl World {
         let machine = self.leader()?;
         let host = &self.hosts[machine];
         let term = host.raft()?.leads()?;
+        // `homes` has the machine at each address. A *place* is a position in that list.
         let place = self.network.borrow().homes.iter().position(|home| *home == Some(machine))?;
         // Places count from 0, and `endpoint` counts from 1. The node may have moved, so its id is set
         // here instead of being derived from the place.

@@ -1,4 +1,7 @@
-//! Worlds in which the nodes run a program's own state machine.
+//! Worlds in which the nodes run a program's own state machine instead of the key-value store.
+//!
+//! [`simulate`] is the entry point for that program's tests. Its invariant is checked after each turn of a node,
+//! and the answers that the clients got are checked at the end, against a replay of the committed log.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -59,10 +62,15 @@ pub fn simulate<M: StateMachine>(
     if let Err(text) | Ok(Err(text)) = checked {
         world.found(text);
     }
-    let queries =
-        workload.borrow().told.values().flatten().filter(|told| told.query.is_some()).count();
+    conclude(seed, world, &workload.borrow())
+}
+
+/// The result of a world that has ended: its finding, or else what happened in it.
+fn conclude(seed: u64, world: World, workload: &Workload) -> Result<Summary, Failure> {
+    let queries = workload.told.values().flatten().filter(|told| told.query.is_some()).count();
+    // The journal counts the nodes' log events by name and reason. The counts must be taken first, because
+    // `outcome` would clear them.
     let marks = journal::take_markers();
-    // The journal counts log events by name and reason. An installation is logged with or without one.
     let count = |event, reason| marks.get(&(event, reason)).copied().unwrap_or_default();
     let outcome = world.outcome();
     let summary = Summary {
@@ -71,6 +79,7 @@ pub fn simulate<M: StateMachine>(
         crashes: count("world", "crashed"),
         partitions: count("world", "partitioned"),
         snapshots: count("snapshot", ""),
+        // An installation is counted with or without a reason.
         installed_snapshots: count("snapshot_installed", "")
             + count("snapshot_installed", "nothing was applied"),
     };
@@ -120,26 +129,31 @@ pub struct Failure {
     pub finding: Finding,
 }
 
-/// What all clients share.
+/// The source of requests and the record of answers, which all clients share.
 pub(super) struct Workload {
+    /// The name of the state machine, which each request carries.
     pub(super) machine: &'static str,
+    /// The program's function that makes the next request.
     pub(super) draw: Box<dyn FnMut(&mut Random) -> Request>,
-    /// What they were told, by the index of the command's entry or of the state that was read.
+    /// The answers that the clients got, by the index of the command's entry or of the state that was read.
     pub(super) told: BTreeMap<Index, Vec<Told>>,
 }
 
-/// The answer to a query, or else the reply to a command.
+/// The answer to a query, or the reply to a command.
 pub(super) struct Told {
+    /// `None` for a command, which the replay finds in the log.
     pub(super) query: Option<Vec<u8>>,
     pub(super) answer: Bytes,
 }
 
+/// The program's invariant, applied to the machine within a node's driver, so that `World` needs no type parameter.
 pub(super) type Invariant = Box<dyn Fn(&Driver) -> Result<(), String>>;
 
 impl World {
     /// Applies the committed log to a machine that never crashes, and compares its answers with those
     /// that the clients got.
     fn replay<M: StateMachine>(&self, workload: &Workload) -> Result<(), Broken> {
+        // Any running node has the bootstrap entry, with which the replay begins.
         let driver = self.hosts.iter().find_map(|host| host.driver()).expect("it has recovered");
         let latest = workload.told.keys().next_back();
         if let Some(index) = latest.filter(|index| **index > self.cluster.committed()) {
@@ -168,12 +182,13 @@ impl World {
         Ok(())
     }
 
-    /// Checks the state of a node if its turn has changed it.
+    /// Checks the program's invariant on the node of this host, if the node's turn has changed its state.
     pub(super) fn check_invariant(&self, machine: usize) -> Result<(), Broken> {
         let driver = self.hosts[machine].driver();
         let (Some(invariant), Some(driver)) = (&self.invariant, driver) else { return Ok(()) };
         let applied = driver.state().applied();
-        if applied == self.seen[machine].applied {
+        let applied_before_turn = self.seen[machine].applied;
+        if applied == applied_before_turn {
             return Ok(());
         }
         invariant(driver)

@@ -1,5 +1,15 @@
-//! A Redis client of a gate. It sends a pipeline, waits for all replies, and pauses. Like redis-py, it sends
-//! the whole pipeline again after `LOADING`. Now and then it leaves in the middle, and connects anew.
+//! A simulated Redis client of a gate. An [`Operation`] is one command or a few, and a *pipeline* is a list of
+//! operations that are sent together. The client has one pipeline in progress at a time:
+//!
+//! 1. At `send_at`, [`RedisClient::act`] draws a pipeline and sends it. Some pipelines are cut into two pieces,
+//!    of which a later call of `act` sends the second.
+//! 2. [`RedisClient::receive`] matches the gate's replies with the operations, in order, and reports the outcome
+//!    of each to the [`GateHistory`], which checks it.
+//! 3. After the last reply, the client pauses. Like redis-py, it then sends the whole pipeline again if a reply
+//!    was the error `LOADING`.
+//!
+//! At `leave_at`, the client closes its connection, even in the middle of a pipeline. The next pipeline makes a
+//! new one. All times are in nanoseconds. In the texts of errors, which are findings, "it" is the gate.
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -35,7 +45,7 @@ const LEAVE_TIME: (u64, u64) = (20_000, 1_000_000_000);
 /// The bounds of the time for which a client stays subscribed, in nanoseconds.
 const LISTEN_TIME: (u64, u64) = (200_000_000, 6_000_000_000);
 
-/// When the world ends, a producer looks for waiting clients this often, in nanoseconds.
+/// When the world ends, a [producer](RedisClient::is_producer) looks for blocked clients this often, in nanoseconds.
 const RELEASE_INTERVAL: u64 = 100_000_000;
 
 /// What a client needs of the world.
@@ -47,50 +57,62 @@ pub(super) struct Context<'a> {
 }
 
 pub(super) struct RedisClient {
-    /// A producer neither waits nor subscribes. At the end it pushes jobs for those that wait.
+    /// Each gate has one *producer*, which never blocks or subscribes. When the world ends, it pushes jobs until
+    /// no client is blocked in `BLPOP` any more.
     is_producer: bool,
     /// The average pause between two pipelines, in nanoseconds.
     mean_pause: u64,
     random: Random,
+    /// `None` at first and after a connection has ended, until the client sends its next pipeline.
     connection: Option<Connection>,
-    /// The next pipeline, if the last one decides it.
+    /// The next pipeline, if the last one decides it: the transaction after `WATCH`, or the repetition after
+    /// `LOADING`. If this is empty, the next pipeline is drawn.
     planned: Vec<Operation>,
-    /// When it sends next: a pipeline, or the rest of one.
+    /// When it sends next: a pipeline, or the second piece of one. `None` while it only waits for replies,
+    /// and once it has nothing more to send.
     send_at: Option<u64>,
+    /// When it closes its connection, if it has planned to.
     leave_at: Option<u64>,
-    /// When the cluster has last carried out one of its commands.
+    /// When it last got a reply that shows that the cluster serves it.
     pub(super) served_at: u64,
 }
 
+/// The state that ends with a connection to the gate.
 #[derive(Default)]
 struct Connection {
     /// Its number in the gate.
     number: u64,
     /// The most operations of its pipelines.
     depth: u64,
+    /// The pipeline in progress. Between two pipelines it is empty.
     pipeline: Pipeline,
     /// What has arrived of the next reply.
     input: String,
+    /// The last value of each counter in a reply on this connection.
     past: Past,
+    /// It is set from the reply to `SUBSCRIBE` until that to `UNSUBSCRIBE`.
     subscription: Option<SubscriptionId>,
 }
 
+/// Each operation moves from `open` to `ended` when it has a reply to each of its commands.
 #[derive(Default)]
 struct Pipeline {
-    /// The operations that await replies.
     open: VecDeque<Sent>,
-    /// The replies that the first of them has got.
+    /// The replies that the first open operation has got so far.
     replies: Vec<Value>,
     ended: Vec<(Operation, Outcome)>,
-    /// The end of the pipeline, until it arrives at the gate.
+    /// The second piece of a split pipeline, until it is sent. Otherwise this is empty.
     unsent: Vec<u8>,
+    /// Whether it is sent in two pieces.
     is_split: bool,
+    /// Whether any reply so far was the error `LOADING`.
     has_loading_error: bool,
 }
 
+/// An operation that awaits replies.
 struct Sent {
     begun: Begun,
-    /// How many replies it gets.
+    /// How many commands it has. Each gets one reply.
     commands: usize,
     /// Whether its last byte is in the second piece of the pipeline.
     is_in_second_piece: bool,
@@ -164,6 +186,7 @@ impl RedisClient {
         }
     }
 
+    /// Chooses the next pipeline. It is empty if the world is ending and the client has nothing more to send.
     fn next_pipeline(&mut self, context: &mut Context<'_>) -> Vec<Operation> {
         let history = &mut *context.history;
         if context.is_ending {
@@ -204,11 +227,12 @@ impl RedisClient {
             ..Connection::default()
         });
         let mut bytes = Vec::new();
-        let mut ends = Vec::new();
+        // Each operation with the number of its commands, and the offset in `bytes` at which they end.
+        let mut encoded = Vec::new();
         for operation in operations {
             let commands = workload::commands(*operation);
             commands.iter().for_each(|command| resp::encode(command, &mut bytes));
-            ends.push((*operation, commands.len(), bytes.len()));
+            encoded.push((*operation, commands.len(), bytes.len()));
         }
 
         let mut pipeline =
@@ -218,7 +242,8 @@ impl RedisClient {
             pipeline.unsent = bytes.split_off(first_piece_bytes);
             self.send_at = Some(context.now + random.spread(SPLIT_TIME.0, SPLIT_TIME.1));
         }
-        for (operation, commands, end) in ends {
+        // From here on, `bytes` is only what is sent now.
+        for (operation, commands, end) in encoded {
             let begun = context.history.begin(operation, context.now);
             pipeline.open.push_back(Sent {
                 begun,
@@ -234,13 +259,14 @@ impl RedisClient {
         }
     }
 
-    /// Closes its connection, whatever is under way.
+    /// Closes its connection, and tells the history for each open operation whether it may have taken effect.
     pub(super) fn leave(&mut self, gate: &mut RedisGate<Stream>, context: &mut Context<'_>) {
         let Some(Connection { number, pipeline, .. }) = self.take_connection(context.now) else {
             return;
         };
         for sent in pipeline.open {
             journal::mark("world", "a client leaves before its reply");
+            // The gate never gets the end of such an operation, so it can't carry it out.
             let is_incomplete = sent.is_in_second_piece && !pipeline.unsent.is_empty();
             // The gate doesn't retry the `BLPOP` of a client that has left. So unless an attempt is in
             // flight right now, it can't have taken a job.
@@ -273,7 +299,7 @@ impl RedisClient {
         self.connection.take()
     }
 
-    /// Takes bytes from the gate.
+    /// Takes bytes from the gate. They may end in the middle of a reply.
     pub(super) fn receive(
         &mut self,
         bytes: &[u8],
@@ -287,6 +313,7 @@ impl RedisClient {
                 Ok((value, after)) => {
                     rest = after;
                     let outcome = connection.handle_value(value, context)?;
+                    // These outcomes can't come from the gate alone, unlike an echo or an error.
                     if let Some(Outcome::Count(_) | Outcome::Empty) = outcome {
                         self.served_at = context.now;
                     }
@@ -296,7 +323,10 @@ impl RedisClient {
             }
         }
         connection.input = rest.to_owned();
-        if connection.pipeline.open.is_empty() && !connection.pipeline.ended.is_empty() {
+        // A message for a subscriber may also arrive between two pipelines. Then both lists are empty.
+        let has_pipeline_ended =
+            connection.pipeline.open.is_empty() && !connection.pipeline.ended.is_empty();
+        if has_pipeline_ended {
             let pipeline = take(&mut connection.pipeline);
             self.plan_after(&pipeline, context.now)?;
         }
@@ -319,11 +349,16 @@ impl RedisClient {
             }
             return Ok(());
         }
-        // Clients repeat the whole pipeline after `LOADING`, so the gate may send that error only if none
-        // of its commands had an effect. A split pipeline is exempt: to the gate it looks like two.
-        if !pipeline.has_loading_error || pipeline.is_split {
-            return Ok(());
+        // A split pipeline is neither repeated nor checked: to the gate it looks like two pipelines.
+        if pipeline.has_loading_error && !pipeline.is_split {
+            return self.plan_repetition(pipeline);
         }
+        Ok(())
+    }
+
+    /// Plans to send a pipeline again after `LOADING`. Real clients do that, so the gate may send that error only
+    /// if none of the pipeline's commands had an effect. Fails if one may have had.
+    fn plan_repetition(&mut self, pipeline: &Pipeline) -> Result<(), Broken> {
         journal::mark("world", "a pipeline is repeated");
         for (operation, outcome) in &pipeline.ended {
             if operation.may_have_changed(*outcome) {
@@ -342,7 +377,7 @@ impl RedisClient {
 }
 
 impl Connection {
-    /// Takes a message or a reply. Returns the outcome of the operation that this ends, if it ends one.
+    /// Takes a published message or a reply. If that is the last reply of an operation, returns its outcome.
     fn handle_value(
         &mut self,
         value: Value,

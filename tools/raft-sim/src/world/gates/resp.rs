@@ -28,7 +28,8 @@ pub(super) fn encode(command: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns the first value, and the text after it.
+/// Returns the first value, and the text after it. A value begins with a line whose first character tells its
+/// kind. For a bulk string (`$`) or an array (`*`), the rest of that line is the length, and the content follows.
 pub(super) fn decode(text: &str) -> Result<(Value, &str), Unreadable> {
     let (line, mut rest) = text.split_once("\r\n").ok_or(Unreadable::Incomplete)?;
     let (kind, content) = line.split_at_checked(1).ok_or(Unreadable::Malformed)?;
@@ -62,7 +63,7 @@ pub(super) fn decode(text: &str) -> Result<(Value, &str), Unreadable> {
 }
 
 impl Value {
-    /// The number in a string.
+    /// The decimal number in a bulk string. `None` for any other value.
     pub(super) fn digits(&self) -> Option<u64> {
         let Value::Bulk(digits) = self else { return None };
         digits.parse().ok()

@@ -1,4 +1,6 @@
-//! What the clients of a gate ask for: the commands of each operation, and what their replies mean.
+//! What the simulated clients of a gate ask for. An [`Operation`] is one Redis command or a few, such as a
+//! transaction. This file draws operations, turns each into its commands, and turns the replies into an
+//! [`Outcome`] for the checks in `check/gates.rs`. Each job, message and echo is a unique number, a *token*.
 
 use super::resp::Value;
 use crate::check::gates::{
@@ -12,10 +14,10 @@ const POP_TIMEOUT_MS: (u64, u64) = (5, 2_000);
 /// How many of a thousand `BLPOP`s have no timeout, if their client may wait for ever.
 const ENDLESS_PERMILLE: u64 = 300;
 
-/// The codes of the errors which say that nothing was done.
+/// The codes of the gate's errors which say that nothing was done. `UNKNOWN` says that the gate can't tell.
 const REFUSALS: [&str; 2] = ["LOADING", "NOTREADY"];
 
-/// Draws an operation that can be anywhere in a pipeline.
+/// Draws an operation that can be anywhere in a pipeline. `may_wait` says whether the client may block.
 pub(super) fn draw(random: &mut Random, may_wait: bool, history: &mut GateHistory) -> Operation {
     let counter = *random.pick(&Counter::ALL).expect("there are counters");
     let queue = random.below(QUEUES.len() as u64) as usize;
@@ -66,7 +68,7 @@ pub(super) fn commands(operation: Operation) -> Vec<String> {
     }
 }
 
-/// What the replies to the commands of an operation mean. `None` if they can't be its replies.
+/// What the replies to the commands of an operation mean. `None` if no correct server could give them.
 pub(super) fn outcome(operation: Operation, replies: &[Value]) -> Option<Outcome> {
     if let Some(code) = replies.iter().find_map(Value::error_code) {
         return match code {
@@ -80,7 +82,9 @@ pub(super) fn outcome(operation: Operation, replies: &[Value]) -> Option<Outcome
         return None;
     }
     match (operation, last) {
+        // `EXEC` has aborted, because the watched key has changed.
         (Operation::IncrementWatched { .. }, Value::Nil) => Some(Outcome::NoEffect),
+        // The keys of the pair only change together, so a transaction must show them with equal values.
         (
             Operation::Increment(Counter::Pair) | Operation::IncrementWatched { .. },
             Value::Array(pair),
@@ -126,7 +130,7 @@ fn about_channel<'a>(value: &'a Value, expected_kind: &str) -> Option<&'a Value>
     (kind.is(expected_kind) && channel.is(CHANNEL)).then_some(content)
 }
 
-/// A counter that nobody has incremented is absent.
+/// The count in the reply to a read. A counter that nobody has incremented is absent, which counts as 0.
 fn count_in(value: &Value) -> Option<Outcome> {
     let count = if *value == Value::Nil { 0 } else { value.digits()? };
     Some(Outcome::Count(count))
