@@ -1,6 +1,9 @@
-//! Checks batches of Redis commands. *Workers* are the simulated clients that send them. When a world
-//! ends, the requests of the committed entries are replayed on a model, in the order of the log. Each
-//! reply that a worker got must equal the model's at that entry.
+//! Checks batches of Redis commands. *Workers* are the simulated clients that send them. A batch is a list of
+//! `Call`s, each a command or a transaction, and its answer has one `Outcome` for each call that was executed.
+//!
+//! While a world runs, the workers record their requests and answers in [`Batches`]. When it ends,
+//! [`Batches::check`] replays the requests of the committed entries on a model, the [`Keyspace`], in the order of
+//! the log. Each answer that a worker got must equal the model's at that entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +24,7 @@ const GATE_SESSION_PREFIX: &[u8] = b"gate-";
 /// The most characters of replies that a finding shows.
 const SHOWN_CHARACTERS: usize = 300;
 
-/// The name of a session, and a number in it.
+/// Identifies a write: the name of its session, and its number in that session.
 pub(crate) type RequestId = (Vec<u8>, u64);
 
 /// What a worker was told about an entry, or about the state after it.
@@ -40,6 +43,7 @@ pub(crate) enum Told {
 /// The requests of the workers, and what they were told.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Batches {
+    /// The calls of each batch of writes that a worker has sent.
     pub(crate) sent: BTreeMap<RequestId, Vec<Call>>,
     /// The requests that were refused. No entry may execute them.
     pub(crate) refused: BTreeSet<RequestId>,
@@ -47,6 +51,7 @@ pub(crate) struct Batches {
     pub(crate) mailboxes: Vec<Bytes>,
     /// The same record for the workers that send etcd's calls.
     pub(crate) revisions: Revisions,
+    /// The answers, by the entry that each is about.
     told: BTreeMap<Index, Vec<Told>>,
 }
 
@@ -83,13 +88,12 @@ impl Batches {
         }
     }
 
+    /// Applies the next entry to the model, and then checks all that workers were told about that entry.
     fn check_entry(&self, replay: &mut Replay, entry: EntryRef<'_>) -> Result<(), String> {
         let index = entry.id().index;
         replay.keys.advance(index, entry.time());
-        let mut count = None;
-        if increments_shared(entry) {
-            count = Some(replay.keys.increment(SHARED.as_bytes()));
-        }
+        // An entry matters to the model in one of two ways: as a plain increment, or as an executed batch.
+        let count = increments_shared(entry).then(|| replay.keys.increment(SHARED.as_bytes()));
         let executed = match Executed::of(entry) {
             // The entry of a request that is repeated, or refused by its session, is empty.
             Some(batch) if batch.answer.is_empty() && batch.count() == 0 => None,
@@ -108,6 +112,8 @@ impl Batches {
                 Err(format!("an increment gives {value}, and the model {count:?}"))
             }
             Told::Read(calls, time, outcomes) => {
+                // A read has a log time of its own, by which more keys may have expired. That must not affect
+                // the replay of later entries, so the read runs on a copy.
                 let mut keys = replay.keys.clone();
                 keys.advance(index, *time);
                 same("a read", outcomes, &first_outcomes(&mut keys, calls, outcomes.len()))
@@ -144,6 +150,7 @@ impl Batches {
             return Ok(None);
         }
         let calls = self.sent.get(&id).ok_or_else(|| format!("nobody has sent {}", name(&id)))?;
+        // The entry has the answer, so that the session can remember it for retries.
         let remembered = Outcome::decode_all(&Bytes::copy_from_slice(executed.answer))
             .map_err(|error| format!("its answer can't be read: {error}"))?;
         let expected = first_outcomes(&mut replay.keys, calls, remembered.len());
@@ -157,6 +164,7 @@ fn first_outcomes(keys: &mut Keyspace, calls: &[Call], count: usize) -> Vec<Outc
     calls.iter().take(count.max(1)).map(|call| keys.call(call)).collect()
 }
 
+/// Whether an entry is a worker's increment of [`SHARED`] by a plain command of the store, outside any batch.
 fn increments_shared(entry: EntryRef<'_>) -> bool {
     let command = match entry.kind() {
         EntryKind::COMMAND => Command::decode(entry.payload()),

@@ -1,4 +1,7 @@
 //! A model of etcd, for the requests that simulated clients send. It shares no code with the executor.
+//!
+//! `revisions.rs` replays the committed log. For each request that a client has made, it builds a [`Model`] of
+//! the keys at that point of the log, and calls [`Model::check`] with the answer that the client got.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +17,22 @@ use super::revisions::same;
 
 pub(super) type Keys = BTreeMap<Bytes, KeyValue>;
 
+/// The state in which one request runs.
 pub(super) struct Model<'a> {
+    /// The present keys. The request's writes change them.
     pub(super) keys: Keys,
-    /// The entry of a write, or the one after which a read is answered.
+    /// The present revision: the index of a write's entry, or of the entry after which a read is answered.
     pub(super) revision: i64,
     /// The keys at each revision, from 0 on.
     pub(super) states: &'a [Keys],
-    /// Whether a lease exists.
+    /// Tells whether the lease with a given id exists.
     pub(super) is_open: &'a dyn Fn(i64) -> bool,
 }
 
 impl Model<'_> {
     /// Runs a request on the model, and compares the result with the answer that a client got.
     pub(super) fn check(&mut self, request: &Request, answer: &Answer) -> Result<(), String> {
+        // Both sides of the comparison are an error, a transaction's response, or `None` for a compaction.
         let found = answer.clone().checked().map(|answer| answer.txn.map(without_headers));
         let operations = request.txn.iter().flat_map(TxnRequest::operations);
         let ranges = operations.filter_map(|operation| operation.request_range.as_ref());
@@ -62,6 +68,7 @@ impl Model<'_> {
         Ok(TxnResponse { header: None, succeeded, responses })
     }
 
+    /// Runs one operation of a transaction. It has exactly one of the three kinds of request.
     fn operation(&mut self, operation: &RequestOp) -> Result<ResponseOp, Problem> {
         let RequestOp { request_range, request_put, request_delete_range, .. } = operation;
         Ok(ResponseOp {
@@ -123,6 +130,7 @@ pub(super) fn is_within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
     }
 }
 
+/// Removes the headers of the responses within a transaction, which the model doesn't make.
 fn without_headers(mut txn: TxnResponse) -> TxnResponse {
     for response in &mut txn.responses {
         if let Some(range) = &mut response.response_range {

@@ -1,6 +1,15 @@
 //! Checks the replies that Redis clients get from gates. A reply of Redis doesn't name its entry of the log,
 //! so it can't be compared with a replay. Instead, clients use operations whose replies reveal their order:
-//! counters only rise, and each job and message is unique.
+//! counters only rise, and each job (an element of a queue) and each published message is a unique number.
+//!
+//! All clients report to one [`GateHistory`]:
+//!
+//! 1. [`GateHistory::begin`] when they send an [`Operation`]. From then on it may take effect.
+//! 2. [`GateHistory::end`] when they have its replies, which are checked at once as far as possible. A client that
+//!    leaves before that calls [`GateHistory::end_unknown`] or [`GateHistory::end_without_effect`] instead.
+//!
+//! When the world ends, [`GateHistory::check`] compares the history with what the cluster has, the [`Ending`].
+//! The rules themselves are in [`counters`], [`queues`] and [`messages`].
 
 mod counters;
 mod messages;
@@ -136,7 +145,9 @@ pub(crate) struct Past([u64; Counter::ALL.len()]);
 enum Write {
     /// The write is in flight, or its outcome is unknown.
     Possible,
+    /// The write has taken effect.
     Acknowledged,
+    /// The write must never take effect.
     Refused,
 }
 
@@ -153,7 +164,9 @@ pub(crate) struct GateHistory {
 /// What the cluster has when a world ends.
 #[derive(Debug, Default)]
 pub(crate) struct Ending {
+    /// The value of each counter, in the order of [`Counter::ALL`].
     counts: [u64; Counter::ALL.len()],
+    /// The jobs that are left in each queue.
     jobs: [Vec<u64>; QUEUES.len()],
     /// The messages in the order of the log.
     published: Vec<u64>,
@@ -166,7 +179,7 @@ impl GateHistory {
         self.last_token
     }
 
-    /// A client sends an operation.
+    /// Records that a client sends an operation. The client keeps the result for [`GateHistory::end`].
     pub(crate) fn begin(&mut self, operation: Operation, now: u64) -> Begun {
         if let Some(counter) = operation.incremented() {
             self.counters[counter as usize].possible += 1;
@@ -179,7 +192,8 @@ impl GateHistory {
         Begun { operation, at: now, known_count: operation.counter().map_or(0, known) }
     }
 
-    /// A client has the outcome of an operation. Fails if no correct server could have given it.
+    /// Records the outcome of an operation. Fails if no correct server could have given it. `past` belongs to the
+    /// client's connection.
     pub(crate) fn end(
         &mut self,
         begun: Begun,
@@ -202,6 +216,7 @@ impl GateHistory {
                 Operation::Pop { queue } | Operation::BlockingPop { queue, .. },
                 Outcome::Job(job),
             ) => self.queues[queue].pop(job),
+            // `BLPOP` may return nothing only after its timeout, and never if it has none.
             (Operation::BlockingPop { timeout_ms, .. }, Outcome::Empty) => {
                 let waited_ms = (now - begun.at).div_ceil(NANOS_PER_MS);
                 match timeout_ms {
@@ -214,7 +229,7 @@ impl GateHistory {
         checked.map_err(|why| format!("{operation:?} ends as {outcome:?}, but {why}"))
     }
 
-    /// An operation wasn't carried out, and never will be.
+    /// Records that an operation wasn't carried out, and never will be.
     pub(crate) fn end_without_effect(&mut self, operation: Operation) {
         self.end_waiting(operation);
         self.note_write(operation, Write::Refused);
@@ -223,7 +238,7 @@ impl GateHistory {
         }
     }
 
-    /// No client will learn whether an operation is carried out.
+    /// Records that no client will learn whether an operation is carried out. A write stays possible.
     pub(crate) fn end_unknown(&mut self, operation: Operation) {
         self.end_waiting(operation);
         if let Operation::Pop { queue } | Operation::BlockingPop { queue, .. } = operation {
@@ -253,6 +268,7 @@ impl GateHistory {
         {
             return Err("the watched key had changed".to_owned());
         }
+        // The counter had reached this value before the operation took effect.
         let known = begun.known_count.max(past.0[counter]);
         past.0[counter] = count;
         match begun.operation.incremented() {
@@ -270,11 +286,13 @@ impl GateHistory {
         queues.find(|queue| self.queues[*queue].waiting > 0)
     }
 
-    /// The gate has confirmed a subscription.
+    /// Records that the gate has confirmed a subscription. The subscriber must get the messages that are sent
+    /// from now on, which have higher tokens than all so far.
     pub(crate) fn subscribe(&mut self) -> SubscriptionId {
         self.messages.subscribe(self.last_token + 1)
     }
 
+    /// Records that a subscriber has got a message.
     pub(crate) fn receive(&mut self, subscription: SubscriptionId, message: u64) {
         self.messages.receive(subscription, message);
     }

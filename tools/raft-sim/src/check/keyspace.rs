@@ -1,4 +1,9 @@
-//! A model of the Redis commands that the simulator's workers send. It shares no code with the node.
+//! A model of the Redis commands that the simulator's *workers* send: clients that use lists as queues of
+//! *jobs*, and a few counters. It shares no code with the node.
+//!
+//! `batches.rs` replays the committed log on it: [`Keyspace::advance`] for each entry, and then
+//! [`Keyspace::call`] for each command or transaction that the entry has executed. Workers always use a key with
+//! the same type and a command in the same form, so the model checks neither types nor syntax.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,6 +17,7 @@ use raft_node::redis::{Call, Outcome, Reply, Wait};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keyspace {
     keys: BTreeMap<Bytes, Value>,
+    /// The entry that is being replayed, and its log time.
     index: Index,
     time: LogTime,
 }
@@ -21,6 +27,7 @@ pub(super) struct Keyspace {
 struct Value {
     jobs: VecDeque<Bytes>,
     count: i64,
+    /// The entry that wrote the key last.
     mod_index: Index,
     expires_at: Option<LogTime>,
 }
@@ -90,6 +97,7 @@ impl Keyspace {
                 digits.map_or(Reply::Null, Reply::Bulk)
             }
             b"EXISTS" => Reply::count(words[1..].iter().filter(|key| self.has(key)).count()),
+            // A new expiry doesn't count as a write, so `mod_index` stays.
             b"PEXPIRE" => {
                 let ms = String::from_utf8_lossy(&words[2]).parse().expect("it is a number");
                 let end = self.time + Duration::from_millis(ms);
@@ -97,6 +105,7 @@ impl Keyspace {
                 value.expires_at = Some(end);
                 Reply::Integer(1)
             }
+            // With this read a gate serves `WATCH`. It later sends both numbers with the transaction.
             b"RAFT.WATCH" => {
                 let (mod_index, expires_at) = self.watch(key);
                 let numbers = [mod_index.0, expires_at.0];
@@ -128,6 +137,7 @@ impl Keyspace {
         list.jobs.len()
     }
 
+    /// Takes the first job. An empty list is deleted, so popping from an absent key leaves it absent.
     fn pop(&mut self, key: &[u8]) -> Option<Bytes> {
         let list = self.write(key);
         let job = list.jobs.pop_front();
@@ -137,6 +147,7 @@ impl Keyspace {
         job
     }
 
+    /// `BLPOP`: pops from the first of these lists that has a job, or else blocks on all of them.
     fn pop_or_wait(&mut self, keys: &[Bytes]) -> Result<Reply, Wait> {
         for key in keys {
             if let Some(job) = self.pop(key) {

@@ -17,7 +17,7 @@ use raft_node::model::{Batch, LogId, LogTime};
 
 const MILLION: i128 = 1_000_000;
 
-/// Each simulated clock rounds to a nanosecond.
+/// The check tolerates this much, because each simulated clock rounds to a nanosecond.
 const ROUNDING_NANOS: i128 = 1000;
 
 /// When entries were requested and written. World times are in nanoseconds.
@@ -30,12 +30,14 @@ pub(crate) struct Lifetimes {
 }
 
 impl Lifetimes {
+    /// Records that a node begins to write these entries. Only the first such call for an entry counts.
     pub(crate) fn written(&mut self, batch: &Batch, now: u64) {
         for entry in batch.iter() {
             self.written.entry(entry.id()).or_insert((entry.time(), now));
         }
     }
 
+    /// Records that a client, which began its call at `called_at`, was told that this entry has carried it out.
     pub(crate) fn acknowledged(&mut self, id: LogId, called_at: u64) {
         self.called.insert(id, called_at);
     }
@@ -52,9 +54,11 @@ impl Lifetimes {
             let fastest = i128::from(world_time) * (MILLION + i128::from(drift_ppm)) / MILLION;
             i128::from(time.0) - fastest
         };
-        // Of the acknowledged entries so far, the one with the least lead sets the limit for later ones.
+        // Of the acknowledged entries so far, the one with the least lead sets the limit for later ones. This is
+        // that lead, and that entry.
         let mut strictest: Option<(i128, LogId)> = None;
         for (&id, &(time, written_at)) in self.written.iter().filter(|(id, _)| is_committed(**id)) {
+            // Each entry is checked as B, and then becomes an A for the entries after it.
             if let Some((allowed, granted)) = strictest
                 && lead(time, written_at) > allowed + ROUNDING_NANOS
             {

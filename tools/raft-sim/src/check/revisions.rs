@@ -1,6 +1,12 @@
-//! Checks the calls of etcd's API. The committed log is replayed on a store that has no journal and never
-//! restarts, and its keys are recorded after each entry. The answers to transactions, to reads at earlier
-//! revisions, to polls and to watches must agree with these records.
+//! Checks the calls of etcd's API. A *revision* of etcd is the index of an entry.
+//!
+//! While a world runs, its clients record their writes and all answers in [`Revisions`]. When it ends,
+//! [`Revisions::check`] replays the committed log on a real store that has no journal and never restarts, and
+//! keeps the keys and the changes of each entry. These are the reference:
+//!
+//! - The answer to a transaction or a read must equal that of the [`Model`] of etcd on these keys.
+//! - A *poll*, with which a gate asks a node for the changes since some revision, must return these changes.
+//! - So must the responses to a watch: see [`watches`].
 
 mod watches;
 
@@ -35,23 +41,29 @@ const SHOWN_CHARACTERS: usize = 600;
 pub(crate) enum Told {
     /// The entry has executed this request.
     Executed(RequestId, Answer),
+    /// A read of the state after the entry.
     Read(Request, Answer),
+    /// A poll, answered by a node that had applied the log up to the entry.
     Polled(Poll, Changes),
+    /// A response to a watch, whose header names the entry.
     Watched(Box<Delivery>),
 }
 
 /// The writes of etcd's clients, and what these clients were told.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Revisions {
+    /// Each write that a client has sent, by its session and number.
     pub(crate) sent: BTreeMap<RequestId, Request>,
     /// The last entry with a write that a client was told of.
     pub(crate) written: Index,
+    /// The answers, by the entry that each is about.
     pub(crate) told: BTreeMap<Index, Vec<Told>>,
 }
 
 /// The state of a replay. Its lists have an element for each index, from 0 on.
 struct Replay {
     machine: Machine,
+    /// The keys after each entry.
     states: Vec<Keys>,
     /// The changes of each entry, ordered by key, with their previous values.
     events: Vec<Vec<Event>>,
@@ -85,6 +97,7 @@ impl Revisions {
         }
     }
 
+    /// Applies the next entry, and then checks all that clients were told about that entry.
     fn check_entry(&self, replay: &mut Replay, entry: EntryRef<'_>) -> Result<(), String> {
         let index = entry.id().index;
         let before = replay.apply(entry)?;
@@ -95,6 +108,7 @@ impl Revisions {
         let is_open = |lease| session(lease).is_some_and(|found| found.lowest != CLOSED_SESSION);
         let model = |keys| Model { keys, revision, states, is_open: &is_open };
         let executed = self.executed(entry);
+        // A write is checked with the answer in its entry, so also if its client never got that answer.
         if let Some((id, answer)) = &executed {
             let mut model = model(before);
             model.check(&self.sent[id], answer)?;
@@ -151,6 +165,7 @@ impl Replay {
     /// The store's current keys, as etcd would return them. `before` has the keys before the last entry:
     /// a key that existed then keeps its `create_revision`.
     fn keys(&self, before: &Keys) -> Keys {
+        // This reads all keys from `MIXED` on, which includes those of `ONLY_ETCD`.
         let keys = self.machine.range(MIXED.as_bytes()).map(|(key, item)| {
             let old = before.get(key);
             let mod_revision = item.mod_index.0.cast_signed();
@@ -167,15 +182,18 @@ impl Replay {
         keys.map(|kv| (kv.key.clone(), kv)).collect()
     }
 
-    /// Checks the answer of a node that has applied as many entries as the replay.
+    /// Checks a poll's answer from a node that has applied as many entries as the replay. The answer claims to
+    /// have all changes of the entries `from..=through`, or else says "compacted".
     fn check_poll(&self, poll: &Poll, changes: &Changes) -> Result<(), String> {
         let Changes { from, through, compact_revision, .. } = *changes;
         if compact_revision != 0 {
+            // A node may drop any revision, so "compacted" is right whenever the poll needs an earlier one.
             let is_later = compact_revision > poll.from && changes.events.is_empty();
             return same("whether a poll is compacted", &true, &is_later);
         }
         let what =
             format!("a poll from entry {}, answered from {from} through {through},", poll.from);
+        // A node that has no new entry answers with this empty range.
         let is_empty = through + 1 == from;
         let entries = self.events.get(from as usize..=through as usize);
         let Some(entries) = entries.or(is_empty.then_some(&[])) else {
@@ -185,36 +203,49 @@ impl Replay {
         if poll.from != 0 && poll.from != from {
             return Err(format!("{what} begins elsewhere"));
         }
-        let is_asked =
-            |key: &[u8]| poll.spans.iter().any(|span| is_within(key, &span.key, &span.range_end));
-        let mut expected = entries.iter().flatten().filter(|change| {
-            let (_, key) = revision_and_key(change);
-            is_asked(&key)
-        });
-        if !changes.events.is_sorted_by_key(revision_of) {
-            return Err(format!("{what} has its changes out of order"));
-        }
-        let mut found = changes.events.clone();
-        found.sort_by_key(revision_and_key);
-        // Previous values come from the node's journal, which may lack the oldest changes of the keys with
-        // some first byte. But once a change has its previous value, all later changes of keys with that
-        // first byte must have theirs, whoever has made them.
-        let mut journaled_since: BTreeMap<u8, i64> = BTreeMap::new();
-        for found in found {
-            let (revision, key) = revision_and_key(&found);
-            let is_journaled = journaled_since.get(&key[0]).is_some_and(|since| *since < revision);
-            if found.prev_kv.is_some() {
-                journaled_since.entry(key[0]).or_insert(revision);
-            }
-            let has_previous = poll.prev_kv && (is_journaled || found.prev_kv.is_some());
-            let expected = expected
-                .next()
-                .cloned()
-                .map(|change| Event { prev_kv: change.prev_kv.filter(|_| has_previous), ..change });
-            same(&format!("a change of {what}"), &Some(found), &expected)?;
-        }
-        same(&format!("the change after the last one of {what}"), &None, &expected.next())
+        check_polled_changes(&what, poll, &changes.events, entries)
     }
+}
+
+/// Checks that a poll has returned exactly those changes of `entries` that it has asked for. `what` describes
+/// the poll in a finding.
+fn check_polled_changes(
+    what: &str,
+    poll: &Poll,
+    polled: &[Event],
+    entries: &[Vec<Event>],
+) -> Result<(), String> {
+    let is_asked =
+        |key: &[u8]| poll.spans.iter().any(|span| is_within(key, &span.key, &span.range_end));
+    let mut expected = entries.iter().flatten().filter(|change| {
+        let (_, key) = revision_and_key(change);
+        is_asked(&key)
+    });
+    if !polled.is_sorted_by_key(revision_of) {
+        return Err(format!("{what} has its changes out of order"));
+    }
+    // The changes of one entry may come in any order.
+    let mut sorted = polled.to_vec();
+    sorted.sort_by_key(revision_and_key);
+
+    // Previous values come from the node's journal, which may lack the oldest changes of the keys with some
+    // first byte. But once a change has its previous value, all later changes of keys with that first byte must
+    // have theirs, whoever has made them. This map has the revision of that first change for each first byte.
+    let mut journaled_since: BTreeMap<u8, i64> = BTreeMap::new();
+    for found in sorted {
+        let (revision, key) = revision_and_key(&found);
+        let is_journaled = journaled_since.get(&key[0]).is_some_and(|since| *since < revision);
+        if found.prev_kv.is_some() {
+            journaled_since.entry(key[0]).or_insert(revision);
+        }
+        let has_previous = poll.prev_kv && (is_journaled || found.prev_kv.is_some());
+        let next_expected = expected
+            .next()
+            .cloned()
+            .map(|change| Event { prev_kv: change.prev_kv.filter(|_| has_previous), ..change });
+        same(&format!("a change of {what}"), &Some(found), &next_expected)?;
+    }
+    same(&format!("the change after the last one of {what}"), &None, &expected.next())
 }
 
 /// The event for a change of a key from `old` to `new`. `None` means that the key is absent.

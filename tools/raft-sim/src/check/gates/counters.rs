@@ -1,11 +1,13 @@
-//! A counter that only rises by one. Its values are the order of its operations, so they show whether that
-//! order agrees with real time, and whether an increment was lost or doubled.
+//! Checks one counter that the clients of gates increment by one and read. Its values are the order of its
+//! operations, so they show whether that order agrees with real time, and whether an increment was lost or
+//! doubled.
 
 use std::collections::BTreeSet;
 
+/// What the clients know of the counter so far.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
-    /// How many increments were sent and not refused.
+    /// How many increments were sent and not refused. The counter can't be higher.
     pub(super) possible: u64,
     /// The highest value that a client was told.
     pub(super) highest_told: u64,
@@ -29,6 +31,7 @@ impl Counts {
         self.take_read(count, known + 1)
     }
 
+    /// Checks that the counter can have the value `count`, if earlier replies demand at least `least`.
     pub(super) fn check_bounds(&self, count: u64, least: u64) -> Result<(), String> {
         if count < least {
             return Err(format!("after earlier replies it must be at least {least}"));

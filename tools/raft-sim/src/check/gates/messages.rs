@@ -1,15 +1,22 @@
-//! Checks the messages of one pub/sub channel. A subscriber must get a contiguous run of the log's messages,
-//! each once. The run must not begin after a message of the log that was sent once the subscription was confirmed.
+//! Checks the messages that the clients of gates publish and receive on one pub/sub channel. Each message is a
+//! unique number, and they are numbered in the order in which they are drawn. The log has the published ones.
+//!
+//! - An acknowledged message is in the log once, and a refused one never.
+//! - A subscriber gets a contiguous run of the log's messages, in their order.
+//! - That run begins early enough: no message that was sent after the gate had confirmed the subscription comes
+//!   before it in the log.
 
 use std::collections::BTreeMap;
 
 use super::Write;
 
+/// A position in `Messages::subscriptions`. Subscriptions that have ended stay in that list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SubscriptionId(usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Messages {
+    /// Each message that was sent, and what its publisher knows of the outcome.
     publications: BTreeMap<u64, Write>,
     /// The message whose acknowledgement came last.
     last_acknowledged: Option<u64>,
@@ -21,6 +28,7 @@ struct Subscription {
     /// Messages are numbered as they are sent. This one and all higher ones were sent after the gate had
     /// confirmed the subscription, so the subscriber's run must not skip those that the log has.
     first_due: u64,
+    /// The messages that the subscriber got, in their order of arrival.
     received: Vec<u64>,
 }
 
@@ -41,13 +49,14 @@ impl Messages {
         self.subscriptions[id.0].received.push(message);
     }
 
-    /// The last acknowledged message, if it is still to arrive. [`Messages::check`] finds a gap before it.
+    /// The last acknowledged message, if this subscriber must get it and hasn't yet. A world doesn't end while
+    /// one is missing. Earlier messages needn't be awaited, since [`Messages::check`] finds a gap before it.
     pub(super) fn missing(&self, id: SubscriptionId) -> Option<u64> {
         let Subscription { first_due, received } = &self.subscriptions[id.0];
         self.last_acknowledged.filter(|last| last >= first_due && !received.contains(last))
     }
 
-    /// `published` are the messages in the order of the log.
+    /// Checks the rules at the top, when the world ends. `published` are the messages in the order of the log.
     pub(super) fn check(&self, published: &[u64]) -> Result<(), String> {
         let mut positions = BTreeMap::new();
         for (position, message) in published.iter().enumerate() {

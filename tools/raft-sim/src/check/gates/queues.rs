@@ -1,4 +1,5 @@
-//! A queue of unique jobs. Each job that was pushed is popped once, or is still there in the end.
+//! Checks one Redis list that the clients of gates use as a queue of *jobs*, which are unique numbers. Each job
+//! that was pushed is popped once, or is still there when the world ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,6 +7,7 @@ use super::Write;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
+    /// Each job that a client has sent, and what that client knows of the outcome of its push.
     pushes: BTreeMap<u64, Write>,
     /// The jobs that clients have got.
     popped: BTreeSet<u64>,
@@ -20,14 +22,15 @@ impl Queue {
         self.pushes.insert(job, write);
     }
 
-    /// A client has got this job.
+    /// Records that a client has got this job. Fails if one has got it before.
     pub(super) fn pop(&mut self, job: u64) -> Result<(), String> {
         let is_new = self.popped.insert(job);
         if is_new { Ok(()) } else { Err("that job was popped before".to_owned()) }
     }
 
-    /// `remaining` are the jobs that the queue has in the end.
+    /// Checks that no job was doubled, invented or lost. `remaining` are the jobs that the queue has in the end.
     pub(super) fn check(&self, remaining: &[u64]) -> Result<(), String> {
+        // These are the jobs that have certainly been in the queue.
         let mut found = self.popped.clone();
         for job in remaining {
             let is_new = found.insert(*job);

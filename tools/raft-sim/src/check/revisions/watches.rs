@@ -1,6 +1,8 @@
-//! Watches of etcd's clients. Each response must have exactly the changes between the watch's position and
-//! the position after it. Clients resume where the last response has left them, so over all its streams
-//! and gates a watch sees every change once and in order, until it is told "compacted".
+//! Checks the responses to the watches of etcd's clients, against the changes in a replay of the log.
+//!
+//! A watch's *position* is the first revision that it still needs. Each response moves it on, and must have
+//! exactly the changes between the old position and the new one. Clients resume at their position, so over all
+//! its streams and gates a watch sees every change once and in order, until it is told "compacted".
 
 use raft_gate::simulation::watch::{Filter, WatchCreateRequest, WatchResponse};
 use raft_node::etcd::messages::{Event, EventType};
@@ -48,11 +50,13 @@ impl Delivery {
         if !self.response.events.is_sorted_by_key(revision_of) {
             return Err(format!("{told}, out of order"));
         }
+        // The events of one revision may come in any order.
         let mut events = self.response.events.clone();
         events.sort_by_key(revision_and_key);
         let mut expected = entries.iter().flatten().filter(|change| self.is_wanted(change));
         for event in events {
-            // A missing previous value is accepted here. `check_poll` finds those that must not be missing.
+            // A missing previous value is accepted here. The check of the gate's polls finds those that must
+            // not be missing.
             let has_previous = self.watch.prev_kv && event.prev_kv.is_some();
             let change = expected
                 .next()
@@ -63,6 +67,7 @@ impl Delivery {
         same(&format!("{told}: the next event"), &None, &expected.next())
     }
 
+    /// Whether the watch must report this change: its key is watched, and no filter hides its type.
     fn is_wanted(&self, change: &Event) -> bool {
         let hiding_filter = match change.r#type() {
             EventType::Put => Filter::Noput,
