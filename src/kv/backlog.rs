@@ -4,6 +4,14 @@
 //! *backlog*, and the entry leaves them: if every entry deleted that many, a thousand writes in flight would
 //! wait for a million deletions. Checkpoints work off the backlog, and each command deletes a few of its keys.
 //! Until then the keys are [hidden](super::living).
+//!
+//! An entry with a command calls this file in this order:
+//!
+//! 1. [`Store::expire_before`] deletes the expired keys, unless they are a backlog.
+//! 2. [`Store::expire_named`] deletes the hidden keys that a plain command names. Then the command runs.
+//! 3. [`Store::expire_after`] deletes some more keys of a backlog.
+//!
+//! A *step* is the unit in which a node counts the work of an entry: about one look-up or change of a key.
 
 use super::action::Action;
 use super::changes::ChangeKind;
@@ -29,10 +37,12 @@ impl Store {
     /// Deletes the expired keys at the beginning of an entry, unless they are a backlog.
     pub(super) fn expire_before(&mut self, context: &Context<'_>) {
         let living = self.living(context.common);
+        // `hides_any` comes first because it is cheaper than counting, and nearly always false.
         let has_backlog = living.hides_any() && living.hidden() > MAX_REMOVED;
         if !has_backlog {
             self.expire_first(MAX_REMOVED, context);
         }
+        // From here on, `expiry_kind` says that a key has expired after the entry's command, not before it.
         self.has_begun_work = true;
     }
 
@@ -42,7 +52,7 @@ impl Store {
     }
 
     /// Deletes a key of the backlog for each step of a command. So clients can't add keys to it faster
-    /// than they are deleted.
+    /// than they are deleted. `steps` counts the command's steps, and is called only if there is a backlog.
     pub(super) fn expire_after(&mut self, steps: impl FnOnce() -> usize, context: &Context<'_>) {
         if self.living(context.common).hides_any() {
             self.expire_first(steps().min(MAX_REMOVED_AFTER), context);
@@ -62,7 +72,8 @@ impl Store {
         context.count_steps(1);
     }
 
-    /// Deletes the hidden keys that a command names, so that it doesn't find them.
+    /// Deletes the hidden keys that a command names, so that it doesn't find them. Hidden keys within its ranges
+    /// stay, and the command skips them. If they may be too many for that, it is refused.
     pub(super) fn expire_named(
         &mut self,
         command: &Command<'_>,
@@ -107,6 +118,7 @@ impl<'a> Named<'a> {
                 Comparand::Range { to, .. } => {
                     self.ranges.push(KeyRange::between(condition.key, to))
                 }
+                // This condition is about a session, not about a key.
                 Comparand::SessionOpened(_) => {}
                 _ => self.keys.push(condition.key),
             }

@@ -1,5 +1,8 @@
-//! The names of earlier versions, and the types that [`Condition`] and [`Action`] have replaced.
-//! These couldn't get new variants, because programs match them exhaustively.
+//! What only keeps programs compiling that were written for earlier versions of this crate: old names, and the
+//! types [`Comparison`] and [`Step`] with their conversions.
+//!
+//! [`Condition`] and [`Action`] have replaced these two. The old types couldn't get new variants, because
+//! programs match them exhaustively. So each old value converts to a new one, but not each new one back.
 
 #![allow(deprecated)]
 
@@ -77,6 +80,7 @@ impl<'a> From<Comparison<'a>> for Condition<'a> {
             Operand::Version(version) => Comparand::Version(version),
             Operand::ModIndex(index) => Comparand::ModIndex(index),
         };
+        // The numbers of `Relation` are the positions of the same signs in `Sign::ALL`.
         Condition { key, sign: Sign::ALL[relation as usize], operand }
     }
 }
@@ -172,10 +176,12 @@ impl<'a> Transaction<'a> {
 
 #[test]
 fn the_earlier_types_build_and_read_the_same_transaction() {
-    let (mut earlier, mut present) = (TransactionBuilder::default(), TransactionBuilder::default());
+    let mut earlier = TransactionBuilder::default();
+    let mut present = TransactionBuilder::default();
     let key = b"k";
     let less = Comparison { key, relation: Relation::Less, operand: Operand::Value(b"v") };
-    let (comparisons, delete) = ([Comparison::absent(key), less], Operation::Delete { key });
+    let comparisons = [Comparison::absent(key), less];
+    let delete = Operation::Delete { key };
     earlier.when(&comparisons[0]).when(&less);
     earlier.then(&Step::Get { key }).otherwise(&Step::Change(delete));
     present.require(&Condition::absent(key));

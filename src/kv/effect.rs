@@ -1,4 +1,15 @@
-//! What a leader has executed: a command that holds only the resulting changes, and the reply.
+//! The entries for requests that only the leader executes: commands of Redis, and calls of etcd. Such an entry
+//! doesn't have the request, but its *effects* on keys, and its answer.
+//!
+//! While the leader executes a request, it collects the effects in an [`EffectLog`]. That becomes the command of
+//! an entry, which every node decodes as an [`Executed`], and whose [`Effect`]s it applies:
+//!
+//! ```text
+//! EXECUTED | session and number, if any | answer | KEY key | effect | effect | KEY key | effect ...
+//! ```
+//!
+//! Each effect is a tag followed by its arguments, and applies to the key that was named last. The *end* of a key
+//! is its expiry.
 
 use bytes::{BufMut, BytesMut};
 
@@ -103,7 +114,9 @@ pub struct Executed<'a> {
     pub session: Option<SessionPart<'a>>,
     /// The answer that a repeated request gets. Empty if there is no room to remember it.
     pub answer: &'a [u8],
+    /// The encoded effects. [`Executed::decode`] has checked them, so reading them again can't fail.
     effects: &'a [u8],
+    /// The number of these effects.
     count: usize,
 }
 
@@ -127,7 +140,9 @@ impl<'a> Executed<'a> {
         answer: &[u8],
         log: &EffectLog,
     ) -> Vec<u8> {
-        let mut out = Vec::with_capacity(128 + answer.len() + log.bytes.len());
+        // This is a guess for the tag, the session and the length of the answer.
+        const HEAD_BYTES: usize = 128;
+        let mut out = Vec::with_capacity(HEAD_BYTES + answer.len() + log.bytes.len());
         out.put_u8(EXECUTED);
         SessionPart::encode(session, &mut out);
         out.put_long_bytes(answer);
@@ -176,6 +191,7 @@ pub(crate) fn put_answer(session: Option<&SessionPart<'_>>, answer: &[u8], out: 
     }
 }
 
+/// Iterates over encoded effects that are known to be valid.
 fn effects(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
     let mut reader = ByteReader::new(bytes);
     let mut key = &[][..];
@@ -210,6 +226,7 @@ fn read_effect<'a>(
             KeyEnd::Never => None,
             KeyEnd::At(time) => Some(time),
             KeyEnd::WithSession(_) => {
+                // Only `JournaledPut` can give a key to a session.
                 // The error reports the byte with which such an expiry is encoded.
                 let session_tag = 2;
                 return Err(reader.invalid("end of the key", 1, session_tag));
@@ -233,6 +250,7 @@ fn read_effect<'a>(
         }
         PATCH => {
             let offset = reader.u32("offset")?;
+            // The patch must end within the longest possible value.
             let Some(room) = VALUE_BOUND.checked_sub(offset) else {
                 return Err(reader.invalid("offset", 4, offset.into()));
             };
@@ -247,14 +265,16 @@ fn read_effect<'a>(
 /// Collects and encodes the effects of a request while it is executed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EffectLog {
+    /// The encoded effects so far.
     bytes: Vec<u8>,
-    /// The key of the last effect; empty if the next one must name its own.
+    /// The key that was named last; empty if the next effect must name its own.
     key: Vec<u8>,
-    /// Where the last effect begins, if it is a put.
+    /// Where in `bytes` the last effect begins, if it is a put that the next put of the same key may replace.
     last_put: Option<usize>,
 }
 
 impl EffectLog {
+    /// The length of the encoded effects, in bytes.
     pub(crate) const fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -264,6 +284,7 @@ impl EffectLog {
         effects(&self.bytes).count()
     }
 
+    /// Appends an effect. For [`Effect::Publish`], `key` is the channel.
     pub(crate) fn push(&mut self, key: &[u8], effect: Effect<'_>) {
         let out = &mut self.bytes;
         let last_put = self.last_put.take();
@@ -279,7 +300,7 @@ impl EffectLog {
         }
         // Most effects are one byte followed by byte strings, which the last two lines write. The arms of the
         // other effects write everything themselves, and return.
-        let (tag, parts): (u8, &[&[u8]]) = match effect {
+        let (first_byte, parts): (u8, &[&[u8]]) = match effect {
             Effect::Put(value) => {
                 self.last_put = Some(out.len());
                 (PUT, &[value])
@@ -291,10 +312,12 @@ impl EffectLog {
                 return end.map_or(KeyEnd::Never, KeyEnd::At).encode(out);
             }
             Effect::SetField { kind, field, value } => {
+                // The tag is written here, so that the kind can be the one byte before the strings.
                 out.put_u8(SET_FIELD);
                 (kind as u8, &[field, value])
             }
             Effect::RemoveFields { first, last } => {
+                // A range of one field is encoded with an empty last field.
                 (REMOVE_FIELDS, &[first, if last == first { &[] } else { last }])
             }
             Effect::CopyMap(source) => (COPY_MAP, &[source]),
@@ -315,7 +338,7 @@ impl EffectLog {
                 return out.put_u64_le(revision.0);
             }
         };
-        out.put_u8(tag);
+        out.put_u8(first_byte);
         parts.iter().for_each(|part| out.put_long_bytes(part));
     }
 
@@ -336,6 +359,7 @@ impl EffectLog {
     /// Drops the effects after a [mark](EffectLog::mark), and returns those before it.
     pub(crate) fn cut(&mut self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
         self.bytes.truncate(mark);
+        // The last key may have been named in the dropped part.
         self.key.clear();
         self.last_put = None;
         effects(&self.bytes)

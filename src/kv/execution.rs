@@ -1,4 +1,8 @@
-//! How a leader makes an entry of a request that it executes.
+//! How a leader makes an entry of a request that it executes: a batch of Redis commands, or a call of etcd.
+//!
+//! The executor thread calls [`State::execute`] on its clone of the state. The request runs there as if its entry
+//! were being applied, and leaves a log of its effects. The result is the command for that entry, with which all
+//! nodes reach the same state without running the request.
 
 use bytes::BytesMut;
 
@@ -44,8 +48,8 @@ impl State {
     /// entry: sessions, expiry and eviction go through the same code. `sent` names the user, if permissions
     /// are in force.
     ///
-    /// `run` changes the store and logs the effects. It is told the room for its answer, and returns the
-    /// answer and [`Execution::is_enough`].
+    /// `run` changes the store and logs the effects. Its last argument is the most bytes of an answer that the
+    /// session could remember. It returns the answer and [`Execution::is_enough`].
     pub(crate) fn execute(
         &mut self,
         (id, time): (LogId, LogTime),
@@ -59,25 +63,34 @@ impl State {
         let mut is_remembered = false;
         let mut is_enough = false;
 
-        self.0.machine.begin_entry(id.index, &[]);
-        self.0.begin(id, time);
+        // These are the steps with which a node begins to apply an entry. This one has no payload yet.
+        let State(replicated) = self;
+        replicated.machine.begin_entry(id.index, &[]);
+        replicated.begin(id, time);
+
         let envelope = Envelope::Command(session);
-        // Only a transaction of the store can attach a key to another user's session this way.
+        // This would say that the command attaches a key to another user's session. Only a plain transaction of
+        // the store is checked for that here.
         let gives_to_foreign = false;
-        let mut unused_out = BytesMut::new();
-        self.0.answer(envelope, sent, gives_to_foreign, &mut unused_out, |store, context, out| {
+        // `out` receives what applying the entry would answer, which is also what the session remembers. The
+        // client gets `answer` instead, so nothing here reads the buffer.
+        let mut out = BytesMut::new();
+        replicated.answer(envelope, sent, gives_to_foreign, &mut out, |store, context, out| {
             // Without a session, the answer isn't stored, so it may have any length.
             let room = if session.is_some() { room_for_answer(context) } else { usize::MAX };
-            let mut made = Vec::new();
+            let mut reply = Vec::new();
             prepared = store.prepare(|store| {
-                (made, is_enough) = run(store, context, &mut log, room);
+                (reply, is_enough) = run(store, context, &mut log, room);
+                // A node that applies the entry also ends with these two calls, and must delete the same keys.
                 store.record_effects();
                 store.expire_after(|| 1 + log.count(), context);
             });
-            is_remembered = session.is_some() && can_remember(made.len(), log.len(), room);
-            put_answer(session.as_ref(), if is_remembered { &made } else { &[] }, out);
-            answer = Some(made);
+            is_remembered = session.is_some() && can_remember(reply.len(), log.len(), room);
+            put_answer(session.as_ref(), if is_remembered { &reply } else { &[] }, out);
+            answer = Some(reply);
         });
+
+        // A request that wasn't executed also gets an entry, without effects and with an empty answer.
         let remembered = answer.as_deref().filter(|_| is_remembered).unwrap_or_default();
         Execution {
             command: Executed::encode(session.as_ref(), remembered, &log),

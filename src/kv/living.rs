@@ -1,6 +1,9 @@
 //! A view of the store without its *hidden* keys. A key is hidden if it has expired by the log time of the last
 //! applied entry, but is still stored, because it is part of a [backlog](super::backlog). Log time never
 //! decreases, so a hidden key never becomes visible again.
+//!
+//! The store has all keys in one tree. Its `expirations` have those that aren't permanent, ordered both by key
+//! and by their *end*, the expiry. A key is hidden if its end there is a time up to [`Living::time`].
 
 use std::ops::Bound;
 
@@ -40,11 +43,13 @@ impl Store {
     /// The keys that are living after the last entry of `common`.
     pub(crate) const fn living(&self, common: &Common) -> Living<'_> {
         let hides = common.feature_level() >= HIDING_LEVEL;
+        // No key expires at time 0, so that time hides nothing.
         Living { store: self, time: if hides { common.log_time() } else { LogTime(0) } }
     }
 }
 
 impl<'a> Living<'a> {
+    /// Whether any key is hidden. That is cheap to tell and seldom true, so most methods ask it first.
     pub(crate) fn hides_any(self) -> bool {
         self.store.next_expiry().is_some_and(|end| end <= self.time)
     }
@@ -113,11 +118,12 @@ impl<'a> Living<'a> {
         direction: Direction,
         walk: impl Fn(&[u8]) -> I,
     ) -> impl Iterator<Item = I::Item> {
-        let mut run = 0;
+        let mut hidden_in_a_row = 0;
         std::iter::from_fn(move || {
             let (key, value) = keys.next()?;
-            run = if value.is_some() { 0 } else { run + 1 };
-            if run == LONG_RUN
+            hidden_in_a_row = if value.is_some() { 0 } else { hidden_in_a_row + 1 };
+            // `==` makes this happen only once in each run.
+            if hidden_in_a_row == LONG_RUN
                 && let Some(last) = self.last_of_run(key, direction)
             {
                 keys = walk(last);
@@ -138,7 +144,8 @@ impl<'a> Living<'a> {
             return None;
         }
 
-        // The nearest key that expires later bounds the run.
+        // The nearest key that expires later bounds the run. `bound` is its rank among the expirations, or the
+        // lowest or highest rank if there is none. The rank of a key is the number of keys before it.
         let with_later_time = expirations.after(self.time).map(|(_, key)| key);
         let expiring_later = with_later_time.chain(expirations.of_sessions());
         let rank_in_store = self.store.rank(key);

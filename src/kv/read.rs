@@ -1,4 +1,8 @@
-//! The answers to queries for keys.
+//! Encodes the answers to the store's own queries: gets, look-ups and scans.
+//!
+//! They read through [`Living`], so they leave out *hidden* keys, which have expired but are still stored. An answer
+//! has a bounded size: a get or a look-up may answer only its first keys, and a scan answers one *page* of keys, with
+//! a cursor for the next one.
 
 use bytes::{BufMut, BytesMut};
 
@@ -38,6 +42,7 @@ impl<'a> Living<'a> {
         Ok(())
     }
 
+    /// When a key expires. `None` if it is absent or hidden.
     pub(super) fn key_end(self, key: &[u8]) -> Option<KeyEnd<'a>> {
         self.get(key).map(|_| self.store.end_of(key))
     }
@@ -59,7 +64,7 @@ impl<'a> Living<'a> {
             item::put_value(item, out);
             count += 1;
         }
-        out[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
+        out[count_at..count_at + size_of::<u32>()].copy_from_slice(&count.to_le_bytes());
     }
 
     fn answer_lookup(self, lookup: &Lookup<'_>, out: &mut BytesMut) {
@@ -74,6 +79,7 @@ impl<'a> Living<'a> {
                 value: lookup.with_values.then_some(item.value),
             });
             bytes += KeyState::encoded_bytes(state.as_ref());
+            // The first key is always included, so that the client makes progress.
             if !states.is_empty() && bytes > MAX_ANSWER_BYTES as usize {
                 break;
             }
@@ -110,7 +116,7 @@ impl<'a> Living<'a> {
     }
 }
 
-/// Appends the page of these keys, which come in the order of the scan.
+/// Appends the page of these keys, which come in the order of the scan. A hidden key comes with `None`.
 fn put_page<'a>(
     scan: &Scan<'_>,
     all: impl Iterator<Item = (&'a [u8], Option<Item<'a>>)>,
@@ -119,6 +125,7 @@ fn put_page<'a>(
 ) -> PageEnd<'a> {
     out.put_u8(PAGE);
     let budget = scan.max_bytes.min(MAX_ANSWER_BYTES) as usize;
+    // The page has `keys` keys so far. It has passed `hidden` hidden ones, and `last` is the last of either kind.
     let mut keys = 0;
     let mut bytes = 0;
     let mut hidden = 0;
@@ -131,6 +138,8 @@ fn put_page<'a>(
             mod_index,
         });
         bytes += item.map_or(0, item::page_item_bytes);
+        // If the page is full, this key is left for the next one. The first key may exceed the budget, so that the
+        // client makes progress.
         let is_full = match item {
             Some(_) => keys == scan.limit || (keys > 0 && bytes > budget),
             None => hidden >= FEW_HIDDEN && (keys > 0 || may_be_empty),

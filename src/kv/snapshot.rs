@@ -1,4 +1,14 @@
-//! The store's parts of a snapshot: each key, when it expires, and the fields of its map.
+//! Writes and reads the store's share of a snapshot. That is a sequence of [*parts*](Part). For each key, in order:
+//!
+//! ```text
+//! Key (with its value) | KeyEnd, if the key expires | a Field for each field, if the key holds a map
+//! ```
+//!
+//! [`chunks`] writes them, a chunk at a time, and [`Restoring`] checks them and builds a store from them.
+//! [`Loader`] is the public way to read a whole snapshot, including the parts that aren't the store's.
+//!
+//! The store's share of the state hash is a wrapping sum, with one *element* for each key, for each expiry, and
+//! for each creation index that is stored. Writing a snapshot computes that sum anew, to detect damaged memory.
 
 use std::iter;
 use std::ops::Bound;
@@ -14,9 +24,10 @@ use crate::machine::state::Common;
 use crate::machine::{Chunks, Error, own};
 use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
-/// The first byte of each part.
+// The first byte of each part.
 const KEY: u8 = 4;
 const KEY_END: u8 = 6;
+/// A key that was written again after its creation, and whose part therefore also has its creation index.
 const REWRITTEN_KEY: u8 = 8;
 const FIELD: u8 = 10;
 
@@ -38,11 +49,12 @@ impl<'a> Part<'a> {
         match self {
             Part::Key(key, stored) => {
                 let item = stored.item;
-                let told = stored.told_creation();
-                out.put_u8(if told.is_some() { REWRITTEN_KEY } else { KEY });
+                // This is `None` if the creation index is unknown, or equals `mod_index` because the version is 1.
+                let creation = stored.told_creation();
+                out.put_u8(if creation.is_some() { REWRITTEN_KEY } else { KEY });
                 out.put_u64_le(item.version);
                 out.put_u64_le(item.mod_index.0);
-                if let Some(created) = told {
+                if let Some(created) = creation {
                     out.put_u64_le(created.0);
                 }
                 out.put_long_bytes(key);
@@ -66,13 +78,14 @@ impl<'a> Part<'a> {
         let mut reader = ByteReader::new(bytes);
         let part = match reader.u8("part")? {
             KEY => {
-                let (version, mod_index) = read_writes(&mut reader)?;
+                let (version, mod_index) = read_version_and_mod_index(&mut reader)?;
                 let (key, value) = read_key_and_value(&mut reader)?;
                 Part::Key(key, Stored::of(Item { value, version, mod_index }))
             }
             REWRITTEN_KEY => {
-                let (version, mod_index) = read_writes(&mut reader)?;
+                let (version, mod_index) = read_version_and_mod_index(&mut reader)?;
                 let created = Index(reader.u64("creation index")?);
+                // Such a key would have been written with the tag `KEY`.
                 if version < 2 || created <= UNKNOWN_CREATION {
                     return Err(reader.invalid("creation index", 8, created.0));
                 }
@@ -91,8 +104,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// The version and the modification index of a key.
-fn read_writes(reader: &mut ByteReader<'_>) -> Result<(u64, Index), Malformed> {
+fn read_version_and_mod_index(reader: &mut ByteReader<'_>) -> Result<(u64, Index), Malformed> {
     Ok((reader.u64("version")?, Index(reader.u64("modification index")?)))
 }
 
@@ -100,9 +112,10 @@ fn read_key_and_value<'a>(reader: &mut ByteReader<'a>) -> Result<(&'a [u8], &'a 
     Ok((read_key(reader)?, reader.long_bytes("value", VALUE_BOUND)?))
 }
 
-/// The parts of all keys. In the end, their hashes must add up to the sum that was updated with each
-/// change; otherwise memory was damaged.
+/// The parts of all keys, in chunks. `store` is a clone of the node's store. In the end, the hashes of the parts
+/// must add up to the sum that the store has updated with each change; otherwise the last chunk is an error.
 pub(super) fn chunks(mut store: Store) -> Chunks {
+    // This becomes `None` with the last chunk, which is empty.
     let mut position = Some(Position::default());
     let mut sum = 0;
     Box::new(iter::from_fn(move || {
@@ -121,10 +134,10 @@ pub(super) fn chunks(mut store: Store) -> Chunks {
 /// Where the next chunk begins.
 #[derive(Default)]
 struct Position {
-    /// The last key that was written.
+    /// The last key that was written. At first it is empty, which is before all keys.
     key: Vec<u8>,
     /// If that key holds a map that was written only in part, the rank of the next field.
-    fields: Option<usize>,
+    next_field: Option<usize>,
 }
 
 /// Appends the next parts, and adds their hashes to `sum`. Returns where the next chunk begins, or `None` if
@@ -135,14 +148,14 @@ fn put_keys(
     chunk: &mut Vec<u8>,
     sum: &mut u128,
 ) -> Option<Position> {
-    if let (Some(rank), Some((Typed::Map(map), _))) = (from.fields, store.typed(&from.key)) {
+    if let (Some(rank), Some((Typed::Map(map), _))) = (from.next_field, store.typed(&from.key)) {
         // The previous chunk has ended within this map.
-        let fields = put_fields(map, rank, chunk, sum);
-        return Some(Position { fields, ..from });
+        let next_field = put_fields(map, rank, chunk, sum);
+        return Some(Position { next_field, ..from });
     }
     let mut last = None;
     let mut count = 0;
-    let mut fields = None;
+    let mut next_field = None;
     for (key, stored, map) in store.with_maps(Bound::Excluded(&from.key)) {
         Part::Key(key, stored).encode(chunk);
         let end = store.expirations.get(key);
@@ -154,7 +167,7 @@ fn put_keys(
             // The upper 64 bits of `sum` also check the map: subtract its stored sum here, and `put_fields` adds
             // the hash of each field. The two cancel out, unless a field is damaged.
             *sum = sum.wrapping_sub(u128::from(map.sum()) << 64);
-            fields = put_fields(map, 0, chunk, sum);
+            next_field = put_fields(map, 0, chunk, sum);
         }
         last = Some(key);
         count += 1;
@@ -162,12 +175,12 @@ fn put_keys(
             break;
         }
     }
-    // The values are in the processor's cache by now, so hashing them takes half the time.
+    // A second pass hashes the same keys. Their values are in the processor's cache by now, which halves its time.
     for (key, stored, map) in store.with_maps(Bound::Excluded(&from.key)).take(count) {
         *sum = sum.wrapping_add(store::element_of(key, stored.item, map));
         *sum = sum.wrapping_add(store::creation_element(key, stored));
     }
-    last.map(|key| Position { key: key.to_vec(), fields })
+    last.map(|key| Position { key: key.to_vec(), next_field })
 }
 
 /// Appends fields from this rank on. Returns the next rank if the chunk is full.
@@ -186,11 +199,14 @@ fn put_fields(map: Map<'_>, from: usize, chunk: &mut Vec<u8>, sum: &mut u128) ->
 #[derive(Clone, Debug, Default)]
 pub(super) struct Restoring {
     keys: store::Builder,
-    /// The last key, empty once its expiration or a field has been read. Then no expiration can follow.
+    /// The key of the previous part, if that was a `Part::Key`, and otherwise empty. Only then may a
+    /// `Part::KeyEnd` follow.
     key: Vec<u8>,
 }
 
 impl Restoring {
+    /// Adds the next part, unless no store could have written it there. `common` has what the snapshot has before
+    /// the keys: the last entry, the feature level and the sessions.
     pub(super) fn take(&mut self, part: Part<'_>, common: &Common) -> Result<(), BadPart> {
         match part {
             Part::Key(key, stored) => self.take_key(key, stored, common),
@@ -255,6 +271,7 @@ impl Restoring {
 #[derive(Debug, Default)]
 pub struct Loader {
     loader: snapshot::Loader<Store>,
+    /// The first error, which every later call repeats.
     failed: Option<LoadError>,
 }
 

@@ -1,10 +1,18 @@
-//! The changes of recent entries, as the history keeps them.
+//! The changes of recent entries, as a node's history keeps them for watches and polls.
 //!
-//! They are bytes, so that many batches can share one buffer, and a batch allocates nothing. Each entry has:
+//! After the store has applied an entry, [`ChangeBuffer::append`] moves that entry's changes out of it. After a
+//! *batch* of consecutive entries, [`ChangeBuffer::take`] cuts them off as one [`BatchChanges`].
+//!
+//! They are bytes, so that many batches can share one buffer, and a batch allocates nothing. The sizes are in
+//! bytes, and the numbers little-endian:
 //!
 //! ```text
-//! number of changes (4) | number of copied bytes (4) | each change (41) | the copied bytes
+//! entry:   number of changes (4) | number of copied bytes (4) | each change (41) | the copied bytes
+//! change:  tag (1) | key (8) | value (8) | version (8) | creation index (8) | expiry (8)
 //! ```
+//!
+//! The key and the value are [`Span`]s, which point into the entry's payload or into its copied bytes. The expiry
+//! is a log time, or the span of a session's name, as the tag says.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -26,6 +34,7 @@ const WRITE_NEVER: u8 = 1;
 const WRITE_AT: u8 = 2;
 const WRITE_WITH_SESSION: u8 = 3;
 
+/// The tag of the marker that follows the keys of a deleted range. It is no change, and readers skip it.
 const END_OF_RANGE: u8 = 4;
 
 /// The tag of any other change is this plus its place in [`OTHER_KINDS`].
@@ -61,7 +70,7 @@ impl ChangeBuffer {
             buffer.extend_from_slice(&encode(packed));
         }
         buffer.extend_from_slice(&entry.copied);
-        // Otherwise each view of the store would clone them.
+        // If the changes stayed in the store, each clone of the store would copy them.
         entry.packed.clear();
         entry.copied.clear();
     }
@@ -117,6 +126,7 @@ fn encode(packed: &Packed) -> [u8; CHANGE_BYTES] {
         }
         Packed::EndOfRange => (END_OF_RANGE, [0; WORDS]),
     };
+    // The words overwrite all but the first byte.
     let mut encoded = [tag; CHANGE_BYTES];
     encoded[1..].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
     encoded
@@ -137,6 +147,7 @@ fn decode(mut encoded: &[u8]) -> Packed {
     Packed::Write { key, value: span_of(value), version, created: Index(created), end }
 }
 
+/// A span as one word: its start is the lower half, and its length the upper half.
 fn word_of(span: Span) -> u64 {
     u64::from(span.start) | u64::from(span.length) << u32::BITS
 }

@@ -1,6 +1,9 @@
 //! The record of changes. The store writes one [`Change`] for each change of a key, whoever makes it.
 //! Watches, polls and the [journal](super::store::journal) all read these.
 //!
+//! A [`Change`] is only a view for readers. The store collects the changes of the present entry in a compact form
+//! ([`packed`]), and a node then moves them to its history of recent entries (`batch.rs`).
+//!
 //! The record isn't replicated state, and is never stored or sent: it exists only in memory.
 
 #[cfg(feature = "server")]
@@ -60,9 +63,13 @@ pub(crate) enum ChangeKind {
 pub(crate) struct KeyVersion<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) value: ValueRef<'a>,
+    /// How often the key was written since it was created.
     pub(crate) version: u64,
+    /// The entry that wrote it last.
     pub(crate) mod_index: Index,
+    /// The entry that created it.
     pub(crate) created: Index,
+    /// When it expires.
     pub(crate) end: KeyEnd<'a>,
 }
 
@@ -100,6 +107,7 @@ impl<'a> Change<'a> {
         };
         let written = self.written.map(|written| Written {
             created: written.created,
+            // The record of a `Replaced` doesn't know the expiry.
             end: (self.kind == ChangeKind::Put).then_some(written.end),
         });
         let event = Event { index: self.id.index, key: self.key, kind };

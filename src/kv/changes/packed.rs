@@ -3,6 +3,10 @@
 //! Every write pays for its record, even without watches. So a change has a fixed size and no allocation of its
 //! own, and a write points into its entry for the key and the value. Other bytes are copied into a buffer: the key
 //! of a removal, the result of an increment, and the last value that the effects of Redis commands give a key.
+//!
+//! The store has one [`EntryChanges`], and reuses it for each entry: [`EntryChanges::begin`] clears it, and the
+//! `push` methods add a [`Packed`] for each change. A reader needs the entry again, to resolve the pointers into
+//! it ([`Source::unpack`]).
 
 use std::ops::Range;
 
@@ -26,20 +30,13 @@ pub(super) struct Span {
     pub(super) length: u32,
 }
 
+/// One change, without its bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Packed {
-    Write {
-        key: Span,
-        value: Span,
-        version: u64,
-        created: Index,
-        end: PackedEnd,
-    },
+    /// A key got a value. `version` is its new version, and `created` the entry that has created it.
+    Write { key: Span, value: Span, version: u64, created: Index, end: PackedEnd },
     /// A removal, or a change of the expiry alone. Its key is always copied, so that it can be read without the entry.
-    Other {
-        key: Span,
-        kind: ChangeKind,
-    },
+    Other { key: Span, kind: ChangeKind },
     /// A marker after the keys of one deleted range, for [`Machine::swept`](crate::kv::Machine::swept).
     EndOfRange,
 }
@@ -56,12 +53,15 @@ pub(super) enum PackedEnd {
 /// The changes of the entry that the store is applying, or has applied last.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EntryChanges {
+    /// The index of that entry.
     index: Index,
     /// The addresses of the entry's payload. They are only compared, to tell whether a slice is a part of it.
     payload: Range<usize>,
+    /// The changes, in the order in which they were made.
     pub(super) packed: Vec<Packed>,
+    /// The keys, values and names that the changes can't point to in the payload.
     pub(super) copied: Vec<u8>,
-    /// Whether the entry has effects, and no plain command.
+    /// Whether the entry has the effects of a request that the leader has executed, instead of a plain command.
     pub(in crate::kv) is_executed: bool,
 }
 
@@ -163,11 +163,13 @@ impl EntryChanges {
     /// The creation index of each existing key that a plain command has overwritten.
     pub(in crate::kv) fn creations(&self) -> impl Iterator<Item = Index> {
         self.packed.iter().filter_map(|packed| match *packed {
+            // Version 1 would mean that the write has created the key.
             Packed::Write { version: 2.., created, .. } if !self.is_executed => Some(created),
             _ => None,
         })
     }
 
+    /// The bytes of a span that is known to be copied.
     fn copied_bytes(&self, span: Span) -> &[u8] {
         Source { payload: &[], copied: &self.copied }.bytes(span)
     }
@@ -183,6 +185,7 @@ impl<'a> Source<'a> {
         &from_start[..span.length as usize]
     }
 
+    /// The change with its bytes. `None` for a marker, which is no change.
     pub(super) fn unpack(self, packed: Packed, id: ChangeId) -> Option<Change<'a>> {
         match packed {
             Packed::Write { key, value, version, created, end } => {
@@ -213,6 +216,7 @@ fn clear<T>(buffer: &mut Vec<T>) {
     buffer.shrink_to(KEPT_CAPACITY);
 }
 
+/// Converts a count or an offset within one entry's changes to the 32 bits in which it is kept.
 pub(super) fn narrow(count: usize) -> u32 {
     u32::try_from(count).expect("the work of an entry is bounded")
 }

@@ -10,6 +10,12 @@
 //! An offset says where an item begins, counted from the first item, which therefore has none. A
 //! value ends where the next item begins. Numbers are little-endian. This layout exists only in
 //! memory.
+//!
+//! The wrapping sum of the hashes goes into the state hash. A change subtracts the hashes of the items
+//! that it removes and adds those of the new ones, so it seldom hashes the others.
+//!
+//! Only [`try_overwrite`] changes a leaf in place. Every other change describes the result as a list
+//! of [`Segment`]s, from which [`pack`] builds a new leaf.
 
 use std::cmp::Ordering;
 use std::hint::black_box;
@@ -167,7 +173,8 @@ pub(super) fn with_item(
     }
 
     // The leaf is split at the new item, not in the middle, so that fields which arrive in order
-    // leave full leaves.
+    // leave full leaves. The new item joins the items before it, or else those after it, or else
+    // gets a leaf of its own. Each group becomes one leaf.
     let groups: &[&[Segment<'_>]] = if fits_one_leaf(&segments[..2]) {
         &[&segments[..2], &segments[2..]]
     } else if fits_one_leaf(&segments[1..]) {
@@ -215,6 +222,7 @@ enum Segment<'a> {
     New(&'a [u8], &'a [u8]),
 }
 
+/// The size of some segments.
 #[derive(Clone, Copy, Default)]
 struct Size {
     items: usize,
@@ -281,6 +289,7 @@ impl Segment<'_> {
     }
 }
 
+/// A single item always fits, however long it is.
 fn fits_one_leaf(segments: &[Segment<'_>]) -> bool {
     let size = Size::of_all(segments);
     size.items <= 1 || (size.items <= MAX_ITEMS && size.leaf_bytes() <= MAX_BYTES)
@@ -301,6 +310,7 @@ fn pack(segments: &[Segment<'_>], hash_sum: u64) -> Packed {
 
 /// Appends the offsets of all items but the very first.
 fn put_offsets(segments: &[Segment<'_>], out: &mut Vec<u8>) {
+    // Where the present segment begins among the items of the new leaf.
     let mut segment_offset = 0;
     for segment in segments {
         let size = segment.size();
@@ -313,6 +323,7 @@ fn put_offsets(segments: &[Segment<'_>], out: &mut Vec<u8>) {
             && size.items > 1
         {
             let shift = (segment_offset as u16).wrapping_sub(leaf.offset(positions.start) as u16);
+            // The first item has no stored offset, so this begins with that of the segment's second item.
             let old_offsets = &leaf.0[HEAD_BYTES + OFFSET_BYTES * positions.start..];
             let copy_start = out.len();
             out.extend_from_slice(&old_offsets[..OFFSET_BYTES * (size.items - 1)]);

@@ -2,7 +2,7 @@
 //! Redis is stored as one.
 //!
 //! A small map is a single [leaf], and a large one a [tree](node) of leaves. [`Map`] is a view for
-//! reading either.
+//! reading either. Changes go through [`Node`].
 
 mod leaf;
 mod node;
@@ -94,7 +94,8 @@ impl<'a> Map<'a> {
         self.root.summary().len
     }
 
-    /// How many elements it has, unless it is a stream. A member of a sorted set has two fields.
+    /// How many elements a client of Redis sees in it. A member of a sorted set has two fields. The result has no
+    /// meaning for a stream.
     pub(crate) fn elements(self) -> usize {
         if self.kind == MapKind::SortedSet { self.len() / 2 } else { self.len() }
     }
@@ -111,7 +112,7 @@ impl<'a> Map<'a> {
         self.root.summary().bytes
     }
 
-    /// The sum of the hashes of its fields.
+    /// The wrapping sum of [`field_hash`] over its fields, which stands for them in the state hash.
     pub(super) fn sum(self) -> u64 {
         self.root.summary().hash_sum
     }
@@ -198,6 +199,7 @@ impl fmt::Debug for Map<'_> {
 #[derive(Clone)]
 pub struct Fields<'a> {
     root: NodeRef<'a>,
+    /// The ranks of the fields that are left.
     ranks: Range<usize>,
     /// The leaf that was read last. Most steps stay within it, and need no search.
     current: RankedLeaf<'a>,

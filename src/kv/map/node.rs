@@ -1,4 +1,5 @@
-//! The B+ tree above a map's [leaves](super::leaf).
+//! The B+ tree above a map's [leaves](super::leaf). A map is an ordered set of *fields* with values,
+//! and the *rank* of a field is the number of fields before it.
 //!
 //! Each branch has a [`Summary`] of the fields below it. So finding the field of a rank, and
 //! removing any range of fields, take logarithmic time. Nodes are reference-counted: a change
@@ -39,7 +40,9 @@ pub(super) enum NodeRef<'a> {
 
 #[derive(Clone)]
 pub(crate) struct Branch {
+    /// In the order of their fields. There is at least one, and none is empty.
     children: Vec<Child>,
+    /// The total of the children's summaries.
     summary: Summary,
 }
 
@@ -56,8 +59,11 @@ struct Child {
 /// Totals of the fields below a node.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Summary {
+    /// The number of fields.
     pub(super) len: usize,
+    /// About how much memory their leaves take.
     pub(super) bytes: u64,
+    /// The wrapping sum of their hashes, for the state hash.
     pub(super) hash_sum: u64,
 }
 
@@ -144,6 +150,7 @@ impl Node {
             return None;
         }
         self.remove_below(ranks);
+        // A root with a single child is needless, so the tree shrinks by a level.
         while let Node::Branch(branch) = &self
             && let [only_child] = &branch.children[..]
         {
@@ -158,7 +165,8 @@ impl Node {
         Node::Branch(Arc::new(branch))
     }
 
-    /// Sets a field. If the node had to split, returns its new right neighbours.
+    /// Sets a field. If the node had to split, returns its new right neighbours. `sought` is the same
+    /// field, prepared for fast comparisons.
     fn set_below(&mut self, sought: &Sought<'_>, field: &[u8], value: &[u8]) -> Vec<Child> {
         match self {
             Node::Leaf(packed) => set_in_leaf(packed, field, value),
@@ -175,7 +183,8 @@ impl Node {
     }
 }
 
-/// See [`Node::set_below`].
+/// Sets a field. If the leaf had to split, it keeps the first part, and its new right neighbours are
+/// returned.
 fn set_in_leaf(packed: &mut Packed, field: &[u8], value: &[u8]) -> Vec<Child> {
     let place = Leaf(&packed.slice).find(field);
     if let Ok(position) = place
@@ -214,20 +223,22 @@ impl Branch {
         (index, first_rank)
     }
 
-    /// See [`Node::set_below`].
+    /// Sets a field. If the branch had to split, returns its new right neighbour.
     fn set(&mut self, sought: &Sought<'_>, field: &[u8], value: &[u8]) -> Vec<Child> {
         let index = self.child_for_field(sought);
         let new_children = self.change_child(index, |node| node.set_below(sought, field, value));
         if new_children.is_empty() {
             return Vec::new();
         }
+        // The child has split. Its parts may be small enough to merge with their other neighbours.
         let changed = index..index + 1 + new_children.len();
         self.children.splice(index + 1..index + 1, new_children);
         self.merge_around(changed);
 
         let is_overfull = self.children.len() > MAX_CHILDREN;
         let right_half = is_overfull.then(|| self.children.split_off(MAX_CHILDREN / 2));
-        // Otherwise a branch would keep room for four times its children.
+        // Without this, a vector that has doubled and was then halved would keep room for four times
+        // its children.
         self.children.shrink_to_fit();
         self.recompute_summary();
         match right_half {
@@ -238,7 +249,7 @@ impl Branch {
         }
     }
 
-    /// See [`Node::remove_below`].
+    /// Removes some of the branch's fields, but not all. The ranks count from its first field.
     fn remove(&mut self, ranks: Range<usize>) {
         let (index, first_rank) = self.child_for_rank(ranks.start);
         let ranks_in_child = ranks.start - first_rank..ranks.end - first_rank;
@@ -260,9 +271,11 @@ impl Branch {
     /// ends.
     fn remove_across_children(&mut self, ranks: &Range<usize>) {
         let mut first_rank = 0;
+        // How many children lie wholly before the ranks.
         let mut children_before = 0;
         self.children.retain_mut(|child| {
             let len = child.summary.len;
+            // `removed` is the part of the ranks within this child, counted from its first field.
             let rank_in_child = |rank: usize| rank.saturating_sub(first_rank).min(len);
             let removed = rank_in_child(ranks.start)..rank_in_child(ranks.end);
             first_rank += len;

@@ -59,7 +59,8 @@ impl Record<Value> {
     }
 }
 
-/// Cloning it takes no time.
+/// An ordered map from keys to their records. A clone shares all pages, so cloning takes constant time, and a
+/// later change copies only the page that it touches and the path to it.
 #[derive(Clone, Debug)]
 pub(super) struct Records {
     /// The first page stays even without keys, so every key has a page.
@@ -70,7 +71,7 @@ pub(super) struct Records {
 pub(super) struct Slot<'a> {
     page: &'a mut Page,
     key: &'a [u8],
-    /// The result of [`Page::find`].
+    /// The key's position in the page, or as the error, the position where it would be inserted.
     place: Result<usize, usize>,
 }
 
@@ -101,6 +102,7 @@ impl Default for Records {
 impl Records {
     /// The number of keys.
     pub(super) const fn len(&self) -> usize {
+        // The tree counts each page with its weight, the number of its keys. So do its ranks.
         self.pages.len()
     }
 
@@ -129,6 +131,7 @@ impl Records {
         let mut result = None;
         self.pages.alter_floor(&Sought::new(key), |lower_bound, page| {
             result = Some(alter(lower_bound, page));
+            // The tree inserts what this closure returns: a new page with its lower bound.
             let right = page.split_if_too_large()?;
             Some((shortest_separator(page.last_key(), right.key(0)), right))
         });
@@ -138,6 +141,7 @@ impl Records {
     /// Removes a key, and returns its record. This copies what a clone shares even if the key is
     /// absent.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record<Value>> {
+        // The lower bound of the page, if the removal leaves it nearly empty and it has a left neighbour.
         let mut sparse_page = None;
         let record = self.alter_page(key, |lower_bound, page| {
             let position = page.find(key).ok()?;
@@ -161,7 +165,8 @@ impl Records {
         self.alter_page(lower_bound.bytes(), |_, left| left.append(page));
     }
 
-    /// Drops the pages between the first one and that of this key.
+    /// Drops the pages between the first one and that of this key, with their keys. This is only for the clone
+    /// from which a snapshot is written, which no longer needs the keys before this one.
     pub(super) fn release_before(&mut self, key: &[u8]) {
         let (kept_bound, _) = self.page_for(key);
         let kept_bound = kept_bound.clone();

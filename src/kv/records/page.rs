@@ -90,17 +90,17 @@ impl<'a> Cells<'a> {
     }
 }
 
-/// The keys at these positions of a page, with their records.
+/// The keys at these positions of a page, with their records. [`Page::pack`] builds a page from a list of these.
 type Segment<'a> = (Cells<'a>, Range<usize>);
 
-/// Clones share its memory.
+/// A page that owns its bytes. Clones share them. The *position* of a key is its number in the page, from 0.
 #[derive(Clone)]
 pub(super) struct Page {
     /// The number of keys. The bytes have it too, but counting the keys below a branch shouldn't
     /// have to load those.
     len: usize,
-    /// The header has the values outside, by position. It is empty if there are none, and otherwise has
-    /// [`Value::Empty`] in the place of each inline value.
+    /// The slice has the bytes. The header has the values outside, by position. It is empty if there are none,
+    /// and otherwise has [`Value::Empty`] in the place of each inline value.
     packed: ThinArc<Vec<Value>, u8>,
 }
 
@@ -205,6 +205,7 @@ impl Page {
             }
             Err(position) => position..position,
         };
+        // The page is rebuilt. If it has any value outside, that list needs an element for each position.
         let mut outside = self.take_outside();
         if encoded.outside.is_some() || !outside.is_empty() {
             outside.resize(self.len, Value::Empty);
@@ -270,6 +271,8 @@ impl Page {
         self.outside().to_vec()
     }
 
+    /// Lets `change` change the values outside in place. Returns `None`, without calling it, if a clone
+    /// shares the page.
     fn change_outside_if_unshared<T>(
         &mut self,
         change: impl FnOnce(&mut Vec<Value>) -> T,
@@ -329,6 +332,7 @@ impl Page {
     /// is empty.
     fn pack(segments: &[Segment<'_>], mut outside: Vec<Value>) -> Page {
         let len: usize = segments.iter().map(|(_, positions)| positions.len()).sum();
+        // A key's position is also the number of its cell. The records' cells follow those of all keys.
         let key_cells = segments.iter().cloned();
         let record_cells = segments.iter().map(|(source, positions)| {
             let first_record = source.key_count();
@@ -351,6 +355,7 @@ impl Page {
         }
         assert!(u16::try_from(out.len()).is_ok(), "a page is split in time");
 
+        // A page without values outside has an empty list.
         if outside.iter().all(|value| matches!(value, Value::Empty)) {
             outside.clear();
         }
@@ -375,10 +380,12 @@ fn put_single_page(key: &[u8], record: &EncodedRecord<'_>, out: &mut Vec<u8>) {
 }
 
 impl tree::Value for Page {
+    /// The reference count. The tree reads it only to load it into the processor's cache.
     fn count(&self) -> usize {
         ThinArc::strong_count(&self.packed)
     }
 
+    /// With this weight, the tree's lengths and ranks count keys instead of pages.
     fn weight(&self) -> u32 {
         self.len as u32
     }
@@ -406,6 +413,7 @@ impl PageBuilder {
     /// Adds a key. If it has to begin a new page, returns the one that is full.
     pub(super) fn push(&mut self, key: &[u8], record: RecordRef<'_>) -> Option<Page> {
         let encoded = EncodedRecord::new(record);
+        // The size of the page with this key. `bytes` is slightly too high, as each single page has a count.
         let keys = self.starts.len() + 1;
         let bytes = self.singles.len() + head_bytes(1) + key.len() + encoded.len();
         let has_outside = encoded.outside.is_some() || !self.outside.is_empty();

@@ -25,6 +25,7 @@ const PLAIN: u8 = 0;
 const OUTSIDE: u8 = 0x7f;
 const WIDE: u8 = 0x80;
 
+// The *head* of a record is its tag and its three numbers.
 const TAG_BYTES: usize = 1;
 const NUMBERS: usize = 3;
 const NARROW_BYTES: usize = 5;
@@ -75,6 +76,7 @@ pub(super) struct EncodedRecord<'a> {
     head_len: usize,
     /// Empty if the value is outside.
     pub(super) inline: &'a [u8],
+    /// The value, if it isn't inline. The page keeps it beside its bytes.
     pub(super) outside: Option<ValueRef<'a>>,
 }
 

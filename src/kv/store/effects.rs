@@ -1,4 +1,16 @@
-//! What executed commands read of the store, and what their effects do to it.
+//! What the commands of Redis and etcd read of the store, and what their [effects](Effect) do to it. The leader's
+//! executor applies each effect as a command makes it, and every node applies the effects of a committed entry.
+//!
+//! Each change must also reach the record of changes, for watches, and the journal of old values. An effect of
+//! Redis does that in three steps, so that many effects on one key become one change:
+//!
+//! 1. [`Store::remember_before`] saves the key's old version. It must come before the key changes.
+//! 2. [`Store::touch`] notes what has happened to the key.
+//! 3. After the entry's last effect, [`Store::record_effects`] records the result for each touched key.
+//!
+//! The effects of etcd, and expiries, are recorded at once.
+//!
+//! `self.map` has all keys of the store. A [`Map`] is something else: the value of one key, with fields.
 
 use std::mem;
 use std::ops::Bound;
@@ -14,7 +26,7 @@ use crate::kv::value::Value;
 use crate::machine::Context;
 use crate::model::Index;
 
-/// Copying and hashing so many bytes of a value counts as a step.
+/// A node limits the work of a turn in *steps*. Copying and hashing so many bytes of a value counts as one.
 const STEP_BYTES: usize = 512;
 
 /// The value of a key, of any type.
@@ -113,6 +125,7 @@ impl Store {
                 self.rewrite(key, index, |old| old.patched(offset as usize, bytes));
             }
             Effect::Delete => self.delete(key, index),
+            // This is recorded at once, so that it comes before a write that creates the key anew.
             Effect::Expire if self.get(key).is_some() => {
                 self.remember_before(key);
                 self.erase(key);
@@ -130,6 +143,7 @@ impl Store {
             Effect::RemoveFields { first, last } => {
                 let Some((Typed::Map(map), _)) = self.typed(key) else { return };
                 let ranks = map.ranks(first, last);
+                // The store holds no empty map.
                 if ranks.len() == map.len() {
                     self.delete(key, index);
                 } else if !ranks.is_empty() {
@@ -148,6 +162,7 @@ impl Store {
                 self.remove(key, ChangeKind::Deleted);
             }
             Effect::Compact(revision) => {
+                // A compaction never goes back, and never beyond its own entry.
                 self.journal.compacted = self.journal.compacted.max(revision.min(index));
             }
             // The key of the first two doesn't exist, and a message changes no key.
@@ -165,6 +180,7 @@ impl Store {
         self.record_write(key, metadata.with(value), Some(end), before);
     }
 
+    /// Deletes a key for an effect of Redis.
     fn delete(&mut self, key: &[u8], index: Index) {
         let Some(record) = self.map.get(key) else { return };
         // If this entry has also created the key, no client has seen it, and watches get no deletion.
@@ -176,9 +192,11 @@ impl Store {
         }
     }
 
+    /// Replaces a key's value with `change(old value)`, for an effect of Redis.
     fn rewrite(&mut self, key: &[u8], index: Index, change: impl FnOnce(&mut Value) -> Value) {
         self.remember_before(key);
         let (_, is_first_write) = self.set_value(key, index, change);
+        // If the entry has written the key before, it has already been touched.
         if is_first_write {
             self.touch(key, Touch::Written);
         }
@@ -210,6 +228,7 @@ impl Store {
             };
             let mut old = slot.take_value();
             let value = change(&mut old);
+            // If `change` has left a large map behind, another thread frees it.
             old.discard(garbage);
             let mut record = metadata.with(value.as_ref());
             let is_first_write = record.mod_index != index;

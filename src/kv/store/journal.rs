@@ -40,7 +40,7 @@ pub(crate) struct Journal {
     by_key: Tree<(Key, ChangeId), Arc<Undo>>,
     /// The ids of the same changes by section, to find the oldest change of a section.
     by_section: Tree<(u8, ChangeId), ()>,
-    /// How many changes were ever added.
+    /// How many changes were ever added. Comparing two readings tells whether any was added in between.
     pub(super) added: u64,
     /// The estimated memory of all changes.
     bytes: usize,
@@ -50,7 +50,8 @@ pub(crate) struct Journal {
     first: Index,
     /// The revision of the last compaction that a client has asked for.
     pub(crate) compacted: Index,
-    /// Shared between clones, since only the writes of covered keys change them.
+    /// The size of each section, and what it has lost. Clones share this array, since only the writes of covered
+    /// keys change it.
     sections: Arc<[Section; SECTIONS]>,
     /// For each section, whether it is covered. A covered section stays covered.
     is_covered: [bool; SECTIONS],
@@ -60,6 +61,7 @@ pub(crate) struct Journal {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Section {
+    /// The estimated memory of its changes.
     bytes: usize,
     /// The entry that made the most recently evicted change. The journal may still have other changes of that
     /// entry, but no longer all.
@@ -72,7 +74,7 @@ struct Section {
 pub(crate) struct Undo {
     key: Key,
     pub(super) kind: ChangeKind,
-    /// `None` if the key was absent.
+    /// The key before the change. `None` if it was absent.
     old: Option<OldVersion>,
 }
 
@@ -85,6 +87,7 @@ pub(in crate::kv) enum Before {
     Present(Box<OldVersion>),
 }
 
+/// A copy of a key's value, version and expiry.
 #[derive(Clone, Debug)]
 pub(in crate::kv) struct OldVersion {
     record: Record<Value>,
@@ -150,6 +153,7 @@ impl Journal {
         }
     }
 
+    /// Adds a change, and evicts changes until the journal is within its limit. That may evict the new one, too.
     fn insert(&mut self, id: ChangeId, undo: Undo) {
         let section = first_byte(undo.key());
         self.added += 1;
@@ -174,7 +178,7 @@ impl Journal {
         *oldest
     }
 
-    /// Drops up to `most` of the changes before the last compaction.
+    /// Drops up to `most` of the changes before the last compaction. The bound spreads that work over many calls.
     pub(crate) fn trim(&mut self, most: usize) {
         for _ in 0..most {
             match self.by_id.first() {

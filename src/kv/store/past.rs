@@ -1,4 +1,9 @@
-//! Reads of the [journal](super::journal): keys at an earlier revision, and the changes since then.
+//! Reads of the [journal](super::journal), the undo log that has the old value of each recent change. A *revision*
+//! is the index of an entry.
+//!
+//! - etcd's ranges need the keys at an earlier revision. [`Store::past`] finds the first change of each key since
+//!   then, and [`Revision::keys`] shows its old value in place of the present one.
+//! - The polls that feed watches need the changes since a revision: [`Store::journaled_within`].
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,7 +21,7 @@ pub(crate) struct Revision<'a> {
     /// For each key that has changed since the revision, its first change. That has the key's value at the
     /// revision.
     undone: BTreeMap<&'a [u8], &'a Undo>,
-    /// How many keys the range had.
+    /// How many keys the range had at the revision.
     pub(crate) count: usize,
 }
 
@@ -43,6 +48,7 @@ impl Store {
         if index < self.journal.compacted || index.next() < self.journal.complete_from(range) {
             return None;
         }
+        // Start with the present, and undo each later change, including what it has done to the count.
         let mut past = self.present(range);
         let only_key = only_key(range);
         for Journaled { undo, .. } in self.journaled_from(index.next(), only_key) {
@@ -60,7 +66,7 @@ impl Store {
         Some(past)
     }
 
-    /// How many changes [`Store::past`] looks at.
+    /// How many changes [`Store::past`] looks at, so that a caller can limit its work beforehand.
     pub(crate) fn changes_to_undo(&self, range: &KeyRange, index: Index) -> usize {
         if only_key(range).is_some() { 1 } else { self.journal.count_after(index) }
     }
@@ -76,6 +82,7 @@ impl Store {
         self.journaled_from(from, only_key)
     }
 
+    /// The journal's changes from this entry on, in order: those of `only_key`, or else those of all keys.
     fn journaled_from<'a>(
         &'a self,
         from: Index,

@@ -1,5 +1,11 @@
 //! A leader has applied an entry's effects once already, to the clone on which it executed the commands. So it
-//! adopts that clone, instead of applying them again.
+//! adopts that clone, instead of applying them again:
+//!
+//! 1. On the executor thread, [`Store::prepare`] keeps the store as it is after the entry.
+//! 2. Just before the node applies that very entry, it puts this [`Prepared`] into `Store::prepared`.
+//! 3. [`Store::adopt`] takes it from there, and replaces the node's store with it.
+//!
+//! The store's journal of old values is the exception. It isn't replicated state, and the node keeps its own.
 
 use std::mem;
 use std::sync::Arc;
@@ -38,6 +44,7 @@ impl Store {
         // added no change to the journal, so only these two fields can be newer in the clone.
         self.journal.last_uncovered = prepared.journal.last_uncovered;
         self.journal.compacted = prepared.journal.compacted;
+        // The node's journal moves into the clone, which then becomes the node's store.
         mem::swap(&mut self.journal, &mut prepared.journal);
         *self = prepared;
         true

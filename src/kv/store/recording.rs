@@ -1,4 +1,12 @@
-//! Where the store writes the [record of changes](crate::kv::changes), and feeds the journal from it.
+//! Where the store writes the [record of changes](crate::kv::changes), which watches read, and feeds the journal,
+//! which keeps the old values of the keys that it *covers*. There are two ways:
+//!
+//! - A plain command, an effect of etcd and an expiry are recorded at once. The caller saves the old version
+//!   ([`Store::before_change`]), changes the key, and passes that version to [`Store::record_write`] or
+//!   [`Store::record`].
+//! - The effects of Redis commands are collected in [`Unrecorded`]. The caller calls [`Store::remember_before`],
+//!   changes the key, and calls [`Store::touch`]. After the entry's last effect, [`Store::record_effects`] records
+//!   the result for each key.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -16,6 +24,7 @@ use crate::model::Index;
 /// thousand times, and nobody sees the values in between. So they are recorded when the effects end.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unrecorded {
+    /// What each effect has done, in their order. Between two entries this and `before` are empty.
     touches: Vec<(Key, Touch)>,
     /// For each changed key that the journal covers, its version before its first change in this entry.
     before: BTreeMap<Key, Before>,
@@ -108,6 +117,7 @@ impl Store {
     pub(in crate::kv) fn record_effects(&mut self) {
         self.changes.is_executed = true;
         let mut touches = mem::take(&mut self.unrecorded.touches);
+        // This orders them by key, and those of one key as `Touch` is ordered, whichever came first.
         touches.sort_unstable();
         // For each key, keep at most one deletion, followed by either one write or one change of the expiry.
         touches.dedup_by(|(key, touch), (earlier_key, earlier_touch)| {
@@ -118,17 +128,18 @@ impl Store {
         for (key, touch) in touches.drain(..) {
             self.record_touch(key.bytes(), touch);
         }
-        // Keeps the allocation.
+        // The empty vector goes back, so that the next entry reuses its allocation.
         self.unrecorded.touches = touches;
         self.unrecorded.before.clear();
     }
 
+    /// Records one change of a key. A write is recorded with the value that the key has now.
     fn record_touch(&mut self, key: &[u8], touch: Touch) {
         let before = self.take_before(key);
         if touch == Touch::Deleted {
             return self.record(key, ChangeKind::Deleted, before);
         }
-        // A later effect may have removed it.
+        // A later effect may have removed the key. Then this write or expiry was never visible.
         let Some(present) = self.map.get(key) else { return };
         if touch == Touch::ExpiryChanged {
             return self.record(key, ChangeKind::ExpiryChanged, before);
