@@ -401,7 +401,7 @@ impl Client {
                 self.paid(&mut history.payments, number, (called_us, now / 1000), result);
             }
             (Purpose::Expiring, Ok(body)) => {
-                self.is_answered(now / 1000);
+                self.count_answer(now / 1000);
                 self.told_of_expiring(now, &body);
             }
             (Purpose::Leading, result) => {
@@ -435,14 +435,14 @@ impl Client {
     ) {
         match result {
             Ok(ReplyBody::Done { at, answer }) => {
-                self.is_answered(time_us);
+                self.count_answer(time_us);
                 match Answer::decode(&answer) {
                     Ok(answer) => history.done(call, time_us, at, &answer),
                     Err(_) => history.unknown(call, time_us),
                 }
             }
             Ok(ReplyBody::Answer { read_index, answer, .. }) => {
-                self.is_answered(time_us);
+                self.count_answer(time_us);
                 match Answer::decode(&answer) {
                     Ok(answer) => history.seen(call, time_us, read_index, &answer),
                     Err(_) => history.unknown(call, time_us),
@@ -454,23 +454,24 @@ impl Client {
                     _ => None,
                 };
                 history.refused(call, time_us, why);
-                self.end_session();
+                self.maybe_end_session();
             }
             Ok(_) | Err(Failure::Unknown(_)) => {
                 journal::mark("world", "outcome unknown to a client");
                 history.unknown(call, time_us);
-                self.end_session();
+                self.maybe_end_session();
             }
         }
     }
 
-    const fn is_answered(&mut self, time_us: u64) {
+    /// Notes an answer, for the check that every client makes progress.
+    const fn count_answer(&mut self, time_us: u64) {
         self.answered += 1;
         self.answered_at = time_us * 1000;
     }
 
-    /// Begins another session now and then, and always if the present one may have expired.
-    fn end_session(&mut self) {
+    /// Begins another session now and then.
+    fn maybe_end_session(&mut self) {
         if self.random.permille(300) {
             self.numbering.end();
             self.session = None;

@@ -239,7 +239,7 @@ impl Client {
         leaders: &mut Leaders,
     ) {
         if result.is_ok() {
-            self.is_answered(now / 1000);
+            self.count_answer(now / 1000);
         }
         let pause = self.leading.told(result, leaders);
         if !pause.is_zero() {

@@ -33,16 +33,16 @@ impl Client {
     ) {
         match result {
             Ok(ReplyBody::Done { at, answer }) => {
-                self.is_answered(times_us.1);
+                self.count_answer(times_us.1);
                 if let Ok(answer) = Answer::decode(&answer) {
                     payments.done(number, times_us, at.index, &answer);
                 }
             }
             Err(Failure::Refused(_)) => {
                 payments.refused();
-                self.end_session();
+                self.maybe_end_session();
             }
-            _ => self.end_session(),
+            _ => self.maybe_end_session(),
         }
     }
 }

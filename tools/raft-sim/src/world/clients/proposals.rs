@@ -43,7 +43,7 @@ impl Client {
             Ok(ReplyBody::Done { at, answer }) => {
                 // Only commands count for the check that every client makes progress.
                 let now_us = now / 1000;
-                self.is_answered(now_us);
+                self.count_answer(now_us);
                 (at.index, answer)
             }
             Ok(ReplyBody::Answer { read_index, answer, .. }) => (read_index, answer),
@@ -55,8 +55,8 @@ impl Client {
                     Some(format!("the workload made an invalid {what}: {}", refused.reason));
                 return;
             }
-            // Any other failure leaves no answer to check. Now and then the client then begins a new session.
-            _ => return self.end_session(),
+            // Any other failure leaves no answer to check.
+            _ => return self.maybe_end_session(),
         };
         if index < since {
             self.wrong =

@@ -210,8 +210,7 @@ impl Client {
         body: ReplyBody,
         batches: &mut Batches,
     ) -> Result<(), String> {
-        // This counts the answer, for the check that every client makes progress.
-        self.is_answered(now / NANOS_PER_MICROSECOND);
+        self.count_answer(now / NANOS_PER_MICROSECOND);
         let index = match self.worker().etcd {
             Some(_) => self.told_of_etcd(work, body, &mut batches.revisions)?,
             None => self.told_of_redis(now, work, body, batches)?,
@@ -294,8 +293,7 @@ impl Client {
             self.session = None;
         } else if has_no_effect {
             batches.refused.insert(write.id);
-            // This ends the session only now and then.
-            self.end_session();
+            self.maybe_end_session();
         } else if self.worker().random.permille(REPEAT_UNKNOWN_PERMILLE) {
             self.worker().plan_repetition(write);
         }
