@@ -74,6 +74,23 @@ const WITH_FAULTS: &[(u64, u64, &[Fault])] = &[
     // A client that seldom calls was always told that its session had ended, and was taken not to be
     // served (by the simulator).
     (5_000_433, 4, FEW),
+    // A worker kept repeating a write that the cluster's feature level never allowed, and was taken not
+    // to be served (by the simulator).
+    (70_361, 7, LEVEL_NEVER_RISES),
+];
+
+/// With these faults, a founder is lost before it has told the others which levels it supports.
+const LEVEL_NEVER_RISES: &[Fault] = &[
+    Fault::Delays,
+    Fault::PowerCuts,
+    Fault::DiskErrors,
+    Fault::FullDisks,
+    Fault::Losses,
+    Fault::Latecomers,
+    Fault::Upgrades,
+    Fault::Etcd,
+    Fault::Priorities,
+    Fault::Dispatchers,
 ];
 
 /// Of few faults, more worlds have none or one.

@@ -294,6 +294,8 @@ impl Client {
         } else if has_no_effect {
             batches.refused.insert(write.id);
             self.maybe_end_session();
+        } else if is_before_its_level(failure) {
+            // The level may never rise. A worker that kept repeating would never be served.
         } else if self.worker().random.permille(REPEAT_UNKNOWN_PERMILLE) {
             self.worker().plan_repetition(write);
         }
@@ -306,13 +308,20 @@ impl Client {
             && let Reason::Node { code: RefusalCode::Unsupported | RefusalCode::BadRequest, text } =
                 &refused.reason
         {
-            if text.contains("needs feature level") {
+            if is_before_its_level(failure) {
                 journal::mark("world", "a batch comes before its level");
             } else {
                 self.wrong = Some(format!("a worker's request is refused: {text}"));
             }
         }
     }
+}
+
+/// Whether a request was refused because the cluster hasn't reached its feature level.
+fn is_before_its_level(failure: &Failure) -> bool {
+    let Failure::Refused(refused) = failure else { return false };
+    // Other refusals have the same codes on the wire.
+    matches!(&refused.reason, Reason::Node { text, .. } if text.contains("needs feature level"))
 }
 
 /// Increments the key that batches also increment. The executor must take such a write into account, although
