@@ -99,7 +99,7 @@ impl Shell {
         arguments.extend(words.into_iter().skip_while(|word| word == "raft-ctl"));
         let cli = match cli::read(arguments.clone()) {
             Ok(cli) => cli,
-            Err(error) => return crate::refuse(&error, &arguments),
+            Err(error) => return crate::report_unparsed(&error, &arguments),
         };
         let format = cli.global.format();
         let result = match &cli.command {
