@@ -9,6 +9,7 @@ use std::time::Duration;
 use helpers::{Cluster, deadline};
 
 /// A cluster with the default settings, except for these lines of `[Cluster]`. No node runs yet.
+/// As in the tests, the nodes ignore `RAFT_*` variables and log to a file.
 pub(crate) fn cluster(nodes: u16, settings: &str) -> Cluster {
     // Unlike a test, a benchmark runs for as long as its arguments demand.
     deadline::start_with(Duration::MAX);

@@ -104,7 +104,8 @@ class Run:
         self.due += count
         if not self.flow_until(lambda: self.record.front >= self.due - count * 2 // 3):
             return False
-        self.host.log.write(f"demo: {fault} {leader.name}, process {leader.processes()}\n".encode())
+        process = leader.processes()[0]
+        self.host.log.write(f"demo: {fault} {leader.name}, process {process}\n".encode())
         if fault == "kills":
             leader.kill()
         else:

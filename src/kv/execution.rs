@@ -71,24 +71,30 @@ impl State {
         let envelope = Envelope::Command(session);
         // This would say that the command attaches a key to another user's session. Only a plain transaction of
         // the store is checked for that here.
-        let gives_to_foreign = false;
+        let attaches_to_foreign_session = false;
         // `out` receives what applying the entry would answer, which is also what the session remembers. The
         // client gets `answer` instead, so nothing here reads the buffer.
         let mut out = BytesMut::new();
-        replicated.answer(envelope, sent, gives_to_foreign, &mut out, |store, context, out| {
-            // Without a session, the answer isn't stored, so it may have any length.
-            let room = if session.is_some() { room_for_answer(context) } else { usize::MAX };
-            let mut reply = Vec::new();
-            prepared = store.prepare(|store| {
-                (reply, is_enough) = run(store, context, &mut log, room);
-                // A node that applies the entry also ends with these two calls, and must delete the same keys.
-                store.record_effects();
-                store.expire_after(|| 1 + log.count(), context);
-            });
-            is_remembered = session.is_some() && can_remember(reply.len(), log.len(), room);
-            put_answer(session.as_ref(), if is_remembered { &reply } else { &[] }, out);
-            answer = Some(reply);
-        });
+        replicated.answer(
+            envelope,
+            sent,
+            attaches_to_foreign_session,
+            &mut out,
+            |store, context, out| {
+                // Without a session, the answer isn't stored, so it may have any length.
+                let room = if session.is_some() { room_for_answer(context) } else { usize::MAX };
+                let mut reply = Vec::new();
+                prepared = store.prepare(|store| {
+                    (reply, is_enough) = run(store, context, &mut log, room);
+                    // A node that applies the entry also ends with these two calls, and must delete the same keys.
+                    store.record_effects();
+                    store.expire_after(|| 1 + log.count(), context);
+                });
+                is_remembered = session.is_some() && can_remember(reply.len(), log.len(), room);
+                put_answer(session.as_ref(), if is_remembered { &reply } else { &[] }, out);
+                answer = Some(reply);
+            },
+        );
 
         // A request that wasn't executed also gets an entry, without effects and with an empty answer.
         let remembered = answer.as_deref().filter(|_| is_remembered).unwrap_or_default();

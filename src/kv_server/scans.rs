@@ -125,7 +125,7 @@ impl Scans {
 
 impl OpenScan {
     /// Appends the reply with the next page. For every kind of scan, the result says whether that was
-    /// the last page, and how many keys it has passed without sending them.
+    /// the last page, and estimates the work that the page's length doesn't show, in keys.
     fn put_page(&mut self, out: &mut BytesMut) -> InspectionPage {
         let read_index = self.state.applied().index;
         let frame = open_part(self.request, read_index, self.log_time, self.heard_ago, out);

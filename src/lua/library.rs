@@ -34,7 +34,7 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     native.set("note_coroutines", lua.create_function(note)?)?;
     native.set("random", state.function(lua, random)?)?;
     let seed = |_: &Lua, state: &State, seed: f64| {
-        // Going through `i64` wraps a negative or huge seed, where a direct cast would saturate.
+        // Going through `i64` wraps a seed outside of `u32`, where a direct cast would saturate.
         state.seed(seed as i64 as u32);
         Ok(())
     };

@@ -455,7 +455,7 @@ impl<M: Native> Replicated<M> {
     }
 
     /// Tells the machine which sessions have ended since the last call, so that it deletes their keys.
-    /// Adds that work to `self.steps`, and a step for each session and answer that was removed.
+    /// Adds that work to `self.steps`, and the removals of sessions and answers that `take_removed` counts.
     fn report_ended_sessions(&mut self) {
         self.steps += self.common.sessions.take_removed();
         while let Some(name) = self.common.sessions.take_ended() {

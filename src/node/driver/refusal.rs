@@ -13,7 +13,7 @@ use crate::model::{Index, Malformed, NodeId};
 use crate::raft::{ChangeRefusal, Refusal};
 use crate::wire::{LeaderHint, MEMORY_FULL, OTHER_MACHINE, RefusalCode, encode_refused};
 
-/// Why a request is refused. It has no effect, now or later.
+/// Why a request is refused. A refused write has no effect, now or later.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RequestRefusal {
     // The request itself is wrong.

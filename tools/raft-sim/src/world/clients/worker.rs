@@ -281,8 +281,8 @@ impl Client {
         self.wait_if_blocked(now, executed_at, outcomes, batches);
     }
 
-    /// Takes the failure of a request. A write of unknown outcome is usually repeated. Any other request is
-    /// dropped.
+    /// Takes the failure of a request. A write of unknown outcome is usually repeated, unless the feature level
+    /// forbids it. Any other request is dropped.
     pub(super) fn work_failed(&mut self, work: Work, failure: &Failure, batches: &mut Batches) {
         self.check_refusal(failure);
         let Work::Write(write) = work else { return };
