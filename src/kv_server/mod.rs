@@ -1,6 +1,15 @@
 //! Serves the key-value store in a node: what [`kv`](crate::kv) needs beyond
 //! [`StateMachine`](crate::machine::StateMachine). That is scans, watches, rights to keys, the
 //! accounting of memory, and the execution of Redis commands and of etcd's calls.
+//!
+//! The driver calls a `StoreService` through the trait `Service`, which says what each method must do.
+//! The service has three layers, each inside the one before:
+//!
+//! | Type | What it adds |
+//! |---|---|
+//! | `StoreService` | what isn't replicated: history, streams, waiting clients |
+//! | [`Machine`], a wrapper of `Replicated` | sessions, users, settings and the applied index |
+//! | [`Store`] | the keys and values, and the journal of their old values |
 
 mod authorize;
 mod executor;
@@ -182,11 +191,13 @@ impl Service for StoreService {
     }
 
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt> {
+        // If the executor has already made the store that follows this entry, the machine adopts that.
         self.prepared.offer(entry.id(), &mut self.machine);
         match self.history.apply(&mut self.machine, entry) {
             Ok(applied) => {
                 self.garbage.append(&mut self.machine.store_mut().garbage);
-                Ok((applied, self.machine.steps()))
+                let steps = self.machine.steps();
+                Ok((applied, steps))
             }
             Err(error) => Err(Halt::Newer(error.to_string())),
         }
@@ -207,13 +218,15 @@ impl Service for StoreService {
         mem::swap(&mut self.machine, &mut loaded.machine);
         mem::swap(&mut self.prepared, &mut loaded.prepared);
         mem::swap(&mut self.history, &mut loaded.history);
-        // After the swaps, `loaded` has the state that was replaced.
+        // After the swaps, `loaded` has the state that was replaced. The new journal takes over its
+        // memory limit, and which keys it covers.
         self.machine.store_mut().journal.inherit_from(&loaded.store().journal);
         // The snapshot may have other users and roles.
         self.polls.rights_changed_at = self.history.last();
     }
 
     fn continue_at(self: Box<Self>, index: Index) -> Box<dyn Service> {
+        // A restored cluster skips indexes, so that its revisions don't repeat those of the lost one.
         let State(mut state) = self.machine.state;
         state.common.applied.index = index;
         Store::serve(state)
@@ -240,6 +253,8 @@ impl Service for StoreService {
     }
 
     fn might_show_expired(&self, query: &[u8], now: LogTime) -> bool {
+        // An update of a gate's link reads no key. A read of etcd's API shows a revision, and so shows a
+        // key until the entry that deletes it, as etcd does.
         !Update::is_kind_of(query)
             && !executor::is_of_etcd(query)
             && self.machine.might_show_expired(query, now)
@@ -249,7 +264,8 @@ impl Service for StoreService {
         if has_executed_answer(answer) {
             return MAPS_LEVEL;
         }
-        if is_newer_answer(answer) { NESTED_ANSWERS_LEVEL } else { 0 }
+        let has_nested_transaction = is_newer_answer(answer);
+        if has_nested_transaction { NESTED_ANSWERS_LEVEL } else { 0 }
     }
 
     fn prefetch(&self, entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
@@ -258,6 +274,7 @@ impl Service for StoreService {
     }
 
     fn relocate(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {
+        // Copies of the values fill the allocator's pages densely, so it can return the old ones.
         self.machine.relocate_values(after, bytes)
     }
 }
