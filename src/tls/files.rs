@@ -38,6 +38,7 @@ pub struct Files {
 pub struct LoadError {
     file: PathBuf,
     problem: String,
+    is_revoked: bool,
 }
 
 /// When the files were changed last. If two stamps differ, the files must be loaded again.
@@ -97,7 +98,8 @@ impl Files {
             }
             other => format!("its certificate can't be verified: {}", reasons::of_protocol(other)),
         };
-        LoadError::new(path, problem)
+        let is_revoked = matches!(error, Error::InvalidCertificate(Reason::Revoked));
+        LoadError { is_revoked, ..LoadError::new(path, problem) }
     }
 
     /// When the files were changed last.
@@ -126,7 +128,7 @@ impl Stamp {
 
 impl LoadError {
     pub(crate) fn new(file: &Path, problem: impl Into<String>) -> LoadError {
-        LoadError { file: file.to_owned(), problem: problem.into() }
+        LoadError { file: file.to_owned(), problem: problem.into(), is_revoked: false }
     }
 
     /// The file that can't be used.
@@ -139,6 +141,13 @@ impl LoadError {
     #[must_use]
     pub fn problem(&self) -> &str {
         &self.problem
+    }
+
+    /// Whether the problem is that the certificate in the file was revoked.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_revoked(&self) -> bool {
+        self.is_revoked
     }
 }
 

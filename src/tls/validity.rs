@@ -118,6 +118,14 @@ impl Validity {
         self.verified().all(|period| (period.begin..=period.end).contains(&seconds(now)))
     }
 
+    /// Whether the periods of the certificate and all its CAs have begun. If so, a
+    /// [problem](Validity::problem) is that one of them has ended or ends soon.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_begun(&self, now: SystemTime) -> bool {
+        self.periods.iter().all(|period| period.begin <= seconds(now))
+    }
+
     /// The periods that a handshake checks.
     fn verified(&self) -> impl Iterator<Item = &Period> {
         self.periods.iter().filter(|period| period.role != ChainRole::Ca)

@@ -28,6 +28,9 @@ fn the_warning_begins_with_the_last_tenth_of_the_lifetime_and_30_days_before_the
         let accepted =
             [now - minute, now, end, end + minute].map(|at| credentials.validity().is_accepted(at));
         assert_eq!(accepted, [false, true, true, false]);
+        let has_begun =
+            [now - minute, now, end + minute].map(|at| credentials.validity().has_begun(at));
+        assert_eq!(has_begun, [false, true, true]);
     }
 }
 

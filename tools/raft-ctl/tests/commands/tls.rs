@@ -171,6 +171,22 @@ fn certificates_are_issued_renewed_and_revoked() {
 }
 
 #[test]
+fn renewal_is_advised_for_a_revoked_certificate_and_not_for_one_with_that_word_in_its_name() {
+    let host = Host::with_certificates();
+    host.tls(&["issue", "user-revoked"]);
+    fs::remove_file(host.path("tls/user-revoked.key")).unwrap();
+    host.tls(&["revoke", "node-2"]);
+    let (_, problems) = host.problems();
+    let problem_of = |name: &str| {
+        let (_, problem) = problems.iter().find(|(file, _)| file == name).unwrap();
+        problem.clone()
+    };
+    let revoked = "its certificate was revoked: issue another one (`raft-ctl tls renew node-2`)";
+    assert_eq!(problem_of("node-2.pem"), revoked);
+    assert!(!problem_of("user-revoked.pem").contains("tls renew"), "{problems:?}");
+}
+
+#[test]
 fn gates_get_certificates_for_the_hosts_at_which_clients_reach_them() {
     let host = Host::with_certificates();
     let names = ["gate-redis.example.com", "gate-10.0.0.7"];

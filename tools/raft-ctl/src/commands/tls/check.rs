@@ -140,6 +140,30 @@ fn first_certificate(path: &Path) -> Option<Certificate> {
     read_certificates(path).into_iter().next()
 }
 
+/// Something that is wrong with a holder's certificate or key.
+struct Problem {
+    cause: Cause,
+    text: String,
+}
+
+/// The cause of a problem, as far as it decides whether renewing the certificate helps.
+#[derive(Clone, Copy)]
+enum Cause {
+    /// The certificate or its CA has expired, or does so soon.
+    Expiry,
+    Revocation,
+    Other,
+}
+
+impl Problem {
+    fn of_validity(validity: &Validity) -> Option<Problem> {
+        let now = SystemTime::now();
+        let text = validity.problem(now)?;
+        let cause = if validity.has_begun(now) { Cause::Expiry } else { Cause::Other };
+        Some(Problem { cause, text })
+    }
+}
+
 /// Loads certificates, and collects what is wrong with the files that they share.
 struct Check<'a> {
     files: &'a Files,
@@ -160,21 +184,23 @@ impl<'a> Check<'a> {
     fn holder(&mut self, pair: &Pair) -> Checked {
         let directory = &self.files.directory;
         let chain = read_certificates(&pair.certificate);
-        let mut problems = match self.load(pair, chain.first()) {
-            Ok(validity) => validity.problem(SystemTime::now()).into_iter().collect(),
-            Err(Unusable::Name(text)) => vec![text],
+        let mut problems: Vec<Problem> = match self.load(pair, chain.first()) {
+            Ok(validity) => Problem::of_validity(&validity).into_iter().collect(),
+            Err(Unusable::Name(text)) => vec![Problem { cause: Cause::Other, text }],
             Err(Unusable::File(error)) => self.own_problem(error, pair).into_iter().collect(),
         };
         // A longer chain is from another CA, so this tool can neither revoke nor renew it.
         if let [certificate] = &chain[..] {
             // A gate loads no revocation list, so `load` hasn't checked that.
             if pair.loader == Loader::Gate && self.is_revoked(certificate) {
-                problems.push("its certificate was revoked: issue another one".to_owned());
+                let text = "its certificate was revoked: issue another one".to_owned();
+                problems.push(Problem { cause: Cause::Revocation, text });
             }
             self.add_renew_command(&mut problems, pair, certificate);
         }
         let mut certificate = CertificateObject::new(&pair.name, chain.first(), directory);
         certificate.file = directory.named(&pair.certificate);
+        let problems = problems.into_iter().map(|problem| problem.text).collect();
         Checked { certificate, problems }
     }
 
@@ -220,13 +246,15 @@ impl<'a> Check<'a> {
         Ok(Credentials::load_as(&files, names, &name)?.validity().clone())
     }
 
-    /// The text of an error in the pair's own files. Any other error is added to `shared_errors`.
-    fn own_problem(&mut self, error: LoadError, pair: &Pair) -> Option<String> {
+    /// The problem, if the error is in the pair's own files. Any other is added to `shared_errors`.
+    fn own_problem(&mut self, error: LoadError, pair: &Pair) -> Option<Problem> {
         if error.file() == pair.certificate {
-            return Some(error.problem().to_owned());
+            let cause = if error.is_revoked() { Cause::Revocation } else { Cause::Other };
+            return Some(Problem { cause, text: error.problem().to_owned() });
         }
         if error.file() == pair.key {
-            return Some(format!("{}: {}", self.files.directory.named(&pair.key), error.problem()));
+            let text = format!("{}: {}", self.files.directory.named(&pair.key), error.problem());
+            return Some(Problem { cause: Cause::Other, text });
         }
         if !self.shared_errors.contains(&error) {
             self.shared_errors.push(error);
@@ -235,23 +263,22 @@ impl<'a> Check<'a> {
     }
 
     /// Adds the command that renews a certificate to each problem that this would solve.
-    fn add_renew_command(&self, problems: &mut [String], pair: &Pair, certificate: &Certificate) {
+    fn add_renew_command(&self, problems: &mut [Problem], pair: &Pair, certificate: &Certificate) {
         // This tool can renew only what it has issued.
         let is_named_by_this_tool = certificate.name.is_some() || pair.loader == Loader::Gate;
         let Some(authority) = first_certificate(&self.shared.ca) else { return };
         if !is_named_by_this_tool || !certificate.is_signed_by(&authority) {
             return;
         }
+        // A certificate can't last longer than its CA, so that may have to be renewed instead.
+        let is_limited_by_ca = authority.ends <= certificate.ends;
         for problem in problems {
-            // The library gives these problems only as text.
-            let is_expiring = problem.ends_with("renew it");
-            let is_revoked = problem.contains("revoked");
-            if is_expiring || is_revoked {
-                // A certificate can't last longer than its CA, so that may have to be renewed instead.
-                let is_limited_by_ca = is_expiring && authority.ends <= certificate.ends;
-                let name = if is_limited_by_ca { AUTHORITY } else { &pair.name };
-                *problem += &format!(" (`raft-ctl tls renew {name}`)");
-            }
+            let name = match problem.cause {
+                Cause::Expiry if is_limited_by_ca => AUTHORITY,
+                Cause::Expiry | Cause::Revocation => pair.name.as_str(),
+                Cause::Other => continue,
+            };
+            problem.text += &format!(" (`raft-ctl tls renew {name}`)");
         }
     }
 
