@@ -28,7 +28,7 @@ pub(super) fn read(directory: &Path) -> Result<Result<Vec<Event>, Missing>, CliE
         log::open(directory)?;
         let reason = "its node was last run by a version that didn't record them".to_owned();
         let name = directory.display().to_string();
-        return Ok(Err(Missing { node: None, name, reason }));
+        return Ok(Err(Missing { node: None, name, reason, is_port_closed: false }));
     }
     Ok(Ok(files.iter().rev().flat_map(|bytes| Event::parse_all(bytes)).collect()))
 }

@@ -10,7 +10,6 @@ use super::{Event, Missing, Recorded};
 use crate::commands::nodes::{Node, Nodes, in_parallel};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::explain::one_reason;
 
 /// At this many events of a node, they are dropped and read again. The node itself keeps far fewer, so
 /// this bounds the memory.
@@ -104,5 +103,5 @@ impl Feed {
 
 fn missing_if_silent(node: &Node) -> Option<Missing> {
     let failure = node.answer.as_ref().err()?;
-    Some(Missing { node: node.number(), name: node.name(), reason: one_reason(failure) })
+    Some(Missing::of_failure(node.number(), node.name(), failure))
 }

@@ -9,11 +9,13 @@ mod story;
 
 use std::collections::HashSet;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant, SystemTime};
 
 use log::Level;
+use raft_node::client::{AttemptResult, Failure};
 
 pub(crate) use self::event::Event;
 #[cfg(test)]
@@ -26,6 +28,7 @@ use crate::cli::{EventsArgs, Global};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::explain::one_reason;
 use crate::output::{self, Output};
 use crate::signals;
 
@@ -60,13 +63,24 @@ pub(crate) struct Missing {
     /// `node 3`, an address or a path.
     pub(crate) name: String,
     pub(crate) reason: String,
+    /// Whether the node's host has refused the connection, so that its process is gone.
+    pub(crate) is_port_closed: bool,
 }
 
 impl Missing {
+    /// A node whose events are missing because a request to it has failed.
+    fn of_failure(node: Option<u16>, name: String, failure: &Failure) -> Missing {
+        let last_result = failure.tried().last().map(|attempt| &attempt.result);
+        let is_port_closed = matches!(
+            last_result,
+            Some(AttemptResult::Unreachable { kind: ErrorKind::ConnectionRefused, .. })
+        );
+        Missing { node, name, reason: one_reason(failure), is_port_closed }
+    }
+
     /// The node's number if its process may exist: its host hasn't said that the port is closed.
     pub(crate) fn hanging_node(&self) -> Option<u16> {
-        let is_port_closed = self.reason == "connection refused";
-        if is_port_closed { None } else { self.node }
+        if self.is_port_closed { None } else { self.node }
     }
 
     fn note(&self) {
@@ -180,4 +194,29 @@ fn print(events: &[Event], out: &mut Output) -> Result<(), CliError> {
         false => out.line(event.text()),
     })?;
     out.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_node::client::{Attempt, Endpoint, Reason, Refused};
+
+    use super::*;
+
+    fn hanging_node_after(result: AttemptResult) -> Option<u16> {
+        let endpoint = Endpoint::parse("127.0.0.1:3111").unwrap();
+        let tried = vec![Attempt { endpoint, result }];
+        let refused = Refused { reason: Reason::CannotConnect, tried };
+        let failure = Failure::Refused(Box::new(refused));
+        Missing::of_failure(Some(3), "node 3".to_owned(), &failure).hanging_node()
+    }
+
+    #[test]
+    fn a_node_may_hang_unless_its_port_is_closed() {
+        let unreachable = |kind| AttemptResult::Unreachable { kind, text: String::new() };
+        assert_eq!(hanging_node_after(unreachable(ErrorKind::ConnectionRefused)), None);
+        assert_eq!(hanging_node_after(unreachable(ErrorKind::TimedOut)), Some(3));
+        assert_eq!(hanging_node_after(AttemptResult::Silent), Some(3));
+        let same_words = AttemptResult::Unwelcome("connection refused".to_owned());
+        assert_eq!(hanging_node_after(same_words), Some(3));
+    }
 }

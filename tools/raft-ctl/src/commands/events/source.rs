@@ -11,7 +11,7 @@ use super::{Event, Missing};
 use crate::commands::nodes::Node;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::explain::{self, one_reason};
+use crate::explain;
 
 /// A node whose events are read.
 pub(crate) struct Source {
@@ -100,8 +100,8 @@ impl Source {
 
     /// Why its events are missing, if they are.
     pub(super) fn missing(&self) -> Option<Missing> {
-        let reason = one_reason(self.failure.as_ref()?);
-        Some(Missing { node: self.node, name: self.name.clone(), reason })
+        let failure = self.failure.as_ref()?;
+        Some(Missing::of_failure(self.node, self.name.clone(), failure))
     }
 
     /// Reads the new events in a thread of its own, which sends them when it is done.

@@ -20,6 +20,9 @@ use crate::commands::events::{Event, Missing, Recorded, example as event};
 /// The event with which a node becomes the leader.
 const WON: &str = "\"role\",\"reason\":\"won the vote\"";
 
+/// The reason that the lists give for a node whose port is closed.
+const CONNECTION_REFUSED: &str = "connection refused";
+
 impl Recorded {
     /// Besides events, a file has lines about nodes that didn't answer. There may be events of them
     /// even so, from their directories.
@@ -29,7 +32,8 @@ impl Recorded {
             let line: BTreeMap<String, Value> = serde_json::from_str(line).ok()?;
             let node = u16::try_from(line.get("missing")?.as_u64()?).ok()?;
             let reason = line.get("reason")?.as_str()?.to_owned();
-            Some(Missing { node: Some(node), name: format!("node {node}"), reason })
+            let is_port_closed = reason == CONNECTION_REFUSED;
+            Some(Missing { node: Some(node), name: format!("node {node}"), reason, is_port_closed })
         };
         let events: Vec<Event> = text.lines().filter_map(Event::parse).collect();
         let mut missing: Vec<Missing> = text.lines().filter_map(parse_missing).collect();
@@ -256,7 +260,12 @@ fn no_event_is_so_odd_that_it_ends_the_command() {
                 _ => {}
             }
         }
-        let missing = Missing { node: Some(1), name: String::new(), reason: String::new() };
+        let missing = Missing {
+            node: Some(1),
+            name: String::new(),
+            reason: String::new(),
+            is_port_closed: false,
+        };
         let list = Recorded {
             events,
             missing: vec![missing],

@@ -275,8 +275,7 @@ fn the_earlier_events_of_a_node_that_is_gone_change_no_cause() {
         led.time = list.events.iter().find(|event| event.name == "leader").expect("it led").time;
         list.events.push(led);
         list.running.remove(&1);
-        let reason = "connection refused".to_owned();
-        list.missing = vec![Missing { node: Some(1), name: "node 1".to_owned(), reason }];
+        list.missing = vec![with_closed_port(1)];
         assert_eq!(causes(&list), expected, "{name}");
         list.says("The last events of node 1 are missing");
     }
@@ -287,8 +286,11 @@ fn a_follower_whose_last_events_are_missing_is_not_said_to_have_crashed() {
     let lost = event(1, 20, (1, "leader"), "\"quorum_lost\",\"seconds\":1,\"silent\":\"2, 3\"");
     let mut list = after_an_election(vec![lost, event(1, 20, (1, "follower"), "\"role\"")]);
     list.running = [1].into();
-    let reason = "connection refused".to_owned();
-    let gone = |node| Missing { node: Some(node), name: String::new(), reason: reason.clone() };
-    list.missing = vec![gone(2), gone(3)];
+    list.missing = vec![with_closed_port(2), with_closed_port(3)];
     list.says("nodes 2 and 3 can't be reached").never_says("without shutting down");
+}
+
+fn with_closed_port(node: u16) -> Missing {
+    let reason = CONNECTION_REFUSED.to_owned();
+    Missing { node: Some(node), name: format!("node {node}"), reason, is_port_closed: true }
 }
