@@ -81,8 +81,8 @@ fn set_if_known(link: &mut Link, option: &str, value: &str) -> io::Result<()> {
 fn parse_full_resync(answer: &str) -> Option<Position> {
     let words: Vec<&str> = answer.split(' ').collect();
     let ["+FULLRESYNC", id, offset] = words[..] else { return None };
-    let offset: i64 = offset.parse().ok()?;
-    Some(Position { id: id.to_owned(), offset: offset.unsigned_abs() })
+    let offset = offset.parse().ok()?;
+    Some(Position { id: id.to_owned(), offset })
 }
 
 /// Copies all bytes before `mark`. It looks for the mark only at the end of what has arrived, since
@@ -103,4 +103,16 @@ fn copy_until(mark: &[u8], source: &mut impl BufRead, target: &mut impl Write) -
         tail.drain(..data_bytes);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_negative_offset_is_no_position() {
+        let offset_in = |answer: &str| parse_full_resync(answer).map(|position| position.offset);
+        assert_eq!(offset_in("+FULLRESYNC abc 7"), Some(7));
+        assert_eq!(offset_in("+FULLRESYNC abc -7"), None);
+    }
 }

@@ -115,7 +115,9 @@ pub(super) trait ReadResp: BufRead + Sized {
 
     /// Reads a word, and subtracts its memory from the budget.
     fn read_word_within(&mut self, budget_bytes: &mut u64) -> io::Result<Bytes> {
-        let length = self.read_number(STRING)?.unsigned_abs();
+        let length = self.read_number(STRING)?;
+        // A negative length stands for no word, and no bytes follow it.
+        let length = u64::try_from(length).map_err(|_| unexpected(&format!("{STRING}{length}")))?;
         let needed_bytes = length + WORD_OVERHEAD_BYTES;
         if needed_bytes > *budget_bytes {
             let limit = output::bytes(MAX_MESSAGE_BYTES);
@@ -145,5 +147,11 @@ mod tests {
             assert!(!is_refusal(&wrong.as_bytes().read_words().unwrap_err()));
         }
         assert!(is_refusal(&"\n-NOPERM no\r\n".as_bytes().read_text_line().unwrap_err()));
+    }
+
+    #[test]
+    fn a_negative_length_is_no_word() {
+        let error = "$-1\r\n+OK\r\n".as_bytes().read_word().unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
     }
 }
