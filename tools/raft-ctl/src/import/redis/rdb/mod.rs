@@ -162,10 +162,9 @@ impl<R: Read + Seek> Dump<R> {
                     let value = input.read_string()?;
                     if name == "repl-stream-db" {
                         self.stream_database = integer(&value).unwrap_or(0);
-                    } else {
-                        // An overlong property must not make the next key unfit.
-                        input.overlong_bytes = None;
                     }
+                    // An overlong property must not make the next key unfit.
+                    input.overlong_bytes = None;
                 }
                 FREQUENCY => input.skip_bytes(1)?,
                 IDLE_TIME => input.skip_numbers(1)?,

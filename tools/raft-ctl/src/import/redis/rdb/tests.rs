@@ -110,6 +110,24 @@ fn modules_and_overlong_strings_are_named_and_skipped() {
 }
 
 #[test]
+fn an_overlong_property_does_not_make_the_next_key_unfit() {
+    let overlong_string = [number(17 << 20), vec![0; 17 << 20]].concat();
+    for name in ["redis-ver", "repl-stream-db"] {
+        let name_length = number(name.len() as u64);
+        let body = [
+            &b"REDIS0009"[..],
+            &[PROPERTY],
+            &name_length,
+            name.as_bytes(),
+            &overlong_string,
+            b"\0\x01k\x01v", // the key "k", with the string "v"
+            &[END],
+        ];
+        assert_eq!(lines(&without_checksum(&body.concat())).unwrap(), ["0/k: v"], "{name}");
+    }
+}
+
+#[test]
 fn every_cut_and_every_changed_byte_is_noticed() {
     let dump = DUMPS[1];
     for at in 0..dump.len() {
