@@ -8,7 +8,7 @@ use crate::kv::{
     UserQuery,
 };
 use crate::model::{Index, LogId};
-use crate::node::driver::{ClientId, Identity};
+use crate::node::driver::{ClientId, Identity, Notice};
 use crate::wire::{Consistency, LogQuestion, NodeQuestion, ReplyBody, RequestBody};
 
 pub(super) const ALICE: ClientId = ClientId(100);
@@ -157,6 +157,21 @@ fn a_permission_that_is_taken_away_ends_watches_and_scans() {
     let is_told = |cluster: &Cluster| format!("{:?}", cluster.streamed(others)).contains("secret");
     cluster.until("the other watch goes on", |cluster| is_told(cluster));
     assert_eq!(ask(&mut cluster, ALICE, leader, watch(&keys)), "unsupported");
+}
+
+#[test]
+fn a_watch_that_ends_for_lack_of_a_permission_is_audited() {
+    let (mut cluster, leader) = cluster(Shape::default());
+    let watched = cluster.ask_as(ALICE, leader, 0, watch(&KeyRange::prefix(b"a/b/")));
+    cluster.run(5);
+    assert_eq!(ask(&mut cluster, ROOT, leader, revoke()), "done");
+    assert_eq!(cluster.wait_for(watched), "unsupported");
+    let reasons = cluster.notices_of(leader).filter_map(|notice| match notice {
+        Notice::Refused(incident) => Some(incident.reason.as_str()),
+        _ => None,
+    });
+    let reasons: Vec<&str> = reasons.collect();
+    assert_eq!(reasons, ["user alice may not read the keys from (hidden)"]);
 }
 
 #[test]

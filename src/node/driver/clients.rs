@@ -198,16 +198,21 @@ impl Clients {
 
     /// Answers a request with a refusal. A denial is also noted for the audit trail.
     pub(crate) fn refuse(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
-        if let RequestRefusal::Denied(denial) = refusal {
-            self.note_denial(client, denial.clone());
-        }
+        self.note_if_denial(client, refusal);
         self.reply(client, |out| refusal.encode(request, out));
     }
 
     /// Ends a watch or a gate's link with a refusal. Its request was answered when it began, and
-    /// [`Clients::refuse`] would count it as answered a second time.
+    /// [`Clients::refuse`] would count it as answered a second time. A denial is noted as there.
     pub(crate) fn end_stream(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
+        self.note_if_denial(client, refusal);
         self.tell(client, |out| refusal.encode(request, out));
+    }
+
+    fn note_if_denial(&mut self, client: ClientId, refusal: &RequestRefusal) {
+        if let RequestRefusal::Denied(denial) = refusal {
+            self.note_denial(client, denial.clone());
+        }
     }
 
     /// Like [`Clients::reply`], for a request that gets more replies. Returns the length of this
