@@ -11,7 +11,7 @@ use super::outbox::{Content, Message};
 use super::{SharedFeed, lock};
 use crate::etcd::api::{Call, Protocol};
 use crate::etcd::header::NO_TERM;
-use crate::etcd::messages::WatchResponse;
+use crate::etcd::messages::{ResponseHeader, WatchResponse};
 
 /// Reads the outbox of one stream. Dropping the reader closes the stream and its watches.
 pub(super) struct Reader {
@@ -47,23 +47,19 @@ impl Reader {
         }
         let mut feed = lock(&self.feed);
         let mut messages = ready!(feed.poll_take(self.stream, context.waker()));
-        let mut term = feed.term();
+        let term = feed.term();
         drop(feed);
 
         if let Some(failure) = messages.iter().position(Message::is_failure) {
             messages.truncate(failure + 1);
             self.has_failed = true;
-            // Progress notifications precede the error. The stream may be ending because there is no
-            // leader, so their headers claim no term.
-            term = NO_TERM;
         }
         if self.protocol == Protocol::Json {
             messages.iter_mut().for_each(explain_compaction);
         }
         // Each message fills in its own revision.
         let header = self.call.header(0, term);
-        let responses = move |message: Message| message.responses(header.clone());
-        Poll::Ready(Some(stream::iter(messages.into_iter().flat_map(responses))))
+        Poll::Ready(Some(stream::iter(responses(messages, header))))
     }
 }
 
@@ -74,6 +70,26 @@ impl Drop for Reader {
     }
 }
 
+/// The responses to these messages, of which only the last may be the stream's error.
+fn responses(
+    messages: Vec<Message>,
+    header: Option<ResponseHeader>,
+) -> impl Iterator<Item = Result<WatchResponse, Problem>> {
+    let is_stream_ending = messages.last().is_some_and(Message::is_failure);
+    messages.into_iter().flat_map(move |message| {
+        let mut header = header.clone();
+        // The progress notifications before an error follow no answer of a leader, and the stream may be
+        // ending because there is none. So they claim no term.
+        if is_stream_ending
+            && matches!(message.content, Content::Progress)
+            && let Some(header) = &mut header
+        {
+            header.raft_term = NO_TERM;
+        }
+        message.responses(header)
+    })
+}
+
 /// Adds a text to the cancellation of a compacted watch, for clients of JSON. Clients of gRPC get only
 /// `compact_revision`, as from etcd.
 fn explain_compaction(message: &mut Message) {
@@ -82,5 +98,32 @@ fn explain_compaction(message: &mut Message) {
         && cancellation.reason.is_empty()
     {
         cancellation.reason = COMPACTED.text;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_node::etcd::problem::NO_LEADER;
+
+    use super::*;
+
+    const TERM: u64 = 5;
+
+    /// The terms in the responses to messages with these contents. An error has no header.
+    fn terms(contents: Vec<Content>) -> Vec<u64> {
+        let message = |content| Message { id: 0, revision: 11, content };
+        let messages = contents.into_iter().map(message).collect();
+        let header = Some(ResponseHeader { raft_term: TERM, ..ResponseHeader::default() });
+        let headers = responses(messages, header).filter_map(|response| response.ok()?.header);
+        headers.map(|header| header.raft_term).collect()
+    }
+
+    #[test]
+    fn only_the_progress_notifications_before_an_error_lack_the_term() {
+        let events = || Content::Events { events: Vec::new(), prev_kv: false, fragment: false };
+        assert_eq!(terms(vec![events(), Content::Progress]), [TERM, TERM]);
+        let ending =
+            vec![Content::Created, events(), Content::Progress, Content::Failed(NO_LEADER)];
+        assert_eq!(terms(ending), [TERM, TERM, NO_TERM]);
     }
 }
