@@ -3,6 +3,7 @@
 
 mod access;
 mod age;
+mod backlog;
 mod bad_reads;
 mod cases;
 mod cluster;

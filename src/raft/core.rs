@@ -43,6 +43,8 @@ pub struct Raft {
     pub(super) clock: LogClock,
     /// Whether the caller keeps all writes waiting, and has done so for long.
     pub(super) are_writes_blocked: bool,
+    /// Whether this node has too much left to apply to serve clients soon, as the caller says.
+    pub(super) has_backlog: bool,
     pub(super) log: LogView,
     pub(super) configurations: Configurations,
     pub(super) gates: Gates,
@@ -132,6 +134,7 @@ impl Raft {
             timers: Timers::default(),
             clock: LogClock::new(last_stamp, now, config.election_timeout),
             are_writes_blocked: false,
+            has_backlog: false,
             configurations: Configurations::new(restored.configurations),
             gates: Gates::new(restored.hard_state, log.last()),
             commit,
@@ -248,6 +251,7 @@ impl Raft {
         self.open_gates();
         self.start_round();
         self.replicate();
+        self.replace_declining_successor();
         self.send_timeout_now();
         self.load_received();
         self.answer_about_snapshot();
@@ -296,7 +300,7 @@ impl Raft {
         let Role::Leader(leading) = &self.role else {
             return Some(Refusal::NotLeader(self.leader()));
         };
-        if leading.transfer.is_some() {
+        if leading.transfer.is_some() || self.awaits_relief() {
             return Some(Refusal::Transferring);
         }
         if self.is_undecided() {

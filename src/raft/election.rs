@@ -1,6 +1,7 @@
 //! Leader election (dissertation, section 3.4), with PreVote (9.6). Votes are refused within an
 //! election timeout of the last message from a leader (4.2.3).
 
+use super::backlog::{Fitness, HAS_BACKLOG};
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::follower::Following;
@@ -10,10 +11,6 @@ use super::replication::Leading;
 use super::succession::Succession;
 use super::timers::Timer;
 use crate::model::{Body, ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Term, WriteSeq};
-
-/// The most committed entries that a node may still have to apply when it takes over. With more,
-/// the new leader couldn't answer clients for about as long as another election takes.
-const MAX_UNAPPLIED: u64 = 100_000;
 
 pub(super) const NO_MESSAGE: &str = "no message from a leader";
 
@@ -77,10 +74,8 @@ impl Raft {
         // A candidate can't ask for votes before its own is durable, so it would only raise terms.
         if self.disk_is_stalled() || !self.gates.term_is_durable() {
             self.forget_leader("the local disk is stalled");
-        } else if self.has_much_to_apply() && self.leader().is_some() {
-            // The others get the first chance. If none of them takes over, this node stands for
-            // election at the next timeout.
-            self.forget_leader("too many committed entries aren't applied yet");
+        } else if self.has_backlog && self.leader().is_some() {
+            self.hold_back();
         } else if let Some(lost) = lost.filter(|_| self.may_stand()) {
             self.begin_succession(lost);
         } else {
@@ -94,10 +89,6 @@ impl Raft {
         let heard_ago = self.now.since(heard);
         let reason = self.leader_gone.unwrap_or(NO_MESSAGE);
         self.event(Event::LeaderSilent { leader, heard_ago, is_connected, reason });
-    }
-
-    fn has_much_to_apply(&self) -> bool {
-        self.commit > self.applied + MAX_UNAPPLIED
     }
 
     fn forget_leader(&mut self, reason: &'static str) {
@@ -231,6 +222,7 @@ impl Raft {
             self.report_refusal(from, candidate_term, last, true);
         }
         self.meet_rival(granted);
+        self.note_candidate(last);
     }
 
     /// Reports why this node refuses its vote, or would refuse it.
@@ -283,9 +275,19 @@ impl Raft {
     }
 
     pub(super) fn on_vote_reply(&mut self, from: Member, granted: bool) {
-        if let Role::Candidate(votes) = &mut self.role {
-            votes.record(from, granted);
-            self.count_votes();
+        match &mut self.role {
+            Role::Candidate(votes) => {
+                votes.record(from, granted);
+                self.count_votes();
+            }
+            // The sender declines leadership. A late refusal from the election looks the same, and
+            // misleads only until the next heartbeats are answered.
+            Role::Leader(leading) if !granted => {
+                if let Some(progress) = leading.peer_mut(from) {
+                    progress.fitness = Fitness::JustDeclined;
+                }
+            }
+            Role::Leader(_) | Role::PreCandidate(_) | Role::Follower(_) => {}
         }
     }
 
@@ -297,8 +299,9 @@ impl Raft {
             self.dropped(from, "this node can't take over");
         } else if self.disk_is_stalled() {
             self.dropped(from, "the local disk is stalled");
-        } else if self.has_much_to_apply() {
-            self.dropped(from, "too many committed entries aren't applied yet");
+        } else if self.has_backlog {
+            self.dropped(from, HAS_BACKLOG);
+            self.decline_if_backlog(from);
         } else {
             self.stand(true, "the leader transfers leadership");
         }

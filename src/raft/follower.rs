@@ -21,6 +21,8 @@ pub(super) struct Following {
     /// The durable index that the leader was last told.
     pub(super) acknowledged: Index,
     pub(super) offered: Option<Box<OfferedSnapshot>>,
+    /// Whether it has lost its leader, and lets others stand first because it has a backlog.
+    pub(super) holds_back: bool,
     owed: Owed,
 }
 
@@ -40,7 +42,14 @@ struct Owed {
 impl Following {
     pub(super) fn new(leader: Option<Member>) -> Following {
         let (matched, acknowledged) = (Index::ZERO, Index::ZERO);
-        Following { leader, matched, acknowledged, offered: None, owed: Owed::default() }
+        Following {
+            leader,
+            matched,
+            acknowledged,
+            offered: None,
+            holds_back: false,
+            owed: Owed::default(),
+        }
     }
 }
 
@@ -240,6 +249,7 @@ impl Raft {
             following.acknowledged = durable;
         }
         if let Some(round) = owed.round {
+            self.decline_if_backlog(leader);
             let pledge = self.lease_grant();
             self.send(leader, Body::HeartbeatReply { round, matched, durable, pledge });
         }

@@ -95,8 +95,8 @@ pub enum Input {
     Transfer {
         /// Returned with the answer.
         token: Token,
-        /// The node that is to lead. `None` chooses the voter with the longest log. Only voters
-        /// that keep their vote are eligible.
+        /// The node that is to lead. `None` chooses the voter with the longest log, if possible one
+        /// without a backlog. Only voters that keep their vote are eligible.
         to: Option<NodeId>,
         /// The reason, in a few words. Only reported.
         reason: &'static str,
@@ -353,7 +353,7 @@ pub enum Refusal {
     NotLeader(Option<Member>),
     /// Too many entries aren't durable yet, or too many reads are waiting.
     Busy,
-    /// A leadership transfer is under way.
+    /// A leadership transfer is under way, or about to begin.
     Transferring,
     /// The leader was lost or can't be reached, and hasn't confirmed the read.
     LeadershipLost,

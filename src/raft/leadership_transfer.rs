@@ -1,10 +1,11 @@
 //! Leadership transfer (dissertation, section 3.10). An operator can ask for it, and so can a node
-//! that shuts down. A leader also starts one by itself if its disk is stalled or it has lost its
-//! vote.
+//! that shuts down. A leader also starts one by itself if its disk is stalled, it has lost its
+//! vote, or it was elected with a backlog.
 
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::{Output, Refusal, Token};
+use super::progress::Progress;
 use super::timers::Timer;
 use crate::model::{Body, Member, MemberRole, NodeId, Time};
 
@@ -79,25 +80,68 @@ impl Raft {
         }
     }
 
-    /// The best target for a transfer: the voter with the longest log, of those that remain voters
-    /// and were heard within an election timeout.
+    /// Begins a transfer that nobody has asked for, unless one is under way. If it fails, this node keeps
+    /// leading.
+    pub(super) fn transfer_unasked(&mut self, target: Member, reason: &'static str) {
+        if matches!(&self.role, Role::Leader(leading) if leading.transfer.is_none()) {
+            self.begin_transfer(LeadershipTransfer {
+                token: None,
+                target,
+                is_chosen: false,
+                timeout_now_sent: None,
+                step_down: false,
+                reason,
+            });
+        }
+    }
+
+    /// Whether a member remains a voter, and was heard within an election timeout.
+    pub(super) fn may_succeed(&self, progress: &Progress) -> bool {
+        let stays = self.configurations.current().member(progress.member).is_some_and(|info| {
+            info.standing.votes() && info.standing.goal() == Some(MemberRole::Voter)
+        });
+        stays && progress.is_live(self.now, self.config.election_timeout)
+    }
+
+    /// Whether a member could serve soon: it doesn't decline, and has all committed entries.
+    fn is_promising(&self, progress: &Progress) -> bool {
+        !progress.fitness.declines() && progress.matched >= self.commit
+    }
+
+    /// The best target for a transfer: a promising one if there is any, and the one with the longest log.
     fn successor(&self, to: Option<NodeId>) -> Option<Member> {
         let Role::Leader(leading) = &self.role else { return None };
-        let patience = self.config.election_timeout;
-        let configuration = self.configurations.current();
-        let stays = |member| {
-            let info = configuration.member(member);
-            info.is_some_and(|it| {
-                it.standing.votes() && it.standing.goal() == Some(MemberRole::Voter)
-            })
-        };
         let able = leading.peers.iter().filter(|progress| {
-            stays(progress.member)
-                && progress.is_live(self.now, patience)
-                && to.is_none_or(|id| progress.member.id == id)
+            self.may_succeed(progress) && to.is_none_or(|id| progress.member.id == id)
         });
-        able.max_by_key(|progress| (progress.matched, progress.heard))
+        able.max_by_key(|progress| (self.is_promising(progress), progress.matched, progress.heard))
             .map(|progress| progress.member)
+    }
+
+    /// If the target of the transfer declines and any other may take its place, chooses a promising one.
+    /// Without one the target stays, since its backlog may end in time.
+    pub(super) fn replace_declining_successor(&mut self) {
+        let Role::Leader(leading) = &self.role else { return };
+        let Some(transfer) = leading.transfer.as_ref().filter(|transfer| !transfer.is_chosen)
+        else {
+            return;
+        };
+        if !leading.peer(transfer.target).is_some_and(|progress| progress.fitness.declines()) {
+            return;
+        }
+        let best = self.successor(None).and_then(|member| leading.peer(member));
+        if let Some(progress) = best.filter(|progress| self.is_promising(progress)) {
+            self.redirect_transfer(progress.member);
+        }
+    }
+
+    fn redirect_transfer(&mut self, target: Member) {
+        let Role::Leader(leading) = &mut self.role else { return };
+        let Some(transfer) = &mut leading.transfer else { return };
+        transfer.target = target;
+        transfer.timeout_now_sent = None;
+        let reason = transfer.reason;
+        self.event(Event::Transfer { to: target, what: "goes to another node", reason });
     }
 
     fn begin_transfer(&mut self, transfer: LeadershipTransfer) {
@@ -114,13 +158,11 @@ impl Raft {
         let next = self.successor(None);
         let is_member = self.configurations.current().member(self.config.me).is_some();
         let Role::Leader(leading) = &mut self.role else { return };
-        let Some(mut transfer) = leading.transfer.take_if(|now| now.target == gone) else { return };
+        let Some(transfer) = leading.transfer.take_if(|now| now.target == gone) else { return };
         match next.filter(|_| !transfer.is_chosen) {
             Some(target) => {
-                (transfer.target, transfer.timeout_now_sent) = (target, None);
-                let reason = transfer.reason;
                 leading.transfer = Some(transfer);
-                self.event(Event::Transfer { to: target, what: "goes to another node", reason });
+                self.redirect_transfer(target);
             }
             // A removed leader never learns that another node leads, because the others close their
             // connections to it. So the lost connection counts as success.

@@ -5,6 +5,7 @@
 //! from the paper.
 
 mod append_sender;
+mod backlog;
 mod core;
 mod disk;
 mod election;

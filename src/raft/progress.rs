@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::backlog::Fitness;
 use super::snapshot_sender::SnapshotSending;
 use crate::model::{Index, Member, Round, Span, Time};
 
@@ -32,6 +33,7 @@ pub(super) struct Progress {
     pub(super) granted_until: Time,
     /// Whether it was reported that neither the log nor a snapshot holds what the member needs.
     pub(super) no_snapshot_reported: bool,
+    pub(super) fitness: Fitness,
     lap: Lap,
 }
 
@@ -89,6 +91,7 @@ impl Progress {
             round_trip: None,
             granted_until: Time::ZERO,
             no_snapshot_reported: false,
+            fitness: Fitness::Unknown,
             lap: Lap { goal: next.previous(), began: now, took: None },
         }
     }

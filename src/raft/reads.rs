@@ -90,6 +90,9 @@ impl FollowerReads {
 
 impl Raft {
     pub(super) fn read(&mut self, token: Token, by_lease: bool) {
+        if self.awaits_relief() {
+            return self.answer_reader(Reader::Own(token), Err(Refusal::Transferring));
+        }
         if by_lease {
             return self.read_by_lease(token);
         }

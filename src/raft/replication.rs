@@ -83,6 +83,8 @@ impl Raft {
             leading.beat = true;
         }
         self.report_silent_peers();
+        // Not before the first of these heartbeats, so that a short backlog causes no second election.
+        self.seek_relief();
     }
 
     /// Reports each member once that hasn't answered for an election timeout.
@@ -196,6 +198,10 @@ impl Raft {
             && let Some(at) = leading.peers.iter().position(|progress| progress.member == from)
         {
             let progress = &mut leading.peers[at];
+            // Round zero answers a heartbeat of an earlier term, and says nothing of a backlog.
+            if round > Round::ZERO {
+                progress.fitness = progress.fitness.after_heartbeat_reply();
+            }
             progress.round = progress.round.max(round);
             if let Some((_, begun)) = leading.rounds.iter().find(|(timed, _)| *timed == round) {
                 progress.round_trip = Some(now.since(*begun));

@@ -88,11 +88,34 @@ fn a_node_that_waits_for_others_is_alive_and_not_ready() {
     let ports = vec![cluster.another_port()];
     let mut monitored = Monitored { ports, cluster };
     monitored.start_node(1);
-    let (status, reason) = wait_for("the node to listen", || monitored.get(1, "/readyz"));
+    let (status, reason) = wait_for("the node to have read its data", || {
+        monitored.get(1, "/readyz").filter(|(_, reason)| !reason.contains("reads its data"))
+    });
     assert_eq!(status, 503);
     assert!(reason.starts_with("not ready: the cluster waits for node 2 ("), "{reason}");
     monitored.page(1, "/livez");
     assert_eq!(value(&monitored.page(1, "/metrics"), "raft_up{node=\"1\"}"), 1.0);
+}
+
+#[test]
+fn a_restarted_node_shows_its_replay_until_it_is_ready() {
+    let mut monitored = Monitored::start(3);
+    monitored.cluster.client().put_until_done("key", "value");
+    (1..=3).for_each(|id| monitored.wait_until_ready(id));
+    for id in 1..=3 {
+        monitored.cluster.node(id).kill();
+    }
+    // Alone, the node can't learn which of its entries are committed.
+    monitored.start_node(1);
+    wait_until("the progress of the replay", || {
+        monitored.get(1, "/livez").is_some_and(|(status, body)| {
+            assert_eq!(status, 200, "{body}");
+            body.starts_with("the node works, and replays its log: 0 of ")
+        })
+    });
+    monitored.start_node(2);
+    monitored.wait_until_ready(1);
+    assert_eq!(monitored.page(1, "/livez"), "the node works\n");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A node with many committed entries that it hasn't applied yet.
+//! A follower with a backlog: it has too much left to apply to serve clients.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use raft_node::raft::{Input, Raft, Restored, RoleKind};
 use raft_sim::script::{config, member, voters};
 
 /// How many committed entries the node has.
-const COMMITTED: Index = Index(200_000);
+const COMMITTED: Index = Index(20);
 
 /// Node 2. Its leader, node 1, has just told it that its whole log is committed.
 struct Follower {
@@ -34,7 +34,8 @@ impl Follower {
             receiving: None,
             boot: Boot(1),
         };
-        let raft = Raft::new(config(member(2)), restored, Time::ZERO, 1);
+        let mut raft = Raft::new(config(member(2)), restored, Time::ZERO, 1);
+        raft.note_backlog(true);
         let mut follower = Follower { raft, now: Time::ZERO };
         let prev = LogId::new(Term(1), COMMITTED);
         follower.hear(Body::Append(Append { prev, commit: COMMITTED, batch: None }));
@@ -63,7 +64,7 @@ impl Follower {
 }
 
 #[test]
-fn a_node_with_many_unapplied_entries_lets_the_others_stand_first() {
+fn a_node_with_a_backlog_lets_the_others_stand_first() {
     let mut follower = Follower::new();
     follower.hear_nothing();
     assert_eq!(follower.role(), RoleKind::Follower);
@@ -73,11 +74,11 @@ fn a_node_with_many_unapplied_entries_lets_the_others_stand_first() {
 }
 
 #[test]
-fn a_node_with_many_unapplied_entries_refuses_leadership() {
+fn a_node_with_a_backlog_refuses_leadership() {
     let mut follower = Follower::new();
     follower.hear(Body::TimeoutNow);
     assert_eq!(follower.role(), RoleKind::Follower);
-    follower.handle(Input::Applied(COMMITTED));
+    follower.raft.note_backlog(false);
     follower.hear(Body::TimeoutNow);
     assert_eq!(follower.role(), RoleKind::Candidate);
 }
@@ -85,7 +86,27 @@ fn a_node_with_many_unapplied_entries_refuses_leadership() {
 #[test]
 fn a_node_that_has_applied_everything_stands_at_once() {
     let mut follower = Follower::new();
-    follower.handle(Input::Applied(COMMITTED));
+    follower.raft.note_backlog(false);
     follower.hear_nothing();
     assert_eq!(follower.role(), RoleKind::PreCandidate);
+}
+
+#[test]
+fn a_node_that_lets_the_others_stand_first_stands_when_its_backlog_ends() {
+    let mut follower = Follower::new();
+    follower.hear_nothing();
+    follower.raft.note_backlog(false);
+    follower.handle(Input::Tick);
+    assert_eq!(follower.role(), RoleKind::PreCandidate);
+}
+
+#[test]
+fn a_node_with_a_backlog_gives_way_only_to_a_candidate_that_it_can_vote_for() {
+    for (last, role) in [(COMMITTED, RoleKind::Follower), (Index(19), RoleKind::PreCandidate)] {
+        let mut follower = Follower::new();
+        follower.hear_nothing();
+        follower.hear(Body::PreVote { candidate_term: Term(2), last: LogId::new(Term(1), last) });
+        follower.handle(Input::Tick);
+        assert_eq!(follower.role(), role);
+    }
 }

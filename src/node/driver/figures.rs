@@ -100,10 +100,14 @@ impl Driver {
         if let Some(at) = reasons.iter().position(|one| UNREADY.contains(&one.code.as_str())) {
             return Some(reasons.swap_remove(at).message);
         }
+        if let Some(replay) = self.replay() {
+            return Some(format!("the node {replay}"));
+        }
         let (entries, time) = self.behind();
         let has_state = self.state().log_time().0 > 0;
-        let lags = entries > LAGGING_ENTRIES && (time > LAGGING_TIME || !has_state);
-        lags.then(|| format!("the node is {entries} entries behind the leader"))
+        let is_far_behind = entries > LAGGING_ENTRIES && (time > LAGGING_TIME || !has_state);
+        (is_far_behind || self.lags())
+            .then(|| format!("the node is {entries} entries behind the leader"))
     }
 
     /// Notes what a message from another member says about the network and the leader.

@@ -15,6 +15,7 @@ mod age;
 mod asked;
 mod audit;
 mod authorize;
+mod backlog;
 mod checkpoints;
 mod clients;
 pub(crate) mod content;
@@ -65,6 +66,7 @@ use self::access::Access;
 use self::age::Pause;
 use self::asked::Asked;
 use self::audit::Audit;
+use self::backlog::Backlog;
 use self::checkpoints::Checkpoints;
 use self::clients::Origin;
 use self::disk::DiskMonitor;
@@ -99,6 +101,7 @@ pub use self::authorize::Identity;
 #[cfg(test)]
 pub(crate) use self::authorize::authorize;
 pub(crate) use self::authorize::{AuthorizeError, Requester};
+pub(crate) use self::backlog::entries_to_replay;
 pub use self::clients::ClientId;
 pub(crate) use self::clients::{ClientRead, Clients};
 pub(crate) use self::denial::Denial;
@@ -224,6 +227,7 @@ pub struct Driver {
     now: Time,
     pause: Option<Pause>,
     raft: Raft,
+    backlog: Backlog,
     leadership: Leadership,
     lease_renewal: LeaseRenewal,
     preference: Preference,
@@ -281,13 +285,14 @@ impl Driver {
             machine,
         };
         let first = Settings::decode_first(&parts.bootstrap.bootstrap().settings);
-        Driver {
+        let mut driver = Driver {
             machine_name: replica.machine.machine_type().name,
             initial_level: first.ok().and_then(|(_, level)| level).unwrap_or(0),
             bootstrap: parts.bootstrap,
             now,
             pause: None,
             raft: parts.raft,
+            backlog: Backlog::new(applied, now),
             leadership: Leadership::default(),
             lease_renewal: LeaseRenewal::default(),
             preference: Preference::default(),
@@ -310,7 +315,9 @@ impl Driver {
             about: parts.about,
             budget: Budget::default(),
             outputs: VecDeque::new(),
-        }
+        };
+        driver.check_backlog();
+        driver
     }
 
     /// Takes in something that has happened.
@@ -396,6 +403,7 @@ impl Driver {
             self.answer_transfers();
             self.end_if_another_leads();
             if self.outputs.is_empty() && !self.work() {
+                self.check_backlog();
                 return None;
             }
         }

@@ -44,6 +44,8 @@ pub enum Notice {
     Settings,
     /// The cluster's feature level was raised.
     FeatureLevel(u32),
+    /// The replay after the start takes long: so many of its `entries` are `applied`.
+    Replaying { applied: u64, entries: u64 },
     /// The state machine has applied the log as of this node's start: this many entries.
     CaughtUp { entries: u64 },
     /// The members have different states at a checkpoint, and none has a majority.

@@ -28,10 +28,6 @@ const FORGIVING_TIMEOUTS: u32 = 2400;
 /// How often a leader checks in each election timeout.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
-/// With more committed entries to apply, a new leader would keep its clients waiting. An election
-/// allows twice as many, so a node that is ready here still takes over a moment later.
-const MAX_UNAPPLIED_ENTRIES: u64 = 50_000;
-
 #[derive(Debug, Default)]
 pub(super) struct Preference {
     /// The priority of this node.
@@ -76,14 +72,15 @@ impl Successor {
 
 impl Driver {
     /// Whether this node could serve as leader. Otherwise it tells the others no priority: a leader sees
-    /// only whether its log keeps up.
+    /// only whether its log keeps up. A replay counts once the node lags, which is long before it could
+    /// be steady. So a short one needs no new hellos.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
         !self.log.is_full()
             && !self.disk.has_damage
             && !self.memory.reported_full
             && !self.clients.is_full
-            && self.raft.commit() <= self.state().applied().index + MAX_UNAPPLIED_ENTRIES
+            && !self.lags()
     }
 
     pub(super) fn note_priority(&mut self, node: NodeId, priority: u16) {

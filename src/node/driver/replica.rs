@@ -44,7 +44,7 @@ pub(crate) struct Applying {
     fetched: Option<Batch>,
     /// Whether entries are being read from disk.
     is_reading: bool,
-    /// The last entry of the log when the node started.
+    /// The last entry of the log when the node started, or the lowest that the log was cut to since.
     last_at_start: Index,
     /// The last entry that was applied before the first one here.
     began_after: Option<Index>,
@@ -136,6 +136,15 @@ impl Applying {
             && (recent.holds(first)
                 || self.fetched.as_ref().is_some_and(|batch| batch.entry(first).is_some())
                 || !self.is_reading)
+    }
+
+    pub(crate) const fn last_at_start(&self) -> Index {
+        self.last_at_start
+    }
+
+    /// Entries after `last` are no longer in the log, so the node needn't catch up with them.
+    pub(crate) fn log_ends_at(&mut self, last: Index) {
+        self.last_at_start = self.last_at_start.min(last);
     }
 
     /// Whether entries are left that were in the log when the node started.

@@ -56,6 +56,7 @@ impl Driver {
         self.handle_arrivals();
         self.continue_stopping();
         self.check_preference();
+        self.report_replay();
         if self.may_propose() {
             let checkpoint = if self.snapshots.schedule.is_due(self.raft.log_time()) {
                 self.replica.checkpoints.propose_for_snapshot()

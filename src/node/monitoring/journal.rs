@@ -164,8 +164,13 @@ impl Journal {
             Notice::Downloaded(actor, download) => self.download(now, actor, *download),
             Notice::Settings => self.info("settings_changed", "an entry has changed them"),
             Notice::FeatureLevel(level) => event!(self, NODE, Info, level = level; "feature_level"),
+            Notice::Replaying { applied, entries } => {
+                event!(self, NODE, Info, applied = applied, entries = entries; "replaying")
+            }
             Notice::CaughtUp { entries } => {
-                event!(self, NODE, Info, entries = entries; "caught_up")
+                // The node's clock starts when its data is read.
+                let took = now.since(Time::ZERO).as_secs_f64();
+                event!(self, NODE, Info, entries = entries, seconds = took; "caught_up")
             }
             Notice::Disputed(report) => {
                 let Some(suppressed) = self.repeats.allow(now, "state_disputed", "") else {

@@ -10,6 +10,7 @@ use log::Level;
 use crate::config::{Config, StorageClass, SyncPolicy, TlsMode};
 use crate::daemon::{Log, LogFormat, TO_RECORD};
 use crate::model::{Boot, ClusterId, Incarnation};
+use crate::node::data::directory::counted;
 
 /// Settings that make it possible to lose acknowledged writes.
 pub(crate) fn warnings(config: &Config) -> Vec<&'static str> {
@@ -53,6 +54,8 @@ pub struct Banner {
     /// What recovery found, in one line for each fact, and how long it took.
     pub(super) recovery: Vec<String>,
     pub(super) took: Duration,
+    /// How many entries of the log the node has yet to apply.
+    pub(super) replay_entries: u64,
     pub(super) warnings: Vec<&'static str>,
 }
 
@@ -100,6 +103,10 @@ impl Banner {
         for found in &self.recovery {
             line("", found);
         }
+        if self.replay_entries > 0 {
+            let entries = counted(self.replay_entries, "entry", "entries");
+            line("replay", &format!("{entries} to apply; `caught_up` says when that is done"));
+        }
         text
     }
 
@@ -121,6 +128,7 @@ impl Banner {
             incarnation:% = self.incarnation,
             recovery_seconds = self.took.as_secs_f64(),
             recovery = self.recovery.join("\n"),
+            replay_entries = self.replay_entries,
             warnings = self.warnings.join("\n");
             "node_started"
         );
@@ -146,6 +154,7 @@ mod tests {
             tls: TlsMode::Off,
             recovery: vec!["8412 entries in 3 segments".to_owned(), "51 bytes cut".to_owned()],
             took: Duration::from_millis(12),
+            replay_entries: 412,
             warnings: Vec::new(),
         }
     }
@@ -162,7 +171,8 @@ mod tests {
              \x20 start          4 of incarnation 0000000000000000000000000000beef\n\
              \x20 recovery       12 ms\n\
              \x20                8412 entries in 3 segments\n\
-             \x20                51 bytes cut\n",
+             \x20                51 bytes cut\n\
+             \x20 replay         412 entries to apply; `caught_up` says when that is done\n",
             env!("CARGO_PKG_VERSION")
         );
         assert_eq!(banner().text(), expected);

@@ -28,7 +28,7 @@ use crate::daemon::{Recorder, ServiceManager, log_levels};
 use crate::model::{LogTime, NodeId, Term, Time};
 use crate::node::connections::connection::{Callee, ConnectionId};
 use crate::node::connections::sockets;
-use crate::node::driver::Job;
+use crate::node::driver::{Driver, Job};
 use crate::node::exit::Exit;
 use crate::node::memory::{self, MemoryWatch};
 use crate::node::monitoring::http::{self, Http, process_lines};
@@ -97,10 +97,10 @@ pub(super) struct System {
     thread_times: Option<File>,
 }
 
-/// Creates what the event loop waits for, and the operating system as the server uses it. `http` are
-/// the listeners for monitoring.
+/// Creates what the event loop waits for, and the operating system as the server uses it. `http` is
+/// the port for monitoring.
 pub(super) fn parts(
-    (mut listeners, http): (Vec<TcpListener>, Vec<TcpListener>),
+    (mut listeners, http): (Vec<TcpListener>, Http),
     mut signals: Signals,
     reload: Reload,
     manager: ServiceManager,
@@ -118,7 +118,7 @@ pub(super) fn parts(
         registered.map_err(refused("to listen"))?;
     }
     signals.register(&registry, SIGNALS).map_err(refused("signals"))?;
-    let http = registry.try_clone().and_then(|registry| Http::new(registry, http));
+    let http = registry.try_clone().and_then(|registry| http.move_to(registry));
     let http = http.map_err(refused("to listen"))?;
     let (origin, threads, thread_times) = (since_boot(), None, None);
     let system = System { origin, registry, listeners, mailbox, threads, recorder, thread_times };
@@ -202,7 +202,9 @@ impl EventLoop {
         self.server.end_turn()?;
         let server = &self.server;
         self.parts.http.turn(server.now, |question| {
-            http::answer(question, || server.unready(), || server.view())
+            let progress =
+                server.driver().and_then(Driver::replay).map(|replay| replay.to_string());
+            http::answer(question, progress.as_deref(), || server.unready(), || server.view())
         });
         self.watch_certificates();
         self.tell_manager();

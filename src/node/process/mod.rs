@@ -8,4 +8,5 @@ pub(super) mod event_loop;
 pub(super) mod misplaced;
 pub(super) mod signals;
 pub(super) mod start;
+pub(super) mod start_monitor;
 pub(super) mod threads;

@@ -15,6 +15,7 @@ use super::directory_watch::DirectoryWatch;
 use super::event_loop::{self, EventLoop, Reload};
 use super::misplaced::Search;
 use super::signals::Signals;
+use super::start_monitor::{Activity, monitored};
 use crate::config::{self, Address, Config, Loaded, Node, Overrides, StorageClass};
 use crate::daemon::{self, Recorder, ServiceManager};
 use crate::model::{NodeId, Time};
@@ -23,9 +24,10 @@ use crate::node::connections::sockets::{self, LOOK_UP_FOR, Unbound};
 use crate::node::data::directory::{Opening, Store, open, options, whole_directory};
 use crate::node::data::new_epoch;
 use crate::node::data::repair::Repairing;
-use crate::node::driver::MachineType;
+use crate::node::driver::{MachineType, entries_to_replay};
 use crate::node::exit::Exit;
 use crate::node::memory;
+use crate::node::monitoring::http::Http;
 use crate::node::server::Server;
 use crate::storage::{Directory, EVENT_FILES, RealDisk, end_on_bus_error};
 
@@ -212,17 +214,16 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     // First what may fail without a trace: opening a data directory creates or changes it.
     let own = node.listen_address();
     let bound = bind(&own, &mut signals)?;
-    let opening = open_or_repair(&start, &node, &mut signals, &mut manager)?;
-    if let Some(directory) = &opening.directory {
-        record_in(directory, &start.recorder);
-    }
+    let (opening, http) = open_with_http(&start, &node, &mut signals, &mut manager)?;
     let directory = opening.directory.as_deref().map(DirectoryWatch::start).transpose()?;
-    let http = listen_for_http(start.http.as_ref(), &mut signals)?;
     let (listeners, addresses) = listen(&own, bound)?;
     let listening = *addresses.first().expect("at least one address is bound");
-    let (boot, cluster_id) = match &opening.store {
-        Store::Unformed(blank) => (blank.boot, None),
-        Store::Formed(formed) => (formed.restored.boot, Some(formed.cluster)),
+    let (boot, cluster_id, replay_entries) = match &opening.store {
+        Store::Unformed(blank) => (blank.boot, None, 0),
+        Store::Formed(formed) => {
+            let entries = entries_to_replay(formed.restored.applied, formed.restored.last);
+            (formed.restored.boot, Some(formed.cluster), entries)
+        }
     };
     let banner = Banner {
         node: format!("{} ({})", node.id, node.label),
@@ -236,6 +237,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
         tls: start.tls.mode,
         recovery: opening.recovery,
         took: opening.took,
+        replay_entries,
         warnings: warnings(&start.config),
     };
     let reload = Reload {
@@ -263,6 +265,24 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     server.set_tls(start.tls.mode, credentials);
     server.start(opening.store)?;
     Ok(EventLoop { parts, server, directory })
+}
+
+/// Opens the data directory, and answers HTTP from before that.
+fn open_with_http(
+    start: &Start,
+    node: &Node,
+    signals: &mut Signals,
+    manager: &mut ServiceManager,
+) -> Result<(Opening, Http), Exit> {
+    let listeners = listen_for_http(start.http.as_ref(), signals)?;
+    let open = |activity: &Activity| open_or_repair(start, node, signals, manager, activity);
+    let (opening, http) = monitored(listeners, open)
+        .map_err(|error| Exit::System { what: "to start a thread", error })?;
+    let opening = opening?;
+    if let Some(directory) = &opening.directory {
+        record_in(directory, &start.recorder);
+    }
+    Ok((opening, http))
 }
 
 /// Binds the addresses of a host and port. It doesn't listen yet, since it couldn't answer.
@@ -326,9 +346,11 @@ fn open_or_repair(
     node: &Node,
     signals: &mut Signals,
     manager: &mut ServiceManager,
+    activity: &Activity,
 ) -> Result<Opening, Exit> {
     let (mut repaired, mut refused_before) = (Vec::new(), String::new());
     loop {
+        activity.reads();
         let refused = match open_directory(start, node) {
             Ok(mut opening) => {
                 opening.recovery.append(&mut repaired);
@@ -344,6 +366,7 @@ fn open_or_repair(
         if refused == refused_before {
             return Err(Exit::Corrupt(format!("{refused}. The repair didn't help")));
         }
+        activity.repairs();
         manager.status("repairing its data with the help of the other nodes");
         // The repair may wait for the other nodes without limit, and the host's boot must not.
         manager.watch(false);

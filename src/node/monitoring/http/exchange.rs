@@ -18,7 +18,7 @@ const DROPPED_BYTES: usize = 64 << 10;
 /// A connection with its only request.
 #[derive(Debug)]
 pub(super) struct Exchange {
-    stream: TcpStream,
+    pub(super) stream: TcpStream,
     /// When the connection is closed, however far it is.
     pub(super) until: Time,
     /// Whether the socket may have data, or take some.
@@ -42,6 +42,11 @@ impl Exchange {
     pub(super) fn new(stream: TcpStream, now: Time) -> Exchange {
         let stage = Stage::Reading(Vec::new());
         Exchange { stream, until: now + PATIENCE, is_ready: true, stage }
+    }
+
+    /// The same connection, whose time begins again at `now`.
+    pub(super) fn renewed(self, now: Time) -> Exchange {
+        Exchange { until: now + PATIENCE, is_ready: true, ..self }
     }
 
     /// Reads and writes until the socket would block or the connection ends. `answer` is called once at most.

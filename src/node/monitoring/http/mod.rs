@@ -17,14 +17,14 @@ use std::io;
 use std::time::Duration;
 
 use mio::event::Event;
-use mio::net::TcpListener;
+use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 
 use self::exchange::Exchange;
 use self::request::{Page, Response};
 use crate::model::Time;
 
-pub(crate) use self::pages::{View, answer};
+pub(crate) use self::pages::{View, answer, answer_while_starting};
 pub(crate) use self::process::lines as process_lines;
 
 /// The most connections. If another one arrives, the oldest is closed.
@@ -61,6 +61,27 @@ impl Http {
         }
         let connections = Default::default();
         Ok(Http { registry, listeners, connections, accepts: false, next_round: Time::ZERO })
+    }
+
+    /// Moves the port with its connections to another event loop, whose clock begins at zero.
+    pub(crate) fn move_to(mut self, registry: Registry) -> io::Result<Http> {
+        for listener in &mut self.listeners {
+            self.registry.deregister(listener)?;
+        }
+        let mut moved = Http::new(registry, self.listeners)?;
+        for (place, exchange) in self.connections.into_iter().flatten().enumerate() {
+            let mut exchange = exchange.renewed(Time::ZERO);
+            self.registry.deregister(&mut exchange.stream)?;
+            moved.watch(&mut exchange.stream, place)?;
+            moved.connections[place] = Some(exchange);
+        }
+        Ok(moved)
+    }
+
+    /// Asks for the events of the connection at this place.
+    fn watch(&self, stream: &mut TcpStream, place: usize) -> io::Result<()> {
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        self.registry.register(stream, Token(LISTENER + 1 + place), interest)
     }
 
     /// Notes an event. Returns false if it is about something else.
@@ -127,9 +148,7 @@ impl Http {
             Some(Ok((mut stream, _))) => {
                 // A place without a connection, or that of the oldest one.
                 let [place, ..] = self.by_age();
-                let token = Token(LISTENER + 1 + place);
-                let interest = Interest::READABLE | Interest::WRITABLE;
-                let registered = self.registry.register(&mut stream, token, interest);
+                let registered = self.watch(&mut stream, place);
                 self.connections[place] = registered.ok().map(|()| Exchange::new(stream, now));
             }
         }

@@ -79,21 +79,40 @@ pub(crate) struct View<'a> {
     pub(crate) certificate_end: Option<SystemTime>,
 }
 
-/// Answers a request. `unready` says why the node can't serve clients, if it can't.
+/// Answers a request before the node has an event loop. `progress` says what the node does.
+pub(crate) fn answer_while_starting(page: Page, progress: &str) -> Response {
+    match page {
+        Page::Live => alive(Some(progress)),
+        Page::Ready | Page::Metrics | Page::EtcdMetrics => {
+            not_ready(&format!("the node {progress}"))
+        }
+    }
+}
+
+fn alive(progress: Option<&str>) -> Response {
+    let progress = progress.map_or_else(String::new, |progress| format!(", and {progress}"));
+    Response::line(StatusCode::Ok, &format!("the node works{progress}"))
+}
+
+fn not_ready(reason: &str) -> Response {
+    Response::line(StatusCode::Unavailable, &format!("not ready: {reason}"))
+}
+
+/// Answers a request. `progress` says how far the node's start is, until that is complete. `unready` says why
+/// the node can't serve clients, if it can't.
 pub(crate) fn answer<'a>(
     page: Page,
+    progress: Option<&str>,
     unready: impl FnOnce() -> Option<String>,
     view: impl FnOnce() -> View<'a>,
 ) -> Response {
     let metrics = |body| Response { status: StatusCode::Ok, content_type: METRICS, body };
     match page {
         // An event loop that stands still doesn't answer.
-        Page::Live => Response::line(StatusCode::Ok, "the node works"),
+        Page::Live => alive(progress),
         Page::Ready => match unready() {
             None => Response::line(StatusCode::Ok, "the node can serve clients"),
-            Some(reason) => {
-                Response::line(StatusCode::Unavailable, &format!("not ready: {reason}"))
-            }
+            Some(reason) => not_ready(&reason),
         },
         Page::Metrics => metrics(own(&view())),
         Page::EtcdMetrics => metrics(etcd::page(&view())),

@@ -74,6 +74,20 @@ impl Port {
 const REQUEST: &str = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n";
 
 #[test]
+fn the_port_keeps_its_connections_when_it_moves_to_another_event_loop() {
+    let mut port = Port::open();
+    let mut early = port.connect();
+    // Connections are accepted in order, so the early one is by the time of this response.
+    port.response(&mut port.ask(REQUEST));
+    let poll = Poll::new().unwrap();
+    let http = port.http.move_to(poll.registry().try_clone().unwrap()).unwrap();
+    let mut port = Port { poll, http, address: port.address, now: Time::ZERO, answers: 0 };
+    early.write_all(REQUEST.as_bytes()).unwrap();
+    assert!(port.response(&mut early).ends_with("the answer\n"));
+    assert!(port.response(&mut port.ask(REQUEST)).ends_with("the answer\n"));
+}
+
+#[test]
 fn a_request_that_arrives_in_pieces_is_answered_once() {
     let mut port = Port::open();
     let mut client = port.ask(&REQUEST[..10]);

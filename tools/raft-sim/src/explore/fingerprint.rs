@@ -34,7 +34,7 @@ const IGNORED: &[&str] = &[
 const OF_LEASES: &[&str] = &["granted_until", "rounds", "started"];
 
 /// Fields of a leader that only matter if leadership is transferred or members change.
-const OF_CHANGES: &[&str] = &["lap", "was_heard"];
+const OF_CHANGES: &[&str] = &["fitness", "lap", "was_heard"];
 
 /// Fields that only matter if clients read.
 const OF_READS: &[&str] = &["round"];
