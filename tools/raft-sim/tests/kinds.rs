@@ -166,6 +166,12 @@ fn gates_serve_clients_that_retry_wait_subscribe_and_leave_while_leaders_change(
 }
 
 #[test]
+fn leadership_passes_by_nodes_that_replay_slowly() {
+    let expected = ["replays its log slowly", "hands leadership over because of its backlog"];
+    reaches(&[Fault::SlowReplays, Fault::Crashes], &[Fault::Stops], &expected);
+}
+
+#[test]
 fn a_world_with_gates_and_dispatchers_is_the_same_each_time() {
     let faults = [Fault::Gates, Fault::Dispatchers, Fault::Crashes];
     let time = Some(Duration::from_secs(4));

@@ -24,6 +24,7 @@ const NEEDS: &[(&str, &str)] = &[
     ("C63-poll-is-ahead-of-the-journal", "executes a batch"),
     ("C64-previous-value-is-the-new-one", "tells a poll a previous value"),
     ("C65-expiry-follows-the-put-of-its-entry", "executes a batch"),
+    ("C73-only-the-stored-log-counts", "replays its log slowly"),
     ("S18-half-done-work-is-tried-again", "NoSpace"),
     ("S19-replaced-entries-are-read-again", "replaces the end of its log"),
     ("S25-work-is-lost-on-a-full-disk", "NoSpace"),

@@ -12,7 +12,7 @@ use super::{Fault, Phase, Scenario, World, journal};
 const ABSENCES: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
 
 /// The faults that last for a whole world, or have times of their own.
-const OTHERWISE_TIMED: [Fault; 15] = [
+const OTHERWISE_TIMED: [Fault; 16] = [
     Fault::Delays,
     Fault::DiskErrors,
     Fault::FullDisks,
@@ -28,6 +28,7 @@ const OTHERWISE_TIMED: [Fault; 15] = [
     Fault::Priorities,
     Fault::Dispatchers,
     Fault::Gates,
+    Fault::SlowReplays,
 ];
 
 #[derive(Debug)]

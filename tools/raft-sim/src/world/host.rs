@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use raft_node::config::{self, Config, Overrides};
-use raft_node::model::{NodeId, Term};
+use raft_node::model::{Index, NodeId, Term};
 use raft_node::node::driver::Driver;
 use raft_node::node::{Begin, Job, Readiness, Report, Server, Store};
 use raft_node::raft::Raft;
@@ -91,6 +91,10 @@ pub(crate) struct Process {
     pub(crate) store: Option<Store>,
     /// Whether it is a member of a cluster.
     pub(crate) serves: bool,
+    /// The last entry of its log when it became a member.
+    pub(crate) last_at_start: Index,
+    /// Whether it has begun to read these entries, to apply them.
+    pub(crate) has_begun_replay: bool,
 }
 
 impl Host {

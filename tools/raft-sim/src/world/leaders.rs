@@ -9,6 +9,7 @@ use raft_node::raft::Raft;
 
 use super::majorities::decides;
 use super::queue::Event;
+use super::replays::replays;
 use super::{Phase, World, journal};
 
 /// How many checks in a row may find a leader in a state that must end within two election
@@ -56,6 +57,7 @@ impl World {
             return;
         }
         self.watch();
+        self.look_at_service();
         for machine in 0..self.hosts.len() {
             let last = std::mem::take(&mut self.duties[machine]);
             let transfers = self.look_at_transfers(machine, &last);
@@ -98,7 +100,8 @@ impl World {
         let is_stalled = self.has_stalled_disk(machine);
         let is_still = is_stalled && self.others_are_ahead(raft);
         // A leader with a stalled disk tries again and again, until another node can store its entries.
-        let has_cause = is_stalled && !is_still;
+        // So does one that replays its log.
+        let has_cause = is_stalled && !is_still || replays(host);
         let is_same = successor.is_some() && successor == last.successor && !has_cause;
         Some(Duties {
             transfers: Vec::new(),

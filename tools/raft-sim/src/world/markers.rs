@@ -19,6 +19,8 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("log_end_replaced", "", "replaces the end of its log"),
     ("transfer", "", "hands leadership over"),
     ("transfer", "higher priority", "hands leadership to a preferred node"),
+    ("world", "slow replay", "replays its log slowly"),
+    ("transfer", "left to apply", "hands leadership over because of its backlog"),
     ("voted", "", "votes for another"),
     ("message_dropped", "asks for a vote while a leader is heard", "refuses a vote while led"),
     ("message_dropped", "can't take over", "is asked to take over and can't"),

@@ -41,6 +41,7 @@ mod promises;
 mod queue;
 mod queues;
 pub(crate) mod random;
+mod replays;
 mod scenario;
 mod snapshot_transfers;
 mod trace;
@@ -74,6 +75,7 @@ use self::outside::SharedNetwork;
 use self::own::Invariant;
 use self::queue::{Event, Queue};
 use self::random::Random;
+use self::replays::Replays;
 pub use self::scenario::{Choices, Fault, Scenario};
 use self::trace::Trace;
 use self::visitors::{Visitor, Visits};
@@ -152,6 +154,7 @@ struct World {
     written: Vec<Batch>,
     faults: Faults,
     drills: Drills,
+    replays: Replays,
     latecomer: Option<Latecomer>,
     /// The index of the committed configuration that was last checked.
     members_at: Index,
@@ -203,6 +206,7 @@ impl World {
             written: Vec::new(),
             faults: Faults::new(scenario),
             drills: Drills::new(scenario),
+            replays: Replays::new(scenario),
             latecomer: Latecomer::draw(scenario),
             members_at: Index::ZERO,
             phase: Phase::Faulty,

@@ -261,7 +261,7 @@ impl World {
     }
 
     fn give_file_work(&mut self, machine: usize, work: FileWork) {
-        let delay = self.delay_of_files(machine, &work);
+        let delay = self.delay_of_files(machine, &work) + self.delay_of_replay(machine, &work);
         if matches!(work, FileWork::RemoveThrough { .. }) {
             self.lets_go(machine);
         }
@@ -350,6 +350,7 @@ impl World {
         if let Some(raft) = self.hosts[machine].raft() {
             self.ledgers[machine].begin(raft);
             self.seen[machine].begin(raft);
+            self.hosts[machine].process.last_at_start = raft.last().index;
         }
         result
     }

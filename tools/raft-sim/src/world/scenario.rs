@@ -87,7 +87,22 @@ pub enum Fault {
     Dispatchers,
     /// Two gates serve Redis clients that pipeline, wait, subscribe, retry and leave.
     Gates,
+    /// Nodes that start take long to apply their logs. In some of these worlds only crashes and stops
+    /// happen besides, and it is checked how long clients wait.
+    SlowReplays,
 }
+
+/// The kinds that a calm world may have. It always has the first two, so that nodes replay their logs.
+const OF_CALM_WORLDS: [Fault; 8] = [
+    Fault::Crashes,
+    Fault::Stops,
+    Fault::Executions,
+    Fault::Etcd,
+    Fault::Priorities,
+    Fault::Dispatchers,
+    Fault::Gates,
+    Fault::SlowReplays,
+];
 
 impl Fault {
     /// All kinds.
@@ -114,7 +129,7 @@ impl Fault {
             Fault::Upgrades => 200,
             Fault::Drills => 40,
             Fault::Gates => 250,
-            Fault::Etcd | Fault::Priorities => 300,
+            Fault::Etcd | Fault::Priorities | Fault::SlowReplays => 300,
             Fault::Interruptions | Fault::Executions => 400,
             _ => 500,
         }
@@ -171,6 +186,8 @@ pub struct Scenario {
     pub(crate) fault_pause: u64,
     /// Whether logs are short, so that a node that was away for a while needs a snapshot.
     pub(crate) has_short_logs: bool,
+    /// Whether replays are slow, and nothing but crashes and stops can keep clients waiting.
+    pub(crate) is_calm: bool,
     pub(crate) keys: u64,
     pub(crate) value_bytes: u64,
     /// The average pause of a client between two operations, in nanoseconds.
@@ -197,6 +214,9 @@ impl Scenario {
         let nodes = if random.permille(500) { 3 } else { 5 };
         let mut lags = Random::stream(seed, "lags");
         let (faults, is_short) = draw_faults(seed, choices, &mut lags);
+        let is_calm = !is_short
+            && faults.contains(&Fault::SlowReplays)
+            && faults.iter().all(|fault| OF_CALM_WORLDS.contains(fault));
         let is_quiet = random.permille(50);
         let election_ms = random.spread(100, 800);
         let seconds = if is_quiet { random.between(60, 300) } else { random.between(3, 20) };
@@ -256,6 +276,7 @@ impl Scenario {
                 * 1_000_000
                 * if is_quiet { 20 } else { 1 },
             has_short_logs: is_short,
+            is_calm,
             keys: random.spread(2, 64),
             value_bytes: match is_short {
                 true => 4096,
@@ -398,6 +419,11 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
     if has(&Fault::Drills) && allowed(&Fault::Drills) {
         return (vec![Fault::Drills], false);
     }
+    let has_slow_replays = has(&Fault::SlowReplays) && allowed(&Fault::SlowReplays);
+    if has_slow_replays && Random::stream(seed, "calm").permille(200) {
+        let is_on = |fault: &Fault| matches!(fault, Fault::Crashes | Fault::Stops) || has(fault);
+        return (OF_CALM_WORLDS.into_iter().filter(is_on).filter(allowed).collect(), false);
+    }
     let mut faults: Vec<Fault> = Fault::all().iter().copied().filter(has).collect();
     // Some interruptions need short logs, the others long ones.
     let has_interruptions = has(&Fault::Interruptions) && allowed(&Fault::Interruptions);
@@ -412,6 +438,7 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
             Fault::Priorities,
             Fault::Dispatchers,
             Fault::Gates,
+            Fault::SlowReplays,
         ];
         faults.retain(|fault| staying.contains(fault) || lags.permille(500));
     }
