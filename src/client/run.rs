@@ -374,8 +374,9 @@ fn is_final(code: RefusalCode, text: &str) -> bool {
         RefusalCode::TransferFailed | RefusalCode::ChangeUnderWay | RefusalCode::NoLiveQuorum
     );
     // Deletions make room, and they may have to wait until this request has ended.
-    let lacks_memory = RefusalCause::of(code, text) == Some(RefusalCause::MemoryFull);
-    !code.retry_safe() || is_for_a_person || lacks_memory
+    let cause = RefusalCause::of(code, text);
+    let lacks_room = matches!(cause, Some(RefusalCause::MemoryFull | RefusalCause::VolumeFull));
+    !code.retry_safe() || is_for_a_person || lacks_room
 }
 
 /// Whether the node that refuses is the right one and only needs time.

@@ -1,6 +1,7 @@
 //! Writes the effective configuration as a raft.ini.
 
 use super::diagnostics::printable;
+use super::disk_need::disk_need;
 use super::gate::GATE;
 use super::keys::Key;
 use super::load::Loaded;
@@ -15,6 +16,10 @@ pub(super) fn write(loaded: &Loaded) -> String {
     let storage = StorageDraft { log: config.storage.clone(), max_memory: *max_memory };
     writer.section("Storage", table::STORAGE, &storage);
     writer.section("Snapshot", table::SNAPSHOT, &config.snapshot);
+    if let Some(need) = disk_need(config) {
+        writer.push("");
+        writer.push(&format!("; Disk of each node: {need}."));
+    }
     let client = ClientDraft { limits: config.client.clone(), max_script_time: *max_script_time };
     writer.section("Client", table::CLIENT, &client);
     writer.section("Tls", TLS, tls);

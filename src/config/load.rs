@@ -15,7 +15,7 @@ use super::keys::{Fallback, Key, Kind};
 use super::literal::{self, Literal};
 use super::overrides::{Environment, Flags, Given, Overrides, node_flags, variable_part};
 use super::report::{Origin, Origins, Report};
-use super::settings::{Address, Client, Cluster, Config, Node, Snapshot, StorageClass};
+use super::settings::{Address, Client, Cluster, Config, Node, Snapshot};
 use super::suggest::nearest;
 use super::table::{self, ClientDraft, NodeDraft, StorageDraft};
 use super::tls::{TLS, Tls};
@@ -25,9 +25,6 @@ use crate::model::NodeId;
 
 /// The longest file that is read. A longer one can't be a configuration.
 const LARGEST_FILE: u64 = 256 << 10;
-
-/// The default of `MinLogSize` with `InMemoryStorage`, where the log takes memory.
-const IN_MEMORY_MIN_LOG_SIZE: u64 = 64 << 20;
 
 /// Where programs look for the configuration if none is named.
 pub const USUAL_FILES: [&str; 2] = ["raft.ini", "/etc/raft/raft.ini"];
@@ -214,9 +211,6 @@ impl Loader<'_> {
         self.fill("Storage", table::STORAGE, &mut storage);
         let StorageDraft { log, max_memory } = storage;
         config.storage = log;
-        if config.cluster.storage_class == StorageClass::Memory {
-            config.snapshot.min_log_size = IN_MEMORY_MIN_LOG_SIZE;
-        }
         self.fill("Snapshot", table::SNAPSHOT, &mut config.snapshot);
         let mut client = ClientDraft::default();
         self.fill("Client", table::CLIENT, &mut client);

@@ -9,6 +9,7 @@
 
 mod check;
 mod diagnostics;
+mod disk_need;
 mod effective;
 mod gate;
 mod ini;
@@ -28,11 +29,15 @@ mod unknown;
 mod values;
 
 pub use diagnostics::{Diagnostic, Diagnostics, Place, Severity};
+#[cfg(feature = "server")]
+pub(crate) use disk_need::disk_need;
 #[cfg(feature = "tls")]
 pub(crate) use ini::without_byte_order_mark;
 pub use load::{Loaded, load, parse, usual_file};
 pub use names::Names;
 pub use overrides::Overrides;
+#[cfg(feature = "server")]
+pub(crate) use settings::AUTO_LOG_RATIO;
 pub use settings::{
     Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,
     SyncPolicy,

@@ -152,12 +152,16 @@ pub enum SyncPolicy {
     None,
 }
 
+/// The value of [`Snapshot::log_ratio`] for `LogRatio = auto`.
+pub(crate) const AUTO_LOG_RATIO: u64 = 0;
+
 /// `[Snapshot]`: when a snapshot replaces the beginning of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Snapshot {
     /// While the log has fewer bytes, its size triggers no snapshot.
     pub min_log_size: u64,
-    /// A snapshot is taken when the log is this many times as large as the last snapshot.
+    /// A snapshot is taken when the log is this many times as large as the last snapshot. 0 stands
+    /// for `auto`.
     pub log_ratio: u64,
     /// Entries before a snapshot that stay in the log, for followers that lag a little.
     pub keep_entries: u64,

@@ -8,7 +8,8 @@ use std::time::Duration;
 use super::keys::Fallback::{Absent, Required, Text as Given};
 use super::keys::{Key, Kind};
 use super::settings::{
-    Address, Client, Cluster, Listen, Node, Role, Snapshot, Storage, StorageClass, SyncPolicy,
+    AUTO_LOG_RATIO, Address, Client, Cluster, Listen, Node, Role, Snapshot, Storage, StorageClass,
+    SyncPolicy,
 };
 use super::values;
 use crate::model::{MAX_ENTRY_BYTES, NodeId};
@@ -241,31 +242,41 @@ pub(super) const STORAGE: &[Key<StorageDraft>] = &[
 pub(super) const SNAPSHOT: &[Key<Snapshot>] = &[
     Key {
         name: "MinLogSize",
-        default: Given("256MiB"),
+        default: Given("64MiB"),
         kind: Kind::Size(|snapshot| &mut snapshot.min_log_size, MIB..=TIB),
-        doc: "While the log is smaller than this, its size triggers no snapshot. With \
-              `InMemoryStorage` the default is 64MiB.",
+        doc: "While the log is smaller than this, its size triggers no snapshot, unless the volume is \
+              too small for it.",
     },
     Key {
         name: "LogRatio",
-        default: Given("4"),
-        kind: Kind::Count(|snapshot| &mut snapshot.log_ratio, 1..=1000),
-        doc: "A snapshot is taken when the log is this many times as large as the last \
-              snapshot. A higher ratio writes the state less often and makes starts slower.",
+        default: Given("auto"),
+        kind: Kind::Text {
+            allowed: "auto or 1..1000",
+            store: |snapshot, text| parse_log_ratio(text).map(|ratio| snapshot.log_ratio = ratio),
+            show: |snapshot| match snapshot.log_ratio {
+                AUTO_LOG_RATIO => Some("auto".to_owned()),
+                ratio => Some(ratio.to_string()),
+            },
+        },
+        doc: "`auto` [bounds the disk space and the replay at a start](limits.md#disk), and slows \
+              writes down if snapshots can't keep up. With a number, a snapshot is taken when the \
+              log is this many times as large as the last snapshot. A higher ratio writes the \
+              state less often and makes starts slower.",
     },
     Key {
         name: "KeepEntries",
-        default: Given("10000"),
+        default: Given("0"),
         kind: Kind::Count(|snapshot| &mut snapshot.keep_entries, 0..=1_000_000_000),
-        doc: "How many of the entries that a snapshot covers stay in the log, so that a follower \
-              that lags a little needs no snapshot.",
+        doc: "How many of the entries that both snapshots cover stay in the log, whatever their \
+              size, unless the volume is too small for them. One entry may have 8MiB, so prefer \
+              MaxLagSize.",
     },
     Key {
         name: "MaxLagSize",
-        default: Given("1GiB"),
+        default: Given("128MiB"),
         kind: Kind::Size(|snapshot| &mut snapshot.max_lag_size, 0..=TIB),
-        doc: "At most this much log is kept for a follower that lags by more than KeepEntries. A \
-              follower that needs more gets a snapshot.",
+        doc: "A leader keeps the entries that a follower lacks while its log is no larger than \
+              this, even if both snapshots cover them. A follower that needs more gets a snapshot.",
     },
     Key {
         name: "MaxAge",
@@ -274,6 +285,14 @@ pub(super) const SNAPSHOT: &[Key<Snapshot>] = &[
         doc: "A snapshot is taken when the last one is this old, if anything has changed since.",
     },
 ];
+
+fn parse_log_ratio(text: &str) -> Result<u64, String> {
+    if text.eq_ignore_ascii_case("auto") {
+        return Ok(AUTO_LOG_RATIO);
+    }
+    let ratio = values::parse_count(text).filter(|ratio| (1..=1000).contains(ratio));
+    ratio.ok_or_else(|| "must be auto or 1..1000".to_owned())
+}
 
 /// The keys of `[Client]`: those of [`Client`], and the one of scripts.
 #[derive(Clone, Debug)]

@@ -25,7 +25,7 @@ use crate::node::driver::{
 };
 use crate::raft::{Config, RoleKind};
 use crate::storage::{
-    Directory, FileReport, FileWork, FileWorker, LogWork, LogWriter, MemoryDisk, Recovered,
+    Directory, FileReport, FileWork, FileWorker, LogWork, LogWriter, MemoryDisk, Recovered, Space,
     StorageError,
 };
 use crate::wire::{FrameReader, Incoming, Reply, StorageKind, Traffic};
@@ -100,6 +100,8 @@ pub(super) struct Cluster {
     pub(super) full_of_chunks: BTreeSet<u16>,
     /// Nodes whose disk has no space for snapshots of their own state.
     pub(super) full_of_snapshots: BTreeSet<u16>,
+    /// The space that some nodes measure.
+    pub(super) usable_bytes: BTreeMap<u16, u64>,
     /// How many of a node's next reads find that the entries were removed.
     pub(super) removed: BTreeMap<u16, usize>,
     /// How much memory some nodes may take, as they tell the others when they connect.
@@ -363,6 +365,8 @@ impl Cluster {
         let is_full = self.full.contains(&number);
         let takes_no_chunks = self.full_of_chunks.contains(&number);
         let takes_no_snapshots = self.full_of_snapshots.contains(&number);
+        let usable = self.usable_bytes.get(&number);
+        let space = usable.map(|bytes| Space { free_bytes: *bytes, usable_bytes: *bytes });
         let mut removed = self.removed.remove(&number).unwrap_or(0);
         let Node { driver, writer, files, log_works, file_works, .. } = self.node(number);
         while !is_still && let Some(work) = log_works.pop_front() {
@@ -381,6 +385,7 @@ impl Cluster {
                 FileWork::BeginSnapshot { .. } if takes_no_snapshots => {
                     FileReport::NoRoomForSnapshot(no_room())
                 }
+                FileWork::MeasureSpace if space.is_some() => FileReport::Space(space),
                 FileWork::Read { ticket, .. } if removed > 0 => {
                     removed -= 1;
                     FileReport::NotHeld { ticket }

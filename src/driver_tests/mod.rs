@@ -25,6 +25,7 @@ mod room;
 mod scans;
 mod snapshots;
 mod still;
+mod volume;
 mod watches;
 
 use self::cluster::{Cluster, Shape};

@@ -1,5 +1,5 @@
-//! Detects a stalled disk. A leader with a stalled disk still sends heartbeats and entries, so the
-//! other nodes wouldn't notice that it slows the cluster down.
+//! What the core does about a small disk, and about a stalled one. A leader with a stalled disk still
+//! sends heartbeats and entries, so the other nodes wouldn't notice that it slows the cluster down.
 
 use std::time::Duration;
 
@@ -13,7 +13,26 @@ pub(super) struct DiskReport {
     at: Time,
 }
 
+/// The settings of [`Config`](super::Config) that a node lowers while its disk is too small for them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogLimits {
+    pub(crate) max_unpersisted_bytes: u64,
+    pub(crate) keep_entries: u64,
+}
+
 impl Raft {
+    pub(crate) const fn log_limits(&self) -> LogLimits {
+        LogLimits {
+            max_unpersisted_bytes: self.config.max_unpersisted_bytes,
+            keep_entries: self.config.keep_entries,
+        }
+    }
+
+    pub(crate) const fn set_log_limits(&mut self, limits: LogLimits) {
+        self.config.max_unpersisted_bytes = limits.max_unpersisted_bytes;
+        self.config.keep_entries = limits.keep_entries;
+    }
+
     pub(super) fn disk_waiting(&mut self, age: Duration) {
         self.disk = Some(DiskReport { age, at: self.now });
         if self.disk_is_stalled() && self.others_are_ahead() {

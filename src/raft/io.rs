@@ -11,7 +11,7 @@ use crate::model::{
     MemberInfo, Message, NodeId, SnapshotId, Span, Term, WriteSeq,
 };
 
-/// The settings of a node's core. They don't change while it runs.
+/// The settings of a node's core. Only limits of memory and disk change while it runs.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub me: Member,

@@ -34,6 +34,7 @@ mod timers;
 mod view;
 
 pub use self::core::Raft;
+pub(crate) use self::disk::LogLimits;
 pub use self::event::Event;
 pub use self::invariants::Marks;
 pub use self::io::{Config, Input, Output, Refusal, RoleKind, Token, Write};

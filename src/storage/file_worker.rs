@@ -12,7 +12,7 @@ use super::reader::EntryReader;
 use super::segment::SegmentHead;
 use super::shared::{Shared, Spare};
 use super::snapshot::{ReceiptFound, SnapshotWorker};
-use super::{Disk, ErrorClass, FileReport, FileWork, StorageError};
+use super::{Disk, ErrorClass, FileReport, FileWork, StorageError, space};
 
 /// How many extents one read looks up.
 const EXTENTS: usize = 64;
@@ -86,6 +86,7 @@ impl<D: Disk> FileWorker<D> {
                 let base = self.shared.map().base();
                 self.snapshots.drop_others(&keep, base)
             }
+            FileWork::MeasureSpace => Ok(FileReport::Space(space::measure(&self.shared).ok())),
             FileWork::Free(something) => {
                 drop(something);
                 Ok(FileReport::Freed)

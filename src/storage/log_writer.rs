@@ -48,6 +48,7 @@ impl<D: Disk> LogWriter<D> {
             return Err(StorageError::Poisoned);
         }
         let before = (self.open.head.ordinal, self.open.end());
+        let rest = self.open.rest();
         let done = match work {
             LogWork::Write { seq, hard_state, keep, batches } => {
                 self.write(seq, hard_state, keep, &batches)
@@ -60,7 +61,8 @@ impl<D: Disk> LogWriter<D> {
         match done {
             Ok(done) => {
                 let overhead = self.grown_since(before) - entry_bytes(&done);
-                Ok(LogReport { done, overhead, spares_wanted: self.shared.spares_wanted() })
+                let unused = if self.open.head.ordinal == before.0 { 0 } else { rest };
+                Ok(LogReport { done, overhead, unused, spares_wanted: self.shared.spares_wanted() })
             }
             Err(error) => {
                 // After a failed write or sync nobody knows what is on the disk: Linux may mark the

@@ -43,6 +43,7 @@ mod scan;
 mod segment;
 mod shared;
 mod snapshot;
+mod space;
 mod start;
 mod survey;
 mod unformed;
@@ -82,6 +83,7 @@ pub use snapshot::{
     LoadedSnapshot, PayloadError, SnapshotFault, SnapshotFile, SnapshotHead, SnapshotSink,
     SnapshotSource,
 };
+pub use space::Space;
 pub use survey::Survey;
 pub use unformed::{Beginning, Opened, Unformed};
 pub use work::{FileReport, FileWork, LogDone, LogReport, LogWork, Rotated};

@@ -128,6 +128,11 @@ impl<D: Disk> OpenSegment<D> {
         self.end
     }
 
+    /// The bytes after the last block.
+    pub(super) fn rest(&self) -> u64 {
+        self.bytes.saturating_sub(self.end)
+    }
+
     pub(super) fn mean_block_bytes(&self) -> u64 {
         self.end.saturating_sub(FIRST_BLOCK) / self.blocks.max(1)
     }

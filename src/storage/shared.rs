@@ -10,12 +10,10 @@ use crate::model::{ClusterId, Epoch};
 use super::layout::Layout;
 use super::log_map::LogMap;
 use super::segment::FIRST_BLOCK;
+use super::space::segment_bytes_of_log;
 use super::{Access, Disk, DiskFile, Region, StorageError, SyncMode};
 
 const SPARES: usize = 2;
-
-/// The length of the segments of a new log, unless `SegmentSize` is less.
-const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
 
 /// Spares are filled with zeros while blocks are shorter than this on average. Longer ones sync
 /// little faster in a filled segment, and filling it writes everything twice. The measurements are in
@@ -32,6 +30,8 @@ pub(super) struct Shared<D: Disk> {
     pub(super) layout: Layout,
     /// The length of a segment once the log is long enough.
     segment_bytes: u64,
+    /// The same, or less on a small volume.
+    longest_segment: AtomicU64,
     pub(super) min_free_bytes: u64,
     pub(super) sync: SyncMode,
     pub(super) seed: u64,
@@ -72,6 +72,7 @@ impl<D: Disk> Shared<D> {
             disk: parts.disk,
             layout: parts.layout,
             segment_bytes: parts.segment_bytes,
+            longest_segment: AtomicU64::new(parts.segment_bytes),
             min_free_bytes: parts.min_free_bytes,
             sync: parts.sync,
             seed: parts.seed,
@@ -195,11 +196,15 @@ impl<D: Disk> Shared<D> {
         Ok(Spare { path, region, bytes, filled: 0 })
     }
 
-    /// The length of the next segment: about that of the whole log, but at most `SegmentSize`. So a
-    /// small cluster takes little space on the disk, and a busy one soon rotates rarely.
+    /// Makes further segments at most this long. Returns the limit that is in force.
+    pub(super) fn limit_segments(&self, bytes: u64) -> u64 {
+        let longest = bytes.min(self.segment_bytes);
+        self.longest_segment.store(longest, Ordering::Relaxed);
+        longest
+    }
+
     fn next_segment_bytes(&self) -> u64 {
-        let log_bytes = self.map().bytes().next_power_of_two();
-        log_bytes.max(FIRST_SEGMENT_BYTES).min(self.segment_bytes)
+        segment_bytes_of_log(self.map().bytes()).min(self.longest_segment.load(Ordering::Relaxed))
     }
 
     /// The length of the next segment if it begins with a block of `bytes`.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::model::{Batch, BootstrapEntry, HardState, Index, LogId, SnapshotId, WriteSeq};
 
-use super::{SnapshotFault, SnapshotHead, SnapshotSink, SnapshotSource, StorageError};
+use super::{SnapshotFault, SnapshotHead, SnapshotSink, SnapshotSource, Space, StorageError};
 
 /// Work for [`LogWriter::perform`](super::LogWriter::perform).
 #[derive(Clone, Debug)]
@@ -48,6 +48,8 @@ pub struct LogReport {
     pub done: LogDone,
     /// How many bytes the log has grown by, apart from entries: heads, and gaps between blocks.
     pub overhead: u64,
+    /// How many bytes at the end of the last segment stay unused, if the work has begun another one.
+    pub unused: u64,
     /// How many spares are missing. Each takes one [`FileWork::MakeSpare`]. Spares that were asked
     /// for after earlier reports are counted until they are ready.
     pub spares_wanted: usize,
@@ -151,6 +153,8 @@ pub enum FileWork {
         /// Wanted entries up to `through` stay only while the log takes at most this many bytes.
         max_bytes: u64,
     },
+    /// Measure the space of the file system.
+    MeasureSpace,
     /// Drop this value. It may be large, and freeing its memory takes time.
     Free(Box<dyn Any + Send>),
 }
@@ -234,6 +238,9 @@ pub enum FileReport {
         base: LogId,
         log_bytes: u64,
     },
+    /// The space of the file system. `None` if it couldn't be measured, for example because the log
+    /// thread has renamed a file meanwhile.
+    Space(Option<Space>),
     /// The value was dropped.
     Freed,
 }

@@ -108,6 +108,9 @@ pub const FOREIGN_SESSION: &str = "permission denied: the session belongs to ano
 /// [`RefusalCode::DiskFull`], for the same reason.
 pub const MEMORY_FULL: &str = "no memory is left for more data: ";
 
+/// How the text of a [`RefusalCode::DiskFull`] begins if deletions still work.
+pub(crate) const VOLUME_FULL: &str = "the leader's disk is too small for more data: ";
+
 /// How the text of an `unsupported` begins if the request is for another state machine.
 pub const OTHER_MACHINE: &str = "this cluster runs ";
 
@@ -126,6 +129,8 @@ pub enum RefusalCause {
     MemoryFull,
     /// The request is for another state machine.
     OtherMachine,
+    /// The leader's volume has no room for more data. Deletions still work.
+    VolumeFull,
 }
 
 impl RefusalCause {
@@ -140,7 +145,9 @@ impl RefusalCause {
                 (PERMISSION_DENIED, RefusalCause::MissingPermission),
                 (OTHER_MACHINE, RefusalCause::OtherMachine),
             ],
-            RefusalCode::DiskFull => &[(MEMORY_FULL, RefusalCause::MemoryFull)],
+            RefusalCode::DiskFull => {
+                &[(MEMORY_FULL, RefusalCause::MemoryFull), (VOLUME_FULL, RefusalCause::VolumeFull)]
+            }
             _ => &[],
         };
         let found = beginnings.iter().find(|(beginning, _)| text.starts_with(beginning));
@@ -154,7 +161,9 @@ impl RefusalCause {
             RefusalCause::UnknownUser
             | RefusalCause::ForeignSession
             | RefusalCause::MissingPermission => true,
-            RefusalCause::MemoryFull | RefusalCause::OtherMachine => false,
+            RefusalCause::MemoryFull | RefusalCause::OtherMachine | RefusalCause::VolumeFull => {
+                false
+            }
         }
     }
 }

@@ -31,6 +31,8 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 
+#[cfg(feature = "server")]
+pub(crate) use codes::VOLUME_FULL;
 pub use codes::{
     FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, OTHER_MACHINE, PERMISSION_DENIED,
     RefusalCause, RefusalCode,

@@ -93,7 +93,7 @@ pub(crate) fn config(number: u16) -> Config {
         max_unpersisted_bytes: 64 << 20,
         recent_bytes: 64 << 20,
         max_waiting_reads: 4096,
-        keep_entries: 10_000,
+        keep_entries: 0,
     }
 }
 

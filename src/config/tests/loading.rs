@@ -41,8 +41,6 @@ fn the_shipped_file_has_the_defaults_and_gives_no_warning() {
     let expected = Cluster { node_count: Some(5), ..Cluster::default() };
     assert_eq!(loaded.config.cluster, expected);
     let mut original = config(ORIGINAL);
-    assert_eq!(original.snapshot.min_log_size, 64 << 20, "its log is in memory");
-    original.snapshot = Snapshot::default();
     original.cluster = expected;
     assert_eq!(loaded.config, original, "the same nodes at the same addresses");
 }
@@ -58,8 +56,8 @@ fn the_shortest_file_is_one_node_and_everything_else_has_a_default() {
     assert!(!config.cluster.lease_reads);
     assert_eq!(config.storage.sync, SyncPolicy::Always);
     assert_eq!(config.storage.segment_size, 64 << 20);
-    assert_eq!(config.snapshot.min_log_size, 256 << 20);
-    assert_eq!(config.snapshot.log_ratio, 4);
+    assert_eq!(config.snapshot.min_log_size, 64 << 20);
+    assert_eq!(config.snapshot.log_ratio, 0);
     assert_eq!(config.client.max_value_size, 1 << 20);
     assert_eq!(config.cluster.shutdown_timeout, Duration::from_secs(5));
 }
@@ -91,7 +89,7 @@ MaxMemory = 3GiB
 [Snapshot]
 MinLogSize = 1GiB
 LogRatio = 2
-KeepEntries = 0
+KeepEntries = 7
 MaxLagSize = 2GiB
 MaxAge = 1h
 [Client]
@@ -162,7 +160,7 @@ fn every_key_reaches_its_field() {
     let snapshot = Snapshot {
         min_log_size: 1 << 30,
         log_ratio: 2,
-        keep_entries: 0,
+        keep_entries: 7,
         max_lag_size: 2 << 30,
         max_age: Duration::from_secs(3600),
     };
@@ -258,6 +256,22 @@ fn what_is_printed_as_effective_reads_as_the_same_configuration() {
 }
 
 #[test]
+fn the_effective_configuration_says_how_much_disk_the_settings_need() {
+    let earlier =
+        "[Snapshot]\nMinLogSize = 256MiB\nLogRatio = 4\nKeepEntries = 10000\nMaxLagSize = 1GiB";
+    for (settings, need) in [
+        ("", "5 times the data + 512 MiB; 256 MiB more stay free."),
+        (
+            earlier,
+            "11 times the data + 1792 MiB + what is written during a snapshot + 10000 entries of any size;",
+        ),
+    ] {
+        let effective = load(&three_nodes(settings)).unwrap().effective();
+        assert!(effective.contains(&format!("\n; Disk of each node: up to {need}")), "{effective}");
+    }
+}
+
+#[test]
 fn the_effective_configuration_tells_where_a_value_comes_from() {
     let overrides = Overrides {
         set: vec!["Client.RequestTimeout=250".to_owned()],
@@ -271,7 +285,7 @@ fn the_effective_configuration_tells_where_a_value_comes_from() {
     let effective = loaded.effective();
     for expected in [
         "[Cluster]\nDebug = False\n; etc/raft.ini:2\nName = 5%%\nElectionTimeout = 500ms\n",
-        "\nMinLogSize = 256MiB\n; environment RAFT_SNAPSHOT_LOGRATIO\nLogRatio = 8\n",
+        "\nMinLogSize = 64MiB\n; environment RAFT_SNAPSHOT_LOGRATIO\nLogRatio = 8\n",
         "\n; --set Client.RequestTimeout=250\nRequestTimeout = 250ms\n",
         "\n[Node.A]\nLabel = A\nId = 1\n; etc/raft.ini:8\nHost = 127.0.0.1\n; --port 4000\nPort = \
          4000\nRole = voter\n",

@@ -121,7 +121,7 @@ fn values_say_what_is_allowed() {
         "SegmentSize = 17000000: must be a size of 16MiB..1GiB, a multiple of 4KiB, such as \
          64MiB; a bare number is bytes",
     );
-    one("[Snapshot]\nLogRatio = 0", 12, "LogRatio = 0: must be 1..1000");
+    one("[Snapshot]\nLogRatio = 0", 12, "LogRatio = 0: must be auto or 1..1000");
     one(
         "[Client]\nMaxValueSize = 5MiB",
         16,

@@ -18,6 +18,10 @@ use crate::wire::encode_checkpoint_report;
 /// A checkpoint is proposed after this many changes.
 const MAX_CHANGES: u64 = 1024;
 
+/// An entry counts as a further change for each so many bytes. A node whose log is too long needs a
+/// checkpoint soon, to take a snapshot there.
+const BYTES_PER_CHANGE: usize = 8 << 10;
+
 /// A checkpoint is proposed when nothing has changed for this long.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
@@ -73,6 +77,11 @@ impl Checkpoints {
             self.changes += 1;
             self.changed_at = Some(now);
         }
+    }
+
+    /// Notes the length of an entry that was applied.
+    pub(crate) const fn count_bytes(&mut self, bytes: usize) {
+        self.changes += (bytes / BYTES_PER_CHANGE) as u64;
     }
 
     /// A read has arrived, from a client or from a follower. It may have to wait for the deletion of

@@ -57,7 +57,7 @@ impl Driver {
     pub(super) fn log_done(&mut self, report: LogReport, took: Duration) {
         self.files.want_spares(report.spares_wanted);
         self.facts.log_done(&report);
-        self.snapshots.schedule.log_took(report.overhead);
+        self.snapshots.schedule.log_done(&report);
         // Without the time in which the process was paused.
         let took = self.log.busy_for(self.now).map_or(took, |age| age.min(took));
         let finished = self.log.finished(self.now, report, took);
@@ -102,6 +102,7 @@ impl Driver {
                 self.files.spare_done(self.now, false);
                 self.notice(Notice::NoSpare(error.to_string()));
             }
+            FileReport::Space(space) => self.space_measured(space),
             FileReport::Entries { ticket, batch } => self.entries_read(ticket, batch),
             FileReport::NotHeld { ticket } => self.entries_not_held(ticket),
             FileReport::Unreadable { ticket, error } => self.read_failed(ticket, &error),

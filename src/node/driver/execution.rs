@@ -324,7 +324,7 @@ impl Driver {
             requests: writes.iter().map(submitted).collect(),
             max_value_bytes: self.requests.limits.max_value_bytes,
             max_script_time: self.requests.limits.max_script_time,
-            spare_bytes: self.spare_memory(),
+            spare_bytes: self.within_volume(self.spare_memory()),
         });
         self.outputs.push_back(DriverOutput::Execute(job));
         self.execution.running =

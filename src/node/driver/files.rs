@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::collections::VecDeque;
+use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use crate::model::{Index, MAX_CHUNK_BYTES, SnapshotId, Time};
 use crate::storage::{FileWork, SnapshotHead, SnapshotSink, SnapshotSource};
 
 /// How much of a snapshot is written or loaded in one step.
-const STEP_BYTES: u64 = 1 << 20;
+pub(super) const STEP_BYTES: u64 = 1 << 20;
 
 /// While clients write, the file thread pauses after each step of writing a snapshot for this many
 /// times as long as the step took. That leaves most of the disk to the log.
@@ -70,6 +71,8 @@ pub(crate) struct Files {
     /// The snapshots to keep when the others are deleted.
     keep_only: Option<Vec<SnapshotId>>,
     removal: Option<Removal>,
+    /// Whether the space of the file system is to be measured.
+    wants_space: bool,
     /// Values that take long to drop.
     to_free: VecDeque<Box<dyn Any + Send>>,
     /// The next step of writing a snapshot, and when it may begin.
@@ -135,6 +138,10 @@ impl Files {
     pub(crate) fn remove_void(&mut self) {
         let (through, wanted) = (Index::ZERO, Index::ZERO);
         self.removal.get_or_insert(Removal { through, wanted, max_bytes: u64::MAX });
+    }
+
+    pub(crate) const fn measure_space(&mut self) {
+        self.wants_space = true;
     }
 
     /// Drops a value that takes long to drop.
@@ -228,6 +235,9 @@ impl Files {
     }
 
     fn next_of_own(&mut self, now: Time) -> Option<(Task, FileWork)> {
+        if mem::take(&mut self.wants_space) {
+            return Some((Task::Other, FileWork::MeasureSpace));
+        }
         if let Some(work) = self.receiving.pop_front().or_else(|| self.loading.take()) {
             return Some((Task::Other, work));
         }

@@ -48,6 +48,11 @@ impl Gathering {
         self.writes.iter().any(|write| write.is_reset)
     }
 
+    /// Whether only entries wait: no term, no vote and no reset.
+    pub(crate) fn has_only_entries(&self) -> bool {
+        self.writes.iter().all(|write| write.hard_state.is_none() && !write.is_reset)
+    }
+
     /// The write before these was dropped, so the first one follows `keep` instead, unless it is a
     /// reset.
     pub(crate) fn follow(&mut self, keep: LogId) {

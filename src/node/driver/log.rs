@@ -47,6 +47,8 @@ pub(crate) struct Log {
     full: Option<(LogWork, Time)>,
     /// Since when the disk has had no space.
     full_since: Option<Time>,
+    /// Whether entries wait for a snapshot: see [`snapshot_pace`](super::snapshot_pace).
+    pub(super) yields_to_snapshot: bool,
     stop: Stop,
     /// When each of the latest writes ended, and how long it took.
     syncs: VecDeque<(Time, Duration)>,
@@ -243,7 +245,9 @@ impl Log {
     }
 
     fn fresh_work(&mut self, now: Time) -> Option<LogWork> {
-        if let Some(write) = self.gathering.take(self.max_bytes) {
+        let waits =
+            self.yields_to_snapshot && self.stop == Stop::No && self.gathering.has_only_entries();
+        if !waits && let Some(write) = self.gathering.take(self.max_bytes) {
             let LogWrite { seq, hard_state, keep, is_reset, batches } = write;
             if is_reset {
                 return Some(LogWork::Reset { seq, hard_state, base: keep });
@@ -308,7 +312,7 @@ mod tests {
         assert_eq!((seq, hard_state.unwrap().term), (WriteSeq(1), Term(2)));
         now = now + FULL_RETRY;
         let done = LogDone::Written { seq, bytes: 1, rotated: Rotated::No };
-        let report = LogReport { done, overhead: 0, spares_wanted: 0 };
+        let report = LogReport { done, overhead: 0, unused: 0, spares_wanted: 0 };
         assert_eq!(log.finished(now, report, Duration::ZERO), Finished::Written(seq));
         assert!(log.next_work(now).is_some(), "the entries are next");
         assert_eq!(log.found_full(now), Some(WriteSeq(2)), "the vote is durable");
@@ -330,6 +334,17 @@ mod tests {
         assert_eq!(log.sync_p99(later), None);
         log.note_sync(later, FAST);
         assert_eq!(log.sync_p99(later), Some(FAST));
+    }
+
+    #[test]
+    fn entries_wait_for_a_snapshot_but_a_vote_does_not() {
+        let mut log = Log::new(1 << 20);
+        log.yields_to_snapshot = true;
+        log.push(LogWrite { hard_state: None, ..write(1, (0, 1), 1) });
+        assert!(log.next_work(Time::ZERO).is_none());
+        log.push(write(2, (1, 2), 2));
+        let next = log.next_work(Time::ZERO);
+        assert!(matches!(next, Some(LogWork::Write { seq: WriteSeq(2), .. })), "{next:?}");
     }
 
     fn reset(seq: u64, base: (u64, u64)) -> LogWrite {
@@ -380,7 +395,8 @@ mod tests {
             // Whenever a write is finished, another one waits.
             log.push(write(next, (1, next), 1));
             let done = LogDone::Written { seq: last, bytes: 1, rotated: Rotated::No };
-            log.finished(now, LogReport { done, overhead: 0, spares_wanted: 0 }, Duration::ZERO);
+            let report = LogReport { done, overhead: 0, unused: 0, spares_wanted: 0 };
+            log.finished(now, report, Duration::ZERO);
             match log.next_work(now) {
                 Some(LogWork::Write { seq, .. }) => last = seq,
                 Some(LogWork::Stop) => break,

@@ -49,11 +49,13 @@ mod requests;
 mod service;
 mod shutdown;
 mod slow_jobs;
+mod snapshot_pace;
 mod snapshot_transfers;
 mod snapshot_writer;
 mod snapshots;
 mod status;
 mod turn;
+mod volume;
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -84,6 +86,7 @@ use self::shutdown::Stopping;
 use self::snapshots::SnapshotState;
 use self::status::Facts;
 use self::turn::Budget;
+use self::volume::Volume;
 use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::settings::Settings;
 use crate::machine::state::Common;
@@ -233,6 +236,7 @@ pub struct Driver {
     log: Log,
     files: Files,
     disk: DiskMonitor,
+    volume: Volume,
     memory: Memory,
     replica: Replica,
     snapshots: SnapshotState,
@@ -280,6 +284,7 @@ impl Driver {
             checkpoints: Checkpoints::new(parts.about.me, &*machine),
             machine,
         };
+        let usage = replica.machine.usage();
         let first = Settings::decode_first(&parts.bootstrap.bootstrap().settings);
         Driver {
             machine_name: replica.machine.machine_type().name,
@@ -287,6 +292,7 @@ impl Driver {
             bootstrap: parts.bootstrap,
             now,
             pause: None,
+            volume: Volume::new(parts.raft.log_limits()),
             raft: parts.raft,
             leadership: Leadership::default(),
             lease_renewal: LeaseRenewal::default(),
@@ -298,7 +304,7 @@ impl Driver {
             disk: DiskMonitor::new(parts.about.election_timeout),
             memory: Memory::default(),
             replica,
-            snapshots: SnapshotState::new(parts.snapshot_rules, parts.snapshots),
+            snapshots: SnapshotState::new(parts.snapshot_rules, parts.snapshots, usage),
             clients: Clients::default(),
             requests: Requests::new(parts.limits),
             execution: Execution::default(),

@@ -25,6 +25,10 @@ pub enum Notice {
     DiskFull(String),
     /// The disk has space again.
     DiskHasRoom,
+    /// The volume has no room for the snapshots of more data.
+    VolumeFull(String),
+    /// It has room for more again.
+    VolumeHasRoom,
     /// The data needs as much memory as the node may take.
     MemoryFull(String),
     /// The data needs less again.

@@ -11,7 +11,9 @@ use super::denial::Denial;
 use crate::machine::command::Rejected;
 use crate::model::{Index, Malformed, NodeId};
 use crate::raft::{ChangeRefusal, Refusal};
-use crate::wire::{LeaderHint, MEMORY_FULL, OTHER_MACHINE, RefusalCode, encode_refused};
+use crate::wire::{
+    LeaderHint, MEMORY_FULL, OTHER_MACHINE, RefusalCode, VOLUME_FULL, encode_refused,
+};
 
 /// Why a request is refused. It has no effect, now or later.
 #[derive(Debug, thiserror::Error)]
@@ -118,6 +120,8 @@ pub(crate) enum RequestRefusal {
         "the leader's disk has no space for a snapshot; nothing was changed: free some space there"
     )]
     NoSpaceForSnapshot,
+    #[error("{VOLUME_FULL}{shortage}; nothing was written")]
+    VolumeFull { shortage: String },
     /// `shortage` says which node lacks how much.
     #[error("{MEMORY_FULL}{shortage}; nothing was written")]
     MemoryFull { shortage: String },
@@ -217,6 +221,7 @@ impl RequestRefusal {
             Self::DiskFull
             | Self::DiskFullBeforeSnapshot
             | Self::NoSpaceForSnapshot
+            | Self::VolumeFull { .. }
             | Self::MemoryFull { .. } => RefusalCode::DiskFull,
             Self::ReadNotConfirmed
             | Self::ExpiredKeyNotDeleted
@@ -294,6 +299,7 @@ mod tests {
                 Some(RefusalCause::OtherMachine),
             ),
             (RequestRefusal::MemoryFull { shortage: name() }, Some(RefusalCause::MemoryFull)),
+            (RequestRefusal::VolumeFull { shortage: name() }, Some(RefusalCause::VolumeFull)),
             (RequestRefusal::DiskFull, None),
             (RequestRefusal::AnswerTooNew, None),
         ] {

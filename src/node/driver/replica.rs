@@ -225,7 +225,9 @@ impl Driver {
         let (applied, steps) = self.replica.machine.apply(entry)?;
         self.replica.applying.applied_to(id.index);
         self.replica.checkpoints.applied(entry.kind(), self.now);
+        self.replica.checkpoints.count_bytes(entry.bytes().len());
         let time = self.state().log_time();
+        self.snapshots.schedule.count_steps(steps);
         self.snapshots.schedule.applied(entry.bytes().len(), is_change(entry.kind()), time);
         match self.requests.proposals.applied(id) {
             Some(Outcome::Applied(waiter)) if entry.kind() == EntryKind::CONFIGURATION => {
@@ -244,9 +246,9 @@ impl Driver {
         match applied {
             Applied::Point { report, snapshot } => {
                 self.reached_checkpoint(report);
-                // If the disk had no space for a snapshot, this node tries again at the next
-                // checkpoint, even if the leader doesn't want a snapshot there.
-                if snapshot || self.snapshots.schedule.is_tried_again(self.now) {
+                // A node may need a snapshot where the leader wants none.
+                let schedule = &self.snapshots.schedule;
+                if snapshot || schedule.is_tried_again(self.now) || schedule.is_overdue() {
                     self.begin_snapshot(id, time, report.hash);
                 }
             }

@@ -174,6 +174,12 @@ impl Driver {
             return self.clients.refuse(client, request, &RequestRefusal::DiskFull);
         }
         if self.leadership.leads.is_some()
+            && !is_executed
+            && let Some(refusal) = self.volume_refusal(&command)
+        {
+            return self.clients.refuse(client, request, &refusal);
+        }
+        if self.leadership.leads.is_some()
             && let Some(refusal) = self.memory_refusal(&command)
             // Only the execution shows whether it adds data.
             && !(is_executed && matches!(refusal, RequestRefusal::MemoryFull { .. }))

@@ -135,7 +135,7 @@ impl Driver {
         self.files.free(swapped);
         self.review_access();
         self.replica.applying.jump_to(index);
-        self.snapshots.schedule.count_from(received.log_time);
+        self.snapshots.schedule.installed(received.log_time, self.replica.machine.usage());
         self.replica.checkpoints.installed(self.about.me);
         // The last entry of a snapshot is a checkpoint.
         let hash = self.replica.machine.state_hash();
@@ -152,7 +152,7 @@ impl Driver {
     }
 
     pub(super) fn compact(&mut self, through: Index, wanted: Index) {
-        let max_bytes = self.snapshots.schedule.rules.max_lag_bytes;
+        let max_bytes = self.snapshots.schedule.max_lag_bytes();
         self.files.remove(Removal { through, wanted, max_bytes });
     }
 

@@ -48,6 +48,7 @@ impl Driver {
 
     /// Begins a snapshot at a checkpoint that was just applied.
     pub(super) fn begin_snapshot(&mut self, last: LogId, time: LogTime, hash: u128) {
+        self.note_data_size();
         // A node that applies its log after a start can't refuse what changes meanwhile. It takes a
         // later snapshot.
         let is_catching_up = self.replica.applying.is_catching_up();
@@ -84,9 +85,18 @@ impl Driver {
 
     /// A part of the snapshot is written.
     pub(super) fn continue_snapshot(&mut self) {
-        // While clients write, the log thread gets most of the disk.
-        let is_paced = self.log.is_in_use();
+        // While clients write, the log thread gets most of the disk, unless the log grows too fast.
+        let mut is_paced = self.log.is_in_use();
+        if let Some(pace) = &mut self.snapshots.schedule.pace {
+            pace.stepped(self.now);
+            is_paced &= pace.snapshot_may_pause();
+        }
         self.files.continue_writing(self.now, is_paced);
+    }
+
+    /// Until when the log waits for the next step of the snapshot, if it does.
+    pub(super) fn log_waits_until(&self) -> Option<Time> {
+        self.snapshots.schedule.pace?.log_waits_until(self.now)
     }
 
     pub(super) fn snapshot_saved(&mut self, id: SnapshotId) {
@@ -166,6 +176,8 @@ impl Driver {
     }
 
     pub(super) fn snapshots_deadline(&self) -> Option<Time> {
-        self.snapshots.schedule.deadline().into_iter().chain(self.files.deadline()).min()
+        let deadlines =
+            [self.snapshots.schedule.deadline(), self.files.deadline(), self.log_waits_until()];
+        deadlines.into_iter().flatten().min()
     }
 }

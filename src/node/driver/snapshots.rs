@@ -1,18 +1,42 @@
 //! The snapshots of this node: when the next one is due, which one is being written, which ones are
 //! kept, and which clients wait for one.
+//!
+//! An *interval* is the log between two snapshots. It is *bounded* with `LogRatio = auto`, and on a
+//! volume that is too small for another ratio. Then the log also [keeps pace](super::snapshot_pace)
+//! with the snapshot that is being written, and each node enforces the bound by itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::disk_reads::DiskRead;
 use super::proposals::Waiter;
+use super::service::Usage;
+use super::snapshot_pace::SnapshotPace;
 use super::snapshot_transfers::ReceivedSnapshot;
 use super::snapshot_writer::PendingSnapshot;
+use super::volume::LogBudget;
+use crate::config::AUTO_LOG_RATIO;
 use crate::model::{Index, LogTime, Member, SnapshotId, Time};
+use crate::storage::{LogDone, LogReport};
 use crate::wire::KeptSnapshot;
 
 /// How long to wait before taking another snapshot if the disk had no space for the last one.
 const SPACE_RETRY: Duration = Duration::from_secs(10);
+
+/// With `LogRatio = auto`, an interval is this part of a snapshot. So three snapshots and three
+/// intervals take 4.5 times the data.
+const AUTO_INTERVAL_PART: u64 = 2;
+
+/// With `LogRatio = auto`, an interval also ends after so many steps of the state machine: one for
+/// each so many bytes of `MinLogSize`, and one for each so many bytes of the last snapshot.
+const MIN_LOG_BYTES_PER_STEP: u64 = 64;
+const SNAPSHOT_BYTES_PER_STEP: u64 = 512;
+
+/// While a snapshot is written, the log may grow by at least this part of an interval.
+const MIN_ALLOWANCE_PART: u64 = 8;
+
+/// Snapshots are replaced when the data has shrunk by this part, and by `MinLogSize`.
+const SHRUNK_PART: u64 = 4;
 
 /// When a leader has all members take a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -21,7 +45,7 @@ pub struct SnapshotRules {
     /// bytes.
     pub min_log_bytes: u64,
     /// A snapshot is due when the log after the last one is this many times as long as that
-    /// snapshot.
+    /// snapshot. 0 stands for `LogRatio = auto`.
     pub log_ratio: u64,
     /// A snapshot is due when the last one is this old by log time, if something has changed since.
     pub max_age: Duration,
@@ -44,20 +68,34 @@ pub(super) struct SnapshotState {
 }
 
 impl SnapshotState {
-    pub(super) fn new(rules: SnapshotRules, kept: Vec<KeptSnapshot>) -> SnapshotState {
-        SnapshotState { schedule: SnapshotSchedule::new(rules, kept), ..SnapshotState::default() }
+    /// `usage` is that of the state in the newest snapshot.
+    pub(super) fn new(
+        rules: SnapshotRules,
+        kept: Vec<KeptSnapshot>,
+        usage: Usage,
+    ) -> SnapshotState {
+        let data = DataSizes::unchanged(usage);
+        let schedule = SnapshotSchedule { data, ..SnapshotSchedule::new(rules, kept) };
+        SnapshotState { schedule, ..SnapshotState::default() }
     }
 }
 
 /// When the next snapshot is due, and the ones that exist.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSchedule {
-    pub(super) rules: SnapshotRules,
+    rules: SnapshotRules,
+    /// What the volume has room for, once it is measured.
+    pub(super) budget: Option<LogBudget>,
+    data: DataSizes,
     /// The durable and verified snapshots, the newest first.
     kept: Vec<KeptSnapshot>,
     /// What the log has grown by since the last checkpoint at which a snapshot was due: the entries
     /// and the log's overhead.
     bytes: u64,
+    /// The bytes that the log has left unused at the ends of segments since then.
+    unused_bytes: u64,
+    /// The steps that the state machine has made since then. A restart has to repeat them.
+    steps: u64,
     /// The log time of that checkpoint, or of the first entry.
     since: Option<LogTime>,
     /// Whether one of those entries has changed the state.
@@ -66,11 +104,38 @@ pub(crate) struct SnapshotSchedule {
     has_lost: bool,
     /// The snapshot that is being taken.
     taking: Option<Taking>,
+    /// Set while one is being taken, if intervals are bounded.
+    pub(super) pace: Option<SnapshotPace>,
     /// When to try again, if the disk had no space for the last snapshot.
     retry_at: Option<Time>,
     /// The clients that wait for a snapshot. Each comes with the last index of the log when it
     /// asked: every write that was acknowledged before is at or below that index.
     waiting: Vec<(Index, Waiter)>,
+}
+
+/// The size of the data at several times, with the overhead of its structures in memory.
+#[derive(Clone, Copy, Debug, Default)]
+struct DataSizes {
+    present: u64,
+    /// Only the present keys and values, which every snapshot has to hold.
+    present_payload: u64,
+    /// At the checkpoints of the snapshot that was begun last, and of the two kept ones.
+    begun: u64,
+    newest: u64,
+    older: u64,
+}
+
+impl DataSizes {
+    const fn unchanged(usage: Usage) -> DataSizes {
+        let size = usage.bytes + usage.overhead_bytes;
+        DataSizes {
+            present: size,
+            present_payload: usage.bytes,
+            begun: size,
+            newest: size,
+            older: size,
+        }
+    }
 }
 
 /// A snapshot that is being taken.
@@ -111,21 +176,115 @@ impl SnapshotSchedule {
         self.waiting.push((last, waiter));
     }
 
-    /// The log has grown by this many bytes beyond its entries. This is most of its growth if
-    /// clients send small writes one at a time.
-    pub(crate) const fn log_took(&mut self, overhead: u64) {
-        self.bytes += overhead;
+    pub(crate) const fn count_steps(&mut self, steps: usize) {
+        self.steps += steps as u64;
+    }
+
+    pub(crate) const fn note_data(&mut self, usage: Usage) {
+        self.data.present = usage.bytes + usage.overhead_bytes;
+        self.data.present_payload = usage.bytes;
+    }
+
+    /// Counts what the log has grown by beyond its entries. This is most of its growth if clients
+    /// send small writes one at a time.
+    pub(crate) fn log_done(&mut self, report: &LogReport) {
+        self.bytes += report.overhead;
+        self.unused_bytes += report.unused;
+        if let (Some(pace), LogDone::Written { bytes, .. }) = (&mut self.pace, report.done) {
+            pace.log_grew(bytes + report.overhead + report.unused);
+        }
     }
 
     /// Whether a snapshot is due, by the rules or because one was lost or a client waits for one.
     /// There is only one at a time.
     pub(crate) fn is_due(&self, log_time: LogTime) -> bool {
-        let last = self.kept.first().map_or(0, |newest| newest.id.bytes);
-        let enough = self.rules.min_log_bytes.max(last.saturating_mul(self.rules.log_ratio));
+        let is_long =
+            self.log_bytes() >= self.interval_bytes() || self.steps >= self.interval_steps();
         let age = self.since.map_or(0, |since| log_time.0.saturating_sub(since.0));
         let is_old = self.has_changed && u128::from(age) >= self.rules.max_age.as_nanos();
         let is_needed = self.has_lost || !self.waiting.is_empty();
-        self.taking.is_none() && (is_needed || self.bytes >= enough || is_old)
+        self.taking.is_none() && (is_needed || is_long || is_old || self.has_shrunk())
+    }
+
+    /// Whether the leader should have asked for a snapshot by now. It may have other settings or a
+    /// larger volume, or this node was still writing the last snapshot when it asked.
+    pub(crate) fn is_overdue(&self) -> bool {
+        let Some(budget) = self.budget.filter(|_| self.is_bounded()) else { return false };
+        self.log_bytes() >= self.interval_bytes().saturating_add(budget.unpersisted_bytes)
+            || self.steps / 2 >= self.interval_steps()
+    }
+
+    /// About how long a snapshot of the present state would be.
+    pub(crate) fn next_bytes(&self) -> u64 {
+        let estimate = (self.newest_bytes() + self.data.present).saturating_sub(self.data.newest);
+        estimate.max(self.data.present_payload)
+    }
+
+    /// The length of the longest snapshot that is kept or comes next.
+    pub(crate) fn largest_bytes(&self) -> u64 {
+        self.kept.iter().map(|kept| kept.id.bytes).fold(self.next_bytes(), u64::max)
+    }
+
+    /// The most bytes of log that are kept for a member that lags.
+    pub(crate) fn max_lag_bytes(&self) -> u64 {
+        self.rules.max_lag_bytes.min(self.volume_interval_bytes())
+    }
+
+    fn newest_bytes(&self) -> u64 {
+        self.kept.first().map_or(0, |newest| newest.id.bytes)
+    }
+
+    /// The length of the present interval so far.
+    fn log_bytes(&self) -> u64 {
+        if self.is_bounded() { self.bytes + self.unused_bytes } else { self.bytes }
+    }
+
+    fn is_bounded(&self) -> bool {
+        self.rules.log_ratio == AUTO_LOG_RATIO
+            || self.volume_interval_bytes() < self.configured_interval_bytes()
+    }
+
+    fn interval_bytes(&self) -> u64 {
+        self.configured_interval_bytes().min(self.volume_interval_bytes())
+    }
+
+    fn configured_interval_bytes(&self) -> u64 {
+        let by_ratio = match self.rules.log_ratio {
+            AUTO_LOG_RATIO => self.newest_bytes() / AUTO_INTERVAL_PART,
+            ratio => self.newest_bytes().saturating_mul(ratio),
+        };
+        by_ratio.max(self.rules.min_log_bytes)
+    }
+
+    fn volume_interval_bytes(&self) -> u64 {
+        self.budget.map_or(u64::MAX, |budget| budget.interval_bytes)
+    }
+
+    fn interval_steps(&self) -> u64 {
+        if self.rules.log_ratio != AUTO_LOG_RATIO {
+            return u64::MAX;
+        }
+        self.rules.min_log_bytes.div_ceil(MIN_LOG_BYTES_PER_STEP)
+            + self.newest_bytes() / SNAPSHOT_BYTES_PER_STEP
+    }
+
+    /// Whether a kept snapshot holds much more data than there is now. It takes two new ones to
+    /// free that space. After a lack of space, the retry comes first.
+    fn has_shrunk(&self) -> bool {
+        let before = self.data.newest.max(self.data.older);
+        let enough = (before / SHRUNK_PART).max(self.rules.min_log_bytes);
+        self.is_bounded()
+            && self.retry_at.is_none()
+            && before.saturating_sub(self.data.present) >= enough
+    }
+
+    /// By how many bytes the log may grow while the next snapshot is written: by one interval. If the
+    /// present load reaches the steps of an interval with fewer bytes, by these.
+    fn allowance(&self) -> u64 {
+        let interval = self.interval_bytes();
+        let by_steps =
+            (self.bytes / self.steps.max(1)).max(1).saturating_mul(self.interval_steps());
+        by_steps.clamp(interval / MIN_ALLOWANCE_PART, interval)
     }
 
     /// Whether a snapshot is being taken.
@@ -139,6 +298,9 @@ impl SnapshotSchedule {
         if self.taking.is_some() {
             return false;
         }
+        self.pace =
+            self.is_bounded().then(|| SnapshotPace::new(self.allowance(), self.next_bytes()));
+        self.data.begun = self.data.present;
         self.count_from(log_time);
         self.taking = Some(Taking { index, log_time, begun: now });
         true
@@ -150,6 +312,8 @@ impl SnapshotSchedule {
         let taking = self.stop_taking();
         let kept = KeptSnapshot { id, log_time: taking.log_time };
         self.keep(kept);
+        self.data.older = self.data.newest;
+        self.data.newest = self.data.begun;
         let served = self.waiting.extract_if(.., |(last, _)| *last < taking.index);
         (taking, kept, served.map(|(_, waiter)| waiter).collect())
     }
@@ -182,10 +346,18 @@ impl SnapshotSchedule {
         }
     }
 
+    /// A received snapshot with this `usage` has replaced the state.
+    pub(crate) const fn installed(&mut self, log_time: LogTime, usage: Usage) {
+        self.data = DataSizes::unchanged(usage);
+        self.count_from(log_time);
+    }
+
     /// A snapshot of the present state exists or has been begun. The next one is due by what
     /// follows.
-    pub(crate) const fn count_from(&mut self, log_time: LogTime) {
+    const fn count_from(&mut self, log_time: LogTime) {
         self.bytes = 0;
+        self.unused_bytes = 0;
+        self.steps = 0;
         self.has_changed = false;
         self.has_lost = false;
         self.retry_at = None;
@@ -219,6 +391,7 @@ impl SnapshotSchedule {
     }
 
     const fn stop_taking(&mut self) -> Taking {
+        self.pace = None;
         self.taking.take().expect("a snapshot is being taken")
     }
 }
@@ -262,6 +435,56 @@ mod tests {
         assert!(!snapshots.is_due(LogTime(0)));
         snapshots.applied(1, true, LogTime(0));
         assert!(snapshots.is_due(LogTime(0)));
+    }
+
+    fn auto(snapshot_bytes: u64) -> SnapshotSchedule {
+        let rules = SnapshotRules { min_log_bytes: 6400, log_ratio: AUTO_LOG_RATIO, ..rules() };
+        SnapshotSchedule::new(rules, vec![kept(5, snapshot_bytes)])
+    }
+
+    #[test]
+    fn by_default_one_is_due_after_half_its_bytes_or_after_much_work() {
+        let mut snapshots = auto(51_200);
+        snapshots.applied(25_599, true, LogTime(0));
+        assert!(!snapshots.is_due(LogTime(0)));
+        snapshots.applied(1, true, LogTime(0));
+        assert!(snapshots.is_due(LogTime(0)));
+
+        let mut snapshots = auto(51_200);
+        snapshots.count_steps(199);
+        assert!(!snapshots.is_due(LogTime(0)));
+        snapshots.count_steps(1);
+        assert!(snapshots.is_due(LogTime(0)));
+    }
+
+    #[test]
+    fn with_a_given_ratio_only_a_small_volume_bounds_the_log() {
+        let mut snapshots = SnapshotSchedule::new(rules(), vec![kept(5, 500)]);
+        snapshots.budget = Some(LogBudget { interval_bytes: 2000, unpersisted_bytes: 100 });
+        snapshots.count_steps(1 << 30);
+        snapshots.applied(1999, true, LogTime(0));
+        assert!(!snapshots.is_due(LogTime(0)) && !snapshots.is_bounded());
+        snapshots.budget = Some(LogBudget { interval_bytes: 1900, unpersisted_bytes: 100 });
+        assert!(snapshots.is_due(LogTime(0)) && !snapshots.is_overdue());
+        snapshots.applied(1, true, LogTime(0));
+        assert!(snapshots.is_overdue());
+    }
+
+    #[test]
+    fn two_follow_when_the_data_has_shrunk() {
+        let usage = |bytes| Usage { bytes, ..Usage::default() };
+        let mut snapshots = auto(100_000);
+        snapshots.installed(LogTime(0), usage(100_000));
+        snapshots.note_data(usage(75_001));
+        assert!(!snapshots.is_due(LogTime(0)));
+        snapshots.note_data(usage(75_000));
+        assert_eq!((snapshots.next_bytes(), snapshots.largest_bytes()), (75_000, 100_000));
+        for index in [7, 9] {
+            assert!(snapshots.is_due(LogTime(0)));
+            assert!(snapshots.begin(Index(index), LogTime(0), Time::ZERO));
+            snapshots.saved(kept(index, 75_000).id);
+        }
+        assert!(!snapshots.is_due(LogTime(0)));
     }
 
     #[test]

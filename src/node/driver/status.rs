@@ -225,6 +225,9 @@ impl Driver {
             let age = self.log.busy_for(self.now).unwrap_or_default();
             tell("disk_still", format!("the disk has been busy with one write for {age:.1?}"));
         }
+        if let Some((code, text)) = self.volume_reason() {
+            tell(code, text);
+        }
         if let Some(age) = self.commit_stall() {
             tell("commit_stalled", format!("no majority has stored a write for {age:.1?}"));
         }

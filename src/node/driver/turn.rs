@@ -50,6 +50,7 @@ impl Driver {
         machine.tick(&mut host, is_cut_off, spare_memory);
         self.check_log_thread();
         self.check_file_thread();
+        self.check_volume();
         self.check_memory();
         self.relocate_some();
         self.log_throttled_refusals();
@@ -85,6 +86,7 @@ impl Driver {
             self.outputs.push_back(DriverOutput::SendToPeers);
             return true;
         }
+        self.log.yields_to_snapshot = self.log_waits_until().is_some();
         if let Some(work) = self.log.next_work(self.now) {
             self.disk.log_begun(self.now);
             self.outputs.push_back(DriverOutput::Log(work));

@@ -153,6 +153,8 @@ impl Journal {
                 }
             }
             Notice::DiskHasRoom => self.write(STORAGE, Info, "disk_has_room", "writes continue"),
+            Notice::VolumeFull(text) => self.error("volume_full", text),
+            Notice::VolumeHasRoom => self.info("volume_has_room", "the node takes more data"),
             Notice::MemoryFull(text) => self.error("memory_full", text),
             Notice::MemoryHasRoom => self.info("memory_has_room", "the node takes more data"),
             Notice::NoSpare(text) => {

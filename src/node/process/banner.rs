@@ -47,6 +47,8 @@ pub struct Banner {
     pub(super) boot: Boot,
     /// `None` with `InMemoryStorage`.
     pub(super) directory: Option<PathBuf>,
+    /// How much disk space the settings need; `None` with `InMemoryStorage`.
+    pub(super) disk_need: Option<String>,
     /// The address on which the node listens, or the first of several.
     pub listening: SocketAddr,
     pub(super) tls: TlsMode,
@@ -93,6 +95,9 @@ impl Banner {
         line("cluster", &format!("{}  {id}", self.cluster));
         let directory = self.directory.as_ref().map(|path| path.display().to_string());
         line("data", directory.as_deref().unwrap_or("in memory"));
+        if let Some(need) = &self.disk_need {
+            line("disk", need);
+        }
         line("listening on", &self.listening.to_string());
         line("security", security(self.tls));
         line("start", &format!("{} of incarnation {}", self.boot, self.incarnation));
@@ -115,6 +120,7 @@ impl Banner {
             cluster,
             cluster_id = self.cluster_id.map(|id| id.to_string()),
             data = directory,
+            disk = self.disk_need.as_deref(),
             listening:% = self.listening,
             tls = self.tls.name(),
             boot = self.boot.0,
@@ -142,6 +148,7 @@ mod tests {
             incarnation: Incarnation(0xbeef),
             boot: Boot(4),
             directory: Some(PathBuf::from("/var/lib/raft/1")),
+            disk_need: Some("up to 5 times the data + 512 MiB".to_owned()),
             listening: "10.0.0.1:3111".parse().expect("an address"),
             tls: TlsMode::Off,
             recovery: vec!["8412 entries in 3 segments".to_owned(), "51 bytes cut".to_owned()],
@@ -157,6 +164,7 @@ mod tests {
              \x20 configuration  raft.ini\n\
              \x20 cluster        example  00000000000000000000000000006f1d\n\
              \x20 data           /var/lib/raft/1\n\
+             \x20 disk           up to 5 times the data + 512 MiB\n\
              \x20 listening on   10.0.0.1:3111\n\
              \x20 security       no TLS: anyone who can reach this port can read and change all data\n\
              \x20 start          4 of incarnation 0000000000000000000000000000beef\n\

@@ -232,6 +232,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
         incarnation: opening.store.member().incarnation,
         boot,
         directory: opening.directory,
+        disk_need: config::disk_need(&start.config),
         listening,
         tls: start.tls.mode,
         recovery: opening.recovery,

@@ -15,6 +15,7 @@ mod real_etcd;
 mod resuming;
 mod scans;
 mod users;
+mod volume;
 mod waiting;
 mod watches;
 

@@ -422,7 +422,8 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
 fn draw_snapshots(random: &mut Random) -> SnapshotSettings {
     SnapshotSettings {
         min_log_bytes: random.spread(500, 50_000),
-        log_ratio: random.between(1, 4),
+        // 0 stands for `LogRatio = auto`.
+        log_ratio: random.between(0, 4),
         max_age: Duration::from_millis(random.spread(500, 60_000)),
         keep_entries: random.spread(1, 500) - 1,
         max_lag_bytes: random.spread(1 << 8, 1 << 20),

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use raft_node::client::{Failure, Reason};
 use raft_node::model::Time;
 use raft_node::redis::ErrorCode;
-use raft_node::wire::RefusalCode;
+use raft_node::wire::{RefusalCause, RefusalCode};
 
 use super::batch::{Batch, Command, Kind};
 use super::clients::{ClientId, Stage};
@@ -39,8 +39,10 @@ pub(super) fn may_concern_one_command(failure: &Failure) -> bool {
     let Failure::Refused(refused) = failure else { return false };
     let is_too_large = matches!(refused.reason, Reason::Node { code: RefusalCode::TooLarge, .. });
     let is_denied = failure.is_permission_denied() && !failure.is_by_unknown_user();
-    // A node with full memory still accepts the deletions in the batch.
-    is_too_large || is_denied || failure.is_by_full_memory()
+    // A node without room for more data still accepts the deletions in the batch.
+    let lacks_room =
+        matches!(failure.cause(), Some(RefusalCause::MemoryFull | RefusalCause::VolumeFull));
+    is_too_large || is_denied || lacks_room
 }
 
 impl Gate {

@@ -1,0 +1,99 @@
+//! The bounds of the log, and volumes that are small for the data.
+
+use super::cluster::{Cluster, ON_REQUEST, Shape};
+use super::snapshots::take;
+use crate::config::AUTO_LOG_RATIO;
+use crate::kv::Operation;
+use crate::node::driver::{Notice, SnapshotRules};
+use crate::wire::{RequestBody, StorageKind};
+
+const MIB: u64 = 1 << 20;
+const VALUE_BYTES: usize = 60_000;
+
+fn on_disk(nodes: u16) -> Shape {
+    Shape { nodes, storage: StorageKind::Synced, ..Shape::default() }
+}
+
+fn log_bytes(cluster: &mut Cluster, number: u16) -> u64 {
+    cluster.node(number).driver.status().log_bytes
+}
+
+fn problems(cluster: &mut Cluster, number: u16) -> Vec<String> {
+    let reasons = cluster.node(number).driver.status().reasons;
+    reasons.into_iter().map(|reason| reason.code).collect()
+}
+
+#[test]
+fn a_member_with_a_small_volume_shortens_its_log_although_the_leader_takes_no_snapshots() {
+    let mut cluster = Cluster::new(on_disk(3));
+    let leader = cluster.elect();
+    let small = leader % 3 + 1;
+    cluster.usable_bytes.insert(small, 10 * MIB);
+    cluster.run(1001);
+    let value = "v".repeat(VALUE_BYTES);
+    let mut longest = 0;
+    for _ in 0..900 {
+        assert_eq!(cluster.write(leader, "key", &value), "done");
+        longest = longest.max(log_bytes(&mut cluster, small));
+    }
+    assert!(log_bytes(&mut cluster, leader) > 50 * MIB);
+    // Two distances between checkpoints, and a segment.
+    assert!(longest < 20 * MIB, "{longest}");
+    cluster.converge();
+}
+
+#[test]
+fn a_full_volume_refuses_more_data_but_takes_new_values_and_deletions_and_then_data_again() {
+    let mut cluster = Cluster::new(on_disk(1));
+    // Half is for the log, and the other half for three snapshots.
+    cluster.usable_bytes.insert(1, 12 * MIB);
+    cluster.elect();
+    let value = "v".repeat(VALUE_BYTES);
+    let refused = (0..100).find(|key| cluster.write(1, &format!("k{key}"), &value) != "done");
+    assert_eq!(refused, Some(35), "2 MiB");
+    assert_eq!(cluster.write(1, "more", &value), "disk_full");
+    assert_eq!(problems(&mut cluster, 1), ["disk_low"]);
+    for _ in 0..300 {
+        assert_eq!(cluster.write(1, "k0", &value), "done");
+        assert!(log_bytes(&mut cluster, 1) < 6 * MIB);
+    }
+
+    for key in 0..10 {
+        let delete = cluster.change(1, Operation::Delete { key: format!("k{key}").as_bytes() });
+        assert_eq!(cluster.wait_for(delete), "done");
+    }
+    assert_eq!(cluster.write(1, "more", &value), "done");
+    assert!(problems(&mut cluster, 1).is_empty());
+    let of_volume =
+        |notice: &&Notice| matches!(notice, Notice::VolumeFull(_) | Notice::VolumeHasRoom);
+    let notices: Vec<&Notice> = cluster.notices_of(1).filter(of_volume).collect();
+    assert!(matches!(notices[..], [Notice::VolumeFull(_), Notice::VolumeHasRoom]), "{notices:?}");
+}
+
+#[test]
+fn writes_wait_for_a_snapshot_that_falls_behind_but_not_for_one_that_is_stalled() {
+    let snapshot_rules =
+        SnapshotRules { min_log_bytes: MIB, log_ratio: AUTO_LOG_RATIO, ..ON_REQUEST };
+    let (mut cluster, leader) = Cluster::elected(Shape { snapshot_rules, ..Shape::lone() });
+    let value = "v".repeat(VALUE_BYTES);
+    for key in 0..140 {
+        assert_eq!(cluster.write(leader, &format!("k{key}"), &value), "done");
+    }
+    take(&mut cluster, leader);
+    cluster.run(100);
+    assert_eq!(cluster.write(leader, "k0", &value), "done");
+
+    // The snapshot has 8 MiB, so the log may grow by 4 MiB until it is complete.
+    cluster.ask(leader, 0, RequestBody::TakeSnapshot);
+    cluster.run(6);
+    cluster.files_still.insert(leader);
+    let waiting = (0..70).find_map(|_| {
+        let put = cluster.put(leader, "k0", &value);
+        cluster.run(3);
+        cluster.outcome(put).is_none().then_some(put)
+    });
+    let waiting = waiting.expect("a write waits before the allowance is used up");
+    cluster.run(50);
+    assert_eq!(cluster.outcome(waiting), None);
+    assert_eq!(cluster.wait_for(waiting), "done");
+}

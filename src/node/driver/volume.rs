@@ -1,0 +1,197 @@
+//! Fits the log and the data into the node's volume.
+//!
+//! A node that has run out of space can't store a deletion, nor write the snapshot that would free
+//! space. So it never goes that far. It sets space aside for three snapshots, and the log gets the
+//! rest: the less that is, the more often snapshots are taken. Before the rest is too little, a
+//! leader refuses writes that add data. Deletions and snapshots still have their space then.
+
+use std::time::Duration;
+
+use super::memory::SpareBytes;
+use super::refusal::RequestRefusal;
+use super::{Driver, Notice};
+use crate::model::{MAX_ENTRY_BYTES, Time};
+use crate::raft::LogLimits;
+use crate::storage::Space;
+use crate::wire::StorageKind;
+
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Two snapshots are kept while a third one is written. Each is followed by an interval of the log.
+const SNAPSHOTS: u64 = 3;
+
+/// The data leaves this much for the log, or half of a volume that is smaller than twice that.
+const MIN_LOG_BYTES: u64 = 64 << 20;
+
+/// Snapshots follow each other no more closely, however small the volume is.
+const MIN_INTERVAL_BYTES: u64 = 2 << 20;
+
+/// Entries that aren't durable or committed yet may take this part of the log's space, but always
+/// enough for the longest entry and a checkpoint behind it.
+const UNPERSISTED_PART: u64 = 8;
+const MIN_UNPERSISTED_BYTES: u64 = MAX_ENTRY_BYTES as u64 + (1 << 20);
+
+/// Locks, leases and the consumers of queues may add this much data beyond the limit.
+const RESERVE_BYTES: u64 = 1 << 20;
+
+/// With less free space, other programs have filled the volume, and refusing data can't help. The
+/// node then uses up its segments, and a leader hands over to a node that has room.
+const EXHAUSTED_BYTES: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct Volume {
+    /// What raft.ini says. A small volume lowers it.
+    configured: LogLimits,
+    /// `None` before the first measurement, and with `InMemoryStorage`.
+    space: Option<Space>,
+    measure_at: Time,
+    /// Whether a notice says that the volume has no room for more data.
+    reported_full: bool,
+}
+
+impl Volume {
+    pub(super) const fn new(configured: LogLimits) -> Volume {
+        Volume { configured, space: None, measure_at: Time::ZERO, reported_full: false }
+    }
+
+    /// The largest snapshot that leaves enough space for the log.
+    fn max_data_bytes(&self) -> Option<u64> {
+        let usable = self.space.filter(|space| space.free_bytes >= EXHAUSTED_BYTES)?.usable_bytes;
+        Some((usable - MIN_LOG_BYTES.min(usable / 2)) / SNAPSHOTS)
+    }
+}
+
+/// How the space that the snapshots leave is divided.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct LogBudget {
+    /// The most bytes of log after which a snapshot is due.
+    pub(super) interval_bytes: u64,
+    /// The most bytes of entries that aren't durable or committed yet. An interval may get longer by
+    /// that much, since its checkpoint follows them.
+    pub(super) unpersisted_bytes: u64,
+}
+
+impl LogBudget {
+    fn new(usable_bytes: u64, snapshot_bytes: u64, max_unpersisted_bytes: u64) -> LogBudget {
+        let log_bytes = usable_bytes.saturating_sub(snapshot_bytes.saturating_mul(SNAPSHOTS));
+        let unpersisted_bytes =
+            (log_bytes / UNPERSISTED_PART).max(MIN_UNPERSISTED_BYTES).min(max_unpersisted_bytes);
+        // One more share of them is the margin for the errors of estimates.
+        let intervals_bytes = log_bytes.saturating_sub((SNAPSHOTS + 1) * unpersisted_bytes);
+        let interval_bytes = (intervals_bytes / SNAPSHOTS).max(MIN_INTERVAL_BYTES);
+        LogBudget { interval_bytes, unpersisted_bytes }
+    }
+}
+
+impl Driver {
+    /// The file thread has measured the space. If it couldn't, the last result stays in force.
+    pub(super) fn space_measured(&mut self, space: Option<Space>) {
+        self.files.other_done();
+        self.volume.space = space.or(self.volume.space);
+    }
+
+    /// Adapts the log to the present size of the data and of the volume.
+    pub(super) fn check_volume(&mut self) {
+        self.note_data_size();
+        if self.about.storage != StorageKind::Memory && self.volume.measure_at <= self.now {
+            self.volume.measure_at = self.now + MEASURE_INTERVAL;
+            self.files.measure_space();
+        }
+        let Some(space) = self.volume.space else { return };
+        let configured = self.volume.configured;
+        let snapshot_bytes = self.snapshots.schedule.largest_bytes();
+        let budget =
+            LogBudget::new(space.usable_bytes, snapshot_bytes, configured.max_unpersisted_bytes);
+        self.snapshots.schedule.budget = Some(budget);
+        let has_room_to_keep = self.facts.log_bytes <= budget.interval_bytes;
+        self.raft.set_log_limits(LogLimits {
+            max_unpersisted_bytes: budget.unpersisted_bytes,
+            keep_entries: if has_room_to_keep { configured.keep_entries } else { 0 },
+        });
+        self.report_volume();
+    }
+
+    pub(super) fn note_data_size(&mut self) {
+        self.snapshots.schedule.note_data(self.replica.machine.usage());
+    }
+
+    fn report_volume(&mut self) {
+        let Some(max_bytes) = self.volume.max_data_bytes() else { return };
+        let data_bytes = self.snapshots.schedule.next_bytes();
+        if !self.volume.reported_full
+            && let Some(shortage) = self.volume_shortage(0)
+        {
+            self.volume.reported_full = true;
+            self.notice(Notice::VolumeFull(shortage));
+        } else if self.volume.reported_full && data_bytes < nearly_all(max_bytes) {
+            self.volume.reported_full = false;
+            self.notice(Notice::VolumeHasRoom);
+        }
+    }
+
+    /// Says how much data there is, if the volume has no room for more even with this reserve.
+    fn volume_shortage(&self, reserve_bytes: u64) -> Option<String> {
+        let max_bytes = self.volume.max_data_bytes()?;
+        let data_bytes = self.snapshots.schedule.next_bytes();
+        (data_bytes >= max_bytes + reserve_bytes).then(|| describe(data_bytes, max_bytes))
+    }
+
+    /// Why this leader refuses a command that needs no execution, if it may add too much data.
+    pub(super) fn volume_refusal(&self, command: &[u8]) -> Option<RequestRefusal> {
+        self.volume_shortage(0)?;
+        let growth = self.replica.machine.growth(command).filter(|growth| !growth.replaces)?;
+        let shortage = self.volume_shortage(if growth.is_for_locks { RESERVE_BYTES } else { 0 })?;
+        Some(RequestRefusal::VolumeFull { shortage })
+    }
+
+    /// By how much an execution may grow the data, given what the memory allows.
+    pub(super) fn within_volume(&self, mut spare: SpareBytes) -> SpareBytes {
+        let Some(max_bytes) = self.volume.max_data_bytes() else { return spare };
+        let data_bytes = self.snapshots.schedule.next_bytes();
+        let with_reserve = (max_bytes + RESERVE_BYTES).saturating_sub(data_bytes);
+        spare.for_all = spare.for_all.min(max_bytes.saturating_sub(data_bytes));
+        spare.for_locks = spare.for_locks.min(with_reserve);
+        spare.for_consumers = spare.for_consumers.min(with_reserve);
+        spare
+    }
+
+    /// The health problem of a node whose volume has no room for more data, or soon has none.
+    pub(super) fn volume_reason(&self) -> Option<(&'static str, String)> {
+        let max_bytes = self.volume.max_data_bytes()?;
+        let data_bytes = self.snapshots.schedule.next_bytes();
+        (data_bytes >= nearly_all(max_bytes)).then(|| ("disk_low", describe(data_bytes, max_bytes)))
+    }
+}
+
+const fn nearly_all(bytes: u64) -> u64 {
+    bytes - bytes / 10
+}
+
+fn describe(data_bytes: u64, max_bytes: u64) -> String {
+    let (data_mib, max_mib) = (data_bytes >> 20, max_bytes >> 20);
+    format!(
+        "the data takes about {data_mib} MiB, and the volume has room for the snapshots and the log \
+         of {max_mib} MiB: delete keys, or enlarge it"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_log_fits_beside_three_snapshots_of_as_much_data_as_is_accepted() {
+        let configured = LogLimits { max_unpersisted_bytes: 64 * MIB, keep_entries: 0 };
+        for usable_bytes in [128 * MIB, 700 * MIB, 1 << 40] {
+            let space = Some(Space { free_bytes: usable_bytes, usable_bytes });
+            let max_bytes = Volume { space, ..Volume::new(configured) }.max_data_bytes().unwrap();
+            for data_bytes in [0, max_bytes / 2, max_bytes + RESERVE_BYTES] {
+                let budget = LogBudget::new(usable_bytes, data_bytes, 64 * MIB);
+                let peak = 3 * (data_bytes + budget.interval_bytes + budget.unpersisted_bytes);
+                assert!(peak < usable_bytes, "{data_bytes} in {usable_bytes}: {budget:?}");
+            }
+        }
+    }
+}
