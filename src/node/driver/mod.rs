@@ -50,11 +50,13 @@ mod requests;
 mod service;
 mod shutdown;
 mod slow_jobs;
+mod snapshot_pace;
 mod snapshot_transfers;
 mod snapshot_writer;
 mod snapshots;
 mod status;
 mod turn;
+mod volume;
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -86,6 +88,7 @@ use self::shutdown::Stopping;
 use self::snapshots::SnapshotState;
 use self::status::Facts;
 use self::turn::Budget;
+use self::volume::Volume;
 use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::settings::Settings;
 use crate::machine::state::Common;
@@ -237,6 +240,7 @@ pub struct Driver {
     log: Log,
     files: Files,
     disk: DiskMonitor,
+    volume: Volume,
     memory: Memory,
     replica: Replica,
     snapshots: SnapshotState,
@@ -284,6 +288,7 @@ impl Driver {
             checkpoints: Checkpoints::new(parts.about.me, &*machine),
             machine,
         };
+        let usage = replica.machine.usage();
         let first = Settings::decode_first(&parts.bootstrap.bootstrap().settings);
         let mut driver = Driver {
             machine_name: replica.machine.machine_type().name,
@@ -291,6 +296,7 @@ impl Driver {
             bootstrap: parts.bootstrap,
             now,
             pause: None,
+            volume: Volume::new(parts.raft.log_limits()),
             raft: parts.raft,
             backlog: Backlog::new(applied, now),
             leadership: Leadership::default(),
@@ -303,7 +309,7 @@ impl Driver {
             disk: DiskMonitor::new(parts.about.election_timeout),
             memory: Memory::default(),
             replica,
-            snapshots: SnapshotState::new(parts.snapshot_rules, parts.snapshots),
+            snapshots: SnapshotState::new(parts.snapshot_rules, parts.snapshots, usage),
             clients: Clients::default(),
             requests: Requests::new(parts.limits),
             execution: Execution::default(),
