@@ -146,6 +146,14 @@ impl Batch {
         Some(Batch { buffer: self.buffer.clone(), marks: self.marks.clone(), range })
     }
 
+    /// The same entries in a buffer of exactly their length.
+    pub(crate) fn copied(&self) -> Batch {
+        let start = self.offset(self.range.start) as u32;
+        let marks = self.marks().iter().map(|mark| EntryMark { end: mark.end - start, ..*mark });
+        let buffer = Bytes::copy_from_slice(&self.bytes());
+        Batch { buffer, marks: marks.collect(), range: 0..self.len() }
+    }
+
     /// The entries, in order.
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
         self.range.clone().map(|at| {
@@ -208,10 +216,16 @@ fn follows(previous: LogId, next: LogId) -> bool {
 pub struct BatchBuilder {
     buffer: BytesMut,
     marks: Vec<EntryMark>,
+    /// The unused rest of a shared buffer, while a long entry has a buffer of its own.
+    set_aside: BytesMut,
 }
 
 /// How much memory is allocated at a time: enough for one batch, or for many small ones.
 const ALLOCATED_BYTES: usize = 256 << 10;
+
+/// A longer entry that doesn't fit gets a buffer of exactly its length. So less than this stays unused at the end of
+/// a shared buffer, which is in memory for as long as any of its entries.
+const LONG_ENTRY_BYTES: usize = ALLOCATED_BYTES / 8;
 
 impl BatchBuilder {
     /// Whether one more entry with this payload fits without moving the entries that were pushed so
@@ -233,11 +247,25 @@ impl BatchBuilder {
         }
         let needed = BatchBuilder::entry_bytes(payload);
         if self.buffer.is_empty() && self.buffer.capacity() < needed {
-            self.buffer = BytesMut::with_capacity(needed.max(ALLOCATED_BYTES));
+            self.change_buffer(needed);
         }
         header.encode(payload, &mut self.buffer);
         let end = u32::try_from(self.buffer.len()).expect("batches are cut far below 4 GiB");
         self.marks.push(EntryMark { id: header.id, kind: header.kind, end });
+    }
+
+    /// Replaces the empty buffer with one that has room for so many bytes.
+    fn change_buffer(&mut self, needed: usize) {
+        if needed > LONG_ENTRY_BYTES {
+            let rest = std::mem::replace(&mut self.buffer, BytesMut::with_capacity(needed));
+            if rest.capacity() > self.set_aside.capacity() {
+                self.set_aside = rest;
+            }
+        } else if needed <= self.set_aside.capacity() {
+            self.buffer = std::mem::take(&mut self.set_aside);
+        } else {
+            self.buffer = BytesMut::with_capacity(ALLOCATED_BYTES);
+        }
     }
 
     /// The encoded length of the entries that were pushed so far.
@@ -288,6 +316,30 @@ mod tests {
         assert_eq!(batches.iter().map(Batch::len).sum::<usize>(), 2000);
         assert!(batches.len() <= 2000 * BatchBuilder::entry_bytes(&payload) / ALLOCATED_BYTES + 1);
         assert!(builder.has_room(&[0; 2 * ALLOCATED_BYTES]), "a long entry is a batch of its own");
+    }
+
+    #[test]
+    fn long_entries_leave_no_unused_memory_behind_short_ones() {
+        let mut builder = BatchBuilder::default();
+        let mut push = |index, payload: &[u8]| {
+            builder.push(header(1, index), payload);
+            (builder.take().unwrap().bytes(), builder.buffer.capacity())
+        };
+        let (first, _) = push(1, b"short");
+        let (_, unused) = push(2, &[0; ALLOCATED_BYTES]);
+        assert_eq!(unused, 0);
+        let (second, _) = push(3, b"short");
+        assert_eq!(second.as_ptr(), first.as_ptr_range().end);
+        push(4, &[0; 150 << 10]);
+        assert_eq!(push(5, &[0; 150 << 10]).1, 0);
+    }
+
+    #[test]
+    fn a_copy_of_a_slice_has_only_its_entries_in_its_buffer() {
+        let middle = batch(&[(1, 5), (1, 6), (3, 7), (3, 8)]).slice(Index(6), Index(7)).unwrap();
+        let copy = middle.copied();
+        assert_eq!(copy.buffer, middle.bytes());
+        assert_eq!(copy.entry(Index(7)).unwrap().payload(), b"entry 7");
     }
 
     fn header(term: u64, index: u64) -> EntryHeader {

@@ -20,9 +20,11 @@ use super::packed::{EntryChanges, Packed, PackedEnd, Source, Span, narrow};
 use super::{Change, ChangeId, ChangeKind};
 use crate::model::{EntryRef, Index, LogTime};
 
-/// When fewer than [`MIN_FREE_BYTES`] are free, the buffer grows by [`BUFFER_BYTES`].
-const MIN_FREE_BYTES: usize = 1 << 10;
+/// The least size of a buffer.
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// The two numbers with which an entry begins.
+const HEAD_BYTES: usize = 2 * size_of::<u32>();
 
 /// A change is a tag and five words. A write uses all words, and other changes only the first, for the key.
 const WORDS: usize = 5;
@@ -49,21 +51,31 @@ const OTHER_KINDS: [ChangeKind; 5] = [
 
 /// Collects the changes of entries as they are applied.
 #[derive(Debug, Default)]
-pub(crate) struct ChangeBuffer(BytesMut);
+pub(crate) struct ChangeBuffer {
+    buffer: BytesMut,
+    /// If the present batch has outgrown the buffer that it shared with earlier ones: the rest of that buffer,
+    /// which stays in memory with them.
+    abandoned_bytes: Option<usize>,
+}
 
 /// The changes of consecutive entries. Reading them needs those entries.
 #[derive(Debug)]
-pub(crate) struct BatchChanges(Bytes);
+pub(crate) struct BatchChanges {
+    encoded: Bytes,
+    /// See [`ChangeBuffer::abandoned_bytes`].
+    abandoned_bytes: usize,
+}
 
 impl ChangeBuffer {
     /// Moves the changes of the next entry out of the store. Afterwards
     /// [`Machine::expired`](crate::kv::Machine::expired) and similar methods return no keys for that entry.
     #[inline]
     pub(crate) fn append(&mut self, entry: &mut EntryChanges) {
-        let ChangeBuffer(buffer) = self;
-        if buffer.capacity() - buffer.len() < MIN_FREE_BYTES {
-            buffer.reserve(BUFFER_BYTES);
+        let needed = HEAD_BYTES + entry.packed.len() * CHANGE_BYTES + entry.copied.len();
+        if self.buffer.capacity() - self.buffer.len() < needed {
+            self.grow(needed);
         }
+        let buffer = &mut self.buffer;
         buffer.put_u32_le(narrow(entry.packed.len()));
         buffer.put_u32_le(narrow(entry.copied.len()));
         for packed in &entry.packed {
@@ -75,16 +87,28 @@ impl ChangeBuffer {
         entry.copied.clear();
     }
 
+    /// Moves the changes of the present batch to a buffer with room for so many more bytes.
+    #[cold]
+    fn grow(&mut self, needed: usize) {
+        // A batch that grows several times has the later buffers to itself, so those are freed.
+        self.abandoned_bytes.get_or_insert(self.buffer.capacity());
+        let capacity = (2 * self.buffer.len() + needed).max(BUFFER_BYTES);
+        let mut larger = BytesMut::with_capacity(capacity);
+        larger.extend_from_slice(&self.buffer);
+        self.buffer = larger;
+    }
+
     /// Takes out all changes, so that the next batch can begin.
     pub(crate) fn take(&mut self) -> BatchChanges {
-        BatchChanges(self.0.split().freeze())
+        let abandoned_bytes = self.abandoned_bytes.take().unwrap_or(0);
+        BatchChanges { encoded: self.buffer.split().freeze(), abandoned_bytes }
     }
 }
 
 impl BatchChanges {
     /// What they take in memory.
     pub(crate) const fn bytes(&self) -> usize {
-        self.0.len()
+        self.encoded.len() + self.abandoned_bytes
     }
 
     /// Pairs each entry with its changes. `entries` must be those whose changes were appended, in order.
@@ -92,7 +116,7 @@ impl BatchChanges {
         &'a self,
         entries: impl Iterator<Item = EntryRef<'a>>,
     ) -> impl Iterator<Item = (EntryRef<'a>, impl Iterator<Item = Change<'a>>)> {
-        let mut unread = &self.0[..];
+        let mut unread = &self.encoded[..];
         entries.map(move |entry| {
             let count = unread.get_u32_le() as usize;
             let copied_bytes = unread.get_u32_le() as usize;
@@ -154,4 +178,23 @@ fn word_of(span: Span) -> u64 {
 
 const fn span_of(word: u64) -> Span {
     Span { start: word as u32, length: (word >> u32::BITS) as u32 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_batches_count_every_byte_of_their_buffers() {
+        let mut buffer = ChangeBuffer::default();
+        let mut counted = 0;
+        for _ in 0..10 {
+            let mut entry = EntryChanges::default();
+            entry.copied.resize(BUFFER_BYTES / 2, 0);
+            buffer.append(&mut entry);
+            counted += buffer.take().bytes();
+        }
+        // No buffer has room for two of them.
+        assert_eq!(counted + buffer.buffer.capacity(), 10 * BUFFER_BYTES);
+    }
 }

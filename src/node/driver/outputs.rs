@@ -21,7 +21,9 @@ impl Driver {
             Output::Refused { token, reason } => self.refused(token, reason),
             Output::Extend { keep, batch } => {
                 self.access.extended(keep, &batch);
-                self.recent.extend(keep, batch);
+                // The entries lie in a buffer for reading, among heartbeats and free space. They may stay in
+                // memory for days, where only their own length is counted.
+                self.recent.extend(keep, batch.copied());
             }
             Output::Write(write) => self.gather(write),
             Output::Send(message) => self.send(&message),
