@@ -2,6 +2,7 @@
 //! limit.
 
 mod driver_parts;
+mod largest_replies;
 
 use std::path::Path;
 use std::time::Duration;

@@ -322,7 +322,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             };
             if id == PING {
                 self.last_reply = LastReply::JustNow;
-                self.silence.ponged();
+                match &body {
+                    ReplyBody::Part { answer, .. } => self.note_suspects(answer),
+                    _ => self.silence.ponged(),
+                }
                 continue;
             }
             // Without an attempt that awaits it, the reply has come too late.
@@ -347,6 +350,15 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 // The loop takes the further pages from the connection itself.
                 return;
             }
+        }
+    }
+
+    /// The node has named the requests that it has been executing for long, by their ids. It has finished those
+    /// that it named before.
+    fn note_suspects(&mut self, ids: &[u8]) {
+        let (ids, _) = ids.as_chunks();
+        for request in &mut self.requests {
+            request.run.is_suspect = ids.contains(&request.id.to_le_bytes());
         }
     }
 

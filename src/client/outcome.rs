@@ -13,6 +13,9 @@ use crate::wire::{HelloRefusal, RefusalCause, RefusalCode, ReplyBody};
 pub(super) const UNEXPECTED: Malformed =
     Malformed::Invalid { field: "answer", offset: 0, found: 0 };
 
+/// How the text of a failure begins if [`Failure::may_have_ended_node`].
+pub(super) const SUSPECT: &str = "the request may have ended a node, and isn't sent to another: ";
+
 /// A change that was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Done<T> {
@@ -127,6 +130,20 @@ impl Failure {
     #[must_use]
     pub fn is_by_full_memory(&self) -> bool {
         self.cause() == Some(RefusalCause::MemoryFull)
+    }
+
+    /// Whether a node vanished while it had been executing the request for long. Nobody should repeat it blindly.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_ended_node(&self) -> bool {
+        match self {
+            Failure::Refused(refused) => {
+                matches!(&refused.reason, Reason::Node { text, .. } if text.starts_with(SUSPECT))
+            }
+            Failure::Unknown(unknown) => {
+                matches!(&unknown.doubt, Doubt::Node(text) if text.starts_with(SUSPECT))
+            }
+        }
     }
 
     /// Whether the session of the request has ended. The keys that lived with it are gone too.

@@ -9,7 +9,7 @@ use super::ask::Ask;
 use super::call::Next;
 use super::connection::{Lost, Unopened};
 use super::finder::{Finder, Step};
-use super::outcome::UNEXPECTED;
+use super::outcome::{SUSPECT, UNEXPECTED};
 use super::{Attempt, AttemptResult, Channel, Doubt, Endpoint, Failure, Options, Reason};
 use crate::kv::{Answer, Refusal};
 use crate::model::{Index, Term, Time};
@@ -40,6 +40,8 @@ pub(super) struct Run {
     tried: Vec<Attempt>,
     /// Why the request may have taken effect, if the outcome of an attempt is unknown.
     pub(super) doubt: Option<Doubt>,
+    /// Whether the node of the present attempt has been executing the request for long, and hasn't finished.
+    pub(super) is_suspect: bool,
     /// The last refusal of the request by a node.
     refused: Option<(RefusalCode, String)>,
     /// The leader that a node has named last.
@@ -84,6 +86,7 @@ impl Run {
             is_pipelined: false,
             tried: Vec::new(),
             doubt: None,
+            is_suspect: false,
             refused: None,
             named: None,
             overloaded: None,
@@ -150,6 +153,7 @@ impl Run {
     /// deadline has passed.
     pub(super) fn connected(&mut self, now: Time) -> Option<Duration> {
         self.met = true;
+        self.is_suspect = false;
         let left = Some(self.deadline.since(now)).filter(|left| !left.is_zero())?;
         Some(if self.may_go_elsewhere() { left.min(patience(self.timeout)) } else { left })
     }
@@ -209,11 +213,26 @@ impl Run {
 
     /// The connection was lost after the request, or part of it, was sent.
     pub(super) fn lost(&mut self, endpoint: &Endpoint, lost: &Lost) -> Judged {
+        if self.is_suspect && matches!(lost, Lost::Cut) {
+            return Judged::End(Err(self.fail_as_suspect(endpoint)));
+        }
         let doubt = match lost {
             Lost::Cut | Lost::Malformed(_) => Doubt::Cut(endpoint.clone()),
             Lost::Goodbye(text) => Doubt::Closed(endpoint.clone(), text.clone()),
         };
         self.in_doubt(endpoint, lost.result(), doubt)
+    }
+
+    /// The node has vanished in the middle of this request. It might take the next node, too, and with it the
+    /// majority.
+    fn fail_as_suspect(&mut self, endpoint: &Endpoint) -> Failure {
+        self.note(endpoint, AttemptResult::Cut);
+        let cause = format!("{SUSPECT}the connection to {endpoint} ended during its execution");
+        if self.ask.has_effect() {
+            self.doubt = Some(Doubt::Node(format!("{cause}; it may have taken effect")));
+        }
+        let text = format!("{cause}; nothing was changed");
+        self.fail(Reason::Node { code: RefusalCode::BadRequest, text })
     }
 
     /// The node hasn't answered in time.

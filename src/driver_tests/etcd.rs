@@ -1,6 +1,7 @@
 //! The calls of etcd: earlier revisions, polls, limits and rights.
 
 mod history;
+mod memory;
 
 use std::time::Duration;
 
@@ -19,9 +20,11 @@ use crate::etcd::problem::{
     COMPACTED, Code, DUPLICATE_KEY, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
     TOO_MANY_OPS,
 };
-use crate::etcd::{self, Answer, Changes, Environment, Poll, Request, Span, session_name};
+use crate::etcd::{
+    self, Answer, Changes, Environment, Poll, ReadLimits, ReadOutcome, Request, Span, session_name,
+};
 use crate::kv::effect::EXECUTE_ETCD;
-use crate::kv::{Command, PermissionChange, Role, SessionId, SessionPart};
+use crate::kv::{Command, PermissionChange, Role, SessionId, SessionPart, State};
 use crate::model::{Index, LogId};
 use crate::node::driver::ClientId;
 use crate::wire::{Consistency, Reply, ReplyBody, RequestBody, StorageKind};
@@ -81,6 +84,11 @@ fn poll(keys: &str, from: i64, is_in_step: bool) -> RequestBody {
     let poll = Poll { from: from.cast_unsigned(), spans, prev_kv: true, is_in_step };
     let query = [&[EXECUTE_ETCD][..], &poll.encode_to_vec()].concat().into();
     RequestBody::Scan { consistency: Consistency::Lease, query }
+}
+
+fn fits_event_loop(state: &State, request: &Request) -> bool {
+    let limits = ReadLimits { is_on_event_loop: true, memory_bytes: usize::MAX };
+    !matches!(etcd::read(state, request, limits), ReadOutcome::Slow)
 }
 
 fn shown(it: &KeyValue) -> String {
@@ -239,8 +247,12 @@ fn a_range_in_the_entry_that_ends_a_lease_has_the_revision_of_that_entry() {
     etcd.grant(7, 60);
     etcd.write(vec![put_with("a", "1", 7)]);
     let (most, request) = (u64::MAX, txn(vec![range("a", 0, 0), put("b", "2")]));
-    let environment =
-        Environment { max_value_bytes: most, max_bytes: most, max_bytes_for_locks: most };
+    let environment = Environment {
+        max_value_bytes: most,
+        max_bytes: most,
+        max_bytes_for_locks: most,
+        memory_bytes: usize::MAX,
+    };
     for (seconds, count, revisions_before) in [(1, 1, 1), (61, 0, 0)] {
         let mut state = etcd.cluster.node(1).store().view();
         let id = LogId::new(state.applied().term, state.applied().index.next());
@@ -295,17 +307,19 @@ fn short_requests_that_are_much_work_leave_the_event_loop_and_share_no_job() {
     compare.set_target(CompareTarget::Value);
     let txn_of = |compare| Some(TxnRequest { compare: vec![compare], ..TxnRequest::default() });
     for request in [Request::of(sorted), Request { txn: txn_of(compare), ..Request::default() }] {
-        assert_eq!(
-            [true, false].map(|it| etcd::read(&state, &request, it).is_some()),
-            [false, true]
-        );
+        assert!(!fits_event_loop(&state, &request));
+        assert!(etcd.call(&request).is_ok());
     }
     let mut touches: Vec<RequestOp> = keys.map(|key| put(&key, "")).collect();
     touches.iter_mut().for_each(|it| it.request_put.as_mut().unwrap().ignore_value = true);
     let at = (LogId::new(state.applied().term, state.applied().index.next()), state.log_time());
     let most = u64::MAX;
-    let environment =
-        Environment { max_value_bytes: most, max_bytes: most, max_bytes_for_locks: most };
+    let environment = Environment {
+        max_value_bytes: most,
+        max_bytes: most,
+        max_bytes_for_locks: most,
+        memory_bytes: usize::MAX,
+    };
     assert!(etcd::execute(&mut state, at, (None, None), &txn(touches), &environment).is_enough);
 }
 

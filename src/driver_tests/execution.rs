@@ -54,7 +54,7 @@ fn read_with(consistency: Consistency, text: &str) -> RequestBody {
     RequestBody::Read { consistency, query: [&[EXECUTE][..], &batch(text)].concat().into() }
 }
 
-fn ready(shape: Shape) -> (Cluster, u16) {
+pub(super) fn ready(shape: Shape) -> (Cluster, u16) {
     let (mut cluster, leader) = Cluster::settled(shape);
     cluster.until("maps are supported", |it| it.feature_level(leader) >= MAPS_LEVEL);
     (cluster, leader)

@@ -21,6 +21,7 @@ mod owners;
 mod permissions;
 mod preference;
 mod reads;
+mod reply_memory;
 mod room;
 mod scans;
 mod snapshots;

@@ -5,16 +5,16 @@
 //! - [`read`] is for a request that changes nothing. It runs on the event loop with a small budget of work. If
 //!   that isn't enough, it runs again on the executor thread with the whole budget.
 //!
-//! Both return an encoded [`Answer`]. A request that fails has changed nothing, and its answer has the problem.
+//! Both make an encoded [`Answer`]. A request that fails has changed nothing, and its answer has the problem.
 
 use prost::Message;
 
 use super::check::check_txn;
 use super::messages::{ResponseHeader, TxnRequest};
-use super::problem::Problem;
+use super::problem::{NO_MEMORY, Problem};
 use super::range::Budget;
 use super::txn::{Run, Target};
-use super::{Answer, Request, TxnLimit, range_of};
+use super::{Answer, RangeParts, Request, TxnLimit, range_of};
 use crate::kv::effect::{EXECUTED_ANSWER, EffectLog};
 use crate::kv::{Execution, KeyRange, SessionPart, State, UserCommand};
 use crate::machine::state::Common;
@@ -40,6 +40,37 @@ pub struct Environment {
     pub max_bytes: u64,
     /// The same for a put that may belong to a lock: `max_bytes` plus a reserve.
     pub max_bytes_for_locks: u64,
+    /// How much memory the request may take for its work and its answer.
+    pub memory_bytes: usize,
+}
+
+/// Where a read runs, and what it may take.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadLimits {
+    pub is_on_event_loop: bool,
+    /// How much memory it may take for its work and its answer.
+    pub memory_bytes: usize,
+}
+
+impl ReadLimits {
+    /// The budget for an answer that is encoded at once.
+    pub(super) const fn budget(self) -> Budget {
+        let budget = if self.is_on_event_loop { Budget::QUICK } else { Budget::WHOLE };
+        budget.within(self.memory_bytes)
+    }
+}
+
+/// What has become of a read.
+#[derive(Debug)]
+pub enum ReadOutcome {
+    /// The encoded [`Answer`].
+    Whole(Vec<u8>),
+    /// The answer to a lone range on the executor thread.
+    InParts(RangeParts),
+    /// The encoded answer says that the read needs more memory than it may take.
+    NoMemory(Vec<u8>),
+    /// It is too much for the event loop. The caller repeats it on the executor thread.
+    Slow,
 }
 
 /// Executes a request as the entry `at`. `state` becomes what every node has after that entry. `sender` has the
@@ -59,7 +90,8 @@ pub fn execute(
         let may_need_rollback = transactions.any(has_several);
         let before = may_need_rollback.then(|| store.clone());
         let target = Target::Write(store, log, environment);
-        let (answer, budget) = run(target, context.common, request, Budget::WHOLE);
+        let granted = Budget::WHOLE.within(environment.memory_bytes);
+        let (answer, budget) = run(target, context.common, request, granted);
         if let Some(before) = before.filter(|_| answer.is_err()) {
             *store = before;
             *log = EffectLog::default();
@@ -70,13 +102,22 @@ pub fn execute(
     })
 }
 
-/// Answers a request that [changes nothing](Request::is_read). Returns `None` if it runs on the event loop
-/// and is too much work for it; the caller then repeats it on the executor thread.
+/// Answers a request that [changes nothing](Request::is_read).
 #[must_use]
-pub fn read(state: &State, request: &Request, is_on_event_loop: bool) -> Option<Vec<u8>> {
-    read_with(state, is_on_event_loop, |budget| {
-        run(Target::Read(&state.machine), state, request, budget)
-    })
+pub fn read(state: &State, request: &Request, limits: ReadLimits) -> ReadOutcome {
+    let target = Target::Read(&state.machine);
+    if limits.is_on_event_loop || !request.is_lone_range() {
+        return outcome_of(run(target, state, request, limits.budget()), state, limits);
+    }
+    match run(target, state, request, Budget::IN_PARTS.within(limits.memory_bytes)) {
+        (Ok(answer), budget) => {
+            let range = answer.txn.and_then(|mut txn| txn.responses.pop()?.response_range);
+            let range = range.expect("the request is a range");
+            let own_bytes = limits.memory_bytes - budget.memory_bytes;
+            ReadOutcome::InParts(RangeParts::new(header_of(state.applied()), range, own_bytes))
+        }
+        failed => outcome_of(failed, state, limits),
+    }
 }
 
 /// Whether the answer to a read might show a key whose time to live had ended by `now`. Such keys come from
@@ -101,18 +142,18 @@ fn ranges_read_by(txn: &TxnRequest) -> impl Iterator<Item = KeyRange> {
     compared.chain(ranges.map(|range| range_of(&range.key, &range.range_end)))
 }
 
-/// Gives a read its budget, and encodes its answer. `None` if it must be repeated on the executor thread.
-pub(super) fn read_with(
+/// Encodes the answer to a read at once, unless the read must be repeated on the executor thread.
+pub(super) fn outcome_of(
+    (answer, budget): Outcome,
     state: &State,
-    is_on_event_loop: bool,
-    read: impl FnOnce(Budget) -> Outcome,
-) -> Option<Vec<u8>> {
-    let granted = if is_on_event_loop { Budget::QUICK } else { Budget::WHOLE };
-    let (answer, budget) = read(granted);
-    if is_on_event_loop && budget.is_exhausted {
-        return None;
+    limits: ReadLimits,
+) -> ReadOutcome {
+    if limits.is_on_event_loop && budget.is_exhausted {
+        return ReadOutcome::Slow;
     }
-    Some(encode(answer, state))
+    let lacks_memory = answer.as_ref().is_err_and(|problem| *problem == NO_MEMORY);
+    let encoded = encode(answer, state);
+    if lacks_memory { ReadOutcome::NoMemory(encoded) } else { ReadOutcome::Whole(encoded) }
 }
 
 /// Runs a request within a budget.

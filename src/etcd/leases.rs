@@ -3,12 +3,15 @@
 
 use bytes::Bytes;
 
-use super::executor::read_with;
+use super::executor::{ReadLimits, ReadOutcome, outcome_of};
 use super::problem::Problem;
 use super::range::Budget;
 use super::{Answer, Request, lease_of, session_name};
 use crate::kv::{KeyEnd, LEASE_PREFIX, State};
 use crate::model::LogTime;
+
+/// What the id of a lease takes in a growing vector, and encoded.
+const ID_MEMORY_BYTES: usize = 32;
 
 crate::messages! {
     /// A question about one lease.
@@ -43,24 +46,20 @@ impl Request {
 }
 
 /// Answers a query for one lease, or for the ids of all. With an `owner`, the list has only that user's leases.
-/// Returns `None` if it is too much work for the event loop, like [`read`](super::read).
 #[must_use]
 pub fn read_leases(
     (state, now): (&State, LogTime),
     request: &Request,
     owner: Option<&str>,
-    is_on_event_loop: bool,
-) -> Option<Vec<u8>> {
-    read_with(state, is_on_event_loop, |mut budget| {
-        let answer = match &request.lease {
-            Some(query) => lease(state, now, query, &mut budget)
-                .map(|lease| Answer { lease: Some(lease), ..Answer::default() }),
-            None => {
-                ids(state, owner, &mut budget).map(|leases| Answer { leases, ..Answer::default() })
-            }
-        };
-        (answer, budget)
-    })
+    limits: ReadLimits,
+) -> ReadOutcome {
+    let mut budget = limits.budget();
+    let answer = match &request.lease {
+        Some(query) => lease(state, now, query, &mut budget)
+            .map(|lease| Answer { lease: Some(lease), ..Answer::default() }),
+        None => ids(state, owner, &mut budget).map(|leases| Answer { leases, ..Answer::default() }),
+    };
+    outcome_of((answer, budget), state, limits)
 }
 
 fn lease(
@@ -85,6 +84,7 @@ fn lease(
     if query.keys {
         for key in state.session_keys(&name) {
             budget.spend(1, key.len())?;
+            budget.reserve(2 * (size_of::<Bytes>() + key.len()))?;
             lease.keys.push(Bytes::copy_from_slice(key));
         }
     }
@@ -101,6 +101,7 @@ fn ids(state: &State, owner: Option<&str>, budget: &mut Budget) -> Result<Vec<i6
         // Another client may have opened a session with this prefix whose name is no lease id.
         let is_lease = id != 0;
         if is_lease && is_shown && !session.is_closed() {
+            budget.reserve(ID_MEMORY_BYTES)?;
             ids.push(id);
         }
     }

@@ -8,14 +8,16 @@ mod key_set;
 mod leases;
 mod limit;
 pub mod messages;
+mod parts;
 pub mod problem;
 mod range;
 mod request;
 mod txn;
 
-pub use executor::{Environment, execute, might_show_expired, read};
+pub use executor::{Environment, ReadLimits, ReadOutcome, execute, might_show_expired, read};
 pub use leases::{Lease, LeaseQuery, read_leases};
 pub use limit::TxnLimit;
+pub use parts::RangeParts;
 pub use request::{
     Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, QUICK_REQUEST_BYTES, Request, Span,
     lease_of, range_of, session_name,

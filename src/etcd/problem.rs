@@ -52,6 +52,7 @@ problems! {
     BAD_TOKEN = Unauthenticated "etcdserver: invalid auth token";
     DENIED = PermissionDenied "etcdserver: permission denied";
     NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
+    NO_MEMORY = ResourceExhausted "the request needs more memory than the node has left (MaxMemory): use limit, keys_only or count_only";
     BUSY = ResourceExhausted "etcdserver: too many requests";
     NO_LEADER = Unavailable "etcdserver: no leader";
     TIMED_OUT = Unavailable "etcdserver: request timed out";

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use super::messages::{KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
-use super::problem::{COMPACTED, Code, Problem};
+use super::problem::{COMPACTED, Code, NO_MEMORY, Problem};
 use super::{lease_of, range_of};
 use crate::kv::living::Living;
 use crate::kv::{KeyRange, KeyVersion};
@@ -32,24 +32,63 @@ const CHANGES_PER_STEP: usize = 4;
 /// The number of keys in a range, and an iterator over them in order.
 type Keys<'a> = (usize, Box<dyn Iterator<Item = KeyVersion<'a>> + 'a>);
 
-/// How much more work a request may do, and how much more its answer may grow.
+/// The longest answer that is encoded at once.
+const MAX_WHOLE_BYTES: usize = 256 << 20;
+
+/// The longest answer that is encoded in [parts](super::parts). No client of etcd takes a longer message.
+const MAX_PARTED_BYTES: usize = i32::MAX as usize;
+
+/// How much more work a request may do, how much more its answer may grow, and how much more memory it may take.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     /// One step is the work of looking at one key.
     steps: usize,
     answer_bytes: usize,
+    pub(super) memory_bytes: usize,
+    /// Whether the answer is encoded in parts, and so is never in memory as a whole.
+    is_in_parts: bool,
     /// Set for good once the request has asked for more than was left.
     pub(super) is_exhausted: bool,
 }
 
 impl Budget {
     /// The full budget of a request, on the executor thread: about a second.
-    pub(super) const WHOLE: Budget =
-        Budget { steps: 2_000_000, answer_bytes: 256 << 20, is_exhausted: false };
+    pub(super) const WHOLE: Budget = Budget {
+        steps: 2_000_000,
+        answer_bytes: MAX_WHOLE_BYTES,
+        memory_bytes: usize::MAX,
+        is_in_parts: false,
+        is_exhausted: false,
+    };
+
+    /// The same for a lone range.
+    pub(super) const IN_PARTS: Budget =
+        Budget { answer_bytes: MAX_PARTED_BYTES, is_in_parts: true, ..Budget::WHOLE };
 
     /// About a millisecond, for the event loop.
-    pub(super) const QUICK: Budget =
-        Budget { steps: 2000, answer_bytes: 2 << 20, is_exhausted: false };
+    pub(super) const QUICK: Budget = Budget { steps: 2000, answer_bytes: 2 << 20, ..Budget::WHOLE };
+
+    /// The same budget with this much memory.
+    pub(super) const fn within(self, memory_bytes: usize) -> Budget {
+        Budget { memory_bytes, ..self }
+    }
+
+    /// Deducts memory that the request is about to take.
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Problem> {
+        if bytes > self.memory_bytes {
+            self.is_exhausted = true;
+            return Err(NO_MEMORY);
+        }
+        self.memory_bytes -= bytes;
+        Ok(())
+    }
+
+    /// The memory that a key takes in an answer, with so many bytes of its value that must be copied.
+    pub(super) const fn memory_for(&self, key: &[u8], value_bytes: usize) -> usize {
+        // A whole answer is there twice: as messages and encoded, and then encoded and in frames.
+        let copies = if self.is_in_parts { 1 } else { 2 };
+        copies * (OVERHEAD_BYTES_PER_KEY + key.len() + value_bytes)
+    }
 
     /// Deducts work and bytes of the answer. Once the budget is exceeded, this call and all later ones fail.
     pub(super) fn spend(&mut self, steps: usize, answer_bytes: usize) -> Result<(), Problem> {
@@ -57,7 +96,8 @@ impl Budget {
         if self.is_exhausted {
             // A client sees this only for the whole budget: a read that exceeds the quick one is repeated.
             let steps = Budget::WHOLE.steps;
-            let mebibytes = Budget::WHOLE.answer_bytes >> 20;
+            let max_bytes = if self.is_in_parts { MAX_PARTED_BYTES } else { MAX_WHOLE_BYTES };
+            let mebibytes = max_bytes.div_ceil(1 << 20);
             let text = format!(
                 "the request would look at more than {steps} keys, or its answer would have more \
                  than {mebibytes} MiB: use limit, keys_only or count_only"
@@ -86,14 +126,17 @@ impl Budget {
 
     /// Converts a key for the answer, and deducts its bytes.
     pub(super) fn show(&mut self, key: KeyVersion<'_>, shown: Shown) -> Result<KeyValue, Problem> {
-        self.spend_answer_bytes(OVERHEAD_BYTES_PER_KEY + key.key.len())?;
-        match shown {
-            Shown::KeyOnly => Ok(key_only(key)),
-            Shown::WithValue => {
-                self.spend_answer_bytes(key.value.bytes().len())?;
-                Ok(key_value(key))
-            }
-        }
+        let value_bytes = match shown {
+            Shown::KeyOnly => 0,
+            Shown::WithValue => key.value.bytes().len(),
+        };
+        self.spend_answer_bytes(OVERHEAD_BYTES_PER_KEY + key.key.len() + value_bytes)?;
+        let is_copied = !self.is_in_parts || !key.value.can_be_shared();
+        self.reserve(self.memory_for(key.key, if is_copied { value_bytes } else { 0 }))?;
+        Ok(match shown {
+            Shown::KeyOnly => key_only(key),
+            Shown::WithValue => key_value(key),
+        })
     }
 }
 
@@ -188,9 +231,13 @@ pub(super) fn range(
     };
     // One key beyond the limit tells whether there are more.
     let needed = if needs_only_first(request) { limit.saturating_add(1) } else { usize::MAX };
-    budget.spend_steps(needed.min(count))?;
-    let mut found: Vec<_> =
-        keys.take(needed).filter(|key| is_within_revision_bounds(request, key)).collect();
+    let needed = needed.min(count);
+    budget.spend_steps(needed)?;
+    // Sorting takes as much memory again as the list.
+    let list_bytes = 2 * needed * size_of::<KeyVersion<'_>>();
+    budget.reserve(list_bytes)?;
+    let mut found = Vec::with_capacity(needed);
+    found.extend(keys.take(needed).filter(|key| is_within_revision_bounds(request, key)));
     if request.sort_target() == SortTarget::Value {
         let bytes: usize = found.iter().map(|key| key.value.bytes().len()).sum();
         budget.spend_steps(COMPARISONS_IN_SORT * bytes / BYTES_PER_STEP)?;
@@ -198,8 +245,12 @@ pub(super) fn range(
     sort(request, &mut found);
     response.more = found.len() > limit;
     let shown = if request.keys_only { Shown::KeyOnly } else { Shown::WithValue };
-    let kvs = found.into_iter().take(limit).map(|key| budget.show(key, shown));
-    response.kvs = kvs.collect::<Result<_, _>>()?;
+    response.kvs = Vec::with_capacity(found.len().min(limit));
+    for key in found.into_iter().take(limit) {
+        response.kvs.push(budget.show(key, shown)?);
+    }
+    // The list is freed.
+    budget.memory_bytes += list_bytes;
     Ok(response)
 }
 

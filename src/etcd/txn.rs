@@ -35,6 +35,9 @@ const PUT_EFFECT_BYTES: usize = 64;
 /// What the effect of a deletion takes in an entry beside its key.
 const DELETE_EFFECT_BYTES: usize = 8;
 
+/// A write runs on a clone of the store, so a put copies the page of its key.
+const PAGE_BYTES: usize = 2 << 10;
+
 /// The most bytes of a put that may use the memory that is reserved for locks and leases.
 const LOCK_BYTES: u64 = 4 << 10;
 
@@ -53,7 +56,7 @@ pub(super) struct Run<'a> {
     pub(super) budget: Budget,
     /// Whether the client has sent a lone operation, and no transaction.
     pub(super) is_lone: bool,
-    /// Set if a lone deletion has stopped at the limit of an entry, and has left keys for the next request.
+    /// Set if a lone deletion has filled its entry or its memory, and has left keys for the next request.
     pub(super) is_partial: bool,
     /// How many keys all deletions of the request have found so far; see [`MAX_DELETED_KEYS`].
     pub(super) deleted_keys: usize,
@@ -233,6 +236,7 @@ impl Run<'_> {
             Some(previous) if put.prev_kv => Some(self.budget.show(previous, Shown::WithValue)?),
             _ => None,
         };
+        self.budget.reserve(PAGE_BYTES)?;
         // Nothing can fail from here on.
         if is_hidden {
             // Delete the expired key first, so that the put creates a new one.
@@ -252,12 +256,15 @@ impl Run<'_> {
         Ok(DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
     }
 
-    /// All keys of the range, or as many as fit into the entry if the gate can ask again for the rest.
+    /// All keys of the range, or as many as fit into the entry and the memory if the gate can ask again for the rest.
     fn keys_to_delete(&mut self, request: &DeleteRangeRequest) -> Result<Vec<KeyValue>, Problem> {
         let range = range_of(&request.key, &request.range_end);
         let shown = if request.prev_kv { Shown::WithValue } else { Shown::KeyOnly };
         let living = self.target.store().living(self.common);
         let (_, keys) = present(living, &range, &mut self.budget)?;
+        // The gate repeats a lone deletion until all keys are gone. That won't do for a transaction, which must be
+        // atomic, or with `prev_kv`, whose answer must have all keys.
+        let may_be_partial = self.is_lone && !request.prev_kv;
         let mut found = Vec::new();
         let mut logged_bytes = self.target.logged_bytes();
         for key in keys {
@@ -265,13 +272,12 @@ impl Run<'_> {
             logged_bytes += key.key.len() + DELETE_EFFECT_BYTES;
             let is_entry_full =
                 self.deleted_keys > MAX_DELETED_KEYS || logged_bytes > MAX_EFFECT_BYTES;
+            let lacks_memory = self.budget.memory_for(key.key, 0) > self.budget.memory_bytes;
+            if may_be_partial && (is_entry_full || (lacks_memory && !found.is_empty())) {
+                self.is_partial = true;
+                break;
+            }
             if is_entry_full {
-                // The gate repeats a lone deletion until all keys are gone. That won't do for a transaction,
-                // which must be atomic, or with `prev_kv`, whose answer must have all keys.
-                self.is_partial = self.is_lone && !request.prev_kv;
-                if self.is_partial {
-                    break;
-                }
                 let text = format!(
                     "a transaction, or a deletion with prev_kv, deletes at most {MAX_DELETED_KEYS} keys \
                      of 8 MB in all; nothing was deleted"

@@ -284,6 +284,12 @@ impl EffectLog {
         effects(&self.bytes).count()
     }
 
+    /// Whether the last effect with a key had this one.
+    #[cfg(feature = "redis")]
+    pub(crate) fn ends_with_key(&self, key: &[u8]) -> bool {
+        self.key == key
+    }
+
     /// Appends an effect. For [`Effect::Publish`], `key` is the channel.
     pub(crate) fn push(&mut self, key: &[u8], effect: Effect<'_>) {
         let out = &mut self.bytes;

@@ -26,6 +26,8 @@ pub struct Execution {
     pub is_enough: bool,
     /// The store after this entry, which the leader can adopt instead of applying the effects again.
     pub(crate) prepared: Option<Prepared>,
+    /// About how much memory that store doesn't share with the one before it.
+    pub(crate) copied_bytes: usize,
 }
 
 /// Whether a session can remember an answer for retries. A short answer always fits. A long one must fit into
@@ -97,6 +99,7 @@ impl State {
             answer,
             is_enough,
             prepared,
+            copied_bytes: 0,
         }
     }
 }

@@ -45,6 +45,11 @@ impl<'a> ValueRef<'a> {
         if let Some((None, bytes)) = self.flat() { bytes } else { &[] }
     }
 
+    /// Whether [`ValueRef::shared`] needs no copy.
+    pub(crate) const fn can_be_shared(self) -> bool {
+        matches!(self, ValueRef::Owned(Value::Plain(_)))
+    }
+
     /// Like [`ValueRef::bytes`], but owned. A value with its own allocation is shared instead of copied.
     pub(crate) fn shared(self) -> Bytes {
         match self {

@@ -10,17 +10,17 @@ use std::sync::{Arc, Mutex};
 use bytes::{Bytes, BytesMut};
 
 use super::{PreparedStores, StoreService, authorize};
-use crate::etcd;
+use crate::etcd::{self, RangeParts, ReadLimits, ReadOutcome};
 use crate::kv::effect::{EXECUTE, EXECUTE_ETCD};
 use crate::kv::{Machine, SessionPart, State, UserCommand};
 use crate::machine::command::Rejected;
 use crate::machine::fields::reader_after;
 use crate::model::{EntryKind, Index, LogId, LogTime, Malformed};
 use crate::node::driver::{
-    Answered, AuthorizeError, Denial, Executed, Executor, Job, Read, RequestRefusal, Requester,
-    Submitted, Unread, Writes,
+    Allowance, AnswerParts, Answered, AuthorizeError, Denial, Executed, Executor, Job, LongAnswer,
+    Read, ReadReply, RequestRefusal, Requester, Submitted, Unread, Writes,
 };
-use crate::redis::{self, Batch, Environment, Scripts, Spare, Unanswered};
+use crate::redis::{self, Batch, Environment, Scripts, Spare, Unanswered, Undecoded};
 use crate::wire::{encode_answer, encode_done, open_part};
 
 /// A longer query isn't even decoded on the event loop.
@@ -28,6 +28,9 @@ const QUICK_QUERY_BYTES: usize = 512 << 10;
 
 /// A longer answer is sent in parts of this size.
 const PART_BYTES: usize = 4 << 20;
+
+/// A job of writes ends once its results hold this part of its allowance. So each request gets nearly all of it.
+const RESULTS_DIVISOR: usize = 8;
 
 /// The executor thread locks it during a job.
 pub(super) type SharedScripts = Arc<Mutex<dyn Scripts>>;
@@ -90,6 +93,10 @@ impl Executor for StoreService {
         self.scripts.try_lock().ok()?.take_slowest()
     }
 
+    fn interpreter_bytes(&self) -> u64 {
+        self.scripts.try_lock().map_or(0, |scripts| scripts.kept_bytes() as u64)
+    }
+
     fn read_job(&self, read: Read) -> Job {
         let state = self.machine.view();
         let environment = self.environment();
@@ -98,6 +105,7 @@ impl Executor for StoreService {
             let mut scripts = scripts.lock().expect("a panic ends the process");
             let frames = answer(&state, &read, environment, Some(&mut *scripts));
             scripts.end_turn();
+            scripts.keep_within(read.allowance.bytes);
             vec![Executed::Answered(frames.expect("no key has expired, and it has all the time"))]
         }))
     }
@@ -122,6 +130,7 @@ impl Executor for StoreService {
             let mut scripts = scripts.lock().expect("a panic ends the process");
             let results = execute_all(machine, prepared, &writes, environment, &mut *scripts);
             scripts.end_turn();
+            scripts.keep_within(writes.allowance.bytes);
             results
         }))
     }
@@ -133,6 +142,12 @@ fn requester(asked: &Submitted, state: &State) -> Option<Requester> {
     Some(Requester::new(identity, state.permissions()))
 }
 
+/// The answer to a read.
+enum Found {
+    Whole(Vec<u8>),
+    InParts(RangeParts),
+}
+
 /// Why a read gets no answer.
 enum NoAnswer {
     Refused(RequestRefusal),
@@ -140,47 +155,53 @@ enum NoAnswer {
     NotYet(Unanswered),
 }
 
+impl AnswerParts for RangeParts {
+    fn put_next(&mut self, out: &mut BytesMut) {
+        RangeParts::put_next(self, out);
+    }
+
+    fn left_bytes(&self) -> usize {
+        RangeParts::left_bytes(self)
+    }
+
+    fn own_bytes(&self) -> usize {
+        RangeParts::own_bytes(self)
+    }
+}
+
 /// Answers a read: a call of etcd, a batch of Redis commands, or a scan that was too slow for the event loop.
 /// `scripts` is `None` on the event loop, where a read may take only about a millisecond.
 fn answer(
     state: &State,
     read: &Read,
-    environment: Environment,
+    mut environment: Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Result<Answered, Unanswered> {
-    let Read { request, log_time, heard_ago, max_script_time } = read;
+    let &Read { ref request, log_time, heard_ago, .. } = read;
     let requester = requester(request, state);
-    // The first byte only tells the kind of the query.
-    let query = request.bytes.slice(1..);
-    let mut denial = None;
-    let answer: Result<Vec<u8>, NoAnswer> = if !is_request(&request.bytes) {
+    let found = if !is_request(&request.bytes) {
         let mut page = BytesMut::new();
         state.query(&request.bytes, &mut page).expect("it was decoded as a scan");
-        Ok(page.into())
+        Ok(Found::Whole(page.into()))
     } else if is_of_etcd(&request.bytes) {
         let is_on_event_loop = scripts.is_none();
-        read_for_etcd(state, *log_time, query, requester.as_ref(), is_on_event_loop)
+        read_for_etcd(state, read, requester.as_ref(), is_on_event_loop)
     } else {
-        let roles = requester.map(Requester::into_roles);
-        let environment = Environment { roles, max_script_time: *max_script_time, ..environment };
-        match Batch::decode(&query) {
-            Ok(batch) => {
-                let answer = redis::read(state, *log_time, &batch, &environment, scripts)?;
-                denial = take_denial(&environment);
-                Ok(answer)
-            }
-            Err(error) => {
-                Err(NoAnswer::Refused(RequestRefusal::Malformed { what: "query", error }))
-            }
-        }
+        environment.roles = requester.map(Requester::into_roles);
+        read_for_redis(state, read, &mut environment, scripts)
     };
 
-    let index = state.applied().index;
+    let read_index = state.applied().index;
+    let mut denial = take_denial(&environment);
     let mut frames = BytesMut::new();
-    match answer {
-        Ok(answer) => {
-            let last = put_parts(request.id, (index, *log_time), &answer, &mut frames);
-            encode_answer(request.id, index, *log_time, *heard_ago, last, &mut frames);
+    match found {
+        Ok(Found::Whole(answer)) => {
+            let last = put_parts(request.id, (read_index, log_time), &answer, &mut frames);
+            encode_answer(request.id, read_index, log_time, heard_ago, last, &mut frames);
+        }
+        Ok(Found::InParts(parts)) => {
+            let answer = LongAnswer { read_index, log_time, heard_ago, parts: Box::new(parts) };
+            return Ok(Answered { reply: ReadReply::InParts(answer), denial });
         }
         Err(NoAnswer::Refused(refusal)) => {
             refusal.encode(request.id, &mut frames);
@@ -190,33 +211,74 @@ fn answer(
         }
         Err(NoAnswer::NotYet(why)) => return Err(why),
     }
-    Ok(Answered { frames, denial })
+    Ok(Answered { reply: ReadReply::Frames(frames), denial })
+}
+
+/// A query without its first byte, which only tells its kind.
+fn content_of(read: &Read) -> Bytes {
+    read.request.bytes.slice(1..)
+}
+
+/// Answers a batch of Redis commands that was sent as a read.
+fn read_for_redis(
+    state: &State,
+    read: &Read,
+    environment: &mut Environment,
+    scripts: Option<&mut (dyn Scripts + 'static)>,
+) -> Result<Found, NoAnswer> {
+    let decoded = Batch::decode_within(&content_of(read), read.allowance.bytes);
+    let (batch, memory_bytes) = decoded.map_err(|why| match why {
+        Undecoded::Malformed(error) => {
+            NoAnswer::Refused(RequestRefusal::Malformed { what: "query", error })
+        }
+        Undecoded::NoMemory if scripts.is_none() => NoAnswer::NotYet(Unanswered::Slow),
+        Undecoded::NoMemory => NoAnswer::Refused(lack_of_memory(read.allowance)),
+    })?;
+    environment.memory_bytes = memory_bytes;
+    environment.max_script_time = read.max_script_time;
+    let answer = redis::read(state, read.log_time, &batch, environment, scripts);
+    let answer = answer.map_err(NoAnswer::NotYet)?;
+    if environment.has_lacked_memory.get() && read.allowance.is_crowded {
+        return Err(NoAnswer::Refused(RequestRefusal::NoMemoryForNow));
+    }
+    Ok(Found::Whole(answer))
 }
 
 /// Answers a call of etcd that was sent as a read.
 fn read_for_etcd(
     state: &State,
-    log_time: LogTime,
-    encoded: Bytes,
+    read: &Read,
     requester: Option<&Requester>,
     is_on_event_loop: bool,
-) -> Result<Vec<u8>, NoAnswer> {
-    let call = etcd_request(encoded, requester, state).map_err(NoAnswer::Refused)?;
+) -> Result<Found, NoAnswer> {
+    let call = etcd_request(content_of(read), requester, state).map_err(NoAnswer::Refused)?;
     if !call.is_read() {
         return Err(NoAnswer::Refused(RequestRefusal::MalformedCall));
     }
-    let answer = if call.is_about_leases() {
+    let limits = ReadLimits { is_on_event_loop, memory_bytes: read.allowance.bytes };
+    let outcome = if call.is_about_leases() {
         // An admin sees the leases of all users, and any other user only their own.
         let restricted = requester.filter(|requester| !requester.is_admin());
         let owner = restricted.and_then(Requester::user);
-        etcd::read_leases((state, log_time), &call, owner, is_on_event_loop)
-    } else if etcd::might_show_expired(state, &call, log_time) {
+        etcd::read_leases((state, read.log_time), &call, owner, limits)
+    } else if etcd::might_show_expired(state, &call, read.log_time) {
         return Err(NoAnswer::NotYet(Unanswered::Expired));
     } else {
-        etcd::read(state, &call, is_on_event_loop)
+        etcd::read(state, &call, limits)
     };
-    // Both give up if the call is too much work for the event loop.
-    answer.ok_or(NoAnswer::NotYet(Unanswered::Slow))
+    match outcome {
+        ReadOutcome::NoMemory(_) if read.allowance.is_crowded => {
+            Err(NoAnswer::Refused(RequestRefusal::NoMemoryForNow))
+        }
+        ReadOutcome::Whole(answer) | ReadOutcome::NoMemory(answer) => Ok(Found::Whole(answer)),
+        ReadOutcome::InParts(parts) => Ok(Found::InParts(parts)),
+        ReadOutcome::Slow => Err(NoAnswer::NotYet(Unanswered::Slow)),
+    }
+}
+
+/// The refusal of a whole request that doesn't fit into its allowance.
+const fn lack_of_memory(allowance: Allowance) -> RequestRefusal {
+    if allowance.is_crowded { RequestRefusal::NoMemoryForNow } else { RequestRefusal::NoMemory }
 }
 
 /// Returns a denial for the audit trail if a command of the last batch was denied, and resets that flag.
@@ -278,11 +340,15 @@ fn execute_all(
     }
     let mut state = machine.state;
     let mut results = Vec::new();
+    // The memory of the results so far.
+    let mut held_bytes = 0;
     for asked in &writes.requests {
         let id = LogId::new(writes.first.term, state.applied().index.next());
         let at = (id, writes.time);
+        let allowance =
+            Allowance { bytes: writes.allowance.bytes - held_bytes, ..writes.allowance };
         let ExecutedWrite { mut result, ends_job } =
-            match execute(&mut state, at, asked, &mut environment, scripts) {
+            match execute(&mut state, at, asked, allowance, &mut environment, scripts) {
                 Ok(executed) => executed,
                 Err(refusal) => {
                     ExecutedWrite { result: Executed::Refused(refusal), ends_job: false }
@@ -294,8 +360,11 @@ fn execute_all(
         {
             *prepared = None;
         }
+        if let Executed::Entry { payload, reply, copied_bytes, .. } = &result {
+            held_bytes += payload.len() + reply.as_ref().map_or(0, BytesMut::len) + copied_bytes;
+        }
         results.push(result);
-        if ends_job {
+        if ends_job || held_bytes > writes.allowance.bytes / RESULTS_DIVISOR {
             break;
         }
     }
@@ -313,6 +382,7 @@ fn execute(
     state: &mut State,
     at: (LogId, LogTime),
     asked: &Submitted,
+    allowance: Allowance,
     environment: &mut Environment,
     scripts: &mut (dyn Scripts + 'static),
 ) -> Result<ExecutedWrite, RequestRefusal> {
@@ -331,10 +401,20 @@ fn execute(
         let request = etcd_request(asked.bytes.slice(start..), requester.as_ref(), state)?;
         let Spare { max_bytes, max_bytes_for_locks, .. } = environment.spare;
         let max_value_bytes = environment.max_value_bytes;
-        let environment = etcd::Environment { max_value_bytes, max_bytes, max_bytes_for_locks };
+        let environment = etcd::Environment {
+            max_value_bytes,
+            max_bytes,
+            max_bytes_for_locks,
+            memory_bytes: allowance.bytes,
+        };
         etcd::execute(state, at, (session, sent), &request, &environment)
     } else {
-        let batch = Batch::decode(&asked.bytes.slice(start..)).map_err(Rejected::Malformed)?;
+        let decoded = Batch::decode_within(&asked.bytes.slice(start..), allowance.bytes);
+        let (batch, memory_bytes) = decoded.map_err(|why| match why {
+            Undecoded::Malformed(error) => RequestRefusal::from(Rejected::Malformed(error)),
+            Undecoded::NoMemory => lack_of_memory(allowance),
+        })?;
+        environment.memory_bytes = memory_bytes;
         environment.roles = requester.clone().map(Requester::into_roles);
         let request = redis::Request { session, sent, batch: &batch };
         redis::execute(state, at, &request, environment, Some(scripts))
@@ -354,6 +434,13 @@ fn execute(
     };
     let denial = take_denial(environment);
     let prepared = done.prepared.map(|store| Box::new(store) as _);
-    let result = Executed::Entry { kind, payload: Bytes::from(payload), reply, denial, prepared };
+    let result = Executed::Entry {
+        kind,
+        payload: Bytes::from(payload),
+        reply,
+        denial,
+        prepared,
+        copied_bytes: done.copied_bytes,
+    };
     Ok(ExecutedWrite { result, ends_job: done.is_enough })
 }

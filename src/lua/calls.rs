@@ -59,7 +59,7 @@ fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<Answer> {
         return Ok(Answer::error("Lua redis lib command arguments must be strings or integers"));
     }
     let mut link = state.link.borrow_mut();
-    link.try_send(CALL, |out| put_command(values, out))?;
+    link.try_send(CALL, |out| put_command(values, state.message_room(), out))?;
     if let Ok((REPLY, message)) = link.receive(usize::MAX)
         && let Ok(reply) = read_reply(&message)
     {
@@ -70,8 +70,11 @@ fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<Answer> {
 }
 
 /// Writes strings and numbers as the words of a command. Fails if they exceed the size of a message.
-fn put_command(values: &MultiValue, out: &mut Vec<u8>) -> std::result::Result<(), Limit> {
-    let mut room = Room::new();
+fn put_command(
+    values: &MultiValue,
+    mut room: Room,
+    out: &mut Vec<u8>,
+) -> std::result::Result<(), Limit> {
     out.extend((values.len() as u32).to_le_bytes());
     let mut put = |word: &[u8]| -> std::result::Result<(), Limit> {
         room.take(word.len())?;

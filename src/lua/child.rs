@@ -13,8 +13,8 @@ use rustix::process::{
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::instance::{Instance, Outcome};
-use super::limits::{MAX_PROCESS_BYTES, STACK_BYTES};
-use super::link::{HALT, Job, Pipes, READY, REPLY, UNKNOWN};
+use super::limits::{MAX_MEMORY, MAX_PROCESS_BYTES, STACK_BYTES};
+use super::link::{HALT, Job, NO_MEMORY, Pipes, READY, REPLY, UNKNOWN, put_reply};
 use super::sandbox;
 use super::state::State;
 
@@ -85,13 +85,22 @@ pub(super) fn serve(pipes: Pipes) -> io::Result<()> {
     loop {
         // Between two scripts, the node sends only `RUN`.
         let (_, message) = state.link.borrow_mut().receive(usize::MAX)?;
-        let outcome = Job::read(&message, |job| instance.run(job)).map_err(io::Error::other)?;
-        match outcome {
+        let outcome = Job::read(&message, |job| -> io::Result<Outcome> {
+            // The node may have less to spare than for the last script.
+            if instance.holds_too_much_of(job.lua_bytes()) {
+                instance = Instance::new(&state).map_err(to_io_error)?;
+            }
+            Ok(instance.run(job))
+        });
+        match outcome.map_err(io::Error::other)?? {
+            Outcome::LacksMemory => state.link.borrow_mut().send(NO_MEMORY, |_| {}),
             Outcome::NeedsText => state.link.borrow_mut().send(UNKNOWN, |_| {}),
-            Outcome::Finished(reply) => state.link.borrow_mut().send(REPLY, |out| reply.write(out)),
+            Outcome::Finished(reply) => {
+                state.link.borrow_mut().send(REPLY, |out| put_reply(&reply, out))
+            }
             Outcome::Aborted(error) => state.link.borrow_mut().send(HALT, |out| error.write(out)),
         }
-        if instance.holds_too_much_memory() {
+        if instance.holds_too_much_of(MAX_MEMORY) {
             instance = Instance::new(&state).map_err(to_io_error)?;
         }
     }

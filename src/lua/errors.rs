@@ -3,7 +3,8 @@
 
 use mlua::{Error, Lua, Result, Value};
 
-use super::limits::{Limit, MAX_MEMORY};
+use super::limits::Limit;
+use super::memory::memory_limit;
 use super::state::Failure;
 use crate::redis::{Reply, quoted};
 
@@ -81,7 +82,7 @@ fn limit_of_text(lua: &Lua, text: &str) -> Option<Limit> {
 /// Whether the memory limit may be why a stack couldn't grow. A stack grows by doubling, so that can happen
 /// once half of the memory is in use.
 fn may_lack_stack(lua: &Lua) -> bool {
-    lua.used_memory() > MAX_MEMORY / 2
+    lua.used_memory() > memory_limit(lua) / 2
 }
 
 /// Turns `prelude:12: message` into `message`; `None` if the text doesn't begin with such a location.

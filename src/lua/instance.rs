@@ -11,9 +11,9 @@ use mlua::{Error, Function, Lua, LuaOptions, Result, StdLib, Table, Value};
 
 use super::errors::{PRELUDE, SCRIPT, failed_at, limit_of_error, limit_of_value, reason};
 use super::library;
-use super::limits::MAX_MEMORY_KEPT;
+use super::limits::{KEPT_MEMORY_DIVISOR, Limit, MAX_MEMORY};
 use super::link::Job;
-use super::memory::{UsesCoroutines, limit_memory, without_limit_if_safe};
+use super::memory::{UsesCoroutines, without_limit_if_safe};
 use super::state::{Failure, State};
 use super::values::to_reply;
 use crate::redis::{COMPILE_ERROR, Reply};
@@ -25,8 +25,20 @@ pub(super) enum Outcome {
     Finished(Reply),
     /// A limit or a failure of Lua has aborted the script with this error. The node rolls its writes back.
     Aborted(Reply),
+    /// The same for a script that needs more memory than the node can spare at present.
+    LacksMemory,
     /// The job has only a digest, and no script with that digest is compiled.
     NeedsText,
+}
+
+impl Outcome {
+    fn of_limit(limit: Limit, job: &Job<'_>) -> Outcome {
+        match limit {
+            Limit::NodeMemory => Outcome::LacksMemory,
+            Limit::Memory if job.lua_bytes() < MAX_MEMORY => Outcome::LacksMemory,
+            limit => Outcome::Aborted(limit.into()),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -50,14 +62,13 @@ impl Instance {
         let prelude = lua.load(include_str!("prelude.lua")).set_name(format!("={PRELUDE}"));
         let (compile, run_compiled) = prelude.call(native)?;
         let compiled = lua.create_table()?;
-        limit_memory(&lua)?;
         state.install_time_check(&lua)?;
         Ok(Instance { lua, compile, run_compiled, compiled, state: Rc::clone(state) })
     }
 
-    /// Whether this instance should be replaced, so that the next script has enough memory.
-    pub(super) fn holds_too_much_memory(&self) -> bool {
-        self.lua.used_memory() > MAX_MEMORY_KEPT
+    /// Whether this instance should be replaced, so that a script with this limit has enough memory.
+    pub(super) fn holds_too_much_of(&self, limit_bytes: usize) -> bool {
+        self.lua.used_memory() > limit_bytes / KEPT_MEMORY_DIVISOR
     }
 
     pub(super) fn run(&mut self, job: &Job<'_>) -> Outcome {
@@ -65,12 +76,12 @@ impl Instance {
         self.state.pause();
         // A recorded limit comes first: whatever the script has returned or raised since is only its consequence.
         if let Some(limit) = self.state.aborted_by.get() {
-            return Outcome::Aborted(limit.into());
+            return Outcome::of_limit(limit, job);
         }
         match ran {
             Ok(outcome) => outcome,
             Err(error) => match limit_of_error(&self.lua, &error) {
-                Some(limit) => Outcome::Aborted(limit.into()),
+                Some(limit) => Outcome::of_limit(limit, job),
                 None => Outcome::Aborted(Reply::error(reason(&error))),
             },
         }
@@ -113,7 +124,7 @@ impl Instance {
         if has_succeeded {
             // The reply is made in Rust, and takes no memory of Lua.
             return without_limit_if_safe(&self.lua, 0, || {
-                to_reply(&value, self.state.version.get())
+                to_reply(&value, self.state.version.get(), self.state.message_room())
             });
         }
         // The prelude's handler of errors has left the failure in the state, and returned nil.

@@ -22,12 +22,13 @@ pub(super) fn max_wait(max_time: Duration) -> Duration {
 pub(super) const MAX_PROCESS_BYTES: u64 = 512 << 20;
 pub(super) const STACK_BYTES: usize = 8 << 20;
 
-/// The most bytes that Lua itself may allocate.
+/// The most bytes that Lua itself may allocate, if the node has them to spare.
 pub(super) const MAX_MEMORY: usize = 64 << 20;
 
-/// If Lua holds more than this after a script, the interpreter replaces it with a new instance. Otherwise the
-/// garbage of one script could make the next one run out of memory.
-pub(super) const MAX_MEMORY_KEPT: usize = 16 << 20;
+/// If Lua holds more than this part of its limit between two scripts, the interpreter replaces it with a new
+/// instance. Otherwise the garbage of one script could make the next one run out of memory.
+pub(super) const KEPT_MEMORY_DIVISOR: usize = 4;
+pub(super) const MAX_MEMORY_KEPT: usize = MAX_MEMORY / KEPT_MEMORY_DIVISOR;
 
 /// The longest text that a single function makes, such as `string.rep`. This is the highest
 /// `MaxValueSize` that a cluster can have.
@@ -59,6 +60,9 @@ pub(super) enum Limit {
     Command,
     #[error("not enough memory")]
     Memory,
+    /// A command or the reply of the script needs more memory than the node can spare.
+    #[error("the node has not enough memory")]
+    NodeMemory,
     #[error("a script can have at most {MAX_SCRIPT_BYTES} bytes")]
     Script,
     #[error("resulting string too large")]

@@ -8,7 +8,7 @@
 //!      <-- LOG -----------  for each redis.log
 //!      <-- CALL ----------  for each redis.call
 //!      --- REPLY | HALT -->
-//!      <-- REPLY | HALT --  the end of the script; or UNKNOWN, if it needs the script's text
+//!      <-- REPLY | HALT --  the end of the script; or NO_MEMORY; or UNKNOWN, if it needs the script's text
 //! ```
 
 use std::convert::Infallible;
@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::limits::MAX_MEMORY;
 use crate::model::{ByteReader, Malformed, PutBytes};
 use crate::redis::Reply;
 
@@ -27,6 +28,8 @@ pub(super) const REPLY: u8 = b'=';
 /// To the interpreter, in place of a reply: abort the script. To the node: a limit has aborted the script,
 /// and the payload is the error.
 pub(super) const HALT: u8 = b'!';
+/// To the node: the script was aborted, since it needs more memory than the node can spare.
+pub(super) const NO_MEMORY: u8 = b'M';
 /// To the node: the interpreter has started.
 pub(super) const READY: u8 = b'+';
 /// To the node: the words of a command.
@@ -150,12 +153,19 @@ impl<S: Read + Write> Link<S> {
     }
 }
 
+pub(super) fn put_reply(reply: &Reply, out: &mut Vec<u8>) {
+    // Growing in steps would take up to three times the memory.
+    out.reserve(reply.written_bytes());
+    reply.write(out);
+}
+
 pub(super) fn read_reply(message: &Bytes) -> io::Result<Reply> {
     Reply::read(&mut ByteReader::new(message), message).map_err(io::Error::other)
 }
 
 fn put_words(words: &[Bytes], out: &mut Vec<u8>) {
     out.extend((words.len() as u32).to_le_bytes());
+    out.reserve(words.iter().map(|word| LENGTH_BYTES + word.len()).sum());
     words.iter().for_each(|word| out.put_long_bytes(word));
 }
 
@@ -184,6 +194,8 @@ pub(super) struct Job<'a> {
     pub(super) seed: u32,
     /// How long Lua may compute for all scripts of the command or transaction.
     pub(super) max_time: Duration,
+    /// [`Invocation::memory_bytes`](crate::redis::Invocation::memory_bytes).
+    pub(super) memory_bytes: usize,
     /// The name under which the interpreter keeps the compiled script.
     pub(super) digest: &'a [u8],
     /// The script's code; `None` if it is the text that was last sent with this digest.
@@ -193,10 +205,16 @@ pub(super) struct Job<'a> {
 }
 
 impl Job<'_> {
+    /// The most bytes that Lua may allocate.
+    pub(super) fn lua_bytes(&self) -> usize {
+        self.memory_bytes.min(MAX_MEMORY)
+    }
+
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend([self.begins_call, self.only_compiles, self.text.is_some()].map(u8::from));
         out.extend(self.seed.to_le_bytes());
         out.extend((self.max_time.as_millis() as u64).to_le_bytes());
+        out.extend((self.memory_bytes as u64).to_le_bytes());
         out.put_long_bytes(self.digest);
         out.put_long_bytes(self.text.unwrap_or_default());
         put_words(self.keys, out);
@@ -214,10 +232,21 @@ impl Job<'_> {
         let has_text = reader.bool("flag")?;
         let seed = reader.u32("seed")?;
         let max_time = Duration::from_millis(reader.u64("time")?);
+        let memory_bytes = reader.u64("memory")? as usize;
         let digest = reader.long_bytes("digest", u32::MAX)?;
         let text = has_text.then_some(reader.long_bytes("text", u32::MAX)?);
         let keys = &read_words(reader, message)?;
         let arguments = &read_words(reader, message)?;
-        Ok(then(&Job { begins_call, only_compiles, seed, max_time, digest, text, keys, arguments }))
+        Ok(then(&Job {
+            begins_call,
+            only_compiles,
+            seed,
+            max_time,
+            memory_bytes,
+            digest,
+            text,
+            keys,
+            arguments,
+        }))
     }
 }

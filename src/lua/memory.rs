@@ -7,9 +7,9 @@ use mlua::{Lua, Result};
 
 use super::limits::MAX_MEMORY;
 
-/// The longest input that is converted without the limit. So many bytes of a message, JSON or MessagePack
-/// become a few megabytes of Lua values at most.
-const MAX_SHORT_BYTES: usize = 64 << 10;
+/// An input of up to this part of the limit is converted without the limit. A message, JSON or MessagePack
+/// grows less than a hundredfold as values of Lua.
+const SHORT_INPUT_DIVISOR: usize = 1024;
 
 /// The deepest stack at which the limit is lifted: far below the 200 nested C calls that Lua allows.
 const MAX_SHALLOW_LEVELS: usize = 64;
@@ -20,8 +20,18 @@ const NO_LIMIT: usize = 0;
 /// A marker in Lua's app data: the running script uses coroutines.
 pub(super) struct UsesCoroutines;
 
-pub(super) fn limit_memory(lua: &Lua) -> Result<()> {
-    lua.set_memory_limit(MAX_MEMORY).map(drop)
+/// In Lua's app data: the limit of the running script, in bytes.
+struct MemoryLimit(usize);
+
+pub(super) fn limit_memory(lua: &Lua, bytes: usize) -> Result<()> {
+    let bytes = bytes.max(NO_LIMIT + 1);
+    lua.set_app_data(MemoryLimit(bytes));
+    lua.set_memory_limit(bytes).map(drop)
+}
+
+/// The most bytes that Lua may allocate.
+pub(super) fn memory_limit(lua: &Lua) -> usize {
+    lua.app_data_ref::<MemoryLimit>().map_or(MAX_MEMORY, |limit| limit.0)
 }
 
 /// Runs `make`, which builds Lua values from an input of so many `bytes`. The memory limit is lifted meanwhile
@@ -31,13 +41,14 @@ pub(super) fn without_limit_if_safe<T>(
     bytes: usize,
     make: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    let may_reach_limit = bytes > MAX_SHORT_BYTES || lua.used_memory() > MAX_MEMORY / 2;
+    let limit = memory_limit(lua);
+    let may_reach_limit = bytes > limit / SHORT_INPUT_DIVISOR || lua.used_memory() > limit / 2;
     if may_reach_limit || may_overflow_stack(lua) {
         return make();
     }
     lua.set_memory_limit(NO_LIMIT)?;
     let made = make();
-    limit_memory(lua)?;
+    lua.set_memory_limit(limit)?;
     made
 }
 
@@ -58,7 +69,7 @@ mod tests {
     #[test]
     fn the_limit_stays_in_deep_calls_and_with_coroutines() {
         let lua = Lua::new();
-        limit_memory(&lua).unwrap();
+        limit_memory(&lua, MAX_MEMORY).unwrap();
         // `set_memory_limit` returns the previous limit, so Lua's `limit()` tells which one was in force.
         let limit =
             |lua: &Lua, ()| without_limit_if_safe(lua, 0, || lua.set_memory_limit(MAX_MEMORY));

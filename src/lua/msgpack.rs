@@ -3,7 +3,7 @@
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::limits::{Limit, MAX_JSON_NESTING, MAX_MESSAGE_BYTES};
-use super::memory::without_limit_if_safe;
+use super::memory::{memory_limit, without_limit_if_safe};
 use super::values::extend_sign;
 
 /// A table that is nested deeper is packed as nil, so that packing a cyclic table terminates.
@@ -61,11 +61,13 @@ fn pack(lua: &Lua, values: MultiValue) -> Result<LuaString> {
         return Err(Error::runtime("bad argument #0 to 'pack' (MessagePack pack needs input.)"));
     }
     let mut out = Vec::new();
-    values.iter().try_for_each(|value| put(value, 0, &mut out))?;
+    // The text is there twice at the end: here, and in Lua.
+    let max_bytes = memory_limit(lua) / 2;
+    values.iter().try_for_each(|value| put(value, 0, max_bytes, &mut out))?;
     lua.create_string(out)
 }
 
-fn put(value: &Value, nesting: usize, out: &mut Vec<u8>) -> Result<()> {
+fn put(value: &Value, nesting: usize, max_bytes: usize, out: &mut Vec<u8>) -> Result<()> {
     match value {
         Value::Boolean(false) => out.push(tag::FALSE),
         Value::Boolean(true) => out.push(tag::TRUE),
@@ -86,10 +88,15 @@ fn put(value: &Value, nesting: usize, out: &mut Vec<u8>) -> Result<()> {
             }
             out.extend_from_slice(&bytes);
         }
-        Value::Table(table) if nesting < MAX_PACKED_NESTING => put_table(table, nesting + 1, out)?,
+        Value::Table(table) if nesting < MAX_PACKED_NESTING => {
+            put_table(table, nesting + 1, max_bytes, out)?
+        }
         _ => out.push(tag::NIL),
     }
-    if out.len() > MAX_MESSAGE_BYTES { Err(Limit::Text.into()) } else { Ok(()) }
+    if out.len() > MAX_MESSAGE_BYTES {
+        return Err(Limit::Text.into());
+    }
+    if out.len() > max_bytes { Err(Limit::Memory.into()) } else { Ok(()) }
 }
 
 /// Appends a tag, and the lowest `bytes` of a number.
@@ -122,7 +129,7 @@ fn put_integer(number: i64, out: &mut Vec<u8>) {
 }
 
 /// A table is an array if its keys are the numbers from 1 to their count.
-fn put_table(table: &Table, nesting: usize, out: &mut Vec<u8>) -> Result<()> {
+fn put_table(table: &Table, nesting: usize, max_bytes: usize, out: &mut Vec<u8>) -> Result<()> {
     let mut count = 0;
     let mut highest_index = 0;
     let mut has_other_keys = false;
@@ -136,12 +143,13 @@ fn put_table(table: &Table, nesting: usize, out: &mut Vec<u8>) -> Result<()> {
     })?;
     if !has_other_keys && highest_index == count {
         put_count(tag::FIXARRAY, tag::ARRAY_16, count, out);
-        return (1..=count).try_for_each(|index| put(&table.raw_get(index)?, nesting, out));
+        return (1..=count)
+            .try_for_each(|index| put(&table.raw_get(index)?, nesting, max_bytes, out));
     }
     put_count(tag::FIXMAP, tag::MAP_16, count, out);
     table.for_each(|key, value| {
-        put(&key, nesting, out)?;
-        put(&value, nesting, out)
+        put(&key, nesting, max_bytes, out)?;
+        put(&value, nesting, max_bytes, out)
     })
 }
 

@@ -26,7 +26,10 @@ use super::child::{ARGUMENT, CAN_BE_CHILD, NAME, serve};
 use super::limits::{
     Limit, MAX_LINE_BYTES, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, STACK_BYTES,
 };
-use super::link::{CALL, HALT, Job, LOG, Link, Pipes, REPLY, RUN, UNKNOWN, read_reply, read_words};
+use super::link::{
+    CALL, HALT, Job, LOG, Link, NO_MEMORY, Pipes, REPLY, RUN, UNKNOWN, put_reply, read_reply,
+    read_words,
+};
 use super::pinning::Pinned;
 use super::timed::Timed;
 use crate::model::ByteReader;
@@ -34,6 +37,9 @@ use crate::redis::{Halt, Invocation, Reply, Scripts};
 
 /// Once scripts have run for so long, the executor ends its batch, so that other work gets a turn.
 const TIME_PER_TURN: Duration = Duration::from_millis(15);
+
+/// The interpreter's memory is measured whenever scripts have run for so long since the last time.
+const MEASURE_AFTER: Duration = Duration::from_millis(5);
 
 /// How long an interpreter may compute to start.
 const MAX_START_TIME: Duration = Duration::from_secs(2);
@@ -79,7 +85,22 @@ impl Interpreter {
 type Commands<'a> = &'a mut dyn FnMut(&[Bytes]) -> Result<Reply, Halt>;
 
 impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
+    fn keep_within(&mut self, spare_bytes: usize) {
+        // An idle process doesn't return what it has freed. The next script starts a new one.
+        if self.kept_bytes() > MAX_MEMORY_KEPT.max(spare_bytes / 2) {
+            self.interpreter = None;
+        }
+    }
+
+    fn kept_bytes(&self) -> usize {
+        let kept = |interpreter: &Handle| interpreter.process_bytes + interpreter.text_bytes;
+        self.interpreter.as_ref().filter(|interpreter| interpreter.child.is_some()).map_or(0, kept)
+    }
+
     fn end_turn(&mut self) {
+        if let Some(interpreter) = &mut self.interpreter {
+            interpreter.measure_after(self.time_in_turn);
+        }
         self.time_in_turn = Duration::ZERO;
         self.pinned = None;
     }
@@ -188,6 +209,9 @@ struct Handle {
     texts: HashMap<Box<[u8]>, Box<[u8]>>,
     /// The memory that was added to `texts` since it was last cleared.
     text_bytes: usize,
+    /// The memory of the child at the last measurement, and how long scripts have run since.
+    process_bytes: usize,
+    unmeasured: Duration,
 }
 
 impl Handle {
@@ -201,8 +225,15 @@ impl Handle {
             thread.spawn(move || serve(other_ends))?;
             None
         };
-        let mut interpreter =
-            Handle { child, link: Link::new(timed), texts: HashMap::new(), text_bytes: 0 };
+        let mut interpreter = Handle {
+            child,
+            link: Link::new(timed),
+            texts: HashMap::new(),
+            text_bytes: 0,
+            process_bytes: 0,
+            // So the first turn ends with a measurement.
+            unmeasured: MEASURE_AFTER,
+        };
         if let Some(child) = &interpreter.child {
             interpreter.link.stream().start_watchdog(child)?;
         }
@@ -210,6 +241,15 @@ impl Handle {
         let max_payload_bytes = 0;
         interpreter.link.receive(max_payload_bytes)?;
         Ok(interpreter)
+    }
+
+    /// Notes that scripts have run for this long, and measures the child's memory if that is due.
+    fn measure_after(&mut self, ran: Duration) {
+        self.unmeasured += ran;
+        if self.unmeasured >= MEASURE_AFTER {
+            self.unmeasured = Duration::ZERO;
+            self.process_bytes = self.child.as_ref().and_then(memory_of).unwrap_or(0);
+        }
     }
 
     /// Starts a script. `waited` is the time of the earlier scripts of its call, if there were any.
@@ -229,14 +269,32 @@ impl Handle {
 
     /// Queues the message that runs a script. It has the script's text, unless that was sent before.
     fn queue_job(&mut self, invocation: &Invocation<'_>, begins_call: bool) {
-        let &Invocation { digest, text, keys, arguments, seed, max_time, only_compiles } =
-            invocation;
+        let &Invocation {
+            digest,
+            text,
+            keys,
+            arguments,
+            seed,
+            max_time,
+            memory_bytes,
+            only_compiles,
+        } = invocation;
         let is_new = self.texts.get(digest).is_none_or(|known| **known != *text);
         if is_new {
             self.remember(digest, text);
         }
         let text = is_new.then_some(text);
-        let job = Job { begins_call, only_compiles, seed, max_time, digest, text, keys, arguments };
+        let job = Job {
+            begins_call,
+            only_compiles,
+            seed,
+            max_time,
+            memory_bytes,
+            digest,
+            text,
+            keys,
+            arguments,
+        };
         self.link.send(RUN, |out| job.write(out));
     }
 
@@ -264,7 +322,7 @@ impl Handle {
                     let words = read_words(&mut ByteReader::new(&message), &message);
                     let words = words.map_err(io::Error::other)?;
                     match execute(&words) {
-                        Ok(reply) => self.link.send(REPLY, |out| reply.write(out)),
+                        Ok(reply) => self.link.send(REPLY, |out| put_reply(&reply, out)),
                         Err(halt) => {
                             self.abort_script()?;
                             return Ok(Err(halt));
@@ -273,6 +331,7 @@ impl Handle {
                 }
                 REPLY => return read_reply(&message).map(Ok),
                 HALT => return Ok(Err(Halt::Limit(read_reply(&message)?))),
+                NO_MEMORY => return Ok(Err(Halt::NoMemory)),
                 // The job came without its text, but the interpreter lacks the compiled script: it has reset
                 // Lua to free memory, or the text didn't compile the last time.
                 UNKNOWN => {
@@ -322,6 +381,14 @@ fn keep_line(line: Bytes, kept: &mut Vec<Bytes>) {
     if kept.len() < MAX_LOG_LINES {
         kept.push(line);
     }
+}
+
+/// The memory of a process, without the pages of its program, which it shares with the node.
+fn memory_of(child: &Child) -> Option<usize> {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
+    let size = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    let kibibytes: usize = size.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(kibibytes << 10)
 }
 
 fn spawn(Pipes { input, output }: Pipes) -> io::Result<Child> {

@@ -20,6 +20,8 @@ use rustix::time::{ClockId, clock_gettime};
 use super::json::Settings;
 use super::limits::{INSTRUCTIONS_PER_CHECK, Limit};
 use super::link::{Job, Link, Pipes};
+use super::memory::limit_memory;
+use super::values::Room;
 use crate::redis::Version;
 
 /// The generator of random numbers is that of Redis, `lrand48`. POSIX defines these constants.
@@ -55,6 +57,8 @@ pub(super) struct State {
     resumed_at: Cell<Instant>,
     /// How long the scripts of the call may compute.
     max_time: Cell<Duration>,
+    /// [`Job::memory_bytes`] of the running script.
+    memory_bytes: Cell<usize>,
     /// The limit that has aborted the script, if any.
     pub(super) aborted_by: Cell<Option<Limit>>,
     /// The settings of the library `cjson`.
@@ -75,6 +79,7 @@ impl State {
             time_at_pause: Cell::default(),
             resumed_at: Cell::new(Instant::now()),
             max_time: Cell::new(Duration::MAX),
+            memory_bytes: Cell::new(0),
             aborted_by: Cell::new(None),
             json: Rc::default(),
             version: Cell::new(Version::Two),
@@ -117,12 +122,19 @@ impl State {
         }
         self.resumed_at.set(now);
         self.max_time.set(job.max_time);
+        self.memory_bytes.set(job.memory_bytes);
+        limit_memory(lua, job.lua_bytes())?;
         self.version.set(Version::default());
         self.json.set(Settings::default());
         self.failure.replace(None);
         let previous_abort = self.aborted_by.take();
         // Aborting the previous script has replaced the hook with one that always fails.
         if previous_abort.is_some() { self.install_time_check(lua) } else { Ok(()) }
+    }
+
+    /// The room for a command or the reply of the running script.
+    pub(super) fn message_room(&self) -> Room {
+        Room::new(self.memory_bytes.get().saturating_mul(2))
     }
 
     /// Pauses the stopwatch. Setting `resumed_at` starts it again.

@@ -8,25 +8,37 @@ use crate::redis::{Reply, Version, digits};
 
 /// How many bytes a message may still have. A small table can stand for a huge reply, if it contains
 /// the same text many times.
-pub(super) struct Room(usize);
+pub(super) struct Room {
+    message_bytes: usize,
+    /// The memory that the message may still take on its way, in the interpreter and the node together.
+    memory_bytes: usize,
+}
 
 impl Room {
-    pub(super) const fn new() -> Room {
-        Room(MAX_MESSAGE_BYTES)
+    pub(super) const fn new(memory_bytes: usize) -> Room {
+        Room { message_bytes: MAX_MESSAGE_BYTES, memory_bytes }
     }
 
     /// Uses room for a text of this length.
     pub(super) fn take(&mut self, length: usize) -> std::result::Result<(), Limit> {
         /// What a value needs besides its text.
         const VALUE_BYTES: usize = 32;
-        self.0 = self.0.checked_sub(length + VALUE_BYTES).ok_or(Limit::Message)?;
+        /// Both processes have the text in a message and in a reply, where each value has its place in a vector.
+        const COPIES: usize = 4;
+        const VALUE_MEMORY_BYTES: usize = 200;
+        self.message_bytes =
+            self.message_bytes.checked_sub(length + VALUE_BYTES).ok_or(Limit::Message)?;
+        let memory_bytes = COPIES * length + VALUE_MEMORY_BYTES;
+        self.memory_bytes = self.memory_bytes.checked_sub(memory_bytes).ok_or(Limit::NodeMemory)?;
         Ok(())
     }
 }
 
 /// The reply to a command as a value of Lua, in the types of this version of the protocol.
 pub(super) fn to_lua(lua: &Lua, reply: &Reply, version: Version) -> Result<Value> {
-    ToLua { lua, is_resp3: version == Version::Three, room: Room::new() }.value(reply)
+    // Lua's own limit bounds the memory of these values.
+    let room = Room::new(usize::MAX);
+    ToLua { lua, is_resp3: version == Version::Three, room }.value(reply)
 }
 
 /// Makes values of Lua from replies.
@@ -70,6 +82,7 @@ impl ToLua<'_> {
             Reply::Map(pairs) | Reply::Groups(pairs) if is_resp3 => {
                 field("map", self.map(pairs.iter().map(|(name, value)| (name, value)))?)
             }
+            Reply::Encoded(encoded) => self.value(&encoded.decode()),
             Reply::Groups(pairs) => self.list(pairs.iter(), Self::pair),
             Reply::Pairs(pairs) if is_resp3 => self.list(pairs.iter(), Self::pair),
             Reply::Map(pairs) | Reply::Pairs(pairs) => {
@@ -126,8 +139,8 @@ pub(super) const fn extend_sign(bits: u64, bytes: usize) -> i64 {
 }
 
 /// What a script returns, as the reply to its client.
-pub(super) fn to_reply(value: &Value, version: Version) -> Result<Reply> {
-    ToReply { version, room: Room::new() }.reply(value, 0)
+pub(super) fn to_reply(value: &Value, version: Version, room: Room) -> Result<Reply> {
+    ToReply { version, room }.reply(value, 0)
 }
 
 /// Makes replies from values of Lua.

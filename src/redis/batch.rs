@@ -6,6 +6,7 @@
 //!
 //! Decoders take the whole message as `source`, so that what they return can share its memory.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
@@ -34,6 +35,42 @@ const WAIT: u8 = b'W';
 /// In an answer, the first byte of a line of `redis.log`; no reply begins with it either. As the optional last
 /// byte of a batch, it encodes [`Batch::wants_log`].
 const LOG_LINE: u8 = b'L';
+
+/// A gate builds no trees for the collections in a longer answer.
+const SHORT_ANSWER_BYTES: usize = 256 << 10;
+
+/// Reads a reply, which shares the memory of the whole answer.
+type ReadReply = fn(&mut ByteReader<'_>, &Bytes) -> Result<Reply, Malformed>;
+
+/// Why [`Batch::decode_within`] has failed.
+#[derive(Debug)]
+pub enum Undecoded {
+    Malformed(Malformed),
+    NoMemory,
+}
+
+/// The memory that the lists of a batch may still take while it is decoded; `None` once one hasn't fit. An empty
+/// word takes eight times as much as its encoding.
+struct ListMemory(Cell<Option<usize>>);
+
+impl ListMemory {
+    /// Reads a list, unless it doesn't fit.
+    fn read<'a, T>(
+        &self,
+        reader: &mut ByteReader<'a>,
+        item: impl FnMut(&mut ByteReader<'a>) -> Result<T, Malformed>,
+    ) -> Result<Vec<T>, Malformed> {
+        let ListMemory(left) = self;
+        let count = reader.clone().count("items", u32::MAX, 1)?;
+        // A vector that has grown may be half empty.
+        let bytes = 2 * count * size_of::<T>();
+        left.set(left.get().and_then(|left| left.checked_sub(bytes)));
+        if left.get().is_none() {
+            return Err(reader.invalid("items", 0, count as u64));
+        }
+        read_list(reader, item)
+    }
+}
 
 /// Calls of any number of clients, which are executed in order. The node may stop after any of them, but
 /// executes at least one. Then it answers fewer outcomes, and the gate sends the rest again.
@@ -137,7 +174,11 @@ impl Call {
         put_list(&self.commands, out, |words, out| put_words(words, out));
     }
 
-    fn decode(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Call, Malformed> {
+    fn decode(
+        reader: &mut ByteReader<'_>,
+        source: &Bytes,
+        lists: &ListMemory,
+    ) -> Result<Call, Malformed> {
         let number = reader.u8("database")?;
         let invalid = |_| reader.invalid("database", 1, number.into());
         let database = Database::new(number.into()).map_err(invalid)?;
@@ -147,13 +188,14 @@ impl Call {
         }
         let is_transaction = kind == TRANSACTION;
         let is_newcomer = kind == NEWCOMER;
-        let watched = read_list(reader, |reader| {
+        let watched = lists.read(reader, |reader| {
             let key = read_bytes(reader, source)?;
             let mod_index = Index(reader.u64("modification index")?);
             let expires_at = LogTime(reader.u64("log time")?);
             Ok(Watched { key, mod_index, expires_at })
         })?;
-        let commands = read_list(reader, |reader| read_words(reader, source))?;
+        let commands =
+            lists.read(reader, |reader| lists.read(reader, |reader| read_bytes(reader, source)))?;
         if !is_transaction && commands.len() != 1 {
             return Err(reader.invalid("commands", 0, commands.len() as u64));
         }
@@ -182,13 +224,26 @@ impl Batch {
     }
 
     pub fn decode(source: &Bytes) -> Result<Batch, Malformed> {
+        Batch::read(source, &ListMemory(Cell::new(Some(usize::MAX))))
+    }
+
+    /// Decodes a batch if that takes at most `memory_bytes`. Also returns how many of them are left.
+    pub fn decode_within(source: &Bytes, memory_bytes: usize) -> Result<(Batch, usize), Undecoded> {
+        let lists = ListMemory(Cell::new(Some(memory_bytes)));
+        let batch = Batch::read(source, &lists);
+        let ListMemory(left) = lists;
+        let left = left.get().ok_or(Undecoded::NoMemory)?;
+        Ok((batch.map_err(Undecoded::Malformed)?, left))
+    }
+
+    fn read(source: &Bytes, lists: &ListMemory) -> Result<Batch, Malformed> {
         let mut reader = ByteReader::new(source);
         let wall = reader.u64_up_to("wall clock", MAX_WALL.cast_unsigned())?.cast_signed();
         let seed = reader.u64("seed")?;
-        let scripts = read_list(&mut reader, |reader| {
+        let scripts = lists.read(&mut reader, |reader| {
             Ok(Script { digest: read_bytes(reader, source)?, text: read_bytes(reader, source)? })
         })?;
-        let calls = read_list(&mut reader, |reader| Call::decode(reader, source))?;
+        let calls = lists.read(&mut reader, |reader| Call::decode(reader, source, lists))?;
         let wants_log = source.get(reader.offset()) == Some(&LOG_LINE);
         if wants_log {
             reader.u8("flag")?;
@@ -201,7 +256,11 @@ impl Batch {
 impl Outcome {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Outcome::Reply(reply) => reply.write(out),
+            Outcome::Reply(reply) => {
+                // Growing in steps would take up to three times the memory.
+                out.reserve(reply.written_bytes());
+                reply.write(out);
+            }
             Outcome::Wait(wait) => {
                 out.put_slice(&[WAIT, wait.kind as u8]);
                 put_words(&wait.keys, out);
@@ -221,6 +280,19 @@ impl Outcome {
 
     /// Reads the outcomes and the lines of `redis.log` in an answer. Each line is a level, a space and a text.
     pub fn decode_with_log(answer: &Bytes) -> Result<(Vec<Outcome>, Vec<Bytes>), Malformed> {
+        Outcome::decode_answer(answer, Reply::read)
+    }
+
+    /// The same for a gate: in a long answer, each collection is a [`Reply::Encoded`].
+    pub fn decode_to_pass_on(answer: &Bytes) -> Result<(Vec<Outcome>, Vec<Bytes>), Malformed> {
+        let is_short = answer.len() <= SHORT_ANSWER_BYTES;
+        Outcome::decode_answer(answer, if is_short { Reply::read } else { Reply::read_lazily })
+    }
+
+    fn decode_answer(
+        answer: &Bytes,
+        read_reply: ReadReply,
+    ) -> Result<(Vec<Outcome>, Vec<Bytes>), Malformed> {
         let mut reader = reader_after(EXECUTED_ANSWER, "answer", answer)?;
         let mut outcomes = Vec::new();
         let mut lines = Vec::new();
@@ -229,15 +301,19 @@ impl Outcome {
                 reader.u8("line")?;
                 lines.push(read_bytes(&mut reader, answer)?);
             } else {
-                outcomes.push(Outcome::decode(&mut reader, answer)?);
+                outcomes.push(Outcome::decode(&mut reader, answer, read_reply)?);
             }
         }
         Ok((outcomes, lines))
     }
 
-    fn decode(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Outcome, Malformed> {
+    fn decode(
+        reader: &mut ByteReader<'_>,
+        source: &Bytes,
+        read_reply: ReadReply,
+    ) -> Result<Outcome, Malformed> {
         if source[reader.offset()] != WAIT {
-            return Reply::read(reader, source).map(Outcome::Reply);
+            return read_reply(reader, source).map(Outcome::Reply);
         }
         reader.u8("outcome")?;
         let kind = MapKind::decode(reader)?;

@@ -9,7 +9,7 @@
 //!
 //! 1. It has an outcome: a reply, perhaps an error, or the keys for which its client waits. Its effects are kept.
 //! 2. It is *halted*, for example by a limit. Its effects are rolled back, and its outcome is an error.
-//! 3. It is *deferred*, because the batch has done enough or has no budget left for it. It leaves neither effects nor
+//! 3. It is *deferred*, because the batch has done enough or has no budget or memory left for it. It leaves neither effects nor
 //!    an outcome, nor do the calls after it, and the gate sends them all again. The first call is never deferred.
 
 mod memory;
@@ -24,9 +24,9 @@ pub use self::memory::Spare;
 use super::batch::put_line;
 use super::keyspace::{
     Budget, CALLS_PER_UNPATCHED_CALL, EFFECT_STEPS, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES,
-    Removals, Target,
+    Removals, Room, Target,
 };
-use super::stop::{Halt, NOT_PERMITTED, Result, Stop};
+use super::stop::{Halt, NO_MEMORY, NOT_PERMITTED, Result, Stop};
 use super::table::find;
 use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
 use crate::kv::effect::{EXECUTED_ANSWER, PATCH_LEVEL};
@@ -56,6 +56,8 @@ pub struct Environment {
     pub max_script_time: Duration,
     /// How large the store may become.
     pub spare: Spare,
+    /// How much memory the batch may take for its work and its answer.
+    pub memory_bytes: usize,
     /// How many clients of all gates subscribe to each channel and pattern.
     pub subscriptions: Subscriptions,
     /// How many clients wait for an element of each key, or were woken for one.
@@ -64,6 +66,8 @@ pub struct Environment {
     pub cursors: super::Cursors,
     /// An output: it is set when a call lacks a permission. The caller takes it, to report the denial.
     pub has_denied: Cell<bool>,
+    /// An output: it is set when a call gets the reply [`NO_MEMORY`].
+    pub has_lacked_memory: Cell<bool>,
 }
 
 impl Default for Environment {
@@ -73,10 +77,12 @@ impl Default for Environment {
             max_value_bytes: 1 << 20,
             max_script_time: Duration::from_secs(2),
             spare: Spare::UNLIMITED,
+            memory_bytes: usize::MAX,
             subscriptions: Subscriptions::default(),
             waiting: Counts::default(),
             cursors: super::Cursors::default(),
             has_denied: Cell::new(false),
+            has_lacked_memory: Cell::new(false),
         }
     }
 }
@@ -101,6 +107,7 @@ pub fn execute(
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Execution {
     let mut script_log = Vec::new();
+    let mut copied_bytes = 0;
     let sender = (request.session, request.sent);
     let mut done = state.execute((id, time), sender, |store, context, log, session_room| {
         let before = store.clone();
@@ -113,8 +120,10 @@ pub fn execute(
         // After so much work, the executor thread also ends its job, to let other writes in.
         let is_enough = keyspace.has_done_enough(FULL_BUDGET, outcomes.len());
         keyspace.put_script_log(&mut script_log);
+        copied_bytes = keyspace.room.writes.copied_bytes();
         (outcomes, is_enough)
     });
+    done.copied_bytes = copied_bytes;
     // The lines of `redis.log` are added only now, so that no session remembers them.
     if let Some(answer) = &mut done.answer {
         answer.extend(&script_log);
@@ -176,6 +185,7 @@ impl<'a> Keyspace<'a> {
         scripts: Option<&'a mut (dyn Scripts + 'static)>,
         budget: Budget,
     ) -> Keyspace<'a> {
+        let store_bytes = if let Target::Write(store, ..) = &target { store.size() } else { 0 };
         Keyspace {
             target,
             environment,
@@ -192,6 +202,7 @@ impl<'a> Keyspace<'a> {
             supports_patches: false,
             patch_budget: 0,
             budget: Cell::new(budget),
+            room: Room::new(environment.memory_bytes, store_bytes),
             removals: Removals::default(),
             random: Cell::new(batch.seed),
         }
@@ -207,18 +218,28 @@ impl<'a> Keyspace<'a> {
             // The first call must get its outcome, or the gate would send the same batch for ever.
             let may_defer = at > 0;
             let mark = self.mark();
+            let earlier_writes = self.room.writes;
+            // The replies of the earlier calls are in the answer now, which is copied when it grows.
+            self.room.held.set(2 * answer.len());
             let ran = self.run_within_limits(call, mark);
             if let Mode::Write { before, .. } = mode
                 && ran.is_err()
             {
                 self.undo(before, mark);
+                self.room.writes = earlier_writes;
             }
             let outcome = match ran {
                 Ok(outcome) => outcome,
                 // The call will be the first of the next batch, and have the full budget there.
-                Err(Halt::Exhausted(_) | Halt::Expired) if may_defer => break,
+                Err(Halt::Exhausted(_) | Halt::NoMemory | Halt::Expired) if may_defer => break,
                 Err(Halt::Expired) => return Err(Unanswered::Expired),
-                Err(Halt::Exhausted(_)) if is_on_event_loop => return Err(Unanswered::Slow),
+                Err(Halt::Exhausted(_) | Halt::NoMemory) if is_on_event_loop => {
+                    return Err(Unanswered::Slow);
+                }
+                Err(Halt::NoMemory) => {
+                    self.environment.has_lacked_memory.set(true);
+                    Outcome::Reply(Reply::Error(NO_MEMORY.into()))
+                }
                 Err(Halt::Exhausted(why)) => Outcome::Reply(Reply::error(format_args!(
                     "the command {why}; nothing was done"
                 ))),
@@ -351,6 +372,7 @@ impl<'a> Keyspace<'a> {
                 return Ok(Reply::NullArray);
             }
         }
+        self.reserve(call.commands.len() * size_of::<Reply>())?;
         let mut replies = Vec::with_capacity(call.commands.len());
         for words in &call.commands {
             match self.run(words) {
@@ -359,7 +381,9 @@ impl<'a> Keyspace<'a> {
                 // error is repeated for all of them, unless that would make the reply too long.
                 Err(Stop::Refused(error) | Stop::Halt(Halt::Limit(error))) => {
                     let count = call.commands.len();
-                    let is_short = error.bytes() * count <= self.budget.get().reply_bytes;
+                    let is_short = error.bytes() * count <= self.budget.get().reply_bytes
+                        && (size_of::<Reply>() + error.memory_bytes()) * count
+                            <= self.free_memory();
                     let reply = if is_short { Reply::Array(vec![error; count]) } else { error };
                     return Err(Halt::Limit(reply).into());
                 }
@@ -378,7 +402,7 @@ impl<'a> Keyspace<'a> {
         })
     }
 
-    /// Runs one command.
+    /// Runs one command. The memory of its reply stays reserved.
     pub(super) fn run(&mut self, words: &[Bytes]) -> Result {
         self.spend(words.len())?;
         let name = words.first().map_or(&[][..], |name| name);
@@ -392,7 +416,13 @@ impl<'a> Keyspace<'a> {
             return Err(Mistake::Count(entry.name).into());
         }
         let effect_bytes_before = self.effect_bytes();
+        let held_before = self.room.held.get();
+        self.reserve_words(words)?;
         let ran = run(self, &mut Words::new(&words[1..], self.database));
+        self.room.held.set(held_before);
+        if let Ok(reply) | Err(Stop::Error(reply)) = &ran {
+            self.reserve(reply.memory_bytes())?;
+        }
         let has_effects = self.effect_bytes() != effect_bytes_before;
         // The first command that changes a key decides which memory limit the call has. A published message is
         // an effect, too, but changes no key.

@@ -11,8 +11,11 @@
 //!
 //! - *Steps* measure the time that the leader needs to execute the commands.
 //! - *Changes* measure the time that every node needs to apply the effects.
+//!
+//! Memory is counted separately, in the batch's [`Room`].
 
 mod removals;
+mod room;
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -21,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(super) use self::removals::Removals;
+pub(super) use self::room::Room;
 use super::executor::Environment;
 use super::expiry::Left;
 use super::link::Topic;
@@ -124,6 +128,7 @@ pub(super) struct Keyspace<'a> {
     pub(super) supports_patches: bool,
     /// What is left for the whole batch. It is a cell, since reads count their work through `&self`.
     pub(super) budget: Cell<Budget>,
+    pub(super) room: Room,
     /// The state of [`Keyspace::random_below`].
     pub(super) random: Cell<u64>,
 
@@ -167,6 +172,7 @@ impl Keyspace<'_> {
     pub(super) fn copy(&self, bytes: &[u8]) -> Result<Bytes> {
         self.visit(bytes.len())?;
         self.count_reply_bytes(bytes.len() + REPLY_OVERHEAD_BYTES)?;
+        self.reserve_value(bytes.len())?;
         Ok(Bytes::copy_from_slice(bytes))
     }
 
@@ -508,6 +514,7 @@ impl Keyspace<'_> {
         let is_removal = matches!(effect, Effect::RemoveFields { .. });
         self.count_changes(changes - usize::from(is_removal))?;
         self.spend(EFFECT_STEPS)?;
+        self.note_copies(key, effect);
         let Target::Write(store, log, index) = &mut self.target else {
             return Err(Stop::error("Write commands are not allowed from read-only scripts."));
         };
@@ -520,6 +527,7 @@ impl Keyspace<'_> {
             return Err(TOO_MANY_BYTES.into());
         }
         store.apply_effect(key, effect, *index);
-        Ok(())
+        let logged_bytes = log.len();
+        self.check_writes(logged_bytes)
     }
 }

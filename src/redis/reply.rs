@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::ErrorCode;
 use super::number::digits;
+use super::{EncodedReply, ErrorCode};
 
 /// What the encoding adds to a value of up to 100 MB.
 const FRAMING_BYTES: usize = "$99999999\r\n\r\n".len();
@@ -53,6 +53,52 @@ pub enum Reply {
     BigNumber(String),
     /// Text for people, and the three letters that name its format. Version 2 has only the text.
     Text([u8; 3], Bytes),
+    /// A collection that a gate passes on without decoding it.
+    Encoded(Box<EncodedReply>),
+}
+
+/// The kinds of collections, named like their variants of [`Reply`]. An *item* is a value, or a pair of them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Shape {
+    Array,
+    Set,
+    Push,
+    Map,
+    Pairs,
+    Groups,
+}
+
+impl Shape {
+    pub(super) const fn values_per_item(self) -> usize {
+        match self {
+            Shape::Array | Shape::Set | Shape::Push => 1,
+            Shape::Map | Shape::Pairs | Shape::Groups => 2,
+        }
+    }
+
+    const fn has_array_per_pair(self, version: Version) -> bool {
+        matches!((self, version), (Shape::Pairs, Version::Three) | (Shape::Groups, Version::Two))
+    }
+
+    /// Appends what precedes so many items.
+    pub(super) fn begin(self, count: usize, version: Version, out: &mut BytesMut) {
+        let (kind, count) = match (self, version) {
+            _ if self.has_array_per_pair(version) => (b'*', count),
+            (Shape::Set, Version::Three) => (b'~', count),
+            (Shape::Push, Version::Three) => (b'>', count),
+            (Shape::Map | Shape::Groups, Version::Three) => (b'%', count),
+            // One array with all values.
+            _ => (b'*', count * self.values_per_item()),
+        };
+        put_number_line(kind, count as i64, out);
+    }
+
+    /// Appends what precedes each item.
+    pub(super) fn begin_item(self, version: Version, out: &mut BytesMut) {
+        if self.has_array_per_pair(version) {
+            put_number_line(b'*', 2, out);
+        }
+    }
 }
 
 impl Reply {
@@ -92,6 +138,7 @@ impl Reply {
             Reply::Status(text) | Reply::Error(text) => text.len(),
             Reply::Bulk(bytes) | Reply::Text(_, bytes) => bytes.len(),
             Reply::BigNumber(digits) => digits.len(),
+            Reply::Encoded(encoded) => encoded.bytes.len(),
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 items.iter().map(Reply::bytes).sum()
             }
@@ -103,6 +150,28 @@ impl Reply {
             | Reply::NullArray
             | Reply::Boolean(_)
             | Reply::Double(_) => 0,
+        }
+    }
+
+    /// About how much memory it takes, together with what [`Reply::write`] makes of it.
+    pub(super) fn memory_bytes(&self) -> usize {
+        // The values in the tree are no longer than their encodings.
+        self.vector_bytes() + 2 * self.written_bytes()
+    }
+
+    /// The memory of the vectors in its tree.
+    fn vector_bytes(&self) -> usize {
+        match self {
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+                let nested: usize = items.iter().map(Reply::vector_bytes).sum();
+                items.capacity() * size_of::<Reply>() + nested
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
+                let nested =
+                    pairs.iter().map(|(name, value)| name.vector_bytes() + value.vector_bytes());
+                pairs.capacity() * size_of::<(Reply, Reply)>() + nested.sum::<usize>()
+            }
+            _ => 0,
         }
     }
 
@@ -118,12 +187,12 @@ impl Reply {
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 // Growing in steps would copy long values several times.
                 out.reserve(self.bytes() + (items.len() + 1) * FRAMING_BYTES);
-                let kind = match (self, version) {
-                    (Reply::Set(_), Version::Three) => b'~',
-                    (Reply::Push(_), Version::Three) => b'>',
-                    _ => b'*',
+                let shape = match self {
+                    Reply::Set(_) => Shape::Set,
+                    Reply::Push(_) => Shape::Push,
+                    _ => Shape::Array,
                 };
-                put_number_line(kind, items.len() as i64, out);
+                shape.begin(items.len(), version, out);
                 items.iter().for_each(|item| item.encode(version, out));
             }
             Reply::Boolean(value) if version == Version::Three => {
@@ -143,22 +212,14 @@ impl Reply {
                 Version::Three => put_text_line(b'(', digits, out),
             },
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
-                let has_array_per_pair = matches!(
-                    (self, version),
-                    (Reply::Pairs(_), Version::Three) | (Reply::Groups(_), Version::Two)
-                );
-                let count = pairs.len() as i64;
-                match version {
-                    // An array with an array for each pair.
-                    _ if has_array_per_pair => put_number_line(b'*', count, out),
-                    // One array with all names and values.
-                    Version::Two => put_number_line(b'*', 2 * count, out),
-                    Version::Three => put_number_line(b'%', count, out),
-                }
+                let shape = match self {
+                    Reply::Pairs(_) => Shape::Pairs,
+                    Reply::Groups(_) => Shape::Groups,
+                    _ => Shape::Map,
+                };
+                shape.begin(pairs.len(), version, out);
                 for (name, value) in pairs {
-                    if has_array_per_pair {
-                        put_number_line(b'*', 2, out);
-                    }
+                    shape.begin_item(version, out);
                     name.encode(version, out);
                     value.encode(version, out);
                 }
@@ -171,12 +232,13 @@ impl Reply {
                 out.put_slice(b"\r\n");
             }
             Reply::Text(_, text) => encode_bulk(text, out),
+            Reply::Encoded(encoded) => encoded.encode(version, out),
         }
     }
 }
 
 /// Appends the encoding of a key or value, which both versions have in common.
-fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
+pub(super) fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
     // Reserve room for the final CRLF, too. Appending it to a full buffer would double the buffer's size.
     out.reserve(bytes.len() + FRAMING_BYTES);
     put_number_line(b'$', bytes.len() as i64, out);

@@ -4,10 +4,19 @@
 use bytes::{BufMut, Bytes};
 
 use super::Reply;
+use super::reply::Shape;
 use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// How deep replies can be nested: above what scripts may return.
-const MAX_DEPTH: usize = 128;
+pub(super) const MAX_DEPTH: usize = 128;
+
+/// The first byte of a string.
+pub(super) const BULK: u8 = b'$';
+
+/// Each reply begins with a tag. A length or a count takes four bytes, and a number eight.
+const TAG_BYTES: usize = 1;
+const COUNT_BYTES: usize = size_of::<u32>();
+const NUMBER_BYTES: usize = size_of::<u64>();
 
 impl Reply {
     /// Appends the encoding. docs/state-machine.md describes it byte by byte.
@@ -15,7 +24,7 @@ impl Reply {
         match self {
             Reply::Status(text) => put_bytes(b'+', text.as_bytes(), out),
             Reply::Error(text) => put_bytes(b'-', text.as_bytes(), out),
-            Reply::Bulk(bytes) => put_bytes(b'$', bytes, out),
+            Reply::Bulk(bytes) => put_bytes(BULK, bytes, out),
             Reply::BigNumber(digits) => put_bytes(b'(', digits.as_bytes(), out),
             Reply::Text(format, text) => {
                 put_bytes(b'=', text, out);
@@ -32,12 +41,48 @@ impl Reply {
             Reply::Map(pairs) => put_pairs(b'%', pairs, out),
             Reply::Pairs(pairs) => put_pairs(b'P', pairs, out),
             Reply::Groups(pairs) => put_pairs(b'G', pairs, out),
+            Reply::Encoded(encoded) => out.put_slice(&encoded.bytes),
         }
+    }
+
+    /// How many bytes [`Reply::write`] appends.
+    pub fn written_bytes(&self) -> usize {
+        let after_tag = match self {
+            Reply::Status(_) | Reply::Error(_) | Reply::Bulk(_) | Reply::BigNumber(_) => {
+                COUNT_BYTES + self.bytes()
+            }
+            Reply::Text(format, text) => COUNT_BYTES + text.len() + format.len(),
+            Reply::Integer(_) | Reply::Double(_) => NUMBER_BYTES,
+            Reply::Null | Reply::NullArray | Reply::Boolean(_) => 0,
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+                COUNT_BYTES + items.iter().map(Reply::written_bytes).sum::<usize>()
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
+                let each =
+                    pairs.iter().map(|(name, value)| name.written_bytes() + value.written_bytes());
+                COUNT_BYTES + each.sum::<usize>()
+            }
+            Reply::Encoded(encoded) => return encoded.bytes.len(),
+        };
+        TAG_BYTES + after_tag
     }
 
     /// Reads what [`Reply::write`] wrote. The reader is on `source`, whose memory the reply shares.
     pub fn read(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Reply, Malformed> {
         read(reader, source, 0)
+    }
+}
+
+/// The collection that begins with this tag, if one does.
+pub(super) const fn shape_of(tag: u8) -> Option<Shape> {
+    match tag {
+        b'*' => Some(Shape::Array),
+        b'~' => Some(Shape::Set),
+        b'>' => Some(Shape::Push),
+        b'%' => Some(Shape::Map),
+        b'P' => Some(Shape::Pairs),
+        b'G' => Some(Shape::Groups),
+        _ => None,
     }
 }
 
@@ -96,7 +141,7 @@ fn read(reader: &mut ByteReader<'_>, source: &Bytes, depth: usize) -> Result<Rep
         _ if depth > MAX_DEPTH => return Err(reader.invalid("depth", 1, depth as u64)),
         b'+' => Reply::Status(text(reader)?.into()),
         b'-' => Reply::Error(text(reader)?.into()),
-        b'$' => Reply::Bulk(read_bytes(reader, source)?),
+        BULK => Reply::Bulk(read_bytes(reader, source)?),
         b'(' => Reply::BigNumber(text(reader)?),
         b'=' => {
             let text = read_bytes(reader, source)?;

@@ -15,6 +15,10 @@ pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wron
 /// The reply if the nodes have no memory for more data, in the words of Redis.
 pub const MEMORY_FULL: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
+/// The reply if the node has no memory for executing a call, or for its reply.
+pub const NO_MEMORY: &str =
+    "OOM the command needs more memory than the node has left (MaxMemory); nothing was done";
+
 /// The reply if the user may not do that, in the words of Redis.
 pub const NOT_PERMITTED: &str =
     "NOPERM this user has no permissions to access one of the keys used as arguments";
@@ -51,6 +55,9 @@ pub enum Halt {
     /// The batch has used up its budget of work, reply bytes or changes. The executor retries the call if
     /// it can give it a larger budget. Otherwise the text completes the error "the command ...".
     Exhausted(&'static str),
+    /// The batch has used up the memory that the node has given it. As after `Exhausted`, the call may get
+    /// another attempt. Otherwise its reply is [`NO_MEMORY`].
+    NoMemory,
     /// A read has found a key that has expired since the last entry. The read is retried after the next
     /// entry, which makes the expiry final on all nodes.
     Expired,

@@ -90,6 +90,10 @@ pub const MAX_CALLS_BYTES: usize = 17 << 20;
 #[doc(hidden)]
 pub const LONG_CALLS_LEVEL: u32 = 9;
 
+/// The id of the ping with which a client asks to be told which of its requests the node has been executing for long.
+/// It is told so in [`ReplyBody::Part`]s with this id.
+pub(crate) const LISTENING_PING: u64 = 0;
+
 /// The longest text in a refusal or goodbye, in bytes. Longer texts are cut before they are sent.
 pub const MAX_TEXT_BYTES: usize = 1024;
 

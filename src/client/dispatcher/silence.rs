@@ -17,7 +17,7 @@ use super::{Dispatcher, Request, Stage};
 use crate::client::lookout::{Leader, Lookout, pause_after};
 use crate::client::{Connection, Greeting, Unopened};
 use crate::model::{Term, Time};
-use crate::wire::RequestBody;
+use crate::wire::{LISTENING_PING, RequestBody};
 
 /// After this time without an answer, a node that may be working on a long request is pinged.
 const PING_AFTER: Duration = Duration::from_millis(50);
@@ -30,7 +30,7 @@ const LOOK_AFTER: Duration = Duration::from_millis(100);
 const DELAY_AFTER_PONG: Duration = Duration::from_millis(200);
 
 /// The id of pings. Those of requests begin with 1.
-pub(super) const PING: u64 = 0;
+pub(super) const PING: u64 = LISTENING_PING;
 
 /// The state of a dispatcher's pings and looks.
 #[derive(Debug)]

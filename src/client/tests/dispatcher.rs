@@ -5,9 +5,9 @@ use std::thread;
 use std::time::Duration;
 
 use super::fake::{FakeNode, Reaction};
-use crate::client::{Ask, Dispatcher, Endpoint, Greeting, Options};
-use crate::model::{StartNumber, Time};
-use crate::wire::{ReplyBody, RequestBody};
+use crate::client::{Ask, Dispatcher, Endpoint, Failure, Greeting, Options};
+use crate::model::{Index, LogTime, StartNumber, Time};
+use crate::wire::{Consistency, LISTENING_PING, ReplyBody, RequestBody};
 
 const TIMEOUT: Duration = Duration::from_secs(9);
 
@@ -63,7 +63,7 @@ fn a_node_is_silent_only_from_its_last_reply_on() {
 #[test]
 fn a_call_of_etcd_outlasts_its_deadline_while_the_node_answers_pings() {
     let (node, mut dispatcher) = two_requests(Time::ZERO);
-    let call = Ask::etcd_read(&Default::default(), crate::wire::Consistency::Linearizable);
+    let call = Ask::etcd_read(&Default::default(), Consistency::Linearizable);
     dispatcher.submit(call.unwrap(), "call", Time::ZERO, TIMEOUT);
     dispatcher.send(Time::ZERO).unwrap();
     let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
@@ -98,4 +98,51 @@ fn the_node_that_another_connection_has_found_is_asked_first() {
     dispatcher.submit(Ask::ping(), (), Time::ZERO, TIMEOUT);
     assert_eq!(dispatcher.send(Time::ZERO).unwrap().address, nodes[2].address);
     assert_eq!(dispatcher.endpoint(), &nodes[2]);
+}
+
+/// Sends a request to a node that names this id as its suspect, and then cuts the connection, up to three times in
+/// a row. Returns the failure if the request has ended.
+fn failure_after_cuts(ask: Ask, suspect: u64) -> Option<Failure> {
+    let node = FakeNode::start(move |request| match request.body {
+        RequestBody::Ping if request.id == LISTENING_PING => Reaction::CutAfter(ReplyBody::Part {
+            read_index: Index(1),
+            log_time: LogTime(1),
+            heard_ago: None,
+            answer: suspect.to_le_bytes().to_vec().into(),
+        }),
+        _ => Reaction::Silence,
+    });
+    let greeting = Greeting::new(None, StartNumber(1));
+    let timeout = Duration::from_secs(3600);
+    let mut dispatcher = Dispatcher::<TcpStream, ()>::new(node.options(timeout), greeting, 0);
+    dispatcher.submit(ask, (), Time::ZERO, timeout);
+    let mut now = Time::ZERO;
+    for cuts in 0..3 {
+        let pings = || node.requests().iter().filter(|sent| sent.id == LISTENING_PING).count();
+        while pings() == cuts || dispatcher.connection.is_some() {
+            if dispatcher.send(now).is_some() {
+                let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
+                socket.set_nonblocking(true).unwrap();
+                dispatcher.dialed(Ok((socket, Ipv4Addr::LOCALHOST.into())));
+            }
+            thread::sleep(Duration::from_millis(1)); // polls
+            dispatcher.read();
+            if !dispatcher.is_connecting() {
+                now = now + Duration::from_millis(10);
+                dispatcher.time_passed(now);
+            }
+        }
+        if let Some(((), outcome)) = dispatcher.take_ended() {
+            return Some(outcome.unwrap_err());
+        }
+    }
+    None
+}
+
+#[test]
+fn only_a_request_that_its_node_was_busy_with_is_not_repeated_after_a_cut() {
+    let read = || Ask::execute_read(b"", Consistency::Lease).unwrap();
+    assert!(failure_after_cuts(read(), 2).is_none(), "another request was the suspect");
+    let failure = failure_after_cuts(read(), 1).unwrap();
+    assert!(failure.may_have_ended_node() && matches!(failure, Failure::Refused(_)), "{failure}");
 }

@@ -28,6 +28,8 @@ pub(super) enum Reaction {
     Silence,
     /// Closes the connection.
     Cut,
+    /// Closes the connection after this reply, without a goodbye.
+    CutAfter(ReplyBody),
     /// Closes the connection in the middle of this reply.
     CutIn(ReplyBody),
 }
@@ -188,6 +190,10 @@ fn serve(
                     return stream.get_mut().write_all(&out);
                 }
                 Reaction::Cut => return Ok(()),
+                Reaction::CutAfter(body) => {
+                    Reply { id, body }.encode(&mut out);
+                    return stream.get_mut().write_all(&out);
+                }
                 Reaction::CutIn(body) => {
                     Reply { id, body }.encode(&mut out);
                     return stream.get_mut().write_all(&out[..out.len() / 2]);

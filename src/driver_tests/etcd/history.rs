@@ -77,11 +77,8 @@ fn a_read_of_one_key_at_an_earlier_revision_stays_quick_after_many_changes() {
         etcd.write((0..100).map(|number| put(&format!("k{number}"), "later")).collect());
     }
     let state = etcd.cluster.node(1).store().view();
-    let fits_event_loop = |keys| {
-        let is_on_event_loop = true;
-        etcd::read(&state, &Request::of(range(keys, first, 0)), is_on_event_loop).is_some()
-    };
-    assert_eq!(["k1", "k1..k2"].map(fits_event_loop), [true, false]);
+    let is_quick = |keys| fits_event_loop(&state, &Request::of(range(keys, first, 0)));
+    assert_eq!(["k1", "k1..k2"].map(is_quick), [true, false]);
     assert_eq!(etcd.range("k1", first, 0).unwrap(), "k1=first of 1");
     assert_eq!(etcd.range("k2", first, 0).unwrap(), " of 0");
 }

@@ -70,6 +70,8 @@ pub(crate) struct Clients {
     dirty_by_streams: Vec<ClientId>,
     /// The length of all parked queries.
     parked_bytes: usize,
+    /// The sum of all [`Client::held_bytes`].
+    held_bytes: usize,
     /// The requests that were denied in this turn, for the audit trail.
     pub(super) denials: Vec<(Origin, Denial)>,
 }
@@ -78,12 +80,22 @@ pub(crate) struct Clients {
 struct Client {
     /// This turn's replies.
     replies: BytesMut,
+    /// Those of them that come first, if one was too long to be copied into that buffer.
+    sealed: VecDeque<Bytes>,
     /// Whether the client is in one of the lists of clients with replies to send.
     is_dirty: bool,
     /// How many requests aren't answered yet.
     unanswered: usize,
     /// How many bytes of replies the socket hasn't taken yet.
     unsent: usize,
+    /// The lengths of the *pieces* that [`Clients::take_replies`] has given out, and that the socket hasn't taken
+    /// entirely. It has taken `sent_of_piece` bytes of the first.
+    pieces: VecDeque<usize>,
+    sent_of_piece: usize,
+    /// The memory of its replies. A piece is freed only with its last byte.
+    held_bytes: usize,
+    /// Whether it wants to hear of its [suspects](super::suspects).
+    listens: bool,
     /// Reads that wait until the replies before them are sent.
     parked: VecDeque<ClientRead>,
     /// The highest feature level whose answers the client can read; `None` if it can read all.
@@ -111,6 +123,20 @@ impl Clients {
     /// that old, so the answers to the others needn't be looked at.
     pub(crate) fn level_if_older(&self, client: ClientId) -> Option<u32> {
         self.by_id.get(&client)?.supports.filter(|level| *level < FEATURE_LEVEL)
+    }
+
+    pub(super) fn listen(&mut self, client: ClientId) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.listens = true;
+        }
+    }
+
+    pub(super) fn listens(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.listens)
+    }
+
+    pub(super) fn is_connected(&self, client: ClientId) -> bool {
+        self.by_id.contains_key(&client)
     }
 
     /// The client has proved who it is.
@@ -178,13 +204,15 @@ impl Clients {
     pub(crate) fn remove(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.remove(&client) {
             self.parked_bytes -= bytes_of(&state.parked);
+            self.held_bytes -= state.held_bytes;
         }
     }
 
     /// Answers a request. `encode` appends the reply to the client's buffer. Does nothing if the
     /// client has disconnected.
     pub(crate) fn reply(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) {
-        let Some((state, _)) = write(&mut self.by_id, client, encode) else { return };
+        let Some(state) = self.by_id.get_mut(&client) else { return };
+        self.held_bytes += state.write(encode);
         state.unanswered = state.unanswered.saturating_sub(1);
         if !std::mem::replace(&mut state.is_dirty, true) {
             self.dirty.push(client);
@@ -193,7 +221,19 @@ impl Clients {
 
     /// Answers a request with frames that were made elsewhere. They may be too long to copy here.
     pub(crate) fn reply_with(&mut self, client: ClientId, frames: BytesMut) {
-        self.reply(client, |out| out.unsplit(frames));
+        if frames.len() <= KEPT_BUFFER_BYTES {
+            return self.reply(client, |out| out.unsplit(frames));
+        }
+        let Some(state) = self.by_id.get_mut(&client) else { return };
+        if !state.replies.is_empty() {
+            let earlier = state.take_buffer();
+            state.sealed.push_back(earlier);
+        }
+        state.count_in(frames.len());
+        self.held_bytes += frames.len();
+        state.sealed.push_back(frames.freeze());
+        // This only notes that the request is answered.
+        self.reply(client, |_| {});
     }
 
     /// Answers a request with a refusal. A denial is also noted for the audit trail.
@@ -213,7 +253,9 @@ impl Clients {
     /// Like [`Clients::reply`], for a request that gets more replies. Returns the length of this
     /// one.
     pub(crate) fn tell(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) -> usize {
-        let Some((state, length)) = write(&mut self.by_id, client, encode) else { return 0 };
+        let Some(state) = self.by_id.get_mut(&client) else { return 0 };
+        let length = state.write(encode);
+        self.held_bytes += length;
         if !std::mem::replace(&mut state.is_dirty, true) {
             self.dirty_by_streams.push(client);
         }
@@ -262,7 +304,7 @@ impl Clients {
     /// may be answered now.
     pub(crate) fn sent(&mut self, client: ClientId, bytes: usize) -> VecDeque<ClientRead> {
         let Some(state) = self.by_id.get_mut(&client) else { return VecDeque::new() };
-        state.unsent = state.unsent.saturating_sub(bytes);
+        self.held_bytes -= state.count_out(bytes);
         if state.unsent < UNSENT_BYTES / 2 {
             let parked = std::mem::take(&mut state.parked);
             self.parked_bytes -= bytes_of(&parked);
@@ -275,37 +317,75 @@ impl Clients {
         self.parked_bytes
     }
 
-    /// Takes the replies for one client that has some.
+    /// The memory of the replies that wait for all clients.
+    pub(super) const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    pub(super) fn unsent_bytes(&self, client: ClientId) -> usize {
+        self.by_id.get(&client).map_or(0, |state| state.unsent)
+    }
+
+    /// Takes the next piece of replies for a client that has some.
     pub(crate) fn take_replies(&mut self) -> Option<(ClientId, Bytes)> {
         while let Some(client) = self.dirty.pop().or_else(|| self.dirty_by_streams.pop()) {
             if let Some(state) = self.by_id.get_mut(&client) {
-                state.is_dirty = false;
-                // A large buffer is given away with its replies. Otherwise a client that once read
-                // much would hold that memory for as long as it is connected.
-                let replies = match state.replies.len() > KEPT_BUFFER_BYTES {
-                    true => std::mem::take(&mut state.replies),
-                    false => state.replies.split(),
-                };
-                return Some((client, replies.freeze()));
+                let replies = state.sealed.pop_front().unwrap_or_else(|| state.take_buffer());
+                state.pieces.push_back(replies.len());
+                state.is_dirty = !state.sealed.is_empty() || !state.replies.is_empty();
+                if state.is_dirty {
+                    self.dirty.push(client);
+                }
+                return Some((client, replies));
             }
         }
         None
     }
 }
 
-/// Appends a reply to the client's buffer and returns its length. `None` if the client has
-/// disconnected.
-fn write(
-    clients: &mut BTreeMap<ClientId, Client>,
-    client: ClientId,
-    encode: impl FnOnce(&mut BytesMut),
-) -> Option<(&mut Client, usize)> {
-    let state = clients.get_mut(&client)?;
-    let before = state.replies.len();
-    encode(&mut state.replies);
-    let length = state.replies.len() - before;
-    state.unsent += length;
-    Some((state, length))
+impl Client {
+    /// Appends a reply to the buffer, and returns its length.
+    fn write(&mut self, encode: impl FnOnce(&mut BytesMut)) -> usize {
+        let before = self.replies.len();
+        encode(&mut self.replies);
+        let length = self.replies.len() - before;
+        self.count_in(length);
+        length
+    }
+
+    const fn count_in(&mut self, bytes: usize) {
+        self.unsent += bytes;
+        self.held_bytes += bytes;
+    }
+
+    fn take_buffer(&mut self) -> Bytes {
+        // A large buffer is given away with its replies. Otherwise a client that once read much would
+        // hold that memory for as long as it is connected.
+        if self.replies.len() > KEPT_BUFFER_BYTES {
+            return std::mem::take(&mut self.replies).freeze();
+        }
+        self.replies.split().freeze()
+    }
+
+    /// The socket has taken this many bytes. Returns the length of the pieces that are freed by that.
+    fn count_out(&mut self, bytes: usize) -> usize {
+        self.unsent = self.unsent.saturating_sub(bytes);
+        self.sent_of_piece += bytes;
+        let mut freed = 0;
+        while let Some(&length) = self.pieces.front()
+            && length <= self.sent_of_piece
+        {
+            self.pieces.pop_front();
+            self.sent_of_piece -= length;
+            freed += length;
+        }
+        // The socket also takes what isn't from the driver, such as the answer to the hello.
+        if self.pieces.is_empty() {
+            self.sent_of_piece = 0;
+        }
+        self.held_bytes -= freed;
+        freed
+    }
 }
 
 fn bytes_of(parked: &VecDeque<ClientRead>) -> usize {

@@ -23,9 +23,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::clients::ClientRead;
-use super::executor::{Answered, Executed, Executor, JobReport, Read, Submitted, Unread, Writes};
+use super::executor::{
+    Answered, Executed, Executor, Job, JobReport, Read, ReadReply, Submitted, Unread, Writes,
+};
 use super::proposals::{Proposal, Waiter};
 use super::refusal::RequestRefusal;
+use super::reply_memory::Allowance;
 use super::slow_jobs::SlowJobs;
 use super::{ClientId, Driver, DriverOutput};
 use crate::model::{Batch, Index, LogId, LogTime, Span, Time};
@@ -58,6 +61,8 @@ const ANSWERED_READ_BYTES: usize = UNANSWERED_READ_BYTES / 4;
 pub(super) struct Execution {
     /// The job that the executor thread is working on.
     running: Option<RunningJob>,
+    /// The memory that this job may take; 0 without one.
+    job_bytes: usize,
     /// The writes and reads that wait for a job.
     writes: VecDeque<ClientWrite>,
     reads: VecDeque<ClientRead>,
@@ -72,8 +77,23 @@ pub(super) struct Execution {
     /// The last entry of each job that isn't applied yet.
     uncommitted_job_ends: VecDeque<Index>,
     /// The replies for entries that aren't applied yet.
-    replies: VecDeque<(LogId, BytesMut)>,
+    replies: VecDeque<HeldReply>,
     slow_jobs: SlowJobs,
+}
+
+#[derive(Debug)]
+struct HeldReply {
+    entry: LogId,
+    frames: BytesMut,
+    /// The memory of the state that the job has prepared for the entry.
+    copied_bytes: usize,
+}
+
+impl HeldReply {
+    /// Whether its entry may still be applied after this one.
+    fn follows(&self, applied: LogId) -> bool {
+        self.entry.index > applied.index && self.entry.term >= applied.term
+    }
 }
 
 #[derive(Debug)]
@@ -121,9 +141,28 @@ impl Execution {
 
     /// Takes the reply for an entry that was just applied, if a job has made one.
     pub(super) fn take_reply(&mut self, id: LogId) -> Option<BytesMut> {
-        let position = self.replies.iter().position(|(entry, _)| *entry == id)?;
-        let (_, reply) = self.replies.remove(position)?;
-        Some(reply)
+        let position = self.replies.iter().position(|reply| reply.entry == id)?;
+        Some(self.replies.remove(position)?.frames)
+    }
+
+    /// The memory that executed writes keep until their entries, which follow `applied`, are applied.
+    pub(super) fn uncommitted_bytes(&self, applied: LogId) -> usize {
+        let waiting = self.replies.iter().filter(|reply| reply.follows(applied));
+        waiting.map(|reply| reply.frames.len() + reply.copied_bytes).sum()
+    }
+
+    pub(super) const fn job_bytes(&self) -> usize {
+        self.job_bytes
+    }
+
+    /// The requests of the running job, each with its client.
+    pub(super) fn running_requests(&self) -> Vec<(ClientId, u64)> {
+        let request = |write: &ClientWrite| (write.waiter.client, write.waiter.request);
+        match &self.running {
+            Some(RunningJob::Read(read)) => vec![(read.client, read.request)],
+            Some(RunningJob::Writes(job)) => job.writes.iter().map(request).collect(),
+            None => Vec::new(),
+        }
     }
 
     const fn has_room_for(&self, request: &[u8]) -> bool {
@@ -157,7 +196,7 @@ impl Execution {
     }
 
     fn reply_bytes(&self) -> usize {
-        self.replies.iter().map(|(_, reply)| reply.len()).sum()
+        self.replies.iter().map(|reply| reply.frames.len()).sum()
     }
 }
 
@@ -201,12 +240,9 @@ impl Driver {
     /// Answers an executed read from the present state, unless it has to wait. Returns how much work that
     /// was, in bytes of a reply.
     pub(super) fn execute_read(&mut self, read: ClientRead) -> usize {
-        match self.executor().read(&self.read_for_executor(&read)) {
-            Ok(answered) => {
-                let reply_bytes = answered.frames.len();
-                self.answer_read(&read, answered);
-                return ANSWERED_READ_BYTES + reply_bytes;
-            }
+        let allowance = self.allowance_on_event_loop(read.client);
+        match self.executor().read(&self.read_for_executor(&read, allowance)) {
+            Ok(answered) => return ANSWERED_READ_BYTES + self.answer_read(&read, answered),
             Err(Unread::Expired) => self.hold_read(read),
             Err(Unread::Slow) if self.execution.has_room_for(&read.query) => {
                 self.execution.count_in(&read.query, read.deadline);
@@ -222,7 +258,7 @@ impl Driver {
         Submitted { id, bytes: bytes.clone(), identity }
     }
 
-    fn read_for_executor(&self, read: &ClientRead) -> Read {
+    fn read_for_executor(&self, read: &ClientRead, allowance: Allowance) -> Read {
         let mut log_time = read.log_time.expect("the read is being answered");
         // A stale read doesn't wait for an entry that deletes expired keys. It reads as of just
         // before the first expiry.
@@ -236,16 +272,28 @@ impl Driver {
             log_time,
             heard_ago: self.heard_ago(),
             max_script_time: self.requests.limits.max_script_time,
+            allowance,
         }
     }
 
-    fn answer_read(&mut self, read: &ClientRead, Answered { frames, denial }: Answered) {
+    /// Returns how many bytes of the reply are encoded so far.
+    fn answer_read(&mut self, read: &ClientRead, Answered { reply, denial }: Answered) -> usize {
         match denial {
             Some(denial) => self.clients.note_denial(read.client, denial),
             None => self.note_read(read),
         }
         self.figures.reads.record(self.now.since(read.since));
-        self.clients.reply_with(read.client, frames);
+        match reply {
+            ReadReply::Frames(frames) => {
+                let length = frames.len();
+                self.clients.reply_with(read.client, frames);
+                length
+            }
+            ReadReply::InParts(answer) => {
+                self.begin_long_answer(read, answer);
+                0
+            }
+        }
     }
 }
 
@@ -270,16 +318,23 @@ impl Driver {
         // The read has waited. Meanwhile its client may have fallen behind with its replies, and
         // keys may have expired.
         let Some(read) = self.clients.admit(read) else { return true };
-        let request = self.read_for_executor(&read);
+        let allowance = self.allowance_for_job();
+        let request = self.read_for_executor(&read, allowance);
         if self.replica.machine.next_expiry().is_some_and(|expiry| expiry <= request.log_time) {
             self.hold_read(read);
             return true;
         }
         let job = self.executor().read_job(request);
-        self.outputs.push_back(DriverOutput::Execute(job));
-        self.execution.running = Some(RunningJob::Read(read));
-        self.execution.last_job_was_read = true;
+        self.start_job(job, RunningJob::Read(read), allowance);
         true
+    }
+
+    fn start_job(&mut self, job: Job, running: RunningJob, allowance: Allowance) {
+        self.outputs.push_back(DriverOutput::Execute(job));
+        self.execution.last_job_was_read = matches!(running, RunningJob::Read(_));
+        self.execution.running = Some(running);
+        self.execution.job_bytes = allowance.bytes;
+        self.suspects.begin_job(self.now);
     }
 
     fn begin_writes(&mut self) -> bool {
@@ -302,7 +357,7 @@ impl Driver {
             self.refuse(client, request, Refusal::Busy);
             return true;
         }
-        if self.execution.reply_bytes() >= MAX_REPLY_BYTES {
+        if self.execution.reply_bytes() >= MAX_REPLY_BYTES || self.awaits_memory_of_uncommitted() {
             return false;
         }
         let Some(uncommitted) = self.uncommitted_entries() else { return false };
@@ -314,6 +369,7 @@ impl Driver {
         let writes = self.take_writes_for_job();
         let follows = self.raft.last();
         let log_time = self.raft.log_time();
+        let allowance = self.allowance_for_job();
         let submitted = |write: &ClientWrite| {
             self.submitted(write.waiter.client, write.waiter.request, &write.command)
         };
@@ -325,11 +381,10 @@ impl Driver {
             max_value_bytes: self.requests.limits.max_value_bytes,
             max_script_time: self.requests.limits.max_script_time,
             spare_bytes: self.spare_memory(),
+            allowance,
         });
-        self.outputs.push_back(DriverOutput::Execute(job));
-        self.execution.running =
-            Some(RunningJob::Writes(WriteJob { follows, log_time, began: self.now, writes }));
-        self.execution.last_job_was_read = false;
+        let running = RunningJob::Writes(WriteJob { follows, log_time, began: self.now, writes });
+        self.start_job(job, running, allowance);
         true
     }
 
@@ -370,6 +425,9 @@ impl Driver {
     pub(super) fn job_done(&mut self, JobReport(results): JobReport) {
         // The report needs the job, so it comes before the job is taken.
         self.report_slow_job();
+        self.clear_suspects();
+        self.execution.job_bytes = 0;
+        self.memory.interpreter_bytes = self.executor().interpreter_bytes();
         match self.execution.running.take().expect("a job was given") {
             RunningJob::Writes(job) => {
                 self.propose_executed(job, results);
@@ -379,7 +437,9 @@ impl Driver {
                 }
             }
             RunningJob::Read(read) => match results.into_iter().next() {
-                Some(Executed::Answered(answered)) => self.answer_read(&read, answered),
+                Some(Executed::Answered(answered)) => {
+                    self.answer_read(&read, answered);
+                }
                 other => unreachable!("{other:?} doesn't answer a read"),
             },
         }
@@ -418,7 +478,7 @@ impl Driver {
             }
             let waiter = writes.pop_front().expect("each result has its write").waiter;
             match result {
-                Executed::Entry { kind, payload, reply, denial, prepared } => {
+                Executed::Entry { kind, payload, reply, denial, prepared, copied_bytes } => {
                     if let Some(denial) = denial {
                         self.clients.note_denial(waiter.client, denial);
                     }
@@ -431,8 +491,12 @@ impl Driver {
                     if self.raft.last() != last {
                         continue;
                     }
-                    if let Some(reply) = reply {
-                        self.execution.replies.push_back((last, reply));
+                    if let Some(frames) = reply {
+                        self.execution.replies.push_back(HeldReply {
+                            entry: last,
+                            frames,
+                            copied_bytes,
+                        });
                     }
                     if let Some(prepared) = prepared {
                         self.replica.machine.prepare(last, prepared);
@@ -457,8 +521,8 @@ impl Driver {
     /// Refuses the requests whose deadline has passed before their job, and drops the replies that
     /// nobody has taken.
     pub(super) fn expire_executions(&mut self) {
-        let applied = self.replica.applying.applied();
-        self.execution.replies.retain(|(entry, _)| entry.index > applied);
+        let applied = self.state().applied();
+        self.execution.replies.retain(|reply| reply.follows(applied));
         if self.execution.earliest_deadline.is_none_or(|deadline| self.now < deadline) {
             return;
         }

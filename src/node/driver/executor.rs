@@ -9,8 +9,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::authorize::Identity;
 use super::denial::Denial;
+use super::long_answers::LongAnswer;
 use super::memory::SpareBytes;
 use super::refusal::RequestRefusal;
+use super::reply_memory::Allowance;
 use crate::model::{Batch, EntryKind, LogId, LogTime};
 
 /// A state machine that executes some requests. The leader runs such a write once, and only its
@@ -36,6 +38,9 @@ pub(crate) trait Executor {
     fn take_slowest_script(&self) -> Option<(String, Duration)> {
         None
     }
+
+    /// The memory of the process for scripts. This, too, is called only while no job is running.
+    fn interpreter_bytes(&self) -> u64;
 }
 
 /// A read that may be answered from the present state.
@@ -46,14 +51,22 @@ pub(crate) struct Read {
     /// How long ago this node heard a leader. The reply tells that.
     pub(crate) heard_ago: Option<Duration>,
     pub(crate) max_script_time: Duration,
+    pub(crate) allowance: Allowance,
 }
 
 /// The reply to a read.
 #[derive(Debug)]
 pub(crate) struct Answered {
-    pub(crate) frames: BytesMut,
+    pub(crate) reply: ReadReply,
     /// Why the read or a part of it was denied, if it was.
     pub(crate) denial: Option<Denial>,
+}
+
+#[derive(Debug)]
+pub(crate) enum ReadReply {
+    Frames(BytesMut),
+    /// An answer that is encoded while its client reads it.
+    InParts(LongAnswer),
 }
 
 /// Why a read has no answer yet.
@@ -85,6 +98,8 @@ pub(crate) struct Writes {
     pub(crate) max_script_time: Duration,
     /// How much more memory the data may take.
     pub(crate) spare_bytes: SpareBytes,
+    /// How much memory the job may take, for all requests together.
+    pub(crate) allowance: Allowance,
 }
 
 /// Work for the executor thread.
@@ -106,6 +121,8 @@ pub(crate) enum Executed {
         denial: Option<Denial>,
         /// The state after the entry, which spares the leader the work of applying it.
         prepared: Option<Box<dyn Any + Send>>,
+        /// The memory that this state doesn't share with the one before it.
+        copied_bytes: usize,
     },
     /// The reply to a read.
     Answered(Answered),

@@ -49,6 +49,8 @@ pub(super) struct Memory {
     relocations: u32,
     /// How much the process took when the node last looked.
     taken: Option<u64>,
+    /// What the process for scripts took at the end of the last job.
+    pub(super) interpreter_bytes: u64,
 }
 
 /// By how much the data may still grow.
@@ -92,13 +94,14 @@ impl Driver {
         }
     }
 
-    /// About how much memory this node needs for its data and the recent entries.
+    /// About how much memory this node needs for its data, the recent entries and the process for scripts.
     #[must_use]
     pub fn needed_memory(&self) -> u64 {
         let usage = self.replica.machine.usage();
         // The end of the log and the history are mostly the same entries.
         let entries = self.raft.taken_memory().max(usage.history_bytes);
         memory_for(self.data_bytes() + self.state().answer_bytes() + entries)
+            + self.memory.interpreter_bytes
     }
 
     /// The bytes of the keys, values and leases.
@@ -121,12 +124,13 @@ impl Driver {
         }
     }
 
-    /// Whether values are to move. While a snapshot or a scan reads them, they stay, since it would keep
-    /// the old ones.
+    /// Whether values are to move. While a snapshot, a scan or a long answer reads them, they stay, since it
+    /// would keep the old ones.
     pub(crate) fn relocates_values(&self) -> bool {
         self.memory.relocated.is_some()
             && !self.snapshots.schedule.is_taking()
             && !self.replica.machine.usage().has_views
+            && self.long_answers.is_empty()
     }
 
     pub(super) fn relocate_some(&mut self) {
@@ -151,7 +155,8 @@ impl Driver {
     /// How much memory scans may take for the states that they read.
     pub(super) fn memory_for_scans(&self) -> u64 {
         self.max_memory().map_or(u64::MAX, |limit| {
-            limit.saturating_sub(self.needed_memory()).max(limit / FREE_PART)
+            let taken = self.needed_memory() + self.held_by_replies() as u64;
+            limit.saturating_sub(taken).max(limit / FREE_PART)
         })
     }
 
@@ -173,7 +178,9 @@ impl Driver {
     pub(super) fn memory_refusal(&self, command: &[u8]) -> Option<RequestRefusal> {
         let needed = self.needed_memory();
         let (node, limit) = self.least_memory()?;
-        let awaited = self.awaited_memory();
+        // Replies that take more than their reserve have borrowed memory that was free for data.
+        let borrowed = (self.held_by_replies() as u64).saturating_sub(self.reserve_for_replies());
+        let awaited = self.awaited_memory() + borrowed;
         let growth =
             (needed + awaited >= limit).then(|| self.replica.machine.growth(command))??;
         // While a snapshot is written, the values that are replaced are there twice.

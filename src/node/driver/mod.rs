@@ -31,6 +31,7 @@ mod leadership;
 mod lease_renewal;
 mod levels;
 mod log;
+mod long_answers;
 mod members;
 mod memory;
 mod notice;
@@ -45,6 +46,7 @@ mod recent;
 mod refusal;
 mod repair_source;
 mod replica;
+mod reply_memory;
 mod requests;
 mod service;
 mod shutdown;
@@ -53,6 +55,7 @@ mod snapshot_transfers;
 mod snapshot_writer;
 mod snapshots;
 mod status;
+mod suspects;
 mod turn;
 
 use std::any::Any;
@@ -74,6 +77,7 @@ use self::files::Files;
 use self::leadership::Leadership;
 use self::lease_renewal::LeaseRenewal;
 use self::log::Log;
+use self::long_answers::LongAnswers;
 use self::memory::Memory;
 use self::peers::Peers;
 use self::preference::Preference;
@@ -83,6 +87,7 @@ use self::requests::Requests;
 use self::shutdown::Stopping;
 use self::snapshots::SnapshotState;
 use self::status::Facts;
+use self::suspects::Suspects;
 use self::turn::Budget;
 use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::settings::Settings;
@@ -102,11 +107,15 @@ pub(crate) use self::authorize::{AuthorizeError, Requester};
 pub use self::clients::ClientId;
 pub(crate) use self::clients::{ClientRead, Clients};
 pub(crate) use self::denial::Denial;
-pub(crate) use self::executor::{Answered, Executed, Executor, Read, Submitted, Unread, Writes};
+pub(crate) use self::executor::{
+    Answered, Executed, Executor, Read, ReadReply, Submitted, Unread, Writes,
+};
 pub use self::executor::{Job, JobReport};
 pub use self::figures::{Figures, PeerFigures};
+pub(crate) use self::long_answers::{AnswerParts, LongAnswer};
 pub use self::notice::Notice;
 pub(crate) use self::refusal::RequestRefusal;
+pub(crate) use self::reply_memory::Allowance;
 pub use self::requests::Limits;
 pub(crate) use self::service::{Growth, Host, Served, Service, Streams, Usage, Watch};
 pub use self::service::{Machine, MachineType};
@@ -239,6 +248,8 @@ pub struct Driver {
     clients: Clients,
     requests: Requests,
     execution: Execution,
+    suspects: Suspects,
+    long_answers: LongAnswers,
     access: Access,
     audit: Audit,
     stopping: Stopping,
@@ -302,6 +313,8 @@ impl Driver {
             clients: Clients::default(),
             requests: Requests::new(parts.limits),
             execution: Execution::default(),
+            suspects: Suspects::default(),
+            long_answers: LongAnswers::default(),
             access: Access::default(),
             audit: Audit::default(),
             stopping: Stopping::No,
@@ -364,6 +377,7 @@ impl Driver {
             }
             DriverInput::ClientGone(client) => {
                 self.clients.remove(client);
+                self.forget_long_answers(client);
                 let (machine, mut host) = self.streams();
                 machine.forget(&mut host, client);
             }
@@ -422,6 +436,7 @@ impl Driver {
             self.replica.machine.deadline(&self.clients, self.now),
             self.stopping.deadline(),
             self.execution.deadline(),
+            self.suspects.deadline(),
             self.audit.deadline(),
             leader_only.flatten(),
         ]

@@ -122,10 +122,17 @@ pub(crate) enum RequestRefusal {
     #[error("{MEMORY_FULL}{shortage}; nothing was written")]
     MemoryFull { shortage: String },
     #[error(
-        "until a snapshot is written, or the log of before the start is applied, there is no memory \
-         for more data; nothing was written: try again in a moment"
+        "until a snapshot is written, long replies are read, or the log of before the start is applied, \
+         there is no memory for more data; nothing was written: try again in a moment"
     )]
     MemoryFullForNow,
+    #[error("the request needs more memory than the node has left (MaxMemory); nothing was done")]
+    NoMemory,
+    #[error(
+        "replies that clients haven't read take the memory that the request needs; nothing was done: \
+         try again in a moment"
+    )]
+    NoMemoryForNow,
 
     // Timeouts.
     #[error("timed out; no leader has confirmed the read")]
@@ -181,6 +188,7 @@ impl RequestRefusal {
     pub(crate) fn code(&self) -> RefusalCode {
         match self {
             Self::Rejected(rejected) if rejected.is_too_large() => RefusalCode::TooLarge,
+            Self::NoMemory => RefusalCode::TooLarge,
             Self::Malformed { .. }
             | Self::Rejected(_)
             | Self::MalformedCall
@@ -213,6 +221,7 @@ impl RequestRefusal {
             | Self::TooManyClients { .. }
             | Self::TooManyQuestions
             | Self::TooManyScans
+            | Self::NoMemoryForNow
             | Self::MemoryFullForNow => RefusalCode::Busy,
             Self::DiskFull
             | Self::DiskFullBeforeSnapshot

@@ -139,7 +139,7 @@ impl Driver {
                 self.reply(client, Reply { id, body: ReplyBody::Status(status) });
             }
             RequestBody::Transfer(to) => self.transfer(waiter, to),
-            RequestBody::Ping => self.reply(client, Reply { id, body: ReplyBody::Pong }),
+            RequestBody::Ping => self.pong(client, id),
             RequestBody::TakeSnapshot => self.take_snapshot(waiter),
             RequestBody::Snapshots => self.tell_snapshots(client, id),
             RequestBody::ChangeMembers { expected, members: configuration } => {
@@ -310,6 +310,7 @@ impl Driver {
             .then(|| self.clients.requester(read.client, permissions));
         let user = asker.as_ref().and_then(|asker| asker.user());
         let heard_ago = self.heard_ago();
+        let max_bytes = self.allowance_on_event_loop(read.client).bytes;
         let mut length = 0;
         let (histogram, waited) = (&mut self.figures.reads, self.now.since(read.since));
         self.clients.reply(read.client, |out| {
@@ -330,6 +331,11 @@ impl Driver {
                 {
                     out.truncate(start);
                     RequestRefusal::AnswerTooNew.encode(read.request, out);
+                }
+                // These answers are short enough to be made first. The buffer must not keep their memory.
+                Ok(()) if out.len() - begin > max_bytes => {
+                    *out = BytesMut::from(&out[..start]);
+                    RequestRefusal::NoMemoryForNow.encode(read.request, out);
                 }
                 Ok(()) => {
                     frame.seal(out);

@@ -44,6 +44,8 @@ impl Driver {
         self.core(Input::Tick);
         self.expire_requests();
         self.expire_executions();
+        self.name_suspects();
+        self.end_outdated_long_answers();
         let is_cut_off = self.is_cut_off();
         let spare_memory = self.memory_for_scans();
         let (machine, mut host) = self.streams();
@@ -116,6 +118,7 @@ impl Driver {
     pub(super) fn has_work_left(&self) -> bool {
         self.replica.applying.has_entries(&self.recent)
             || self.requests.reads.has_answerable()
+            || self.long_answers.next_due(&self.clients).is_some()
             || self.relocates_values()
     }
 
@@ -129,6 +132,12 @@ impl Driver {
             let weight = 1 + read.query.len() / 64;
             let bytes = self.answer(read);
             self.budget.answers = self.budget.answers.saturating_sub(weight);
+            self.budget.answer_bytes = self.budget.answer_bytes.saturating_sub(bytes);
+            answered = true;
+        }
+        while self.budget.answer_bytes > 0
+            && let Some(bytes) = self.continue_long_answer()
+        {
             self.budget.answer_bytes = self.budget.answer_bytes.saturating_sub(bytes);
             answered = true;
         }

@@ -248,6 +248,7 @@ fn bitop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     }
 
     let longest = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+    keyspace.reserve(longest)?;
     let mut result = vec![operation.initial; longest];
     for source in sources {
         keyspace.spend(BITOP_COST_FACTOR * result.len() / BYTES_PER_STEP)?;

@@ -93,6 +93,7 @@ impl<'a> Scan<'a> {
             let name = unhashed(prefix, field);
             if self.matches(keyspace, name)? {
                 keyspace.spend(1)?;
+                keyspace.reserve_items(1)?;
                 found.push((name, value));
             }
         }

@@ -111,6 +111,7 @@ fn common_bytes_backwards(
     // No budget has 2^32 steps. So the shorter string has fewer than 2^16 bytes, and each length
     // fits a `u16`.
     keyspace.spend(cell_count)?;
+    keyspace.reserve(cell_count * size_of::<u16>())?;
 
     // `lengths[cell(i, j)]` is the length of the longest common subsequence of `first[..i]` and
     // `second[..j]`.

@@ -26,9 +26,11 @@ pub(super) fn random_positions(
     let wants_all = !may_repeat && wanted >= len;
     if len == 0 || wants_all {
         keyspace.spend(len)?;
+        keyspace.reserve_items(len)?;
         return Ok((0..len).collect());
     }
     keyspace.spend(wanted.saturating_mul(DRAW_STEPS))?;
+    keyspace.reserve_items(wanted)?;
     if may_repeat {
         return Ok((0..wanted).map(|_| keyspace.random_below(len)).collect());
     }

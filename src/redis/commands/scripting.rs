@@ -41,6 +41,10 @@ const DIGEST_BYTES: usize = 40;
 /// Comparing this many digests is one step of the budget.
 const DIGESTS_PER_STEP: usize = 4;
 
+/// The free memory is split into so many equal shares for a script: one for the values in Lua, one for its
+/// commands in the node, and one for the copies of their replies in the interpreter.
+const MEMORY_SHARES: usize = 3;
+
 /// A script with its keys and arguments.
 #[derive(Debug, Default)]
 pub struct Invocation<'a> {
@@ -54,6 +58,8 @@ pub struct Invocation<'a> {
     pub seed: u32,
     /// How long Lua may compute for all scripts of this command or transaction.
     pub max_time: Duration,
+    /// The most memory for the values in Lua. The script's reply may take twice as much on its way to the client.
+    pub memory_bytes: usize,
     /// Whether the script is only compiled, and not run. Then the reply is [`Reply::Null`], or the compiler's error.
     pub only_compiles: bool,
 }
@@ -63,6 +69,14 @@ pub struct Invocation<'a> {
 pub trait Scripts: Send {
     /// Ends a *turn*: the executor thread has finished a job, which may have had several batches.
     fn end_turn(&mut self) {}
+
+    /// Frees the interpreter's memory, if it is much more than the node can spare.
+    fn keep_within(&mut self, _spare_bytes: usize) {}
+
+    /// About how much memory the interpreter keeps between two turns.
+    fn kept_bytes(&self) -> usize {
+        0
+    }
 
     /// Takes the first lines of `redis.log` since the last time. Each is a level, a space and a text.
     fn take_log(&mut self) -> Vec<Bytes> {
@@ -197,6 +211,12 @@ fn find_script<'a>(keyspace: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script>
 /// Runs a script, and the commands that it calls.
 fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: Access) -> Result {
     keyspace.visit(invocation.text.len())?;
+    // The interpreter gets a copy of the words.
+    keyspace.reserve_words(invocation.keys)?;
+    keyspace.reserve_words(invocation.arguments)?;
+    let share = keyspace.free_memory() / MEMORY_SHARES;
+    keyspace.reserve((MEMORY_SHARES - 1) * share)?;
+    let invocation = &Invocation { memory_bytes: share, ..*invocation };
     // The interpreter is taken out, because the script's commands need the rest of the keyspace
     // meanwhile. The event loop has none: there, `Exhausted` moves the read to the executor thread.
     let interpreter = keyspace.scripts.take().ok_or(Halt::Exhausted("has a script"))?;
@@ -254,7 +274,11 @@ fn run_command(keyspace: &mut Keyspace<'_>, words: &[Bytes], access: Access) -> 
     if command.writes() && access == Access::ReadOnly {
         return Err(Stop::error("Write commands are not allowed from read-only scripts."));
     }
-    keyspace.run(words)
+    // The reply goes to the interpreter, so the node needn't keep memory for it.
+    let held_before = keyspace.room.held.get();
+    let ran = keyspace.run(words);
+    keyspace.room.held.set(held_before);
+    ran
 }
 
 fn is_forbidden(name: &[u8]) -> bool {

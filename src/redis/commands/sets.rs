@@ -276,7 +276,8 @@ fn union<'a>(keyspace: &Keyspace<'_>, sets: Vec<Map<'a>>) -> Result<Vec<&'a [u8]
     let mut fields = BTreeSet::new();
     for (field, _) in sets.into_iter().flat_map(Map::iter) {
         charge_lookup(keyspace, field)?;
-        fields.insert(field);
+        let is_new = fields.insert(field);
+        keyspace.reserve_items(usize::from(is_new))?;
     }
     Ok(fields.into_iter().collect())
 }
@@ -326,6 +327,7 @@ fn limited_intersection<'a>(
                 continue 'fields;
             }
         }
+        keyspace.reserve_items(1)?;
         common.push(field);
         if common.len() == limit {
             break;

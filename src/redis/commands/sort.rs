@@ -222,6 +222,8 @@ fn sort_by_weight(
     let comparisons = elements.len() * (elements.len() + 1).ilog2() as usize;
     keyspace.spend(comparisons / 2)?;
 
+    // Each element gets a `Weighted`, and then a place in the result.
+    keyspace.reserve_items(2 * elements.len())?;
     let pattern = options.weight_pattern.clone().unwrap_or(ELEMENT_PATTERN);
     let mut weighted = Vec::with_capacity(elements.len());
     for element in elements {

@@ -340,6 +340,7 @@ pub(super) fn padded_copy(
         let text = "string exceeds maximum allowed size (MaxValueSize)";
         return Err(Stop::Refused(Reply::error(text)));
     }
+    keyspace.reserve(value.len() + min_len)?;
     let mut copy = value.to_vec();
     copy.resize(min_len.max(value.len()), 0);
     keyspace.visit(copy.len())?;

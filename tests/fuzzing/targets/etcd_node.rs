@@ -1,15 +1,21 @@
 //! The protobuf between the gate and a node: requests of etcd, polls, and answers.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use prost::Message;
 use raft_node::etcd::messages::{KeyValue, PutRequest, RangeRequest, RequestOp};
-use raft_node::etcd::{self, Answer, Environment, MAX_SPANS, Poll, Request};
+use raft_node::etcd::{
+    self, Answer, Environment, MAX_SPANS, Poll, ReadLimits, ReadOutcome, Request,
+};
 use raft_node::model::{EntryKind, LogId};
 use raft_node::redis::Local;
 
 /// Small, so that short inputs reach the limits.
-const ENVIRONMENT: Environment =
-    Environment { max_value_bytes: 256, max_bytes: 4096, max_bytes_for_locks: 8192 };
+const ENVIRONMENT: Environment = Environment {
+    max_value_bytes: 256,
+    max_bytes: 4096,
+    max_bytes_for_locks: 8192,
+    memory_bytes: 64 << 10,
+};
 
 /// Reads the input as each kind of message, and executes it if it is a request.
 pub fn etcd_node(input: &[u8]) {
@@ -57,10 +63,19 @@ fn execute(local: &mut Local, request: &Request) -> Answer {
 }
 
 fn read(local: &Local, request: &Request) -> Answer {
-    let is_on_event_loop = false;
-    let answer = etcd::read(&local.machine.view(), request, is_on_event_loop);
-    let answer = answer.expect("only the event loop puts a read off");
-    Answer::read(answer.into()).expect("the gate can read a node's answer")
+    let limits = ReadLimits { is_on_event_loop: false, memory_bytes: usize::MAX };
+    let answer = match etcd::read(&local.machine.view(), request, limits) {
+        ReadOutcome::Whole(answer) => Bytes::from(answer),
+        ReadOutcome::InParts(mut parts) => {
+            let mut answer = BytesMut::new();
+            while parts.left_bytes() > 0 {
+                parts.put_next(&mut answer);
+            }
+            answer.freeze()
+        }
+        other => panic!("{other:?}"),
+    };
+    Answer::read(answer).expect("the gate can read a node's answer")
 }
 
 fn all_keys(local: &Local) -> Vec<KeyValue> {

@@ -7,6 +7,7 @@ mod etcd_calls;
 mod etcd_programs;
 mod executed;
 mod health;
+mod large_replies;
 mod leases;
 mod new_leader;
 mod pipelines;

@@ -229,3 +229,31 @@ fn equal_long_strings_stay_one_while_the_garbage_collector_runs() {
         return 'same'";
     assert_eq!(eval(&mut local(), script), Reply::bulk("same"));
 }
+
+#[test]
+fn a_script_that_needs_more_memory_than_the_node_has_left_does_nothing() {
+    let mut local = local();
+    local.call(&["SET", "a", "100"]);
+    local.call(&["HSET", "h", "f", "v"]);
+    let refused = Reply::Error(raft_node::redis::NO_MEMORY.into());
+    local.environment.memory_bytes = 12 << 20;
+    for code in [
+        "local s = ('x'):rep(1e6) pcall(function() return s..s..s..s..s end)",
+        "redis.pcall('hrandfield', 'h', -100000)",
+        "local s = ('x'):rep(5e5) return {s, s, s, s, s, s}",
+        "local t = {} for i = 1, 60000 do t[i] = 1 end return t",
+        "local s = ('x'):rep(5e5) redis.pcall('del', s, s, s, s, s, s)",
+        "local s = ('x'):rep(5e5) pcall(cmsgpack.pack, s, s, s, s, s, s)",
+    ] {
+        assert!(eval(&mut local, &format!("redis.call('del', 'a') {code}")) == refused, "{code}");
+        assert_eq!(local.call(&["GET", "a"]), Reply::bulk("100"), "{code}");
+    }
+    // Each reply frees its memory for the next.
+    let many = "for i = 1, 100 do redis.call('hrandfield', 'h', -2000) end return 1";
+    assert_eq!(eval(&mut local, many), Reply::Integer(1));
+    // Lua alone takes more than this, and the next script gets a working one.
+    local.environment.memory_bytes = 32 << 10;
+    assert_eq!(eval(&mut local, "return ('x'):rep(1e4)"), refused);
+    local.environment.memory_bytes = usize::MAX;
+    assert_eq!(eval(&mut local, "return #('x'):rep(4e6)"), Reply::Integer(4_000_000));
+}

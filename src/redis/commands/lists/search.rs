@@ -30,6 +30,7 @@ impl Search<'_> {
         for (rank, (_, element)) in self.from.walk(ranks).zip(elements) {
             keyspace.visit(element.len().min(self.wanted.len()))?;
             if element == self.wanted {
+                keyspace.reserve_items(1)?;
                 matches.push(rank);
                 if matches.len() == self.max_matches {
                     break;

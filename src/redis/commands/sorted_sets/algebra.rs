@@ -274,10 +274,12 @@ impl<'a> Query<'a> {
         let mut scores = BTreeMap::new();
         for (member, score) in self.inputs.iter().flat_map(Input::members) {
             charge_lookup(keyspace, member)?;
+            let earlier_members = scores.len();
             scores
                 .entry(member)
                 .and_modify(|so_far| *so_far = self.aggregate.combine(*so_far, score))
                 .or_insert(score);
+            keyspace.reserve_items(scores.len() - earlier_members)?;
         }
         Ok(scores.into_iter().collect())
     }
@@ -297,6 +299,7 @@ impl<'a> Query<'a> {
                     _ => continue 'members,
                 }
             }
+            keyspace.reserve_items(1)?;
             kept.push((member, score));
             if kept.len() == self.limit {
                 break;

@@ -174,6 +174,7 @@ impl Group {
         let owner = Owner::Consumer(name);
         let ids = self.pending_ids(keyspace, owner, Id::ALL)?;
         keyspace.spend(ids.len())?;
+        keyspace.reserve_items(ids.len())?;
         let ids: Vec<Id> = ids.collect();
         for id in &ids {
             self.remove_field(keyspace, &self.pending_field(Owner::Any, *id))?;

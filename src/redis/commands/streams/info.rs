@@ -220,6 +220,8 @@ fn describe_group_fully(
 fn list_pending(keyspace: &Keyspace<'_>, group: &Group, owner: Owner<'_>, count: usize) -> Result {
     let mut list = Vec::new();
     for id in group.pending_ids(keyspace, owner, Id::ALL)?.take(count) {
+        // This is for the two numbers.
+        keyspace.reserve_items(2)?;
         let mut items = vec![charged_id_reply(keyspace, id)?];
         if let Some(pending) = group.pending(keyspace, id)? {
             if matches!(owner, Owner::Any) {

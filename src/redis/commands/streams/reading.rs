@@ -36,6 +36,10 @@ const SEEN_PRECISION_MILLISECONDS: i64 = 10_000;
 const DEFAULT_DELIVERY_ENTRIES: usize = 10_000;
 const DEFAULT_DELIVERY_BYTES: usize = 4 << 20;
 
+/// It also stops when the entries have taken this part of the free memory. Recording them as pending needs
+/// about as much again.
+const DEFAULT_DELIVERY_MEMORY_DIVISOR: usize = 4;
+
 /// The words after `GROUP`.
 struct GroupOption {
     group: Bytes,
@@ -297,12 +301,15 @@ impl<'a> GroupReader<'a> {
         let mut replies = Vec::new();
         let mut delivered_ids = Vec::new();
         let mut bytes = 0;
+        let free_memory = keyspace.free_memory();
+        let kept_memory = free_memory - free_memory / DEFAULT_DELIVERY_MEMORY_DIVISOR;
         for entry in self.stream.entries(keyspace, new_ids)?.take(count) {
             replies.push(entry_reply(keyspace, entry)?);
             delivered_ids.push(entry.id);
             self.group.progress.advance(&self.stream, entry.id);
             bytes += entry.body.len();
-            if !has_count && bytes >= DEFAULT_DELIVERY_BYTES {
+            let is_enough = bytes >= DEFAULT_DELIVERY_BYTES || keyspace.free_memory() < kept_memory;
+            if !has_count && is_enough {
                 break;
             }
         }
@@ -326,6 +333,7 @@ impl<'a> GroupReader<'a> {
             self.group.pending_ids(keyspace, Owner::Consumer(self.consumer), after.following())?;
         let ids = ids.take(count_or_all(self.request.count));
         keyspace.spend(ids.len())?;
+        keyspace.reserve_items(ids.len())?;
         let ids: Vec<Id> = ids.collect();
         let mut replies = Vec::new();
         for id in ids {

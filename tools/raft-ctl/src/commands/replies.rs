@@ -34,6 +34,7 @@ fn format_reply(reply: &Reply) -> (Value, String) {
         Reply::Double(number) => (json!(digits(*number)), digits(*number)),
         Reply::BigNumber(digits) => (json!(digits), output::quoted(digits.as_bytes())),
         Reply::Bulk(bytes) | Reply::Text(_, bytes) => (json!(Blob(bytes)), output::quoted(bytes)),
+        Reply::Encoded(encoded) => format_reply(&encoded.decode()),
         Reply::Null | Reply::NullArray => (Value::Null, "nil".to_owned()),
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
             format_list(items.iter().collect())

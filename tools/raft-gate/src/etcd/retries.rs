@@ -108,6 +108,7 @@ fn leader_may_be_working(failure: &Failure) -> bool {
 /// Whether another attempt may succeed soon.
 fn is_retryable(failure: &Failure) -> bool {
     match failure {
+        _ if failure.may_have_ended_node() => false,
         // An answer that is unreadable or forgotten would be so again.
         Failure::Unknown(unknown) => {
             !matches!(unknown.doubt, Doubt::Answer(_) | Doubt::Forgotten(_))

@@ -57,6 +57,10 @@ const SHORT_MESSAGE_BYTES: usize = 64 << 10;
 const MAX_SHORT_BYTES: usize = 256 << 20;
 const MAX_LONG_BYTES: usize = 1 << 30;
 
+/// So have huge ones. Only the answer to a range can be that long, and it has at most 2 GiB.
+const LONG_MESSAGE_BYTES: usize = 256 << 20;
+const MAX_HUGE_BYTES: usize = 2 << 30;
+
 /// The requests of all streams that were [read ahead](body).
 const MAX_READ_AHEAD_BYTES: usize = 128 << 20;
 
@@ -87,6 +91,7 @@ struct Shared {
     call_bytes: Arc<Quota>,
     short_bytes: Arc<Quota>,
     long_bytes: Arc<Quota>,
+    huge_bytes: Arc<Quota>,
     read_ahead_bytes: Arc<Quota>,
     is_stopping: watch::Sender<bool>,
     handshake_failed: Seldom,
@@ -121,6 +126,7 @@ impl Etcd {
             call_bytes: Quota::new(MAX_CALL_BYTES),
             short_bytes: Quota::new(MAX_SHORT_BYTES),
             long_bytes: Quota::new(MAX_LONG_BYTES),
+            huge_bytes: Quota::new(MAX_HUGE_BYTES),
             read_ahead_bytes: Quota::new(MAX_READ_AHEAD_BYTES),
             is_stopping: watch::Sender::new(false),
             handshake_failed: Seldom::new(),
@@ -225,8 +231,13 @@ impl Shared {
 
     /// Reserves the memory of a message.
     fn reserve(&self, bytes: usize) -> Option<Permit> {
-        let is_short = bytes <= SHORT_MESSAGE_BYTES;
-        let quota = if is_short { &self.short_bytes } else { &self.long_bytes };
+        let quota = if bytes <= SHORT_MESSAGE_BYTES {
+            &self.short_bytes
+        } else if bytes <= LONG_MESSAGE_BYTES {
+            &self.long_bytes
+        } else {
+            &self.huge_bytes
+        };
         quota.take_many(bytes)
     }
 }

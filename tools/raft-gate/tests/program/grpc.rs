@@ -309,3 +309,24 @@ async fn a_stream_that_is_not_read_does_not_end_its_connection() {
         read += body.data().await.unwrap().unwrap().len();
     }
 }
+
+#[tokio::test]
+async fn a_range_may_have_more_than_256_mib() {
+    const KEYS: usize = 270;
+    let value = Bytes::from(vec![7; 1_000_000]);
+    // Other tests take their share of the processors.
+    let file = format!("{}[Gate]\nTimeout = 20s\n", cluster().0);
+    let mut gate = Gate::start_for_etcd(&file).serving();
+    let mut client = Client::connect(&mut gate).await;
+    for number in 0..KEYS {
+        let key = format!("k{number:03}").into();
+        let put = framed(&PutRequest { key, value: value.clone(), ..Default::default() });
+        assert_eq!(client.call(PUT, put).await.1, "0");
+    }
+    let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let (mut messages, status) = client.call(RANGE, framed(&all)).await;
+    assert_eq!(status, "0");
+    let found = RangeResponse::decode(messages.remove(0)).unwrap();
+    assert_eq!((found.kvs.len(), found.count), (KEYS, KEYS as i64));
+    assert!(found.kvs.iter().all(|key| key.value == value));
+}

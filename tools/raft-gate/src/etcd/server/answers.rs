@@ -19,7 +19,7 @@ use prost::Message;
 use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
 
 use super::connection::{Peer, TimeLimit};
-use super::{Protocol, SHORT_MESSAGE_BYTES, grpc, json};
+use super::{LONG_MESSAGE_BYTES, Protocol, SHORT_MESSAGE_BYTES, grpc, json};
 use crate::etcd::api::{Messages, User};
 use crate::etcd::failure::unreadable;
 use crate::etcd::fields::Json;
@@ -81,6 +81,13 @@ impl Answers {
             Err(problem) => return self.error(&problem),
         };
         if self.protocol == Protocol::Json {
+            // JSON needs the decoded response and its text, several times the memory.
+            if rest.len() > LONG_MESSAGE_BYTES {
+                let mebibytes = LONG_MESSAGE_BYTES >> 20;
+                let text =
+                    format!("an answer in JSON has at most {mebibytes} MiB: use limit, or gRPC");
+                return self.error(&Problem::new(Code::ResourceExhausted, text));
+            }
             let rest = RangeResponse::decode(rest).map_err(|_| unreadable());
             return self.single(rest.map(|rest| RangeResponse { header: headed.header, ..rest }));
         }

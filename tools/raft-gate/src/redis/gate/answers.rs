@@ -169,7 +169,7 @@ impl Gate {
     fn reply_to_calls(&mut self, batch: Batch, answer: &Bytes, index: Index, now: Now) {
         let sent_calls = batch.calls.calls.len();
         // The leader executes at least one call.
-        let mut outcomes = match Outcome::decode_with_log(answer) {
+        let mut outcomes = match Outcome::decode_to_pass_on(answer) {
             Ok((outcomes, lines)) if (1..=sent_calls).contains(&outcomes.len()) => {
                 lines.iter().for_each(|line| log_line(line));
                 outcomes.into_iter()

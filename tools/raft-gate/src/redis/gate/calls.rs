@@ -173,6 +173,10 @@ impl Gate {
     /// Handles the reply to a call, or the error of its batch. That ends the client's command, unless it is
     /// a flush that goes on or a blocking command that is retried.
     pub(super) fn finish_call(&mut self, id: ClientId, job: Job, mut reply: Reply, now: Now) {
+        // A long reply is still encoded. That will do only if the gate needn't look at its items.
+        if job.call.is_transaction || !matches!(job.after, After::Reply | After::Wait(_)) {
+            reply = reply.opened();
+        }
         if !job.scripts.is_empty() {
             self.evict_broken_scripts(&job.call, &reply);
         }

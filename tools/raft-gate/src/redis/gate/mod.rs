@@ -52,7 +52,7 @@ pub(crate) use info::Counters;
 pub(crate) use login::Logins;
 use raft_node::client::{Access, Failure, Reason};
 use raft_node::model::Time;
-use raft_node::redis::{Cursors, MEMORY_FULL, NOT_PERMITTED, Reply};
+use raft_node::redis::{Cursors, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply};
 use raft_node::wire::{HelloRefusal, RefusalCause};
 pub(crate) use users::{UserId, Users};
 
@@ -327,6 +327,8 @@ fn failed(failure: &Failure, user: UserId) -> Reply {
     }
     match failure {
         Failure::Refused(refused) => match &refused.reason {
+            // No client repeats a command after this code.
+            _ if failure.may_have_ended_node() => ErrorCode::NotReady.reply(refused),
             Reason::Node { code, text } if !code.retry_safe() => Reply::error(text),
             Reason::TooLarge { .. } => Reply::error(refused),
             // No node lets the gate connect with the token of this user.

@@ -308,3 +308,12 @@ fn many_keys_are_flushed_in_steps_and_a_failure_between_them_is_told() {
     // The only step has deleted 4,096 of the 9,000 keys.
     check(&mut store, client, &[("DBSIZE", ":4904"), ("FLUSHDB; DBSIZE", "+OK :0")]);
 }
+
+#[test]
+fn a_long_transaction_gets_the_replies_of_the_gate_between_those_of_the_node() {
+    let (mut store, client) = with_long_value();
+    let replies =
+        store.send(client, &requests("MULTI; MGET k none; CLIENT GETNAME; SELECT 1; EXEC; GET k"));
+    let values = format!("*2\r\n$1048576\r\n{}\r\n$-1\r\n", "v".repeat(VALUE));
+    assert!(replies.ends_with(&format!("+QUEUED\r\n*3\r\n{values}$-1\r\n+OK\r\n$-1\r\n")));
+}

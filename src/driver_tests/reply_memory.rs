@@ -1,0 +1,115 @@
+//! The memory for replies, and the requests that a node tells its clients it is busy with.
+
+use super::cluster::{CLIENT, Cluster, Shape};
+use super::execution::{call, read, ready, write};
+use super::permissions::encoded;
+use crate::kv::Query;
+use crate::node::driver::{ClientId, DriverInput};
+use crate::redis::{NO_MEMORY, Reply};
+use crate::wire::{Consistency, LISTENING_PING, ReplyBody, Request, RequestBody};
+
+const VALUE_BYTES: usize = 50_000;
+
+/// A node with only the reserve of 24 MiB for replies, and a long value at `k`.
+fn small_node() -> Cluster {
+    let (mut cluster, node) = ready(Shape { max_memory: Some(32 << 20), ..Shape::lone() });
+    assert_eq!(cluster.write(node, "k", &"v".repeat(VALUE_BYTES)), "done");
+    cluster
+}
+
+/// A command whose reply has about so many megabytes.
+fn mget(megabytes: usize) -> String {
+    format!("MGET{}", " k".repeat(megabytes * 1_000_000 / VALUE_BYTES))
+}
+
+#[test]
+fn a_call_that_does_not_fit_is_refused_and_changes_nothing() {
+    let mut cluster = small_node();
+    let refused = Reply::Error(NO_MEMORY.into());
+    call(&mut cluster, 1, write("HSET h f v"));
+    assert_eq!(call(&mut cluster, 1, read("HRANDFIELD h -3300000 WITHVALUES")), refused);
+    assert!(call(&mut cluster, 1, read(&mget(10))) == refused);
+    assert!(call(&mut cluster, 1, write(&format!("DEL h, {}", mget(10)))) == refused);
+    assert_eq!(call(&mut cluster, 1, read("HLEN h")), Reply::Integer(1));
+    // The memory of one reply is free again for the next.
+    for _ in 0..5 {
+        assert!(matches!(call(&mut cluster, 1, read(&mget(8))), Reply::Array(_)));
+    }
+}
+
+#[test]
+fn a_batch_whose_words_do_not_fit_is_not_decoded() {
+    let mut cluster = small_node();
+    let line = format!("EXISTS{}", " ".repeat(1_000_000));
+    for request in [read(&line), write(&line)] {
+        assert_eq!(cluster.request(1, request), "too_large");
+    }
+}
+
+#[test]
+fn unread_replies_hold_their_memory_until_their_client_reads_or_leaves() {
+    let mut cluster = small_node();
+    let [first, second] = [ClientId(1), ClientId(2)];
+    for client in [first, second] {
+        cluster.silent.insert(client);
+        cluster.ask_as(client, 1, 0, read(&mget(6)));
+    }
+    cluster.until("both replies", |cluster| cluster.held_bytes() > 12_000_000);
+    assert_eq!(cluster.request(1, read(&mget(6))), "busy");
+    assert_eq!(call(&mut cluster, 1, write("INCR n")), Reply::Integer(1));
+    cluster.listen(first);
+    cluster.leave(1, second);
+    assert!(matches!(call(&mut cluster, 1, read(&mget(8))), Reply::Array(_)));
+}
+
+#[test]
+fn many_clients_that_read_nothing_share_one_account_and_short_reads_go_on() {
+    let mut cluster = small_node();
+    let query = encoded(|out| Query::Get { keys: vec![&b"k"[..]; 20] }.encode(out));
+    for client in (100..200).map(ClientId) {
+        cluster.silent.insert(client);
+        let get = RequestBody::Read { consistency: Consistency::Stale, query: query.clone() };
+        cluster.ask_as(client, 1, 0, get);
+    }
+    cluster.run(100);
+    assert!((16 << 20..=18 << 20).contains(&cluster.held_bytes()), "{}", cluster.held_bytes());
+    assert_eq!(cluster.read(1, "short", Consistency::Linearizable), "absent");
+    assert_eq!(call(&mut cluster, 1, read("STRLEN k")), Reply::count(VALUE_BYTES));
+}
+
+/// The ids in each notice about suspects that the client has got.
+fn suspects(cluster: &Cluster) -> Vec<Vec<u64>> {
+    let ids = |answer: &[u8]| -> Vec<u64> {
+        answer.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
+    };
+    let notices =
+        cluster.streamed(LISTENING_PING).into_iter().filter_map(|reply| match reply.body {
+            ReplyBody::Part { answer, .. } => Some(ids(&answer)),
+            _ => None,
+        });
+    notices.collect()
+}
+
+#[test]
+fn a_listener_hears_of_its_requests_in_a_long_job_and_of_the_end_of_that() {
+    let (mut cluster, node) = ready(Shape::lone());
+    let run_job = |cluster: &mut Cluster, milliseconds| {
+        cluster.executing.insert(node);
+        let request = cluster.ask(node, 0, write("INCR n"));
+        cluster.run(milliseconds);
+        cluster.executing.clear();
+        cluster.reply(request);
+        request
+    };
+    run_job(&mut cluster, 150);
+    assert!(suspects(&cluster).is_empty(), "the client doesn't listen yet");
+
+    let request = Request { id: LISTENING_PING, timeout_ms: 0, body: RequestBody::Ping };
+    cluster.handle(node, DriverInput::Request { client: CLIENT, request });
+    cluster.reply(LISTENING_PING);
+    cluster.replies.remove(&LISTENING_PING);
+    run_job(&mut cluster, 50);
+    assert!(suspects(&cluster).is_empty(), "the job was short");
+    let slow = run_job(&mut cluster, 150);
+    assert_eq!(suspects(&cluster), [vec![slow], vec![]]);
+}

@@ -1,0 +1,119 @@
+//! Answers that are encoded part by part, as their clients read them: those to the ranges of etcd.
+//!
+//! A job finds the keys, and hands over a [`LongAnswer`], which shares their values with the store. The event loop
+//! encodes the next part whenever the client has read most of the last one. A client gets its long answers one
+//! after the other, so that it needn't collect several at once.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use bytes::BytesMut;
+
+use super::clients::{ClientRead, Clients};
+use super::refusal::RequestRefusal;
+use super::{ClientId, Driver};
+use crate::model::{Index, LogTime};
+use crate::wire::open_part;
+
+/// What is left of an answer.
+pub(crate) trait AnswerParts: Debug + Send {
+    /// Appends the next part. It fits into a frame.
+    fn put_next(&mut self, out: &mut BytesMut);
+
+    /// The length of the parts that are still to come.
+    fn left_bytes(&self) -> usize;
+
+    /// The memory that it takes beside the values that it shares with the store.
+    fn own_bytes(&self) -> usize;
+}
+
+/// An answer, with what each of its frames tells of the read.
+#[derive(Debug)]
+pub(crate) struct LongAnswer {
+    pub(crate) read_index: Index,
+    pub(crate) log_time: LogTime,
+    pub(crate) heard_ago: Option<Duration>,
+    pub(crate) parts: Box<dyn AnswerParts>,
+}
+
+/// The answers whose last parts aren't encoded yet, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct LongAnswers(Vec<Open>);
+
+#[derive(Debug)]
+struct Open {
+    client: ClientId,
+    request: u64,
+    answer: LongAnswer,
+    /// [`Replica::copied`](super::replica::Replica::copied) when the answer began.
+    copied_before: u64,
+}
+
+impl LongAnswers {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.0.iter().map(|open| open.answer.parts.own_bytes()).sum()
+    }
+
+    /// The position of the first answer whose client takes another part.
+    pub(super) fn next_due(&self, clients: &Clients) -> Option<usize> {
+        self.0.iter().position(|open| clients.takes_more(open.client))
+    }
+}
+
+impl Driver {
+    pub(super) fn begin_long_answer(&mut self, read: &ClientRead, answer: LongAnswer) {
+        // The client may have left during the job.
+        if !self.clients.is_connected(read.client) {
+            return self.files.free(Box::new(answer));
+        }
+        let ClientRead { client, request, .. } = *read;
+        let copied_before = self.replica.copied;
+        self.long_answers.0.push(Open { client, request, answer, copied_before });
+    }
+
+    /// Encodes one part for a client that takes it, and returns its length.
+    pub(super) fn continue_long_answer(&mut self) -> Option<usize> {
+        let at = self.long_answers.next_due(&self.clients)?;
+        let Open { client, request, answer, .. } = &mut self.long_answers.0[at];
+        let length = self.clients.tell(*client, |out| {
+            let frame =
+                open_part(*request, answer.read_index, answer.log_time, answer.heard_ago, out);
+            answer.parts.put_next(out);
+            frame.seal(answer.parts.left_bytes() == 0, out);
+        });
+        if answer.parts.left_bytes() == 0 {
+            self.clients.answered(*client);
+            self.long_answers.0.remove(at);
+        }
+        Some(length)
+    }
+
+    /// Drops the answers for a client that has disconnected.
+    pub(super) fn forget_long_answers(&mut self, client: ClientId) {
+        for open in self.long_answers.0.extract_if(.., |open| open.client == client) {
+            self.files.free(Box::new(open));
+        }
+    }
+
+    /// An answer keeps the values that were replaced or deleted since it began. While the process takes more memory
+    /// than it may, this ends the answers that may keep much. Their clients ask again.
+    pub(super) fn end_outdated_long_answers(&mut self) {
+        if self.requests.limits.excess_memory.is_none() {
+            return;
+        }
+        let copied = self.replica.copied;
+        let reserve = self.reserve_for_replies();
+        let may_keep_much = |open: &mut Open| {
+            let left_bytes = open.answer.parts.left_bytes() as u64;
+            left_bytes.min(copied - open.copied_before) > reserve
+        };
+        for open in self.long_answers.0.extract_if(.., may_keep_much) {
+            self.clients.refuse(open.client, open.request, &RequestRefusal::NoMemoryForNow);
+            self.files.free(Box::new(open));
+        }
+    }
+}

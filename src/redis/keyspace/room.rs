@@ -1,0 +1,152 @@
+//! The memory that a batch may take. Commands reserve from it before they allocate.
+//!
+//! The node gives each batch its *room*: a part of what its data leaves of `MaxMemory`. Two things fill it:
+//!
+//! - What commands *hold*: their replies, and their lists of elements. When a command ends, only its reply stays.
+//! - What *writes* take until their entry is applied: their effects, and the copies of the pages and leaves that
+//!   they change, since the batch runs on a clone of the store.
+//!
+//! All sizes are estimates from above, in bytes. A vector that grows takes three times its length for a moment.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+
+use super::{Keyspace, Target};
+use crate::kv::{Effect, MapKind, Typed};
+use crate::redis::Halt;
+use crate::redis::stop::Result;
+
+/// What a word of a command or a value of a reply takes beside its bytes: its places in one or two vectors.
+const VALUE_BYTES: usize = 192;
+
+/// The bytes of a value are there twice: in the reply, and in its encoding.
+const COPIES_OF_VALUE: usize = 2;
+
+/// What a reference to a stored element takes in a vector or a tree.
+const ITEM_BYTES: usize = 96;
+
+/// What an effect takes in the store's record of changes.
+const EFFECT_BYTES: usize = 128;
+
+/// The bytes of an effect are there three times: in the store, in the log of effects, and in the entry.
+const COPIES_OF_EFFECT: usize = 3;
+
+/// The first change of a key copies its page of the store.
+const PAGE_BYTES: usize = 2 << 10;
+
+/// The change of a field copies its leaf of the map.
+const LEAF_BYTES: usize = 1 << 10;
+
+/// The memory of a batch.
+#[derive(Debug)]
+pub(in crate::redis) struct Room {
+    total: usize,
+    /// What commands hold. It is a cell, since reads reserve through `&self`.
+    pub(in crate::redis) held: Cell<usize>,
+    /// A call that is rolled back restores this.
+    pub(in crate::redis) writes: Writes,
+}
+
+/// What the writes of a batch take.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::redis) struct Writes {
+    effects: usize,
+    /// The length of the encoded effects.
+    logged_bytes: usize,
+    /// The keys that were changed. Their pages are at most the whole store before the batch.
+    keys: usize,
+    store_bytes: usize,
+    /// The changes of fields in [scattered](is_scattered) maps. Their leaves are at most the whole of these maps
+    /// before the batch.
+    fields: usize,
+    map_bytes: usize,
+    /// Whether the key of the last effect has such a map.
+    is_in_scattered_map: bool,
+}
+
+impl Room {
+    pub(in crate::redis) fn new(total: usize, store_bytes: u64) -> Room {
+        let writes = Writes { store_bytes: store_bytes as usize, ..Writes::default() };
+        Room { total, held: Cell::new(0), writes }
+    }
+}
+
+impl Writes {
+    /// What the clone no longer shares with the node's store.
+    pub(in crate::redis) fn copied_bytes(&self) -> usize {
+        let pages = (self.keys * PAGE_BYTES).min(self.store_bytes);
+        let leaves = (self.fields * LEAF_BYTES).min(self.map_bytes);
+        pages + leaves
+    }
+
+    fn bytes(&self) -> usize {
+        self.copied_bytes() + self.effects * EFFECT_BYTES + COPIES_OF_EFFECT * self.logged_bytes
+    }
+}
+
+/// Whether each change of a field usually hits another leaf. Lists and streams mostly change at their ends.
+const fn is_scattered(kind: MapKind) -> bool {
+    !matches!(kind, MapKind::List | MapKind::Stream)
+}
+
+impl Keyspace<'_> {
+    /// How much can still be reserved.
+    pub(in crate::redis) fn free_memory(&self) -> usize {
+        self.room.total.saturating_sub(self.room.held.get() + self.room.writes.bytes())
+    }
+
+    /// Reserves memory until the present command ends, or halts the call.
+    pub(in crate::redis) fn reserve(&self, bytes: usize) -> Result<()> {
+        if bytes > self.free_memory() {
+            return Err(Halt::NoMemory.into());
+        }
+        self.room.held.set(self.room.held.get() + bytes);
+        Ok(())
+    }
+
+    /// Reserves for a list of so many references to elements, or of their ranks or ids.
+    pub(in crate::redis) fn reserve_items(&self, count: usize) -> Result<()> {
+        self.reserve(count.saturating_mul(ITEM_BYTES))
+    }
+
+    /// Reserves for a value of this length in a reply.
+    pub(super) fn reserve_value(&self, length: usize) -> Result<()> {
+        self.reserve(VALUE_BYTES + COPIES_OF_VALUE * length)
+    }
+
+    /// Reserves for what a command makes of each of its words: a key with its prefix, or a number in the reply.
+    pub(in crate::redis) fn reserve_words(&self, words: &[Bytes]) -> Result<()> {
+        self.reserve(words.iter().map(|word| VALUE_BYTES + word.len()).sum())
+    }
+
+    /// Notes what an effect is about to copy. This must precede the effect, which marks its key as written.
+    pub(super) fn note_copies(&mut self, key: &[u8], effect: Effect<'_>) {
+        let Target::Write(store, log, index) = &self.target else { return };
+        let writes = &mut self.room.writes;
+        writes.effects += 1;
+        if !log.ends_with_key(key) && !matches!(effect, Effect::Publish(_)) {
+            let found = store.typed(key);
+            let scattered_map = match found {
+                Some((Typed::Map(map), _)) if is_scattered(map.kind()) => Some(map),
+                _ => None,
+            };
+            writes.is_in_scattered_map = scattered_map.is_some();
+            let is_first_change = found.is_none_or(|(_, written_by)| written_by != *index);
+            if is_first_change {
+                writes.keys += 1;
+                writes.map_bytes += scattered_map.map_or(0, |map| map.bytes() as usize);
+            }
+        }
+        let changes_field = matches!(effect, Effect::SetField { .. } | Effect::RemoveFields { .. });
+        if changes_field && writes.is_in_scattered_map {
+            writes.fields += 1;
+        }
+    }
+
+    /// Halts the call if its writes have filled the room. `logged_bytes` is the length of all effects.
+    pub(super) fn check_writes(&mut self, logged_bytes: usize) -> Result<()> {
+        self.room.writes.logged_bytes = logged_bytes;
+        if self.free_memory() == 0 { Err(Halt::NoMemory.into()) } else { Ok(()) }
+    }
+}
