@@ -32,6 +32,7 @@ mod leadership;
 mod lease_renewal;
 mod levels;
 mod log;
+mod long_answers;
 mod members;
 mod memory;
 mod notice;
@@ -46,6 +47,7 @@ mod recent;
 mod refusal;
 mod repair_source;
 mod replica;
+mod reply_memory;
 mod requests;
 mod service;
 mod shutdown;
@@ -55,6 +57,7 @@ mod snapshot_transfers;
 mod snapshot_writer;
 mod snapshots;
 mod status;
+mod suspects;
 mod turn;
 mod volume;
 
@@ -78,6 +81,7 @@ use self::files::Files;
 use self::leadership::Leadership;
 use self::lease_renewal::LeaseRenewal;
 use self::log::Log;
+use self::long_answers::LongAnswers;
 use self::memory::Memory;
 use self::peers::Peers;
 use self::preference::Preference;
@@ -87,6 +91,7 @@ use self::requests::Requests;
 use self::shutdown::Stopping;
 use self::snapshots::SnapshotState;
 use self::status::Facts;
+use self::suspects::Suspects;
 use self::turn::Budget;
 use self::volume::Volume;
 use crate::machine::checkpoint::CheckpointReport;
@@ -108,11 +113,15 @@ pub(crate) use self::backlog::entries_to_replay;
 pub use self::clients::ClientId;
 pub(crate) use self::clients::{ClientRead, Clients};
 pub(crate) use self::denial::Denial;
-pub(crate) use self::executor::{Answered, Executed, Executor, Read, Submitted, Unread, Writes};
+pub(crate) use self::executor::{
+    Answered, Executed, Executor, Read, ReadReply, Submitted, Unread, Writes,
+};
 pub use self::executor::{Job, JobReport};
 pub use self::figures::{Figures, PeerFigures};
+pub(crate) use self::long_answers::{AnswerParts, LongAnswer};
 pub use self::notice::Notice;
 pub(crate) use self::refusal::RequestRefusal;
+pub(crate) use self::reply_memory::Allowance;
 pub use self::requests::Limits;
 pub(crate) use self::service::{Growth, Host, Served, Service, Streams, Usage, Watch};
 pub use self::service::{Machine, MachineType};
@@ -247,6 +256,8 @@ pub struct Driver {
     clients: Clients,
     requests: Requests,
     execution: Execution,
+    suspects: Suspects,
+    long_answers: LongAnswers,
     access: Access,
     audit: Audit,
     stopping: Stopping,
@@ -313,6 +324,8 @@ impl Driver {
             clients: Clients::default(),
             requests: Requests::new(parts.limits),
             execution: Execution::default(),
+            suspects: Suspects::default(),
+            long_answers: LongAnswers::default(),
             access: Access::default(),
             audit: Audit::default(),
             stopping: Stopping::No,
@@ -377,6 +390,7 @@ impl Driver {
             }
             DriverInput::ClientGone(client) => {
                 self.clients.remove(client);
+                self.forget_long_answers(client);
                 let (machine, mut host) = self.streams();
                 machine.forget(&mut host, client);
             }
@@ -436,6 +450,7 @@ impl Driver {
             self.replica.machine.deadline(&self.clients, self.now),
             self.stopping.deadline(),
             self.execution.deadline(),
+            self.suspects.deadline(),
             self.audit.deadline(),
             leader_only.flatten(),
         ]
