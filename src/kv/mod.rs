@@ -30,7 +30,6 @@ mod machine;
 mod map;
 mod operation;
 #[cfg(feature = "server")]
-mod prefetch;
 mod query;
 mod read;
 mod records;

@@ -268,11 +268,6 @@ impl Service for StoreService {
         if has_nested_transaction { NESTED_ANSWERS_LEVEL } else { 0 }
     }
 
-    fn prefetch(&self, entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
-        // An entry with a prepared store looks up no keys. `usize::MAX` says that no entry needs a prefetch.
-        if self.prepared.is_empty() { self.store().prefetch(entries) } else { usize::MAX }
-    }
-
     fn relocate(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {
         // Copies of the values fill the allocator's pages densely, so it can return the old ones.
         self.machine.relocate_values(after, bytes)

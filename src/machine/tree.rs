@@ -18,7 +18,6 @@ use std::slice;
 use arrayvec::ArrayVec;
 use triomphe::Arc;
 
-pub(crate) use self::floor::PREFETCHED;
 use self::ranks::{weight_of_children, weight_of_items};
 
 /// The most items of a leaf, and children of a branch. With the store's items of 40 bytes, a node just fits

@@ -25,13 +25,14 @@ use arrayvec::ArrayVec;
 use triomphe::{Arc, ThinArc};
 
 use super::field_hash;
-use crate::kv::records::touch;
 use crate::machine::key::order;
 
 /// The most bytes and items of a leaf. A single item may be longer. Leaves are small, because a
 /// change of an item's length copies the whole leaf.
 pub(super) const MAX_BYTES: usize = 1000;
 const MAX_ITEMS: usize = 100;
+
+const CACHE_LINE_BYTES: usize = 64;
 
 const HASH_SUM_BYTES: usize = size_of::<u64>();
 const HEAD_BYTES: usize = HASH_SUM_BYTES + 1;
@@ -334,4 +335,12 @@ fn put_offsets(segments: &[Segment<'_>], out: &mut Vec<u8>) {
         }
         segment_offset += size.item_bytes;
     }
+}
+
+/// Reads a byte of each cache line of these bytes, so that the processor loads them all at once.
+/// The caller passes the meaningless result to [`black_box`], or the compiler would remove the
+/// reads.
+fn touch(bytes: &[u8]) -> usize {
+    let one_per_line = bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last());
+    one_per_line.map(|byte| usize::from(*byte)).sum()
 }

@@ -9,22 +9,14 @@
 mod page;
 mod record;
 
-use std::hint::black_box;
 use std::mem;
 use std::ops::Bound;
-
-use arrayvec::ArrayVec;
 
 use self::page::{Page, PageBuilder};
 use super::value::{Value, ValueRef};
 use crate::machine::key::{Key, Sought};
-use crate::machine::tree::{PREFETCHED, Tree};
+use crate::machine::tree::Tree;
 use crate::model::Index;
-
-/// Up to this many keys are in the processor's cache anyway.
-const CACHED_KEYS: usize = 4096;
-
-const CACHE_LINE_BYTES: usize = 64;
 
 /// Finding a page takes about as long as copying this many bytes.
 const PAGE_LOOKUP_BYTES: usize = 4096;
@@ -229,33 +221,6 @@ impl Records {
         Some(page.key(position))
     }
 
-    /// Loads the records of these keys into the processor's cache.
-    ///
-    /// A single look-up waits for memory at each step. Here many look-ups take each step together,
-    /// so their waits overlap.
-    pub(super) fn prefetch(&self, keys: &[&[u8]]) {
-        for keys in keys.chunks(PREFETCHED) {
-            let sought: ArrayVec<_, PREFETCHED> = keys.iter().map(|key| Sought::new(key)).collect();
-            let pages = self.pages.floors(&sought);
-            black_box(pages.iter().map(|page| page.touch_keys()).sum::<usize>());
-
-            let mut found: ArrayVec<_, PREFETCHED> = ArrayVec::new();
-            for (page, key) in pages.iter().zip(keys) {
-                if let Ok(position) = page.find(key) {
-                    found.push((page, position));
-                }
-            }
-            black_box(
-                found.iter().map(|(page, position)| page.touch_record(*position)).sum::<usize>(),
-            );
-        }
-    }
-
-    /// Whether [`Records::prefetch`] can gain anything.
-    pub(super) const fn exceed_cache(&self) -> bool {
-        self.len() > CACHED_KEYS
-    }
-
     /// Defragments memory: copies the pages with the keys after `after` to new allocations, until
     /// that has taken about as long as copying `max_bytes`. Returns the last key that was copied,
     /// if any was.
@@ -284,14 +249,6 @@ pub(super) fn shortest_separator(left: &[u8], right: &[u8]) -> Key {
         .take_while(|(left_byte, right_byte)| left_byte == right_byte)
         .count();
     Key::new(&right[..=common])
-}
-
-/// Reads a byte of each cache line of these bytes, so that the processor loads them all at once.
-/// The caller passes the meaningless result to [`black_box`], or the compiler would remove the
-/// reads.
-pub(super) fn touch(bytes: &[u8]) -> usize {
-    let one_per_line = bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last());
-    one_per_line.map(|byte| usize::from(*byte)).sum()
 }
 
 /// Builds [`Records`] from keys that arrive in order. It fills the pages without a search.

@@ -18,8 +18,8 @@ use std::{fmt, mem};
 
 use triomphe::{Arc, ThinArc};
 
+use super::RecordRef;
 use super::record::{self, EncodedRecord};
-use super::{RecordRef, touch};
 use crate::kv::value::{Value, ValueRef};
 use crate::machine::key::order;
 use crate::machine::tree;
@@ -170,19 +170,6 @@ impl Page {
     /// Whether it should become part of its left neighbour.
     pub(super) fn is_sparse(&self) -> bool {
         self.len < SPARSE_KEYS && self.byte_len() < SPARSE_BYTES
-    }
-
-    /// Loads the memory that a search needs into the processor's cache. See [`touch`].
-    pub(super) fn touch_keys(&self) -> usize {
-        // This is a guess, since reading where the keys end would already wait for that memory.
-        const USUAL_KEY_BYTES: usize = 24;
-        let guessed_end = self.len * (TABLE_BYTES_PER_KEY + USUAL_KEY_BYTES);
-        touch(&self.packed.slice[..guessed_end.min(self.byte_len())])
-    }
-
-    /// Loads a record into the processor's cache.
-    pub(super) fn touch_record(&self, position: usize) -> usize {
-        touch(self.cells().cell(self.record_cell(position)))
     }
 }
 

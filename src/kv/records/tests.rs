@@ -37,7 +37,6 @@ fn assert_same(records: &Records, model: &Model) {
     assert!(records.before(None).map(owned).eq(model.clone().into_iter().rev()));
     assert_eq!(records.nth(model.len()), None);
     let keys: Vec<&[u8]> = model.keys().map(Vec::as_slice).collect();
-    records.prefetch(&keys);
     for (rank, &key) in keys.iter().enumerate() {
         assert_eq!(records.get(key).map(plain).as_ref(), model.get(key));
         assert_eq!(records.rank(key), rank);

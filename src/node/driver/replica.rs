@@ -193,15 +193,7 @@ impl Driver {
     /// Applies the first of these entries, and as many more as this turn allows. Returns whether
     /// the node can go on.
     fn apply(&mut self, entries: &Batch) -> bool {
-        // A second iterator runs ahead, and loads the keys of the next entries into the processor's
-        // cache.
-        let mut ahead = entries.iter();
-        let mut prefetched = 0;
         for entry in entries.iter() {
-            if prefetched == 0 {
-                prefetched = self.replica.machine.prefetch(&mut ahead);
-            }
-            prefetched -= 1;
             match self.apply_entry(entry) {
                 Ok(steps) => {
                     self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps)

@@ -85,12 +85,6 @@ pub(crate) trait Service: Streams + Any + Send {
         0
     }
 
-    /// Loads what some of these entries will need into the processor's cache. Returns how many it
-    /// has taken, which is at least one, or `usize::MAX` if none needs that.
-    fn prefetch(&self, _entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
-        usize::MAX
-    }
-
     /// Defragments about `bytes` of memory after this position. Returns where to go on.
     fn relocate(&mut self, _after: &[u8], _bytes: usize) -> Option<Vec<u8>> {
         None
