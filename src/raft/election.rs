@@ -1,9 +1,9 @@
 //! Leader election (dissertation, section 3.4), with PreVote (9.6). Votes are refused within an
 //! election timeout of the last message from a leader (4.2.3).
 
-use super::backlog::{Fitness, HAS_BACKLOG};
 use super::core::{Raft, Role};
 use super::event::Event;
+use super::fitness::{Fitness, HAS_BACKLOG};
 use super::follower::Following;
 use super::io::RoleKind;
 use super::quorum::Tally;

@@ -5,11 +5,11 @@
 //! from the paper.
 
 mod append_sender;
-mod backlog;
 mod core;
 mod disk;
 mod election;
 mod event;
+mod fitness;
 mod follower;
 mod gates;
 mod invariants;

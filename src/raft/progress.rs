@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::backlog::Fitness;
+use super::fitness::Fitness;
 use super::snapshot_sender::SnapshotSending;
 use crate::model::{Index, Member, Round, Span, Time};
 
