@@ -33,7 +33,7 @@ fn a_call_that_does_not_fit_is_refused_and_changes_nothing() {
     assert_eq!(call(&mut cluster, 1, read("HLEN h")), Reply::Integer(1));
     // The memory of one reply is free again for the next.
     for _ in 0..5 {
-        assert!(matches!(call(&mut cluster, 1, read(&mget(8))), Reply::Array(_)));
+        assert!(matches!(call(&mut cluster, 1, read(&mget(5))), Reply::Array(_)));
     }
 }
 
@@ -52,14 +52,14 @@ fn unread_replies_hold_their_memory_until_their_client_reads_or_leaves() {
     let [first, second] = [ClientId(1), ClientId(2)];
     for client in [first, second] {
         cluster.silent.insert(client);
-        cluster.ask_as(client, 1, 0, read(&mget(6)));
+        cluster.ask_as(client, 1, 0, read(&mget(4)));
     }
-    cluster.until("both replies", |cluster| cluster.held_bytes() > 12_000_000);
-    assert_eq!(cluster.request(1, read(&mget(6))), "busy");
+    cluster.until("both replies", |cluster| cluster.held_bytes() > 8_000_000);
+    assert_eq!(cluster.request(1, read(&mget(5))), "busy");
     assert_eq!(call(&mut cluster, 1, write("INCR n")), Reply::Integer(1));
     cluster.listen(first);
     cluster.leave(1, second);
-    assert!(matches!(call(&mut cluster, 1, read(&mget(8))), Reply::Array(_)));
+    assert!(matches!(call(&mut cluster, 1, read(&mget(5))), Reply::Array(_)));
 }
 
 #[test]

@@ -10,6 +10,10 @@ use super::{EncodedReply, ErrorCode};
 /// What the encoding adds to a value of up to 100 MB.
 const FRAMING_BYTES: usize = "$99999999\r\n\r\n".len();
 
+/// A node has the bytes of a value three times: in the reply, in its encoding, and in the frames. The reply is freed
+/// before the frames are made, but the allocator keeps its memory for a while.
+pub(super) const COPIES_OF_VALUE: usize = 3;
+
 /// The version of the protocol that a connection uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Version {
@@ -156,7 +160,7 @@ impl Reply {
     /// About how much memory it takes, together with what [`Reply::write`] makes of it.
     pub(super) fn memory_bytes(&self) -> usize {
         // The values in the tree are no longer than their encodings.
-        self.vector_bytes() + 2 * self.written_bytes()
+        self.vector_bytes() + COPIES_OF_VALUE * self.written_bytes()
     }
 
     /// The memory of the vectors in its tree.

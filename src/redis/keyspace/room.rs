@@ -15,13 +15,11 @@ use bytes::Bytes;
 use super::{Keyspace, Target};
 use crate::kv::{Effect, MapKind, Typed};
 use crate::redis::Halt;
+use crate::redis::reply::COPIES_OF_VALUE;
 use crate::redis::stop::Result;
 
 /// What a word of a command or a value of a reply takes beside its bytes: its places in one or two vectors.
 const VALUE_BYTES: usize = 192;
-
-/// The bytes of a value are there twice: in the reply, and in its encoding.
-const COPIES_OF_VALUE: usize = 2;
 
 /// What a reference to a stored element takes in a vector or a tree.
 const ITEM_BYTES: usize = 96;
