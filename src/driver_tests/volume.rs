@@ -50,7 +50,8 @@ fn a_full_volume_refuses_more_data_but_takes_new_values_and_deletions_and_then_d
     cluster.elect();
     let value = "v".repeat(VALUE_BYTES);
     let refused = (0..100).find(|key| cluster.write(1, &format!("k{key}"), &value) != "done");
-    assert_eq!(refused, Some(35), "2 MiB");
+    // 35 values have 2 MiB. The next one arrives before the turn that counts the last of them.
+    assert_eq!(refused, Some(36));
     assert_eq!(cluster.write(1, "more", &value), "disk_full");
     assert_eq!(problems(&mut cluster, 1), ["disk_low"]);
     for _ in 0..300 {
