@@ -2,11 +2,12 @@
 
 use super::cluster::{Cluster, ON_REQUEST, Shape};
 use super::snapshots::take;
-use crate::config::AUTO_LOG_RATIO;
 use crate::kv::Operation;
 use crate::node::driver::{Notice, SnapshotRules};
 use crate::wire::{RequestBody, StorageKind};
 
+/// `LogRatio = auto`.
+const AUTO: u64 = 0;
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 60_000;
 
@@ -73,8 +74,7 @@ fn a_full_volume_refuses_more_data_but_takes_new_values_and_deletions_and_then_d
 
 #[test]
 fn writes_wait_for_a_snapshot_that_falls_behind_but_not_for_one_that_is_stalled() {
-    let snapshot_rules =
-        SnapshotRules { min_log_bytes: MIB, log_ratio: AUTO_LOG_RATIO, ..ON_REQUEST };
+    let snapshot_rules = SnapshotRules { min_log_bytes: MIB, log_ratio: AUTO, ..ON_REQUEST };
     let (mut cluster, leader) = Cluster::elected(Shape { snapshot_rules, ..Shape::lone() });
     let value = "v".repeat(VALUE_BYTES);
     for key in 0..140 {
