@@ -4,7 +4,7 @@ use std::fs;
 
 use redis::{Commands, Connection, RedisResult};
 
-use super::{Gate, ask};
+use super::Gate;
 use crate::bench::{Cluster, Image, Shape, assert_contains, wait_until};
 
 const MIB: u64 = 1 << 20;
@@ -102,7 +102,8 @@ fn a_volume_that_is_full_of_data_takes_deletions_and_recovers_without_a_restart(
     }
     assert_contains(&cluster.try_ctl("health").all(), &["disk_low"]);
 
-    let () = ask(&mut gate.connect(), "FLUSHALL").expect("deletions work");
+    let all: Vec<usize> = (0..keys).collect();
+    assert_eq!(gate.connect().del(all), Ok(keys));
     for key in 0..keys / 2 {
         set(key, 0).expect("there is room again");
     }
