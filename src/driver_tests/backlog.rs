@@ -69,6 +69,51 @@ fn leadership_passes_a_replaying_node_by_at_a_crash_a_stop_and_a_transfer() {
 }
 
 #[test]
+fn a_replaying_node_that_notices_a_crash_late_still_elects_the_other() {
+    let (mut cluster, leader, [replaying, fit]) = written();
+    restart_slowly(&mut cluster, replaying);
+    cluster.run(30);
+    cluster.kill(leader);
+    cluster.handle(fit, DriverInput::PortClosed(id(leader)));
+    // The grace period of the succession is over by then.
+    cluster.run(15);
+    cluster.handle(replaying, DriverInput::PortClosed(id(leader)));
+    cluster.run(15);
+    assert_eq!(cluster.leader(), Some(fit));
+}
+
+/// Five nodes whose leader has crashed. Of the others, only the two returned ones have its last entry, and the
+/// first of these replays. `places` are their places among the followers.
+fn crashed_with_differing_logs(places: [usize; 2]) -> (Cluster, [u16; 2]) {
+    let (mut cluster, leader) = Cluster::settled(Shape { nodes: 5, ..Shape::default() });
+    let followers = cluster.others(leader);
+    let newest = places.map(|place| followers[place]);
+    restart_slowly(&mut cluster, newest[0]);
+    cluster.run(30);
+    for older in followers.into_iter().filter(|node| !newest.contains(node)) {
+        cluster.cut(leader, older);
+    }
+    assert_eq!(cluster.write(leader, "newest", "entry"), "done");
+    crash(&mut cluster, leader);
+    (cluster, newest)
+}
+
+#[test]
+fn a_replaying_node_does_not_split_the_votes_of_five() {
+    for places in [[0, 1], [1, 0], [0, 3], [3, 0], [2, 3], [3, 2]] {
+        let (mut cluster, [_, fit]) = crashed_with_differing_logs(places);
+        let term = term_of(&cluster, fit);
+        cluster.run(20);
+        let first = cluster.leader().expect("the succession elects a leader");
+        assert!(term_of(&cluster, first) > term);
+        cluster.until("a leader that serves", |cluster| {
+            cluster.leader().is_some_and(|leader| !cluster.files_still.contains(&leader))
+        });
+        assert!(term_of(&cluster, fit) <= term + 2, "{places:?}");
+    }
+}
+
+#[test]
 fn a_stopping_leader_chooses_again_if_its_successor_has_only_just_restarted() {
     for place in 0..2 {
         for milliseconds in 0..12 {
@@ -114,7 +159,7 @@ fn a_replaying_node_gets_no_leadership_by_name_or_priority_until_it_has_finished
     let (mut cluster, leader, [replaying, _]) = written();
     restart_slowly(&mut cluster, replaying);
     cluster.run(30);
-    cluster.request(leader, RequestBody::Transfer(Some(id(replaying))));
+    assert_eq!(cluster.request(leader, RequestBody::Transfer(Some(id(replaying)))), "no_target");
     cluster.handle(leader, DriverInput::Priority { node: id(replaying), priority: 5 });
     cluster.run(3000);
     assert_eq!(cluster.leader(), Some(leader));
@@ -131,11 +176,14 @@ fn a_replaying_node_is_not_ready_and_logs_its_progress() {
     cluster.run(4500);
     let expected = format!("the node replays its log: 0 of {entries} entries are applied");
     assert_eq!(cluster.node(replaying).driver.unready(), Some(expected));
+    let reasons = cluster.node(replaying).driver.status().reasons;
+    assert!(reasons.iter().any(|reason| reason.code == "replaying"), "{reasons:?}");
     let progress = Notice::Replaying { applied: 0, entries };
     assert_eq!(cluster.notices_of(replaying).filter(|notice| **notice == progress).count(), 2);
     cluster.files_still.clear();
     cluster.converge();
     assert_eq!(cluster.node(replaying).driver.unready(), None);
+    assert!(cluster.notices_of(replaying).any(|notice| *notice == Notice::CaughtUp { entries }));
 }
 
 #[test]
@@ -153,4 +201,25 @@ fn a_replay_ends_although_the_end_of_the_log_is_replaced() {
     cluster.converge();
     assert!(cluster.applied(leader).0 < 50);
     assert_eq!(cluster.node(old_leader).driver.unready(), None);
+    let is_end = |notice: &&Notice| matches!(notice, Notice::CaughtUp { .. });
+    assert_eq!(cluster.notices_of(old_leader).filter(is_end).count(), 1);
+}
+
+#[test]
+fn a_node_is_not_ready_while_it_lacks_a_few_committed_entries_for_long() {
+    let (mut cluster, leader) = Cluster::settled(Shape { recent_bytes: 1000, ..Shape::default() });
+    let away = cluster.others(leader)[0];
+    cluster.isolate(away);
+    for _ in 0..20 {
+        assert_eq!(cluster.write(leader, "key", &"v".repeat(500)), "done");
+    }
+    // The leader can't read the entries that the node lacks.
+    cluster.files_still.insert(leader);
+    cluster.heal();
+    cluster.run(300);
+    let reason = cluster.node(away).driver.unready().unwrap_or_default();
+    assert!(reason.ends_with(" entries behind the leader"), "{reason}");
+    cluster.files_still.clear();
+    cluster.converge();
+    assert_eq!(cluster.node(away).driver.unready(), None);
 }

@@ -312,6 +312,8 @@ fn a_leader_whose_log_was_cut_since_its_start_takes_data() {
     let second = cluster.elect();
     cluster.start(first);
     cluster.converge();
+    // The next heartbeats tell the leader that the replay is over.
+    cluster.run(30);
     let transfer = cluster.ask(second, 0, RequestBody::Transfer(Some(id(first))));
     assert_eq!(cluster.wait_for(transfer), format!("leader {first}"));
     assert_eq!(cluster.elect(), first);

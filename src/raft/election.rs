@@ -222,7 +222,7 @@ impl Raft {
             self.report_refusal(from, candidate_term, last, true);
         }
         self.meet_rival(granted);
-        self.note_candidate(last);
+        self.note_candidate(from, candidate_term, last);
     }
 
     /// Reports why this node refuses its vote, or would refuse it.

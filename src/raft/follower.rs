@@ -2,6 +2,7 @@
 
 use super::core::{Raft, Role};
 use super::event::Event;
+use super::fitness::EarlyPreVote;
 use super::io::Output;
 use super::membership::configuration_of;
 use super::snapshot_receiver::OfferedSnapshot;
@@ -21,8 +22,10 @@ pub(super) struct Following {
     /// The durable index that the leader was last told.
     pub(super) acknowledged: Index,
     pub(super) offered: Option<Box<OfferedSnapshot>>,
-    /// Whether it has lost its leader, and lets others stand first because it has a backlog.
-    pub(super) holds_back: bool,
+    /// The leader that it has lost, while it lets others stand first because it has a backlog.
+    pub(super) holds_back_after: Option<Member>,
+    /// The request that it answers again when it begins to hold back.
+    pub(super) early_pre_vote: Option<EarlyPreVote>,
     owed: Owed,
 }
 
@@ -47,7 +50,8 @@ impl Following {
             matched,
             acknowledged,
             offered: None,
-            holds_back: false,
+            holds_back_after: None,
+            early_pre_vote: None,
             owed: Owed::default(),
         }
     }

@@ -80,18 +80,26 @@ impl Raft {
         }
     }
 
-    /// Begins a transfer that nobody has asked for, unless one is under way. If it fails, this node keeps
+    /// Begins a transfer that nobody has asked for. None may be under way. If it fails, this node keeps
     /// leading.
     pub(super) fn transfer_unasked(&mut self, target: Member, reason: &'static str) {
-        if matches!(&self.role, Role::Leader(leading) if leading.transfer.is_none()) {
-            self.begin_transfer(LeadershipTransfer {
-                token: None,
-                target,
-                is_chosen: false,
-                timeout_now_sent: None,
-                step_down: false,
-                reason,
-            });
+        self.begin_transfer(LeadershipTransfer {
+            token: None,
+            target,
+            is_chosen: false,
+            timeout_now_sent: None,
+            step_down: false,
+            reason,
+        });
+    }
+
+    /// Ends a transfer that [`Raft::transfer_unasked`] has begun, unless the leader must step down by now.
+    pub(super) fn cancel_unasked_transfer(&mut self) {
+        let Role::Leader(leading) = &self.role else { return };
+        let is_unasked =
+            |transfer: &LeadershipTransfer| transfer.token.is_none() && !transfer.step_down;
+        if leading.transfer.as_ref().is_some_and(is_unasked) {
+            self.transfer_timeout();
         }
     }
 
@@ -109,10 +117,12 @@ impl Raft {
     }
 
     /// The best target for a transfer: a promising one if there is any, and the one with the longest log.
+    /// A node that `to` names is no target while it declines, since writes would stop in vain.
     fn successor(&self, to: Option<NodeId>) -> Option<Member> {
         let Role::Leader(leading) = &self.role else { return None };
         let able = leading.peers.iter().filter(|progress| {
-            self.may_succeed(progress) && to.is_none_or(|id| progress.member.id == id)
+            let is_wanted = |id| progress.member.id == id && !progress.fitness.declines();
+            self.may_succeed(progress) && to.is_none_or(is_wanted)
         });
         able.max_by_key(|progress| (self.is_promising(progress), progress.matched, progress.heard))
             .map(|progress| progress.member)

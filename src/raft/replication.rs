@@ -33,6 +33,8 @@ pub(super) struct Leading {
     pub(super) transfer: Option<LeadershipTransfer>,
     /// Whether the leader has told any member in this term to take over.
     pub(super) has_sent_timeout_now: bool,
+    /// The voter that was last chosen to take over because this leader has a backlog.
+    pub(super) last_reliever: Option<Member>,
 }
 
 impl Leading {
@@ -46,6 +48,7 @@ impl Leading {
             reads: VecDeque::new(),
             transfer: None,
             has_sent_timeout_now: false,
+            last_reliever: None,
         }
     }
 

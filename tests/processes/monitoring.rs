@@ -101,7 +101,7 @@ fn a_node_that_waits_for_others_is_alive_and_not_ready() {
 fn a_restarted_node_shows_its_replay_until_it_is_ready() {
     let mut monitored = Monitored::start(3);
     monitored.cluster.client().put_until_done("key", "value");
-    (1..=3).for_each(|id| monitored.wait_until_ready(id));
+    monitored.cluster.wait_until_all_have_caught_up();
     for id in 1..=3 {
         monitored.cluster.node(id).kill();
     }

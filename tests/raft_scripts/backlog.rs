@@ -1,12 +1,13 @@
-//! A follower with a backlog: it has too much left to apply to serve clients.
+//! A node with a backlog: it has too much left to apply to serve clients.
 
 use std::time::Duration;
 
 use raft_node::model::{
-    Append, Body, Boot, HardState, Index, LogId, LogTime, Message, Term, TermRun, Time,
+    Append, Body, Boot, HardState, Index, LogId, LogTime, Member, Message, Round, Term, TermRun,
+    Time,
 };
-use raft_node::raft::{Input, Raft, Restored, RoleKind};
-use raft_sim::script::{config, member, voters};
+use raft_node::raft::{Input, Output, Raft, Restored, RoleKind};
+use raft_sim::script::{Host, bootstrapped, config, member, voters};
 
 /// How many committed entries the node has.
 const COMMITTED: Index = Index(20);
@@ -109,4 +110,88 @@ fn a_node_with_a_backlog_gives_way_only_to_a_candidate_that_it_can_vote_for() {
         follower.handle(Input::Tick);
         assert_eq!(follower.role(), role);
     }
+}
+
+#[test]
+fn a_node_that_stops_holding_back_gives_way_to_a_better_candidate() {
+    let mut follower = Follower::new();
+    follower.hear_nothing();
+    follower.raft.note_backlog(false);
+    follower.handle(Input::Tick);
+    let last = LogId::new(Term(1), COMMITTED.next());
+    follower.hear(Body::PreVote { candidate_term: Term(2), last });
+    assert_eq!(follower.role(), RoleKind::Follower);
+}
+
+/// Node 1, elected with a backlog. The others have its log and don't decline, but never take over, like busy
+/// nodes of an earlier version.
+struct Leader {
+    host: Host,
+}
+
+impl Leader {
+    fn new() -> Leader {
+        let mut host = Host::new(config(member(1)), bootstrapped(&voters(3)));
+        host.start(1);
+        let mut leader = Leader { host };
+        leader.raft().note_backlog(true);
+        leader.handle(Input::Campaign);
+        leader.hear(2, Body::PreVoteReply { candidate_term: Term(1), granted: true });
+        leader.hear(2, Body::VoteReply { granted: true });
+        assert_eq!(leader.raft().status().role, RoleKind::Leader);
+        leader
+    }
+
+    fn raft(&mut self) -> &mut Raft {
+        self.host.raft.as_mut().expect("it runs")
+    }
+
+    /// Writes are durable at once, and nothing is applied.
+    fn handle(&mut self, input: Input) {
+        let now = self.host.now;
+        self.raft().handle(now, input);
+        while let Some(output) = self.raft().poll() {
+            if let Output::Write(write) = output {
+                self.raft().handle(now, Input::Persisted(write.seq));
+            }
+        }
+    }
+
+    fn hear(&mut self, from: u16, body: Body) {
+        let term = self.raft().status().term;
+        self.handle(Input::Message(Message { from: member(from), to: member(1), term, body }));
+    }
+
+    /// Lets a heartbeat interval pass, and returns the target of the transfer.
+    fn beat(&mut self) -> Option<Member> {
+        let last = self.raft().last().index;
+        for from in [2, 3] {
+            let reply = Body::HeartbeatReply {
+                round: Round(1),
+                matched: last,
+                durable: last,
+                pledge: Duration::ZERO,
+            };
+            self.hear(from, reply);
+        }
+        self.host.now = self.host.now + self.host.config.heartbeat_interval;
+        self.handle(Input::Tick);
+        self.raft().status().transferring
+    }
+}
+
+#[test]
+fn a_leader_with_a_backlog_asks_the_voters_in_turn() {
+    let mut leader = Leader::new();
+    let mut targets: Vec<Member> = (0..100).filter_map(|_| leader.beat()).collect();
+    targets.dedup();
+    assert_eq!(targets[..3], [member(2), member(3), member(2)]);
+}
+
+#[test]
+fn a_leader_gives_up_its_transfer_when_its_backlog_ends() {
+    let mut leader = Leader::new();
+    assert_eq!(leader.beat(), Some(member(2)));
+    leader.raft().note_backlog(false);
+    assert_eq!(leader.beat(), None);
 }

@@ -206,6 +206,7 @@ impl Cluster {
             16 => self.change_members(at),
             17 if self.random.one_in(self.faults.crashes_one_in / 10) => self.crash(at),
             18 if self.random.one_in(self.faults.cuts_one_in / 10) => self.change_links(),
+            19 if self.random.one_in(8) => self.change_backlog(at),
             19 => self.unusual(at),
             20..=24 => self.files(at),
             25 if self.random.one_in(self.faults.snapshots_one_in) => self.snapshot(at),
@@ -400,6 +401,12 @@ impl Cluster {
         }
     }
 
+    fn change_backlog(&mut self, at: usize) {
+        if let Some(raft) = &mut self.hosts[at].raft {
+            raft.note_backlog(self.random.one_in(3));
+        }
+    }
+
     fn unusual(&mut self, at: usize) {
         let token = self.token();
         let members: Vec<Member> = self.hosts.iter().map(Host::me).collect();
@@ -453,6 +460,9 @@ impl Cluster {
             if self.hosts[at].raft.is_none() {
                 self.start(at);
             }
+        }
+        for raft in self.hosts.iter_mut().filter_map(|host| host.raft.as_mut()) {
+            raft.note_backlog(false);
         }
         let goal = self.facts.highest_commit.0 + 1;
         let mut reads = Vec::new();

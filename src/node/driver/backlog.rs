@@ -39,6 +39,17 @@ pub(super) struct Backlog {
     replay_after: Index,
     /// When the replay is logged next.
     report_at: Time,
+    /// Whether the replay still lasted at the last check.
+    was_replaying: bool,
+    /// The laps behind the node's own commit index, which ends where its log ends.
+    own_laps: Laps,
+    /// The laps behind the commit index that the leader has announced.
+    announced_laps: Laps,
+}
+
+/// Measures how long committed entries wait to be applied.
+#[derive(Debug, Default)]
+struct Laps {
     /// `None` while everything that is committed is applied.
     lap: Option<Lap>,
 }
@@ -54,11 +65,19 @@ struct Lap {
 
 impl Backlog {
     pub(super) fn new(applied: Index, now: Time) -> Backlog {
-        Backlog { replay_after: applied, report_at: now + REPORT_INTERVAL, lap: None }
+        Backlog {
+            replay_after: applied,
+            report_at: now + REPORT_INTERVAL,
+            was_replaying: false,
+            own_laps: Laps::default(),
+            announced_laps: Laps::default(),
+        }
     }
+}
 
+impl Laps {
     /// Begins the next lap if the present one is finished.
-    fn count_laps(&mut self, applied: Index, commit: Index, now: Time, patience: Duration) {
+    fn count(&mut self, applied: Index, commit: Index, now: Time, patience: Duration) {
         if applied >= commit {
             self.lap = None;
         } else if self.lap.is_none_or(|lap| applied >= lap.goal) {
@@ -83,15 +102,24 @@ impl Driver {
 
     /// Whether committed entries wait for longer than an election timeout to be applied.
     pub(super) fn lags(&self) -> bool {
-        self.backlog.lags(self.now, self.about.election_timeout)
+        self.backlog.own_laps.lags(self.now, self.about.election_timeout)
+    }
+
+    /// Whether this node lags behind another one that leads, also with entries that it hasn't received yet.
+    pub(super) fn lags_behind_leader(&self) -> bool {
+        self.raft.leads().is_none()
+            && self.backlog.announced_laps.lags(self.now, self.about.election_timeout)
     }
 
     /// Tells the core whether there is a backlog, after a turn has applied what it could.
     pub(super) fn check_backlog(&mut self) {
         self.replica.applying.log_ends_at(self.raft.last().index);
+        self.report_end_of_replay();
         let applied = self.replica.applying.applied();
+        let announced = self.announced_commit();
         let patience = self.about.election_timeout;
-        self.backlog.count_laps(applied, self.raft.commit(), self.now, patience);
+        self.backlog.own_laps.count(applied, self.raft.commit(), self.now, patience);
+        self.backlog.announced_laps.count(applied, announced, self.now, patience);
         let has_backlog = self.replay().is_some() || self.lags();
         self.raft.note_backlog(has_backlog);
     }
@@ -99,12 +127,23 @@ impl Driver {
     /// Logs how far the replay is, if that is due. A replay that waits for a leader isn't logged.
     pub(super) fn report_replay(&mut self) {
         if self.backlog.report_at <= self.now
-            && self.backlog.lap.is_some()
+            && self.backlog.own_laps.lap.is_some()
             && let Some(ReplayProgress { applied, entries }) = self.replay()
         {
             self.backlog.report_at = self.now + REPORT_INTERVAL;
             self.notice(Notice::Replaying { applied, entries });
         }
+    }
+
+    /// Logs that the replay has ended: its entries are applied, replaced, or covered by a received snapshot.
+    fn report_end_of_replay(&mut self) {
+        let is_replaying = self.replay().is_some();
+        if self.backlog.was_replaying && !is_replaying {
+            let last = self.replica.applying.last_at_start();
+            let entries = entries_to_replay(self.backlog.replay_after, last);
+            self.notice(Notice::CaughtUp { entries });
+        }
+        self.backlog.was_replaying = is_replaying;
     }
 }
 
@@ -115,7 +154,7 @@ mod tests {
     #[test]
     fn a_node_lags_from_a_slow_lap_until_a_fast_one() {
         let patience = Duration::from_millis(100);
-        let mut backlog = Backlog::new(Index(1), Time::ZERO);
+        let mut laps = Laps::default();
         for (milliseconds, applied, commit, lags) in [
             (0, 1, 50, false),
             (100, 49, 90, false),
@@ -126,8 +165,8 @@ mod tests {
             (2000, 120, 121, false),
         ] {
             let now = Time::ZERO + Duration::from_millis(milliseconds);
-            backlog.count_laps(Index(applied), Index(commit), now, patience);
-            assert_eq!(backlog.lags(now, patience), lags, "after {milliseconds} ms");
+            laps.count(Index(applied), Index(commit), now, patience);
+            assert_eq!(laps.lags(now, patience), lags, "after {milliseconds} ms");
         }
     }
 }

@@ -19,6 +19,7 @@ const UNREADY: &[&str] = &[
     "commit_stalled",
     "writes_blocked",
     "clients_full",
+    "replaying",
 ];
 
 /// A node that is behind the leader by more than both of these should get no new clients: reads at
@@ -76,11 +77,16 @@ impl Driver {
         &self.figures
     }
 
+    /// The highest index that this node knows to be committed, even if it lacks that entry.
+    pub(super) fn announced_commit(&self) -> Index {
+        self.raft.commit().max(self.figures.announced)
+    }
+
     /// How many committed entries the node hasn't applied, and how much log time has passed since
     /// the last one that it has. No time if that isn't known.
     #[must_use]
     pub fn behind(&self) -> (u64, Duration) {
-        let commit = self.raft.commit().max(self.figures.announced);
+        let commit = self.announced_commit();
         let entries = commit.0.saturating_sub(self.state().applied().index.0);
         // This is 0 until the first entry is applied.
         let applied_time = self.state().log_time().0;
@@ -100,13 +106,10 @@ impl Driver {
         if let Some(at) = reasons.iter().position(|one| UNREADY.contains(&one.code.as_str())) {
             return Some(reasons.swap_remove(at).message);
         }
-        if let Some(replay) = self.replay() {
-            return Some(format!("the node {replay}"));
-        }
         let (entries, time) = self.behind();
         let has_state = self.state().log_time().0 > 0;
         let is_far_behind = entries > LAGGING_ENTRIES && (time > LAGGING_TIME || !has_state);
-        (is_far_behind || self.lags())
+        (is_far_behind || self.lags_behind_leader())
             .then(|| format!("the node is {entries} entries behind the leader"))
     }
 

@@ -424,7 +424,9 @@ impl Driver {
             self.end_if_another_leads();
             if self.outputs.is_empty() && !self.work() {
                 self.check_backlog();
-                return None;
+                if self.outputs.is_empty() {
+                    return None;
+                }
             }
         }
     }

@@ -72,8 +72,7 @@ impl Successor {
 
 impl Driver {
     /// Whether this node could serve as leader. Otherwise it tells the others no priority: a leader sees
-    /// only whether its log keeps up. A replay counts once the node lags, which is long before it could
-    /// be steady. So a short one needs no new hellos.
+    /// only whether its log keeps up. A short replay doesn't count, since each change needs new hellos.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
         !self.log.is_full()

@@ -46,8 +46,6 @@ pub(crate) struct Applying {
     is_reading: bool,
     /// The last entry of the log when the node started, or the lowest that the log was cut to since.
     last_at_start: Index,
-    /// The last entry that was applied before the first one here.
-    began_after: Option<Index>,
 }
 
 /// Where the next entries are.
@@ -151,15 +149,6 @@ impl Applying {
     pub(crate) fn is_catching_up(&self) -> bool {
         self.applied < self.last_at_start
     }
-
-    /// Entries after `before` were applied. If these include the last one that was in the log when
-    /// the node started, returns how many were applied since then.
-    fn caught_up(&mut self, before: Index) -> Option<u64> {
-        let began_after = *self.began_after.get_or_insert(before);
-        let goal = self.last_at_start;
-        let has_caught_up = goal > Index(1) && before < goal && goal <= self.applied;
-        has_caught_up.then_some(self.applied.0 - began_after.0)
-    }
 }
 
 impl Driver {
@@ -184,9 +173,6 @@ impl Driver {
         self.core(Input::Applied(applied));
         self.requests.reads.applied(applied);
         self.requests.reads.release(self.replica.machine.next_expiry());
-        if let Some(entries) = self.replica.applying.caught_up(before) {
-            self.notice(Notice::CaughtUp { entries });
-        }
         true
     }
 

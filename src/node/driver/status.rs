@@ -255,6 +255,9 @@ impl Driver {
             );
             tell("few_descriptors", text);
         }
+        if let Some(replay) = self.replay() {
+            tell("replaying", format!("the node {replay}"));
+        }
         if self.access.is_ignored {
             let text = "all its clients may do everything, because it was started with \
                         --ignore-permissions: restart it without";

@@ -119,9 +119,11 @@ impl World {
     }
 }
 
-/// Whether a node hasn't applied the log that its process began with.
+/// Whether a node hasn't applied the log that its process began with. The bootstrap entry alone needs no
+/// replay.
 pub(super) fn replays(host: &Host) -> bool {
-    applied(host) < host.process.last_at_start
+    let last = host.process.last_at_start;
+    last > Index(1) && applied(host) < last
 }
 
 fn applied(host: &Host) -> Index {
