@@ -136,7 +136,8 @@ impl Leader {
         let mut leader = Leader { host };
         leader.raft().note_backlog(true);
         leader.handle(Input::Campaign);
-        leader.hear(2, Body::PreVoteReply { candidate_term: Term(1), granted: true });
+        let candidate_term = leader.raft().status().term.next();
+        leader.hear(2, Body::PreVoteReply { candidate_term, granted: true });
         leader.hear(2, Body::VoteReply { granted: true });
         assert_eq!(leader.raft().status().role, RoleKind::Leader);
         leader
