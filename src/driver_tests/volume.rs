@@ -1,10 +1,12 @@
 //! The bounds of the log, and volumes that are small for the data.
 
 use super::cluster::{Cluster, ON_REQUEST, Shape};
+use super::permissions::command;
 use super::snapshots::take;
-use crate::kv::Operation;
+use crate::kv::{Command, Operation, SessionId};
+use crate::model::LogTime;
 use crate::node::driver::{Notice, SnapshotRules};
-use crate::wire::{RequestBody, StorageKind};
+use crate::wire::{ReplyBody, RequestBody, StorageKind};
 
 /// `LogRatio = auto`.
 const AUTO: u64 = 0;
@@ -54,7 +56,7 @@ fn a_full_volume_refuses_more_data_but_takes_new_values_and_deletions_and_then_d
     // 35 values have 2 MiB. The next one arrives before the turn that counts the last of them.
     assert_eq!(refused, Some(36));
     assert_eq!(cluster.write(1, "more", &value), "disk_full");
-    assert_eq!(problems(&mut cluster, 1), ["disk_low"]);
+    assert_eq!(problems(&mut cluster, 1), ["volume_full"]);
     for _ in 0..300 {
         assert_eq!(cluster.write(1, "k0", &value), "done");
         assert!(log_bytes(&mut cluster, 1) < 6 * MIB);
@@ -97,4 +99,51 @@ fn writes_wait_for_a_snapshot_that_falls_behind_but_not_for_one_that_is_stalled(
     cluster.run(50);
     assert_eq!(cluster.outcome(waiting), None);
     assert_eq!(cluster.wait_for(waiting), "done");
+}
+
+#[test]
+fn a_leader_whose_volume_is_too_small_for_the_data_hands_over() {
+    let (mut cluster, small) = Cluster::elected(on_disk(3));
+    let value = "v".repeat(VALUE_BYTES);
+    for key in 0..10 {
+        assert_eq!(cluster.write(small, &format!("k{key}"), &value), "done");
+    }
+    cluster.usable_bytes.insert(small, 2 * MIB);
+    cluster.until("another leader", |cluster| cluster.leader().is_some_and(|new| new != small));
+    let leader = cluster.elect();
+    assert_eq!(cluster.write(leader, "more", &value), "done");
+}
+
+#[test]
+fn leases_are_granted_although_the_data_is_far_above_the_limit_of_the_volume() {
+    let (mut cluster, leader) = Cluster::elected(on_disk(1));
+    cluster.upgrade(leader);
+    let value = "v".repeat(VALUE_BYTES);
+    for key in 0..40 {
+        assert_eq!(cluster.write(leader, &format!("k{key}"), &value), "done");
+    }
+    cluster.usable_bytes.insert(leader, 2 * MIB);
+    cluster.run(1100);
+    assert_eq!(cluster.write(leader, "more", &value), "disk_full");
+    let id = SessionId { name: b"etcd-lease-1", opened_at: LogTime(1) };
+    let grant = command(Command::OpenSession { id, timeout: None });
+    assert_eq!(cluster.request(leader, grant), "done");
+}
+
+#[test]
+fn a_snapshot_stays_while_a_client_downloads_it() {
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
+    let value = "v".repeat(VALUE_BYTES);
+    for key in 0..40 {
+        assert_eq!(cluster.write(leader, &format!("k{key}"), &value), "done");
+    }
+    let snapshot = take(&mut cluster, leader);
+    let first_chunk = || RequestBody::SnapshotPiece { snapshot, offset: 0 };
+    for _ in 0..4 {
+        assert!(matches!(cluster.call(leader, first_chunk()), ReplyBody::Piece(_)));
+        take(&mut cluster, leader);
+        cluster.run(10);
+    }
+    cluster.run(30_000);
+    assert_eq!(cluster.request(leader, first_chunk()), "snapshot_gone");
 }

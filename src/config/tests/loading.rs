@@ -57,7 +57,7 @@ fn the_shortest_file_is_one_node_and_everything_else_has_a_default() {
     assert_eq!(config.storage.sync, SyncPolicy::Always);
     assert_eq!(config.storage.segment_size, 64 << 20);
     assert_eq!(config.snapshot.min_log_size, 64 << 20);
-    assert_eq!(config.snapshot.log_ratio, 0);
+    assert_eq!(config.snapshot.log_ratio, AUTO_LOG_RATIO);
     assert_eq!(config.client.max_value_size, 1 << 20);
     assert_eq!(config.cluster.shutdown_timeout, Duration::from_secs(5));
 }

@@ -44,6 +44,11 @@ impl Gathering {
         self.writes.is_empty()
     }
 
+    /// The numbers of the first and the last write that wait.
+    pub(crate) fn first_and_last(&self) -> Option<(WriteSeq, WriteSeq)> {
+        Some((self.writes.front()?.seq, self.writes.back()?.seq))
+    }
+
     pub(crate) fn has_reset(&self) -> bool {
         self.writes.iter().any(|write| write.is_reset)
     }

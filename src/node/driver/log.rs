@@ -26,6 +26,9 @@ const KEPT_SYNCS: usize = 256;
 /// It covers none that is older than this. On a quiet cluster, newer writes would take minutes to replace it.
 const SYNC_WINDOW: Duration = Duration::from_secs(20);
 
+/// How long [`Yielding::Briefly`] holds an entry back at most.
+const MAX_HOLD: Duration = Duration::from_millis(200);
+
 const GIVEN: &str = "the log thread reports only on work that it was given";
 
 /// The log thread does one piece of work at a time. Meanwhile the next write is gathered.
@@ -47,11 +50,25 @@ pub(crate) struct Log {
     full: Option<(LogWork, Time)>,
     /// Since when the disk has had no space.
     full_since: Option<Time>,
-    /// Whether entries wait for a snapshot: see [`snapshot_pace`](super::snapshot_pace).
-    pub(super) yields_to_snapshot: bool,
+    pub(super) yielding: Yielding,
+    /// When the gathered writes are released, if some of them have been held back.
+    release_at: Option<Time>,
+    /// The writes up to this one have waited long enough for the snapshot.
+    released: Option<WriteSeq>,
     stop: Stop,
     /// When each of the latest writes ended, and how long it took.
     syncs: VecDeque<(Time, Duration)>,
+}
+
+/// Whether entries wait for a snapshot: see [`snapshot_pace`](super::snapshot_pace).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Yielding {
+    #[default]
+    No,
+    /// Each waits for at most [`MAX_HOLD`].
+    Briefly,
+    /// They would take the space that the snapshot needs, without which the log is never shortened.
+    Fully,
 }
 
 /// How far the shutdown of the log is.
@@ -191,7 +208,10 @@ impl Log {
         if self.given.is_some() {
             return None;
         }
-        self.full.as_ref().map(|(_, retry_at)| *retry_at).or(self.mark_at)
+        let is_held = self.yielding == Yielding::Briefly && !self.gathering.is_empty();
+        let release_at = self.release_at.filter(|_| is_held);
+        let fresh_at = release_at.into_iter().chain(self.mark_at).min();
+        self.full.as_ref().map(|(_, retry_at)| *retry_at).or(fresh_at)
     }
 
     /// The 99th percentile of the latest write times. Its rank is rounded down, so that a single slow write
@@ -244,10 +264,36 @@ impl Log {
         LogWork::Write { seq: *seq, hard_state: *hard_state, keep: *keep, batches: copies }
     }
 
+    /// Decides whether the next write waits for the snapshot.
+    fn holds_back(&mut self, now: Time) -> bool {
+        let Some((first, last)) = self.gathering.first_and_last() else { return false };
+        if self.yielding == Yielding::No
+            || self.stop != Stop::No
+            || !self.gathering.has_only_entries()
+        {
+            return false;
+        }
+        if self.yielding == Yielding::Fully {
+            return true;
+        }
+        if Some(first) <= self.released {
+            return false;
+        }
+        if now < *self.release_at.get_or_insert(now + MAX_HOLD) {
+            return true;
+        }
+        self.release_at = None;
+        self.released = Some(last);
+        false
+    }
+
     fn fresh_work(&mut self, now: Time) -> Option<LogWork> {
-        let waits =
-            self.yields_to_snapshot && self.stop == Stop::No && self.gathering.has_only_entries();
-        if !waits && let Some(write) = self.gathering.take(self.max_bytes) {
+        if !self.holds_back(now)
+            && let Some(write) = self.gathering.take(self.max_bytes)
+        {
+            if self.gathering.is_empty() {
+                self.release_at = None;
+            }
             let LogWrite { seq, hard_state, keep, is_reset, batches } = write;
             if is_reset {
                 return Some(LogWork::Reset { seq, hard_state, base: keep });
@@ -339,12 +385,36 @@ mod tests {
     #[test]
     fn entries_wait_for_a_snapshot_but_a_vote_does_not() {
         let mut log = Log::new(1 << 20);
-        log.yields_to_snapshot = true;
+        log.yielding = Yielding::Fully;
         log.push(LogWrite { hard_state: None, ..write(1, (0, 1), 1) });
         assert!(log.next_work(Time::ZERO).is_none());
         log.push(write(2, (1, 2), 2));
         let next = log.next_work(Time::ZERO);
         assert!(matches!(next, Some(LogWork::Write { seq: WriteSeq(2), .. })), "{next:?}");
+    }
+
+    #[test]
+    fn all_entries_that_have_waited_briefly_are_written_and_later_ones_wait_again() {
+        // Each entry is a write of its own.
+        let mut log = Log::new(1);
+        log.yielding = Yielding::Briefly;
+        let entry_write = |seq| LogWrite { hard_state: None, ..write(seq, (1, seq), 1) };
+        (1..=3).for_each(|seq| log.push(entry_write(seq)));
+        assert!(log.next_work(Time::ZERO).is_none());
+        let later = Time::ZERO + MAX_HOLD;
+        assert_eq!(log.deadline(), Some(later));
+        for number in 1..=3 {
+            let Some(LogWork::Write { seq, .. }) = log.next_work(later) else {
+                panic!("write {number} still waits");
+            };
+            log.push(entry_write(number + 3));
+            let done = LogDone::Written { seq, bytes: 1, rotated: Rotated::No };
+            let report = LogReport { done, overhead: 0, unused: 0, spares_wanted: 0 };
+            log.finished(later, report, Duration::ZERO);
+        }
+        assert!(log.next_work(later).is_none());
+        log.yielding = Yielding::Fully;
+        assert!(!matches!(log.next_work(later + MAX_HOLD), Some(LogWork::Write { .. })));
     }
 
     fn reset(seq: u64, base: (u64, u64)) -> LogWrite {

@@ -9,7 +9,8 @@
 //! | more | doesn't pause | is written |
 //! | more than it has earned | doesn't pause | waits for the next steps |
 //!
-//! So writes get slower in many short waits, and never wait for the whole snapshot.
+//! One long write can put the log in debt for many steps. So the log lets its entries go after a
+//! [short time](super::log::Yielding), and the debt slows the following ones down.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use crate::model::Time;
 /// The log gets this part of its allowance at once.
 const FIRST_PART: u64 = 4;
 
-/// The log waits no longer for one step. Otherwise it wouldn't notice that the disk is stalled.
+/// The log doesn't wait for a step that takes longer. Otherwise it wouldn't notice that the disk is
+/// stalled.
 const MAX_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug)]
@@ -46,9 +48,8 @@ impl SnapshotPace {
         self.stepped_at = Some(now);
     }
 
-    /// The log owes at most one write, so that no wait is long.
     pub(super) const fn log_grew(&mut self, bytes: u64) {
-        if self.stepped_at.is_some() && !self.log_is_ahead() {
+        if self.stepped_at.is_some() {
             self.used_bytes += bytes;
         }
     }
@@ -104,6 +105,6 @@ mod tests {
         assert_eq!(pace.log_waits_until(later), None);
         pace.log_grew(9000);
         pace.stepped(later);
-        assert_eq!(pace.log_waits_until(later), None, "it owes nothing for the time of the stall");
+        assert_eq!(pace.log_waits_until(later), Some(later + MAX_WAIT), "the debt remains");
     }
 }

@@ -1,6 +1,7 @@
 //! Snapshot transfers between members, and the compaction of the log.
 
 use std::mem;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,6 +15,11 @@ use crate::node::driver::content::{Loading, check_end};
 use crate::raft::Input;
 use crate::storage::{FileReport, SnapshotHead, SnapshotSink};
 use crate::wire::{KeptSnapshot, Reply, ReplyBody, StorageKind, encode_message};
+
+/// After the last chunk of a snapshot, a member gets this long to load it and to fetch the entries
+/// that follow it, and a second more for each `CATCH_UP_BYTES_PER_SECOND` of the snapshot.
+const CATCH_UP_TIME: Duration = Duration::from_secs(60);
+const CATCH_UP_BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// A received snapshot, loaded into a state machine of its own.
 #[derive(Debug)]
@@ -56,11 +62,20 @@ impl Driver {
     fn chunk_read(&mut self, ticket: u64, bytes: Bytes) {
         let read = self.files.read_done(ticket);
         match (read.reader, read.source) {
-            (Reader::Client { client, request }, _) => {
+            (Reader::Client { client, request }, Source::Snapshot { id, offset }) => {
+                let is_last = offset.saturating_add(bytes.len() as u64) >= id.bytes;
+                if let Some(pinned) = &mut self.snapshots.pinned
+                    && pinned.id == id
+                    && is_last
+                {
+                    pinned.until = self.now;
+                }
                 self.reply(client, Reply { id: request, body: ReplyBody::Piece(bytes) });
             }
             (Reader::Peer { peer, ticket }, Source::Snapshot { id: snapshot, offset }) => {
                 let length = bytes.len() as u64;
+                let for_size = Duration::from_secs(snapshot.bytes / CATCH_UP_BYTES_PER_SECOND);
+                self.snapshots.catch_up_until = self.now + CATCH_UP_TIME + for_size;
                 self.peers.keep_chunk(peer, Chunk { snapshot, offset, bytes });
                 self.core(Input::ChunkRead { peer, ticket, bytes: length });
             }
@@ -152,7 +167,11 @@ impl Driver {
     }
 
     pub(super) fn compact(&mut self, through: Index, wanted: Index) {
-        let max_bytes = self.snapshots.schedule.max_lag_bytes();
+        let max_bytes = if self.now < self.snapshots.catch_up_until {
+            self.snapshots.schedule.max_catch_up_bytes()
+        } else {
+            self.snapshots.schedule.max_lag_bytes()
+        };
         self.files.remove(Removal { through, wanted, max_bytes });
     }
 
@@ -165,8 +184,10 @@ impl Driver {
         }
     }
 
-    pub(super) fn keep_snapshots(&mut self, keep: Vec<SnapshotId>) {
+    pub(super) fn keep_snapshots(&mut self, mut keep: Vec<SnapshotId>) {
         self.snapshots.schedule.retain(&keep);
+        let pinned = self.snapshots.pinned.map(|pinned| pinned.id).filter(|id| !keep.contains(id));
+        keep.extend(pinned);
         self.files.keep_only(keep);
     }
 

@@ -1,6 +1,9 @@
 //! Taking snapshots of this node's state, and clients that ask for snapshots.
 
+use std::time::Duration;
+
 use super::disk_reads::{DiskRead, Reader, Source};
+use super::log::Yielding;
 use super::proposals::Waiter;
 use super::refusal::RequestRefusal;
 use super::snapshots::Taking;
@@ -13,6 +16,16 @@ use crate::wire::{Reply, ReplyBody};
 
 /// The most reads of snapshots that may wait for clients.
 const MAX_READS: usize = 64;
+
+/// A client that hasn't read a chunk for this long has given up its download.
+const DOWNLOAD_PATIENCE: Duration = Duration::from_secs(30);
+
+/// A snapshot that a client downloads. Its file stays even if newer snapshots replace it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PinnedSnapshot {
+    pub(super) id: SnapshotId,
+    pub(super) until: Time,
+}
 
 /// A snapshot that is written as soon as the log is durable up to its last entry. A snapshot must
 /// not contain entries that the log could lose in a power cut, since it would then contradict the
@@ -95,8 +108,16 @@ impl Driver {
     }
 
     /// Until when the log waits for the next step of the snapshot, if it does.
-    pub(super) fn log_waits_until(&self) -> Option<Time> {
+    fn log_waits_until(&self) -> Option<Time> {
         self.snapshots.schedule.pace?.log_waits_until(self.now)
+    }
+
+    pub(super) fn log_yielding(&self) -> Yielding {
+        match self.log_waits_until() {
+            None => Yielding::No,
+            Some(_) if self.log_fills_volume() => Yielding::Fully,
+            Some(_) => Yielding::Briefly,
+        }
     }
 
     pub(super) fn snapshot_saved(&mut self, id: SnapshotId) {
@@ -150,7 +171,8 @@ impl Driver {
         snapshot: SnapshotId,
         offset: u64,
     ) {
-        if !self.snapshots.schedule.kept().iter().any(|kept| kept.id == snapshot) {
+        let is_pinned = self.snapshots.pinned.is_some_and(|pinned| pinned.id == snapshot);
+        if !is_pinned && !self.snapshots.schedule.keeps(snapshot) {
             return self.tell_snapshot_gone(client, request);
         }
         if self.is_disputed(snapshot) {
@@ -159,10 +181,28 @@ impl Driver {
         if self.files.reads.of_snapshots_for_clients() >= MAX_READS {
             return self.refuse(client, request, Refusal::Busy);
         }
+        // Only one is pinned, so that downloads take a bounded space.
+        if is_pinned || self.snapshots.pinned.is_none() {
+            let until = self.now + DOWNLOAD_PATIENCE;
+            self.snapshots.pinned = Some(PinnedSnapshot { id: snapshot, until });
+        }
         self.note_download_part(client, Download::Snapshot(snapshot.last.index));
         let (reader, source) =
             (Reader::Client { client, request }, Source::Snapshot { id: snapshot, offset });
         self.files.reads.push(DiskRead { reader, source, max_bytes: MAX_CHUNK_BYTES as u64 });
+    }
+
+    /// Releases the pinned snapshot if its download has ended, or if the volume needs its space.
+    pub(super) fn check_download(&mut self) {
+        let Some(PinnedSnapshot { id, until }) = self.snapshots.pinned else { return };
+        let schedule = &self.snapshots.schedule;
+        if self.now < until && schedule.has_room_for_another(id.bytes) {
+            return;
+        }
+        self.snapshots.pinned = None;
+        if !schedule.keeps(id) {
+            self.files.keep_only(schedule.kept().iter().map(|kept| kept.id).collect());
+        }
     }
 
     pub(super) fn tell_snapshot_gone(&mut self, client: ClientId, request: u64) {
@@ -176,8 +216,12 @@ impl Driver {
     }
 
     pub(super) fn snapshots_deadline(&self) -> Option<Time> {
-        let deadlines =
-            [self.snapshots.schedule.deadline(), self.files.deadline(), self.log_waits_until()];
+        let deadlines = [
+            self.snapshots.schedule.deadline(),
+            self.snapshots.pinned.map(|pinned| pinned.until),
+            self.files.deadline(),
+            self.log_waits_until(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 }

@@ -13,8 +13,8 @@ use super::proposals::Waiter;
 use super::service::Usage;
 use super::snapshot_pace::SnapshotPace;
 use super::snapshot_transfers::ReceivedSnapshot;
-use super::snapshot_writer::PendingSnapshot;
-use super::volume::LogBudget;
+use super::snapshot_writer::{PendingSnapshot, PinnedSnapshot};
+use super::volume::{LogBudget, SNAPSHOTS};
 use crate::config::AUTO_LOG_RATIO;
 use crate::model::{Index, LogTime, Member, SnapshotId, Time};
 use crate::storage::{LogDone, LogReport};
@@ -34,6 +34,10 @@ const SNAPSHOT_BYTES_PER_STEP: u64 = 512;
 
 /// While a snapshot is written, the log may grow by at least this part of an interval.
 const MIN_ALLOWANCE_PART: u64 = 8;
+
+/// With `LogRatio = auto`, the log may be this many times as long as a snapshot while a member
+/// catches up by one. The member then needs to receive only a small part of what clients write.
+const CATCH_UP_RATIO: u64 = 8;
 
 /// Snapshots are replaced when the data has shrunk by this part, and by `MinLogSize`.
 const SHRUNK_PART: u64 = 4;
@@ -65,6 +69,9 @@ pub(super) struct SnapshotState {
     pub(super) received: Option<ReceivedSnapshot>,
     /// The reads for members that wait until a dispute about the snapshot's state has ended.
     pub(super) held_back: BTreeMap<Member, (SnapshotId, DiskRead)>,
+    pub(super) pinned: Option<PinnedSnapshot>,
+    /// Until when a member that was sent a chunk counts as catching up.
+    pub(super) catch_up_until: Time,
 }
 
 impl SnapshotState {
@@ -157,6 +164,10 @@ impl SnapshotSchedule {
         &self.kept
     }
 
+    pub(super) fn keeps(&self, id: SnapshotId) -> bool {
+        self.kept.iter().any(|kept| kept.id == id)
+    }
+
     /// An entry of this length was applied.
     pub(crate) fn applied(&mut self, bytes: usize, changes: bool, log_time: LogTime) {
         self.bytes += bytes as u64;
@@ -214,7 +225,13 @@ impl SnapshotSchedule {
             || self.steps / 2 >= self.interval_steps()
     }
 
-    /// About how long a snapshot of the present state would be.
+    /// The size of the data in memory.
+    pub(super) const fn data_bytes(&self) -> u64 {
+        self.data.present
+    }
+
+    /// About how long a snapshot of the present state would be: as long as the newest one, changed
+    /// by as much as the data in memory has changed since.
     pub(crate) fn next_bytes(&self) -> u64 {
         let estimate = (self.newest_bytes() + self.data.present).saturating_sub(self.data.newest);
         estimate.max(self.data.present_payload)
@@ -228,6 +245,25 @@ impl SnapshotSchedule {
     /// The most bytes of log that are kept for a member that lags.
     pub(crate) fn max_lag_bytes(&self) -> u64 {
         self.rules.max_lag_bytes.min(self.volume_interval_bytes())
+    }
+
+    /// The same while a member catches up by a snapshot.
+    pub(super) fn max_catch_up_bytes(&self) -> u64 {
+        let by_ratio = match self.rules.log_ratio {
+            AUTO_LOG_RATIO => self.newest_bytes().saturating_mul(CATCH_UP_RATIO),
+            _ => 0,
+        };
+        // The volume has room for three intervals. One is needed until the next compaction, and the
+        // snapshots that are being sent and downloaded may come on top of the usual ones.
+        let room = self.volume_interval_bytes().saturating_sub(self.largest_bytes());
+        let wanted = by_ratio.max(self.rules.max_lag_bytes);
+        wanted.min(room.saturating_mul(2)).max(self.max_lag_bytes())
+    }
+
+    /// Whether the intervals leave the volume room for a further snapshot of this length.
+    pub(super) fn has_room_for_another(&self, bytes: u64) -> bool {
+        let unneeded = self.volume_interval_bytes() - self.interval_bytes();
+        unneeded.saturating_mul(SNAPSHOTS) >= bytes
     }
 
     fn newest_bytes(&self) -> u64 {
@@ -468,6 +504,28 @@ mod tests {
         assert!(snapshots.is_due(LogTime(0)) && !snapshots.is_overdue());
         snapshots.applied(1, true, LogTime(0));
         assert!(snapshots.is_overdue());
+    }
+
+    #[test]
+    fn more_log_stays_for_a_member_that_catches_up_as_far_as_the_volume_has_room() {
+        let mut snapshots = auto(100_000);
+        assert_eq!((snapshots.max_lag_bytes(), snapshots.max_catch_up_bytes()), (0, 800_000));
+        snapshots.budget = Some(LogBudget { interval_bytes: 250_000, unpersisted_bytes: 100 });
+        assert_eq!(snapshots.max_catch_up_bytes(), 300_000);
+        assert!(snapshots.has_room_for_another(100_000));
+        snapshots.budget = Some(LogBudget { interval_bytes: 80_000, unpersisted_bytes: 100 });
+        assert_eq!(snapshots.max_catch_up_bytes(), 0);
+        assert!(!snapshots.has_room_for_another(100_000));
+    }
+
+    #[test]
+    fn one_that_is_saved_after_a_newer_one_was_installed_leaves_the_estimate_alone() {
+        let mut snapshots = auto(1000);
+        assert!(snapshots.begin(Index(7), LogTime(0), Time::ZERO));
+        snapshots.keep(kept(9, 50_000));
+        snapshots.installed(LogTime(0), Usage { bytes: 50_000, ..Usage::default() });
+        snapshots.saved(kept(7, 1000).id);
+        assert_eq!(snapshots.next_bytes(), 50_000);
     }
 
     #[test]

@@ -53,6 +53,7 @@ impl Driver {
         self.check_log_thread();
         self.check_file_thread();
         self.check_volume();
+        self.check_download();
         self.check_memory();
         self.relocate_some();
         self.log_throttled_refusals();
@@ -89,7 +90,7 @@ impl Driver {
             self.outputs.push_back(DriverOutput::SendToPeers);
             return true;
         }
-        self.log.yields_to_snapshot = self.log_waits_until().is_some();
+        self.log.yielding = self.log_yielding();
         if let Some(work) = self.log.next_work(self.now) {
             self.disk.log_begun(self.now);
             self.outputs.push_back(DriverOutput::Log(work));

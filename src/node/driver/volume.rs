@@ -4,13 +4,14 @@
 //! space. So it never goes that far. It sets space aside for three snapshots, and the log gets the
 //! rest: the less that is, the more often snapshots are taken. Before the rest is too little, a
 //! leader refuses writes that add data. Deletions and snapshots still have their space then.
+//! It also hands over, since the volume of another node may be larger.
 
 use std::time::Duration;
 
 use super::memory::SpareBytes;
 use super::refusal::RequestRefusal;
 use super::{Driver, Notice};
-use crate::model::{MAX_ENTRY_BYTES, Time};
+use crate::model::{Index, MAX_ENTRY_BYTES, Time};
 use crate::raft::LogLimits;
 use crate::storage::Space;
 use crate::wire::StorageKind;
@@ -18,10 +19,19 @@ use crate::wire::StorageKind;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Two snapshots are kept while a third one is written. Each is followed by an interval of the log.
-const SNAPSHOTS: u64 = 3;
+pub(super) const SNAPSHOTS: u64 = 3;
 
 /// The data leaves this much for the log, or half of a volume that is smaller than twice that.
 const MIN_LOG_BYTES: u64 = 64 << 20;
+
+/// It also leaves this part of the volume, or much data would be written again for little log.
+const MIN_LOG_PART: u64 = 8;
+
+/// A leader without room for more data hands over at once. All volumes may be full, so the pause
+/// before it does so again grows each time.
+const FIRST_HAND_OVER_PAUSE: Duration = Duration::from_secs(5);
+const MAX_HAND_OVER_PAUSE: Duration = Duration::from_secs(1200);
+const HAND_OVER_PAUSE_FACTOR: u32 = 4;
 
 /// Snapshots follow each other no more closely, however small the volume is.
 const MIN_INTERVAL_BYTES: u64 = 2 << 20;
@@ -31,7 +41,7 @@ const MIN_INTERVAL_BYTES: u64 = 2 << 20;
 const UNPERSISTED_PART: u64 = 8;
 const MIN_UNPERSISTED_BYTES: u64 = MAX_ENTRY_BYTES as u64 + (1 << 20);
 
-/// Locks, leases and the consumers of queues may add this much data beyond the limit.
+/// Locks, leases and the consumers of queues may add this much data once other writes are refused.
 const RESERVE_BYTES: u64 = 1 << 20;
 
 /// With less free space, other programs have filled the volume, and refusing data can't help. The
@@ -47,17 +57,42 @@ pub(super) struct Volume {
     measure_at: Time,
     /// Whether a notice says that the volume has no room for more data.
     reported_full: bool,
+    reserve: Reserve,
+    /// When this node hands over at the earliest, and the pause after that.
+    hand_over_at: Time,
+    hand_over_pause: Duration,
+}
+
+/// From which size of the data [`RESERVE_BYTES`] count. The limit won't do: writes that were on their
+/// way overshoot it, and it falls when other programs write.
+#[derive(Clone, Copy, Debug)]
+enum Reserve {
+    /// This node refuses no data.
+    Unneeded,
+    /// The entries up to this index were accepted before the refusals began.
+    After(Index),
+    /// The size of the data in memory when these had been applied.
+    Above(u64),
 }
 
 impl Volume {
     pub(super) const fn new(configured: LogLimits) -> Volume {
-        Volume { configured, space: None, measure_at: Time::ZERO, reported_full: false }
+        Volume {
+            configured,
+            space: None,
+            measure_at: Time::ZERO,
+            reported_full: false,
+            reserve: Reserve::Unneeded,
+            hand_over_at: Time::ZERO,
+            hand_over_pause: FIRST_HAND_OVER_PAUSE,
+        }
     }
 
     /// The largest snapshot that leaves enough space for the log.
     fn max_data_bytes(&self) -> Option<u64> {
         let usable = self.space.filter(|space| space.free_bytes >= EXHAUSTED_BYTES)?.usable_bytes;
-        Some((usable - MIN_LOG_BYTES.min(usable / 2)) / SNAPSHOTS)
+        let log_bytes = MIN_LOG_BYTES.min(usable / 2).max(usable / MIN_LOG_PART);
+        Some((usable - log_bytes) / SNAPSHOTS)
     }
 }
 
@@ -109,6 +144,44 @@ impl Driver {
             keep_entries: if has_room_to_keep { configured.keep_entries } else { 0 },
         });
         self.report_volume();
+        if self.leadership.leads.is_some() && self.volume_is_full() {
+            self.set_reserve_aside();
+            self.hand_over_for_room();
+        } else {
+            self.volume.reserve = Reserve::Unneeded;
+        }
+    }
+
+    fn set_reserve_aside(&mut self) {
+        if matches!(self.volume.reserve, Reserve::Unneeded) {
+            self.volume.reserve = Reserve::After(self.raft.last().index);
+        }
+        if let Reserve::After(last) = self.volume.reserve
+            && self.replica.machine.common().applied().index >= last
+        {
+            self.volume.reserve = Reserve::Above(self.snapshots.schedule.data_bytes());
+        }
+    }
+
+    fn hand_over_for_room(&mut self) {
+        if self.now < self.volume.hand_over_at || self.stopping.is_stopping() {
+            return;
+        }
+        let pause = self.volume.hand_over_pause;
+        self.volume.hand_over_at = self.now + pause;
+        self.volume.hand_over_pause = (pause * HAND_OVER_PAUSE_FACTOR).min(MAX_HAND_OVER_PAUSE);
+        self.transfer_away("the node's volume has no room for more data");
+    }
+
+    /// Whether more entries might take the space that is set aside for snapshots.
+    pub(super) fn log_fills_volume(&self) -> bool {
+        let schedule = &self.snapshots.schedule;
+        let (Some(space), Some(budget)) = (self.volume.space, schedule.budget) else {
+            return false;
+        };
+        let snapshots_bytes = schedule.largest_bytes().saturating_mul(SNAPSHOTS);
+        let log_room = space.usable_bytes.saturating_sub(snapshots_bytes);
+        self.facts.log_bytes + budget.unpersisted_bytes >= log_room
     }
 
     pub(super) fn note_data_size(&mut self) {
@@ -118,38 +191,52 @@ impl Driver {
     fn report_volume(&mut self) {
         let Some(max_bytes) = self.volume.max_data_bytes() else { return };
         let data_bytes = self.snapshots.schedule.next_bytes();
-        if !self.volume.reported_full
-            && let Some(shortage) = self.volume_shortage(0)
-        {
+        if !self.volume.reported_full && data_bytes >= max_bytes {
             self.volume.reported_full = true;
-            self.notice(Notice::VolumeFull(shortage));
+            self.notice(Notice::VolumeFull(describe(data_bytes, max_bytes)));
         } else if self.volume.reported_full && data_bytes < nearly_all(max_bytes) {
             self.volume.reported_full = false;
+            self.volume.hand_over_pause = FIRST_HAND_OVER_PAUSE;
+            self.volume.hand_over_at = self.now;
             self.notice(Notice::VolumeHasRoom);
         }
     }
 
-    /// Says how much data there is, if the volume has no room for more even with this reserve.
-    fn volume_shortage(&self, reserve_bytes: u64) -> Option<String> {
-        let max_bytes = self.volume.max_data_bytes()?;
-        let data_bytes = self.snapshots.schedule.next_bytes();
-        (data_bytes >= max_bytes + reserve_bytes).then(|| describe(data_bytes, max_bytes))
+    fn volume_is_full(&self) -> bool {
+        let max_bytes = self.volume.max_data_bytes();
+        max_bytes.is_some_and(|max_bytes| self.snapshots.schedule.next_bytes() >= max_bytes)
+    }
+
+    /// What is left of [`RESERVE_BYTES`].
+    fn reserve_left(&self) -> u64 {
+        match self.volume.reserve {
+            Reserve::Unneeded | Reserve::After(_) => RESERVE_BYTES,
+            Reserve::Above(bytes) => {
+                (bytes + RESERVE_BYTES).saturating_sub(self.snapshots.schedule.data_bytes())
+            }
+        }
     }
 
     /// Why this leader refuses a command that needs no execution, if it may add too much data.
     pub(super) fn volume_refusal(&self, command: &[u8]) -> Option<RequestRefusal> {
-        self.volume_shortage(0)?;
+        if !self.volume_is_full() {
+            return None;
+        }
         let growth = self.replica.machine.growth(command).filter(|growth| !growth.replaces)?;
-        let shortage = self.volume_shortage(if growth.is_for_locks { RESERVE_BYTES } else { 0 })?;
+        if growth.is_for_locks && self.reserve_left() > 0 {
+            return None;
+        }
+        let shortage =
+            describe(self.snapshots.schedule.next_bytes(), self.volume.max_data_bytes()?);
         Some(RequestRefusal::VolumeFull { shortage })
     }
 
     /// By how much an execution may grow the data, given what the memory allows.
     pub(super) fn within_volume(&self, mut spare: SpareBytes) -> SpareBytes {
         let Some(max_bytes) = self.volume.max_data_bytes() else { return spare };
-        let data_bytes = self.snapshots.schedule.next_bytes();
-        let with_reserve = (max_bytes + RESERVE_BYTES).saturating_sub(data_bytes);
-        spare.for_all = spare.for_all.min(max_bytes.saturating_sub(data_bytes));
+        let room = max_bytes.saturating_sub(self.snapshots.schedule.next_bytes());
+        let with_reserve = room + self.reserve_left();
+        spare.for_all = spare.for_all.min(room);
         spare.for_locks = spare.for_locks.min(with_reserve);
         spare.for_consumers = spare.for_consumers.min(with_reserve);
         spare
@@ -159,7 +246,8 @@ impl Driver {
     pub(super) fn volume_reason(&self) -> Option<(&'static str, String)> {
         let max_bytes = self.volume.max_data_bytes()?;
         let data_bytes = self.snapshots.schedule.next_bytes();
-        (data_bytes >= nearly_all(max_bytes)).then(|| ("disk_low", describe(data_bytes, max_bytes)))
+        let code = if data_bytes >= max_bytes { "volume_full" } else { "disk_low" };
+        (data_bytes >= nearly_all(max_bytes)).then(|| (code, describe(data_bytes, max_bytes)))
     }
 }
 

@@ -100,7 +100,7 @@ fn a_volume_that_is_full_of_data_takes_deletions_and_recovers_without_a_restart(
     for round in 1..400 {
         set(round % keys, round).expect("a value is replaced");
     }
-    assert_contains(&cluster.try_ctl("health").all(), &["disk_low"]);
+    assert_contains(&cluster.try_ctl("health").all(), &["volume_full"]);
 
     let all: Vec<usize> = (0..keys).collect();
     assert_eq!(gate.connect().del(all), Ok(keys));

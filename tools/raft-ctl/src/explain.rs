@@ -179,6 +179,9 @@ fn told_apart(code: RefusalCode, text: &str) -> Option<(Code, &'static str)> {
     if cause == RefusalCause::OtherMachine {
         return Some((Code::Unsupported, "use the client of the program that the nodes run"));
     }
+    if cause == RefusalCause::VolumeFull {
+        return Some((Code::DiskFull, "delete keys, which still works, or enlarge the volumes"));
+    }
     let hint = "delete keys, which still works, or give the nodes more memory (MaxMemory in raft.ini, \
                 or the limit of their cgroup)";
     (cause == RefusalCause::MemoryFull).then_some((Code::MemoryFull, hint))

@@ -34,7 +34,7 @@ use super::upstream::Upstream;
 use crate::cluster::Obstacle;
 
 /// The health problems of a node with which the cluster refuses more data.
-const NO_SPACE_REASONS: [&str; 2] = ["disk_full", "memory_full"];
+const NO_SPACE_REASONS: [&str; 3] = ["disk_full", "memory_full", "volume_full"];
 
 /// Knows the gates by their URLs.
 pub(super) struct Members {

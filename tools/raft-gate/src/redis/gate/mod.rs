@@ -322,9 +322,8 @@ fn failed(failure: &Failure, user: UserId) -> Reply {
         Some(RefusalCause::UnknownUser) => return Reply::Error(NOT_LOGGED_IN.into()),
         Some(RefusalCause::ForeignSession) => return Reply::Error(NOT_OWN_SESSION.into()),
         Some(RefusalCause::MissingPermission) => return Reply::Error(NOT_PERMITTED.into()),
-        Some(RefusalCause::MemoryFull | RefusalCause::VolumeFull) => {
-            return Reply::Error(MEMORY_FULL.into());
-        }
+        Some(RefusalCause::MemoryFull) => return Reply::Error(MEMORY_FULL.into()),
+        Some(RefusalCause::VolumeFull) => return Reply::Error(format!("OOM {failure}").into()),
         _ => {}
     }
     match failure {
