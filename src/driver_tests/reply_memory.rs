@@ -49,17 +49,39 @@ fn a_batch_whose_words_do_not_fit_is_not_decoded() {
 #[test]
 fn unread_replies_hold_their_memory_until_their_client_reads_or_leaves() {
     let mut cluster = small_node();
-    let [first, second] = [ClientId(1), ClientId(2)];
-    for client in [first, second] {
+    call(&mut cluster, 1, write("HSET h f v"));
+    for client in (1..=4).map(ClientId) {
         cluster.silent.insert(client);
-        cluster.ask_as(client, 1, 0, read(&mget(4)));
+        cluster.ask_as(client, 1, 0, read(&mget(5)));
     }
-    cluster.until("both replies", |cluster| cluster.held_bytes() > 8_000_000);
+    cluster.until("all replies", |cluster| cluster.held_bytes() > 20_000_000);
+    let long_write = || write(&format!("INCR n, {}", mget(5)));
     assert_eq!(cluster.request(1, read(&mget(5))), "busy");
+    assert_eq!(cluster.request(1, long_write()), "busy");
     assert_eq!(call(&mut cluster, 1, write("INCR n")), Reply::Integer(1));
-    cluster.listen(first);
-    cluster.leave(1, second);
-    assert!(matches!(call(&mut cluster, 1, read(&mget(5))), Reply::Array(_)));
+    // What can never fit isn't put off.
+    assert_eq!(
+        call(&mut cluster, 1, read("HRANDFIELD h -3300000")),
+        Reply::Error(NO_MEMORY.into())
+    );
+    cluster.listen(ClientId(1));
+    cluster.leave(1, ClientId(2));
+    assert!(matches!(call(&mut cluster, 1, long_write()), Reply::Array(_)));
+    assert_eq!(call(&mut cluster, 1, read("GET n")), Reply::bulk("2"));
+}
+
+#[test]
+fn a_write_that_lacks_only_the_memory_of_unread_replies_is_put_off() {
+    let (mut cluster, node) = ready(Shape { max_memory: Some(64 << 20), ..Shape::lone() });
+    assert_eq!(cluster.write(node, "k", &"v".repeat(VALUE_BYTES)), "done");
+    cluster.silent.insert(ClientId(1));
+    cluster.ask_as(ClientId(1), node, 0, read(&mget(9)));
+    cluster.until("the reply", |cluster| cluster.held_bytes() > 9_000_000);
+    let long_write = || write(&format!("INCR n, {}", mget(9)));
+    assert_eq!(cluster.request(node, long_write()), "busy");
+    cluster.leave(node, ClientId(1));
+    assert!(matches!(call(&mut cluster, node, long_write()), Reply::Array(_)));
+    assert_eq!(call(&mut cluster, node, read("GET n")), Reply::bulk("1"));
 }
 
 #[test]
@@ -101,15 +123,15 @@ fn a_listener_hears_of_its_requests_in_a_long_job_and_of_the_end_of_that() {
         cluster.reply(request);
         request
     };
-    run_job(&mut cluster, 150);
+    run_job(&mut cluster, 550);
     assert!(suspects(&cluster).is_empty(), "the client doesn't listen yet");
 
     let request = Request { id: LISTENING_PING, timeout_ms: 0, body: RequestBody::Ping };
     cluster.handle(node, DriverInput::Request { client: CLIENT, request });
     cluster.reply(LISTENING_PING);
     cluster.replies.remove(&LISTENING_PING);
-    run_job(&mut cluster, 50);
+    run_job(&mut cluster, 150);
     assert!(suspects(&cluster).is_empty(), "the job was short");
-    let slow = run_job(&mut cluster, 150);
+    let slow = run_job(&mut cluster, 550);
     assert_eq!(suspects(&cluster), [vec![slow], vec![]]);
 }

@@ -82,7 +82,8 @@ pub fn execute(
     request: &Request,
     environment: &Environment,
 ) -> Execution {
-    state.execute(at, sender, |store, context, log, _session_room| {
+    let mut has_lacked_memory = false;
+    let mut done = state.execute(at, sender, |store, context, log, _session_room| {
         // If an operation fails, the earlier ones are rolled back by restoring a clone of the store. While the
         // clone exists, each change must copy what it touches, so a single operation runs without one.
         let mut transactions = request.txn.iter().flat_map(TxnRequest::with_nested);
@@ -96,10 +97,13 @@ pub fn execute(
             *store = before;
             *log = EffectLog::default();
         }
+        has_lacked_memory = answer.as_ref().is_err_and(|problem| *problem == NO_MEMORY);
         // After so much work, the job ends.
         let is_enough = budget.has_spent_more_than_quick() || log.len() > ENOUGH_BYTES;
         (encode(answer, context.common), is_enough)
-    })
+    });
+    done.has_lacked_memory = has_lacked_memory;
+    done
 }
 
 /// Answers a request that [changes nothing](Request::is_read).

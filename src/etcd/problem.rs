@@ -19,6 +19,7 @@ crate::enumerations! {
         PermissionDenied = 7,
         ResourceExhausted = 8,
         FailedPrecondition = 9,
+        Aborted = 10,
         OutOfRange = 11,
         Unimplemented = 12,
         Internal = 13,
@@ -52,7 +53,7 @@ problems! {
     BAD_TOKEN = Unauthenticated "etcdserver: invalid auth token";
     DENIED = PermissionDenied "etcdserver: permission denied";
     NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
-    NO_MEMORY = ResourceExhausted "the request needs more memory than the node has left (MaxMemory): use limit, keys_only or count_only";
+    NO_MEMORY = ResourceExhausted "the request needs more memory than the node has left (MaxMemory): ask for fewer keys or values at once";
     BUSY = ResourceExhausted "etcdserver: too many requests";
     NO_LEADER = Unavailable "etcdserver: no leader";
     TIMED_OUT = Unavailable "etcdserver: request timed out";

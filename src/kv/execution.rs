@@ -28,6 +28,8 @@ pub struct Execution {
     pub(crate) prepared: Option<Prepared>,
     /// About how much memory that store doesn't share with the one before it.
     pub(crate) copied_bytes: usize,
+    /// Whether the answer says that the request, or its first call, needs more memory than it may take.
+    pub(crate) has_lacked_memory: bool,
 }
 
 /// Whether a session can remember an answer for retries. A short answer always fits. A long one must fit into
@@ -106,6 +108,7 @@ impl State {
             is_enough,
             prepared,
             copied_bytes: 0,
+            has_lacked_memory: false,
         }
     }
 }

@@ -5,6 +5,7 @@
 //! executor thread. Writes always run as a job, on a clone of the state. Each becomes an entry with its
 //! effects, and a reply that the driver holds back until that entry is applied.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
@@ -31,6 +32,10 @@ const PART_BYTES: usize = 4 << 20;
 
 /// A job of writes ends once its results hold this part of its allowance. So each request gets nearly all of it.
 const RESULTS_DIVISOR: usize = 8;
+
+/// What a script that may write can take even on a full node. Libraries empty a queue with one script, which first
+/// fetches the ids of all jobs. This is enough for 100,000.
+const LEAST_SCRIPT_BYTES: usize = 72 << 20;
 
 /// The executor thread locks it during a job.
 pub(super) type SharedScripts = Arc<Mutex<dyn Scripts>>;
@@ -105,7 +110,7 @@ impl Executor for StoreService {
             let mut scripts = scripts.lock().expect("a panic ends the process");
             let frames = answer(&state, &read, environment, Some(&mut *scripts));
             scripts.end_turn();
-            scripts.keep_within(read.allowance.bytes);
+            scripts.end_if_large();
             vec![Executed::Answered(frames.expect("no key has expired, and it has all the time"))]
         }))
     }
@@ -119,6 +124,7 @@ impl Executor for StoreService {
         };
         let environment = Environment {
             spare,
+            least_script_bytes: LEAST_SCRIPT_BYTES,
             max_value_bytes: writes.max_value_bytes,
             max_script_time: writes.max_script_time,
             ..self.environment()
@@ -130,7 +136,7 @@ impl Executor for StoreService {
             let mut scripts = scripts.lock().expect("a panic ends the process");
             let results = execute_all(machine, prepared, &writes, environment, &mut *scripts);
             scripts.end_turn();
-            scripts.keep_within(writes.allowance.bytes);
+            scripts.end_if_large();
             results
         }))
     }
@@ -146,6 +152,20 @@ fn requester(asked: &Submitted, state: &State) -> Option<Requester> {
 enum Found {
     Whole(Vec<u8>),
     InParts(RangeParts),
+}
+
+impl Found {
+    /// Refuses the read for now if earlier replies leave no room for this one.
+    fn within(self, allowance: Allowance) -> Result<Found, NoAnswer> {
+        let bytes = match &self {
+            Found::Whole(answer) => answer.len(),
+            Found::InParts(parts) => parts.own_bytes(),
+        };
+        if allowance.is_too_crowded_for(bytes) {
+            return Err(NoAnswer::Refused(RequestRefusal::NoMemoryForNow));
+        }
+        Ok(self)
+    }
 }
 
 /// Why a read gets no answer.
@@ -238,10 +258,10 @@ fn read_for_redis(
     environment.max_script_time = read.max_script_time;
     let answer = redis::read(state, read.log_time, &batch, environment, scripts);
     let answer = answer.map_err(NoAnswer::NotYet)?;
-    if environment.has_lacked_memory.get() && read.allowance.is_crowded {
+    if environment.has_lacked_memory.get() && read.allowance.may_grow {
         return Err(NoAnswer::Refused(RequestRefusal::NoMemoryForNow));
     }
-    Ok(Found::Whole(answer))
+    Found::Whole(answer).within(read.allowance)
 }
 
 /// Answers a call of etcd that was sent as a read.
@@ -267,18 +287,20 @@ fn read_for_etcd(
         etcd::read(state, &call, limits)
     };
     match outcome {
-        ReadOutcome::NoMemory(_) if read.allowance.is_crowded => {
+        ReadOutcome::NoMemory(_) if read.allowance.may_grow => {
             Err(NoAnswer::Refused(RequestRefusal::NoMemoryForNow))
         }
-        ReadOutcome::Whole(answer) | ReadOutcome::NoMemory(answer) => Ok(Found::Whole(answer)),
-        ReadOutcome::InParts(parts) => Ok(Found::InParts(parts)),
+        ReadOutcome::Whole(answer) | ReadOutcome::NoMemory(answer) => {
+            Found::Whole(answer).within(read.allowance)
+        }
+        ReadOutcome::InParts(parts) => Found::InParts(parts).within(read.allowance),
         ReadOutcome::Slow => Err(NoAnswer::NotYet(Unanswered::Slow)),
     }
 }
 
 /// The refusal of a whole request that doesn't fit into its allowance.
 const fn lack_of_memory(allowance: Allowance) -> RequestRefusal {
-    if allowance.is_crowded { RequestRefusal::NoMemoryForNow } else { RequestRefusal::NoMemory }
+    if allowance.may_grow { RequestRefusal::NoMemoryForNow } else { RequestRefusal::NoMemory }
 }
 
 /// Returns a denial for the audit trail if a command of the last batch was denied, and resets that flag.
@@ -345,8 +367,8 @@ fn execute_all(
     for asked in &writes.requests {
         let id = LogId::new(writes.first.term, state.applied().index.next());
         let at = (id, writes.time);
-        let allowance =
-            Allowance { bytes: writes.allowance.bytes - held_bytes, ..writes.allowance };
+        let allowance = writes.allowance.without(held_bytes);
+        writes.position.store(results.len(), Ordering::Relaxed);
         let ExecutedWrite { mut result, ends_job } =
             match execute(&mut state, at, asked, allowance, &mut environment, scripts) {
                 Ok(executed) => executed,
@@ -373,7 +395,7 @@ fn execute_all(
 
 struct ExecutedWrite {
     result: Executed,
-    /// Whether it was so much work that the job should leave the remaining writes to the next one.
+    /// Whether the job must leave the remaining writes to the next one, as after much work.
     ends_job: bool,
 }
 
@@ -419,6 +441,13 @@ fn execute(
         let request = redis::Request { session, sent, batch: &batch };
         redis::execute(state, at, &request, environment, Some(scripts))
     };
+    let answer_bytes = done.answer.as_ref().map_or(0, Vec::len);
+    if (done.has_lacked_memory && allowance.may_grow) || allowance.is_too_crowded_for(answer_bytes)
+    {
+        // The write gets no entry, so its client can repeat it. The job ends, since its state has that entry.
+        let result = Executed::Refused(RequestRefusal::NoMemoryForNow);
+        return Ok(ExecutedWrite { result, ends_job: true });
+    }
     let (entry, time) = at;
     let reply = done.answer.map(|answer| {
         let mut frames = BytesMut::new();

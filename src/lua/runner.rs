@@ -85,9 +85,9 @@ impl Interpreter {
 type Commands<'a> = &'a mut dyn FnMut(&[Bytes]) -> Result<Reply, Halt>;
 
 impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
-    fn keep_within(&mut self, spare_bytes: usize) {
+    fn end_if_large(&mut self) {
         // An idle process doesn't return what it has freed. The next script starts a new one.
-        if self.kept_bytes() > MAX_MEMORY_KEPT.max(spare_bytes / 2) {
+        if self.kept_bytes() > MAX_MEMORY_KEPT {
             self.interpreter = None;
         }
     }

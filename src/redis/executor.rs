@@ -58,6 +58,8 @@ pub struct Environment {
     pub spare: Spare,
     /// How much memory the batch may take for its work and its answer.
     pub memory_bytes: usize,
+    /// How much it may take while a script runs, if that is more.
+    pub least_script_bytes: usize,
     /// How many clients of all gates subscribe to each channel and pattern.
     pub subscriptions: Subscriptions,
     /// How many clients wait for an element of each key, or were woken for one.
@@ -78,6 +80,7 @@ impl Default for Environment {
             max_script_time: Duration::from_secs(2),
             spare: Spare::UNLIMITED,
             memory_bytes: usize::MAX,
+            least_script_bytes: 0,
             subscriptions: Subscriptions::default(),
             waiting: Counts::default(),
             cursors: super::Cursors::default(),
@@ -124,6 +127,7 @@ pub fn execute(
         (outcomes, is_enough)
     });
     done.copied_bytes = copied_bytes;
+    done.has_lacked_memory = environment.has_lacked_memory.take();
     // The lines of `redis.log` are added only now, so that no session remembers them.
     if let Some(answer) = &mut done.answer {
         answer.extend(&script_log);

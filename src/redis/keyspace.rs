@@ -363,6 +363,7 @@ impl Keyspace<'_> {
             self.adds_lasting_data = true;
         }
         self.patch_budget -= value.len();
+        self.note_patched(value.len());
         let effect = Effect::Patch { offset: changed.start as u32, bytes: &value[changed] };
         self.record(key, effect, ONE_CHANGE)
     }
@@ -443,6 +444,7 @@ impl Keyspace<'_> {
     pub(super) fn copy_key(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
         let time_to_live = self.time_left(from).map_or(Left::Unlimited, Left::Time);
         if let Some(Typed::String(value)) = self.get(from)? {
+            self.reserve(value.len())?;
             let value = value.to_vec();
             self.delete(to)?;
             return self.put(to, &value, time_to_live);
@@ -514,7 +516,7 @@ impl Keyspace<'_> {
         let is_removal = matches!(effect, Effect::RemoveFields { .. });
         self.count_changes(changes - usize::from(is_removal))?;
         self.spend(EFFECT_STEPS)?;
-        self.note_copies(key, effect);
+        self.reserve_effect(key, effect)?;
         let Target::Write(store, log, index) = &mut self.target else {
             return Err(Stop::error("Write commands are not allowed from read-only scripts."));
         };
@@ -527,7 +529,8 @@ impl Keyspace<'_> {
             return Err(TOO_MANY_BYTES.into());
         }
         store.apply_effect(key, effect, *index);
-        let logged_bytes = log.len();
-        self.check_writes(logged_bytes)
+        let added_bytes = log.len().saturating_sub(logged);
+        self.note_logged(effect, added_bytes);
+        Ok(())
     }
 }

@@ -18,6 +18,15 @@ const ALLOWANCES: [usize; 3] = [256 << 10, 4 << 20, 24 << 20];
 /// What a command may take beyond its allowance: its error, and the few nodes of trees on the way to its key.
 const SLACK_BYTES: usize = 64 << 10;
 
+/// The commands that remove many keys or elements one by one. That is exempt from the allowance, and takes at most
+/// `REMOVAL_BYTES` here.
+const REMOVING: [&str; 6] = ["flush", "raft.flush", "lrem", "xgroup", "zremrange", "xtrim"];
+const REMOVAL_BYTES: usize = MANY * 512;
+
+/// These must succeed with the largest allowance.
+const FITTING: [&str; 6] =
+    ["append long x", "copy long new", "flushdb", "get long", "lrange list 0 -1", "smembers set"];
+
 /// The commands whose memory depends on the data or on their words. `#` between braces is the number of the
 /// repetition, and `MAX` the highest count.
 const GROWING: &str = "append long x; bitcount long; bitfield long {incrby u8 # 1}; bitfield_ro long {get u8 #}; \
@@ -139,12 +148,28 @@ fn no_command_takes_more_memory_than_its_allowance() {
             let (error, taken) = run(&mut store, &batch, allowance);
             let is_mistake =
                 error.as_ref().is_some_and(|text| text != NO_MEMORY && !text.contains("too many"));
-            if taken > allowance + SLACK_BYTES || is_mistake {
+            let must_fit = allowance == ALLOWANCES[2] && FITTING.contains(&line);
+            let removes = REMOVING.iter().any(|name| line.starts_with(name));
+            let most = allowance + if removes { REMOVAL_BYTES } else { SLACK_BYTES };
+            if taken > most || is_mistake || (must_fit && error.is_some()) {
                 findings.push(format!("{line}: {taken} of {allowance} bytes, {error:?}"));
             }
         }
     }
     assert!(findings.is_empty(), "{findings:#?}");
+}
+
+#[test]
+fn patches_count_with_their_whole_values() {
+    let mut store = Local::new(Box::new(()));
+    let keys = (0..16).map(|number| format!("k{number}"));
+    for key in keys.clone() {
+        store.call(&["set", &key, &"v".repeat(1_000_000)]);
+    }
+    let batch = transaction(keys.map(|key| words(&format!("append {key} x"))).collect());
+    let (error, taken) = run(&mut store, &batch, ALLOWANCES[1]);
+    assert_eq!(error.as_deref(), Some(NO_MEMORY));
+    assert!(taken <= ALLOWANCES[1], "{taken}");
 }
 
 #[test]

@@ -51,6 +51,21 @@ fn a_lone_range_may_be_larger_than_the_free_memory_and_shows_one_revision() {
 }
 
 #[test]
+fn further_ranges_of_a_client_wait_for_its_long_answer() {
+    let mut etcd = nearly_full();
+    let reader = ClientId(1);
+    let first = begin_range(&mut etcd, reader);
+    let second = begin_range(&mut etcd, reader);
+    etcd.cluster.run(50);
+    etcd.write(vec![delete("k498")]);
+    etcd.cluster.listen(reader);
+    for (request, keys) in [(first, KEYS), (second, KEYS - 1)] {
+        let mut txn = Answer::read(etcd.joined(request)).unwrap().txn.unwrap();
+        assert_eq!(txn.responses.remove(0).response_range.unwrap().kvs.len(), keys);
+    }
+}
+
+#[test]
 fn a_transaction_whose_ranges_do_not_fit_is_refused_and_changes_nothing() {
     let mut etcd = nearly_full();
     let mut operations = vec![range("k..l", 0, 10); 128];

@@ -88,6 +88,8 @@ struct Client {
     unanswered: usize,
     /// How many bytes of replies the socket hasn't taken yet.
     unsent: usize,
+    /// How many bytes of its [long answers](super::long_answers) aren't encoded yet. Reads wait for these, too.
+    unencoded: usize,
     /// The lengths of the *pieces* that [`Clients::take_replies`] has given out, and that the socket hasn't taken
     /// entirely. It has taken `sent_of_piece` bytes of the first.
     pieces: VecDeque<usize>,
@@ -274,6 +276,20 @@ impl Clients {
         }
     }
 
+    /// A long answer of so many bytes begins.
+    pub(super) fn add_unencoded(&mut self, client: ClientId, bytes: usize) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.unencoded += bytes;
+        }
+    }
+
+    /// So many bytes of a long answer were encoded or dropped.
+    pub(super) fn remove_unencoded(&mut self, client: ClientId, bytes: usize) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.unencoded -= bytes;
+        }
+    }
+
     /// Whether a scan or watch may produce another reply for the client.
     pub(crate) fn takes_more(&self, client: ClientId) -> bool {
         self.by_id.get(&client).is_some_and(|state| state.unsent < STREAM_BYTES)
@@ -297,7 +313,7 @@ impl Clients {
     /// read is parked until they are sent. If the client has disconnected, the read is dropped.
     pub(crate) fn admit(&mut self, read: ClientRead) -> Option<ClientRead> {
         let state = self.by_id.get_mut(&read.client)?;
-        if state.unsent < UNSENT_BYTES && state.parked.is_empty() {
+        if state.unsent + state.unencoded < UNSENT_BYTES && state.parked.is_empty() {
             return Some(read);
         }
         self.parked_bytes += read.query.len();
@@ -310,7 +326,7 @@ impl Clients {
     pub(crate) fn sent(&mut self, client: ClientId, bytes: usize) -> VecDeque<ClientRead> {
         let Some(state) = self.by_id.get_mut(&client) else { return VecDeque::new() };
         self.held_bytes -= state.count_out(bytes);
-        if state.unsent < UNSENT_BYTES / 2 {
+        if state.unsent + state.unencoded < UNSENT_BYTES / 2 {
             let parked = std::mem::take(&mut state.parked);
             self.parked_bytes -= bytes_of(&parked);
             return parked;

@@ -18,6 +18,8 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -63,6 +65,8 @@ pub(super) struct Execution {
     running: Option<RunningJob>,
     /// The memory that this job may take; 0 without one.
     job_bytes: usize,
+    /// Which write of this job the executor thread is working on.
+    position_in_job: Arc<AtomicUsize>,
     /// The writes and reads that wait for a job.
     writes: VecDeque<ClientWrite>,
     reads: VecDeque<ClientRead>,
@@ -155,13 +159,14 @@ impl Execution {
         self.job_bytes
     }
 
-    /// The requests of the running job, each with its client.
-    pub(super) fn running_requests(&self) -> Vec<(ClientId, u64)> {
-        let request = |write: &ClientWrite| (write.waiter.client, write.waiter.request);
-        match &self.running {
-            Some(RunningJob::Read(read)) => vec![(read.client, read.request)],
-            Some(RunningJob::Writes(job)) => job.writes.iter().map(request).collect(),
-            None => Vec::new(),
+    /// The request that is being executed, with its client.
+    pub(super) fn running_request(&self) -> Option<(ClientId, u64)> {
+        match self.running.as_ref()? {
+            RunningJob::Read(read) => Some((read.client, read.request)),
+            RunningJob::Writes(job) => {
+                let write = job.writes.get(self.position_in_job.load(Ordering::Relaxed))?;
+                Some((write.waiter.client, write.waiter.request))
+            }
         }
     }
 
@@ -334,6 +339,7 @@ impl Driver {
         self.execution.last_job_was_read = matches!(running, RunningJob::Read(_));
         self.execution.running = Some(running);
         self.execution.job_bytes = allowance.bytes;
+        self.execution.position_in_job.store(0, Ordering::Relaxed);
         self.suspects.begin_job(self.now);
     }
 
@@ -382,6 +388,7 @@ impl Driver {
             max_script_time: self.requests.limits.max_script_time,
             spare_bytes: self.within_volume(self.spare_memory()),
             allowance,
+            position: Arc::clone(&self.execution.position_in_job),
         });
         let running = RunningJob::Writes(WriteJob { follows, log_time, began: self.now, writes });
         self.start_job(job, running, allowance);

@@ -3,6 +3,8 @@
 
 use std::any::Any;
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -100,6 +102,8 @@ pub(crate) struct Writes {
     pub(crate) spare_bytes: SpareBytes,
     /// How much memory the job may take, for all requests together.
     pub(crate) allowance: Allowance,
+    /// The job keeps here which of the requests it is executing.
+    pub(crate) position: Arc<AtomicUsize>,
 }
 
 /// Work for the executor thread.

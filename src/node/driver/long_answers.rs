@@ -15,6 +15,10 @@ use super::{ClientId, Driver};
 use crate::model::{Index, LogTime};
 use crate::wire::open_part;
 
+/// A gate below this feature level has no memory set aside for an answer of more than so many bytes.
+const HUGE_ANSWER_LEVEL: u32 = 10;
+const HUGE_ANSWER_BYTES: usize = 256 << 20;
+
 /// What is left of an answer.
 pub(crate) trait AnswerParts: Debug + Send {
     /// Appends the next part. It fits into a frame.
@@ -71,6 +75,14 @@ impl Driver {
             return self.files.free(Box::new(answer));
         }
         let ClientRead { client, request, .. } = *read;
+        let bytes = answer.parts.left_bytes();
+        let is_old =
+            self.clients.level_if_older(client).is_some_and(|level| level < HUGE_ANSWER_LEVEL);
+        if is_old && bytes > HUGE_ANSWER_BYTES {
+            self.clients.refuse(client, request, &RequestRefusal::NoMemory);
+            return self.files.free(Box::new(answer));
+        }
+        self.clients.add_unencoded(client, bytes);
         let copied_before = self.replica.copied;
         self.long_answers.0.push(Open { client, request, answer, copied_before });
     }
@@ -79,12 +91,14 @@ impl Driver {
     pub(super) fn continue_long_answer(&mut self) -> Option<usize> {
         let at = self.long_answers.next_due(&self.clients)?;
         let Open { client, request, answer, .. } = &mut self.long_answers.0[at];
+        let left_before = answer.parts.left_bytes();
         let length = self.clients.tell(*client, |out| {
             let frame =
                 open_part(*request, answer.read_index, answer.log_time, answer.heard_ago, out);
             answer.parts.put_next(out);
             frame.seal(answer.parts.left_bytes() == 0, out);
         });
+        self.clients.remove_unencoded(*client, left_before - answer.parts.left_bytes());
         if answer.parts.left_bytes() == 0 {
             self.clients.answered(*client);
             self.long_answers.0.remove(at);
@@ -112,6 +126,7 @@ impl Driver {
             left_bytes.min(copied - open.copied_before) > reserve
         };
         for open in self.long_answers.0.extract_if(.., may_keep_much) {
+            self.clients.remove_unencoded(open.client, open.answer.parts.left_bytes());
             self.clients.refuse(open.client, open.request, &RequestRefusal::NoMemoryForNow);
             self.files.free(Box::new(open));
         }

@@ -9,6 +9,9 @@
 //!
 //! Work gets an [`Allowance`] before it begins, and reserves from that before it allocates. Neither a job nor the
 //! event loop gets all that is free, so that the other can go on.
+//!
+//! Replies that others haven't read never make a request fail for good. A job may always *work* with as much as on a
+//! full node without any replies. If it needs more, or if its own reply finds no room, the request is refused as busy.
 
 use super::{ClientId, Driver};
 
@@ -32,8 +35,27 @@ const UNCOMMITTED_DIVISOR: usize = 8;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     pub(crate) bytes: usize,
-    /// Whether earlier replies hold much memory. Then a request that doesn't fit may do so in a moment.
-    pub(crate) is_crowded: bool,
+    /// The part of it that is free in the account, and so may stay with the reply.
+    free_bytes: usize,
+    /// Whether a request that doesn't fit may get more later, so that it mustn't be refused for good.
+    pub(crate) may_grow: bool,
+}
+
+impl Allowance {
+    /// Whether a reply of this size must wait until earlier ones are read.
+    pub(crate) const fn is_too_crowded_for(self, reply_bytes: usize) -> bool {
+        self.free_bytes < self.bytes && self.free_bytes < reply_bytes
+    }
+
+    /// What is left once earlier requests of the job hold so much.
+    pub(crate) const fn without(self, held_bytes: usize) -> Allowance {
+        Allowance { bytes: self.bytes - held_bytes, ..self }
+    }
+}
+
+/// The part of this memory that a job may take.
+const fn part_for_job(bytes: usize) -> usize {
+    bytes - bytes / LEFT_DIVISOR
 }
 
 impl Driver {
@@ -67,9 +89,10 @@ impl Driver {
     pub(super) fn allowance_for_job(&self) -> Allowance {
         let total = self.memory_for_replies();
         let held = self.held_by_replies();
-        let free = total.saturating_sub(held);
-        let bytes = (free - free / LEFT_DIVISOR).max(LEAST_ALLOWANCE_BYTES);
-        Allowance { bytes, is_crowded: held > total / CROWDED_DIVISOR }
+        let free_bytes = part_for_job(total.saturating_sub(held)).max(LEAST_ALLOWANCE_BYTES);
+        let bytes = free_bytes.max(part_for_job(self.reserve_for_replies() as usize));
+        let is_crowded = held > total / CROWDED_DIVISOR;
+        Allowance { bytes, free_bytes, may_grow: is_crowded && bytes < part_for_job(total) }
     }
 
     /// What the answer to a read of this client may take, if the event loop makes it.
@@ -78,7 +101,8 @@ impl Driver {
         let for_jobs = self.execution.job_bytes().max(total / LEFT_DIVISOR);
         let free = total.saturating_sub(self.held_by_replies()).saturating_sub(for_jobs);
         let least = LEAST_ALLOWANCE_BYTES.saturating_sub(self.clients.unsent_bytes(client));
-        // A job may have more, so nothing is refused for good here.
-        Allowance { bytes: free.max(least), is_crowded: true }
+        let bytes = free.max(least);
+        // A job may have more.
+        Allowance { bytes, free_bytes: bytes, may_grow: true }
     }
 }

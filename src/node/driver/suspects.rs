@@ -1,13 +1,12 @@
 //! Tells clients which of their requests this node is busy with, so that one which ends it doesn't end the others.
 //!
 //! A client that loses its node sends its requests to the next one. It can't tell by itself whether one of them
-//! was the cause. So the requests of a job become *suspects* once that has run for a while, and cease to be when
-//! it ends. A client doesn't repeat a request that was a suspect when its connection was cut. Any other request
+//! was the cause. So once a job has run for a while, the request that it is executing becomes a *suspect*, until the
+//! job ends. A client doesn't repeat a request that was a suspect when its connection was cut. Any other request
 //! survives any number of fail-overs.
 //!
 //! Only a client that *listens* is told: it has sent a ping with the id [`LISTENING_PING`].
 
-use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
@@ -17,18 +16,18 @@ use super::{ClientId, Driver};
 use crate::model::Time;
 use crate::wire::{LISTENING_PING, Reply, ReplyBody, open_part};
 
-/// Ordinary jobs take a few milliseconds, and one that fills the memory of a machine takes longer than this.
-const SUSPECT_AFTER: Duration = Duration::from_millis(100);
+/// Ordinary jobs end sooner, also long lists and those on a busy machine, so that a fail-over doesn't fail them.
+const SUSPECT_AFTER: Duration = Duration::from_millis(500);
 
 /// The feature level of clients that understand what they are told here.
 const LISTENER_LEVEL: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Suspects {
-    /// When the requests of the running job become suspects. `None` without a job, and once they have.
+    /// When the running request becomes a suspect. `None` without a job, and once it has.
     due: Option<Time>,
-    /// Each suspect's client, and that client's number for it.
-    requests: Vec<(ClientId, u64)>,
+    /// The suspect's client, and that client's number for it.
+    request: Option<(ClientId, u64)>,
 }
 
 impl Suspects {
@@ -40,8 +39,8 @@ impl Suspects {
         self.due
     }
 
-    fn of(&self, client: ClientId) -> impl Iterator<Item = u64> {
-        self.requests.iter().filter(move |(owner, _)| *owner == client).map(|(_, request)| *request)
+    fn of(&self, client: ClientId) -> Option<u64> {
+        self.request.filter(|(owner, _)| *owner == client).map(|(_, request)| request)
     }
 }
 
@@ -55,16 +54,16 @@ impl Driver {
             return;
         }
         self.clients.listen(client);
-        if self.suspects.of(client).next().is_some() {
+        if self.suspects.of(client).is_some() {
             self.tell_suspects(client);
         }
     }
 
-    /// Makes suspects of the requests of a job that has run for long.
+    /// Makes a suspect of the present request of a job that has run for long.
     pub(super) fn name_suspects(&mut self) {
         if self.suspects.due.take_if(|due| *due <= self.now).is_some() {
-            self.suspects.requests = self.execution.running_requests();
-            for client in clients_of(&self.suspects.requests) {
+            self.suspects.request = self.execution.running_request();
+            if let Some((client, _)) = self.suspects.request {
                 self.tell_suspects(client);
             }
         }
@@ -72,13 +71,12 @@ impl Driver {
 
     /// The job has ended, and the node has survived it.
     pub(super) fn clear_suspects(&mut self) {
-        let Suspects { requests, .. } = mem::take(&mut self.suspects);
-        for client in clients_of(&requests) {
+        if let Some((client, _)) = mem::take(&mut self.suspects).request {
             self.tell_suspects(client);
         }
     }
 
-    /// Sends a listener the ids of all its suspects, which may be none.
+    /// Sends a listener the id of its suspect, or none.
     fn tell_suspects(&mut self, client: ClientId) {
         if !self.clients.listens(client) {
             return;
@@ -87,13 +85,11 @@ impl Driver {
         let log_time = self.state().log_time();
         self.clients.tell(client, |out| {
             let frame = open_part(LISTENING_PING, index, log_time, None, out);
-            self.suspects.of(client).for_each(|request| out.put_u64_le(request));
+            if let Some(request) = self.suspects.of(client) {
+                out.put_u64_le(request);
+            }
             let is_last = false;
             frame.seal(is_last, out);
         });
     }
-}
-
-fn clients_of(requests: &[(ClientId, u64)]) -> BTreeSet<ClientId> {
-    requests.iter().map(|(client, _)| *client).collect()
 }

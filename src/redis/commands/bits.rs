@@ -95,11 +95,14 @@ pub(super) fn modify_bits<T>(
     keyspace.permit(Right::Write, key)?;
     let old = keyspace.string(key)?.unwrap_or_default();
     let changed_bytes = bytes_of(&bits);
+    let held_before = keyspace.room.held.get();
     let mut new = padded_copy(keyspace, old, changed_bytes.end)?;
     let result = modify(&mut new);
     if new != old {
         keyspace.patch(key, &new, changed_bytes)?;
     }
+    // The copy is freed here, and one `BITFIELD` may make many.
+    keyspace.room.held.set(held_before);
     Ok(result)
 }
 

@@ -70,8 +70,8 @@ pub trait Scripts: Send {
     /// Ends a *turn*: the executor thread has finished a job, which may have had several batches.
     fn end_turn(&mut self) {}
 
-    /// Frees the interpreter's memory, if it is much more than the node can spare.
-    fn keep_within(&mut self, _spare_bytes: usize) {}
+    /// Ends an interpreter that keeps much memory after its scripts.
+    fn end_if_large(&mut self) {}
 
     /// About how much memory the interpreter keeps between two turns.
     fn kept_bytes(&self) -> usize {
@@ -210,6 +210,15 @@ fn find_script<'a>(keyspace: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script>
 
 /// Runs a script, and the commands that it calls.
 fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: Access) -> Result {
+    let room_bytes = keyspace.room.total;
+    keyspace.room.total = room_bytes.max(keyspace.environment.least_script_bytes);
+    let ran = run_in_room(keyspace, invocation, access);
+    keyspace.room.total = room_bytes;
+    ran
+}
+
+/// Shares out the free memory, and runs the script within it.
+fn run_in_room(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: Access) -> Result {
     keyspace.visit(invocation.text.len())?;
     // The interpreter gets a copy of the words.
     keyspace.reserve_words(invocation.keys)?;

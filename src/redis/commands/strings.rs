@@ -306,6 +306,7 @@ fn append(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let key = words.key()?;
     let old = keyspace.string(&key)?.unwrap_or_default();
     let suffix = words.next()?;
+    keyspace.reserve(old.len() + suffix.len())?;
     let new = [old, &suffix].concat();
     let changed_bytes = old.len()..new.len();
     keyspace.patch(&key, &new, changed_bytes)?;

@@ -6,6 +6,8 @@
 //! - What *writes* take until their entry is applied: their effects, and the copies of the pages and leaves that
 //!   they change, since the batch runs on a clone of the store.
 //!
+//! Removals are exempt: a full node must be able to get rid of its data. The limits of an entry bound them.
+//!
 //! All sizes are estimates from above, in bytes. A vector that grows takes three times its length for a moment.
 
 use std::cell::Cell;
@@ -27,8 +29,12 @@ const ITEM_BYTES: usize = 96;
 /// What an effect takes in the store's record of changes.
 const EFFECT_BYTES: usize = 128;
 
-/// The bytes of an effect are there three times: in the store, in the log of effects, and in the entry.
-const COPIES_OF_EFFECT: usize = 3;
+/// The bytes of an effect are there four times: in the store, in its record of changes, in the log of effects, and
+/// in the entry.
+const COPIES_OF_EFFECT: usize = 4;
+
+/// A patch makes a whole new value in the store, and another in its record of changes.
+const COPIES_OF_PATCHED: usize = 2;
 
 /// The first change of a key copies its page of the store.
 const PAGE_BYTES: usize = 2 << 10;
@@ -39,7 +45,7 @@ const LEAF_BYTES: usize = 1 << 10;
 /// The memory of a batch.
 #[derive(Debug)]
 pub(in crate::redis) struct Room {
-    total: usize,
+    pub(in crate::redis) total: usize,
     /// What commands hold. It is a cell, since reads reserve through `&self`.
     pub(in crate::redis) held: Cell<usize>,
     /// A call that is rolled back restores this.
@@ -61,6 +67,10 @@ pub(in crate::redis) struct Writes {
     map_bytes: usize,
     /// Whether the key of the last effect has such a map.
     is_in_scattered_map: bool,
+    /// The copies of the strings that were patched.
+    patched_bytes: usize,
+    /// The part of all this that removals have caused. It doesn't fill the room.
+    exempt_bytes: usize,
 }
 
 impl Room {
@@ -75,12 +85,20 @@ impl Writes {
     pub(in crate::redis) fn copied_bytes(&self) -> usize {
         let pages = (self.keys * PAGE_BYTES).min(self.store_bytes);
         let leaves = (self.fields * LEAF_BYTES).min(self.map_bytes);
-        pages + leaves
+        pages + leaves + self.patched_bytes
     }
 
     fn bytes(&self) -> usize {
         self.copied_bytes() + self.effects * EFFECT_BYTES + COPIES_OF_EFFECT * self.logged_bytes
     }
+
+    fn charged_bytes(&self) -> usize {
+        self.bytes().saturating_sub(self.exempt_bytes)
+    }
+}
+
+const fn is_exempt(effect: Effect<'_>) -> bool {
+    matches!(effect, Effect::Delete | Effect::Expire | Effect::RemoveFields { .. })
 }
 
 /// Whether each change of a field usually hits another leaf. Lists and streams mostly change at their ends.
@@ -91,7 +109,7 @@ const fn is_scattered(kind: MapKind) -> bool {
 impl Keyspace<'_> {
     /// How much can still be reserved.
     pub(in crate::redis) fn free_memory(&self) -> usize {
-        self.room.total.saturating_sub(self.room.held.get() + self.room.writes.bytes())
+        self.room.total.saturating_sub(self.room.held.get() + self.room.writes.charged_bytes())
     }
 
     /// Reserves memory until the present command ends, or halts the call.
@@ -118,8 +136,32 @@ impl Keyspace<'_> {
         self.reserve(words.iter().map(|word| VALUE_BYTES + word.len()).sum())
     }
 
-    /// Notes what an effect is about to copy. This must precede the effect, which marks its key as written.
-    pub(super) fn note_copies(&mut self, key: &[u8], effect: Effect<'_>) {
+    /// Notes the new value of a string that is about to be patched. The patch's effect checks that it fits.
+    pub(super) const fn note_patched(&mut self, length: usize) {
+        self.room.writes.patched_bytes += COPIES_OF_PATCHED * length;
+    }
+
+    /// Reserves for an effect until its entry is applied, or halts the call. This must precede the effect, which
+    /// marks its key as written.
+    pub(super) fn reserve_effect(&mut self, key: &[u8], effect: Effect<'_>) -> Result<()> {
+        let bytes_before = self.room.writes.bytes();
+        self.note_copies(key, effect);
+        if is_exempt(effect) {
+            self.room.writes.exempt_bytes += self.room.writes.bytes() - bytes_before;
+            return Ok(());
+        }
+        let value_bytes = match effect {
+            Effect::Put(value) | Effect::Publish(value) => value.len(),
+            Effect::Patch { bytes, .. } => bytes.len(),
+            Effect::SetField { field, value, .. } => field.len() + value.len(),
+            _ => 0,
+        };
+        let fits = COPIES_OF_EFFECT * value_bytes < self.free_memory();
+        if fits { Ok(()) } else { Err(Halt::NoMemory.into()) }
+    }
+
+    /// Notes what an effect is about to copy.
+    fn note_copies(&mut self, key: &[u8], effect: Effect<'_>) {
         let Target::Write(store, log, index) = &self.target else { return };
         let writes = &mut self.room.writes;
         writes.effects += 1;
@@ -142,9 +184,11 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Halts the call if its writes have filled the room. `logged_bytes` is the length of all effects.
-    pub(super) fn check_writes(&mut self, logged_bytes: usize) -> Result<()> {
-        self.room.writes.logged_bytes = logged_bytes;
-        if self.free_memory() == 0 { Err(Halt::NoMemory.into()) } else { Ok(()) }
+    /// Notes by how much an effect has lengthened the log.
+    pub(super) const fn note_logged(&mut self, effect: Effect<'_>, bytes: usize) {
+        self.room.writes.logged_bytes += bytes;
+        if is_exempt(effect) {
+            self.room.writes.exempt_bytes += COPIES_OF_EFFECT * bytes;
+        }
     }
 }

@@ -257,3 +257,23 @@ fn a_script_that_needs_more_memory_than_the_node_has_left_does_nothing() {
     local.environment.memory_bytes = usize::MAX;
     assert_eq!(eval(&mut local, "return #('x'):rep(4e6)"), Reply::Integer(4_000_000));
 }
+
+#[test]
+fn a_long_queue_is_emptied_with_little_memory() {
+    const JOBS: i64 = 10_000;
+    let fill = format!(
+        "for id = 1, {JOBS} do redis.call('rpush', 'q', id) redis.call('hset', 'job:' .. id, 'f', 'v') end"
+    );
+    let like_rq = "while true do local id = redis.call('lpop', 'q') if not id then break end redis.call('del', 'job:' .. id) end";
+    let like_bullmq = "for _, id in ipairs(redis.call('lrange', 'q', 0, -1)) do redis.call('del', 'job:' .. id) end redis.call('del', 'q')";
+    for (code, least_script_bytes) in [(like_rq, 0), (like_bullmq, 7 << 20), ("", 0)] {
+        let mut local = local();
+        eval(&mut local, &fill);
+        assert_eq!(local.call(&["DBSIZE"]), Reply::Integer(JOBS + 1));
+        // A tenth of what a full node has for 100,000 jobs.
+        local.environment.memory_bytes = 1800 << 10;
+        local.environment.least_script_bytes = least_script_bytes;
+        let reply = if code.is_empty() { local.call(&["FLUSHDB"]) } else { eval(&mut local, code) };
+        assert_eq!(local.call(&["DBSIZE"]), Reply::Integer(0), "{code}: {reply:?}");
+    }
+}

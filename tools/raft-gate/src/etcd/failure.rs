@@ -28,6 +28,10 @@ pub(super) fn problem_of(failure: Failure) -> Problem {
     if failure.is_permission_denied() {
         return DENIED;
     }
+    // The read is valid, but clients mustn't repeat it by themselves, as they do after `Unavailable`.
+    if failure.may_have_ended_node() && matches!(failure, Failure::Refused(_)) {
+        return Problem::new(Code::Aborted, failure.to_string());
+    }
     // Unless it was refused, the request may have taken effect. In etcd, `TIMED_OUT` says that.
     let Failure::Refused(refused) = failure else { return TIMED_OUT };
     match refused.reason {

@@ -307,6 +307,7 @@ impl Client {
         if let Failure::Refused(refused) = failure
             && let Reason::Node { code: RefusalCode::Unsupported | RefusalCode::BadRequest, text } =
                 &refused.reason
+            && !failure.may_have_ended_node()
         {
             if is_before_its_level(failure) {
                 journal::mark("world", "a batch comes before its level");
