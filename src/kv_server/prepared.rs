@@ -21,10 +21,6 @@ const MAX_STORES: usize = 8;
 pub(super) struct PreparedStores(VecDeque<(LogId, Prepared)>);
 
 impl PreparedStores {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// How many more may be added.
     pub(super) fn room(&self) -> usize {
         MAX_STORES.saturating_sub(self.0.len())
