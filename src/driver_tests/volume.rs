@@ -4,7 +4,7 @@ use super::cluster::{Cluster, ON_REQUEST, Shape};
 use super::permissions::command;
 use super::snapshots::take;
 use crate::kv::{Command, Operation, SessionId};
-use crate::model::LogTime;
+use crate::model::{LogTime, NodeId};
 use crate::node::driver::{Notice, SnapshotRules};
 use crate::wire::{ReplyBody, RequestBody, StorageKind};
 
@@ -112,6 +112,26 @@ fn a_leader_whose_volume_is_too_small_for_the_data_hands_over() {
     cluster.until("another leader", |cluster| cluster.leader().is_some_and(|new| new != small));
     let leader = cluster.elect();
     assert_eq!(cluster.write(leader, "more", &value), "done");
+}
+
+#[test]
+fn a_node_whose_volume_is_full_is_not_preferred_and_hands_over_as_soon_as_it_leads() {
+    let (mut cluster, leader) = Cluster::elected(on_disk(3));
+    let small = leader % 3 + 1;
+    let value = "v".repeat(VALUE_BYTES);
+    for key in 0..10 {
+        assert_eq!(cluster.write(leader, &format!("k{key}"), &value), "done");
+    }
+    cluster.usable_bytes.insert(small, 2 * MIB);
+    cluster.run(1100);
+    assert!(!cluster.node(small).driver.is_fit_to_lead());
+
+    let term = cluster.node(leader).driver.status().term;
+    cluster.ask(leader, 1000, RequestBody::Transfer(NodeId::new(small)));
+    cluster.run(1000);
+    let next = cluster.elect();
+    assert_ne!(next, small);
+    assert_eq!(cluster.node(next).driver.status().term.0, term.0 + 2, "it has led in between");
 }
 
 #[test]

@@ -78,6 +78,7 @@ impl Driver {
         !self.log.is_full()
             && !self.disk.has_damage
             && !self.memory.reported_full
+            && !self.volume.reported_full
             && !self.clients.is_full
             && !self.lags()
     }

@@ -56,7 +56,7 @@ pub(super) struct Volume {
     space: Option<Space>,
     measure_at: Time,
     /// Whether a notice says that the volume has no room for more data.
-    reported_full: bool,
+    pub(super) reported_full: bool,
     reserve: Reserve,
     /// When this node hands over at the earliest, and the pause after that.
     hand_over_at: Time,
@@ -144,11 +144,12 @@ impl Driver {
             keep_entries: if has_room_to_keep { configured.keep_entries } else { 0 },
         });
         self.report_volume();
-        if self.leadership.leads.is_some() && self.volume_is_full() {
+        if !self.volume_is_full() {
+            // The reserve outlasts a leadership. Otherwise each hand-over would grant another one.
+            self.volume.reserve = Reserve::Unneeded;
+        } else if self.leadership.leads.is_some() {
             self.set_reserve_aside();
             self.hand_over_for_room();
-        } else {
-            self.volume.reserve = Reserve::Unneeded;
         }
     }
 
@@ -164,7 +165,9 @@ impl Driver {
     }
 
     fn hand_over_for_room(&mut self) {
-        if self.now < self.volume.hand_over_at || self.stopping.is_stopping() {
+        // Until its first entry is committed, a new leader may have heard of no successor.
+        let is_established = self.leadership.leads == Some(self.state().applied().term);
+        if !is_established || self.now < self.volume.hand_over_at || self.stopping.is_stopping() {
             return;
         }
         let pause = self.volume.hand_over_pause;
