@@ -122,6 +122,11 @@ impl Raft {
         self.compact();
     }
 
+    /// Asks for the last compaction once more, because the caller would now keep less for members that lag.
+    pub(crate) const fn compact_again(&mut self) {
+        self.snapshots.asked = None;
+    }
+
     fn compact(&mut self) {
         let settled = self.applied.min(self.gates.durable_index());
         let Some(covered) = self.snapshots.covered(settled) else { return };

@@ -10,7 +10,7 @@ use super::files::Removal;
 use super::service::Machine;
 use super::{Driver, DriverOutput, Halt, Notice};
 use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Body, Chunk, Index, LogId, LogTime, Member, SnapshotId, Term};
+use crate::model::{Body, Chunk, Index, LogId, LogTime, Member, SnapshotId, Term, Time};
 use crate::node::driver::content::{Loading, check_end};
 use crate::raft::Input;
 use crate::storage::{FileReport, SnapshotHead, SnapshotSink};
@@ -164,6 +164,15 @@ impl Driver {
         }
         self.requests.reads.applied(index);
         self.requests.reads.release(self.replica.machine.next_expiry());
+    }
+
+    /// Releases the longer log once its time is over. Without writes, nothing else would.
+    pub(super) fn check_catch_up(&mut self) {
+        let until = self.snapshots.catch_up_until;
+        if until != Time::ZERO && until <= self.now {
+            self.snapshots.catch_up_until = Time::ZERO;
+            self.raft.compact_again();
+        }
     }
 
     pub(super) fn compact(&mut self, through: Index, wanted: Index) {

@@ -53,6 +53,7 @@ impl Driver {
         self.check_log_thread();
         self.check_file_thread();
         self.check_volume();
+        self.check_catch_up();
         self.check_download();
         self.check_memory();
         self.relocate_some();
