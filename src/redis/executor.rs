@@ -223,6 +223,8 @@ impl<'a> Keyspace<'a> {
             let may_defer = at > 0;
             let mark = self.mark();
             let earlier_writes = self.room.writes;
+            // A script of an earlier call may have enlarged the room.
+            self.room.total = self.environment.memory_bytes;
             // The replies of the earlier calls are in the answer now, which is copied when it grows.
             self.room.held.set(2 * answer.len());
             let ran = self.run_within_limits(call, mark);

@@ -208,17 +208,10 @@ fn find_script<'a>(keyspace: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script>
     }
 }
 
-/// Runs a script, and the commands that it calls.
+/// Shares out the free memory, and runs a script and the commands that it calls within it.
 fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: Access) -> Result {
-    let room_bytes = keyspace.room.total;
-    keyspace.room.total = room_bytes.max(keyspace.environment.least_script_bytes);
-    let ran = run_in_room(keyspace, invocation, access);
-    keyspace.room.total = room_bytes;
-    ran
-}
-
-/// Shares out the free memory, and runs the script within it.
-fn run_in_room(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: Access) -> Result {
+    // The larger room lasts until the end of the call, whose reply must fit it, too.
+    keyspace.room.total = keyspace.room.total.max(keyspace.environment.least_script_bytes);
     keyspace.visit(invocation.text.len())?;
     // The interpreter gets a copy of the words.
     keyspace.reserve_words(invocation.keys)?;
