@@ -41,7 +41,7 @@ fn assert_serves_soon(cluster: &mut Cluster, node: u16) {
     assert_eq!(cluster.write(node, "key", "other"), "done");
 }
 
-fn term_of(cluster: &Cluster, node: u16) -> u64 {
+pub(super) fn term_of(cluster: &Cluster, node: u16) -> u64 {
     cluster.nodes[&node].driver.raft().term_and_leader().0.0
 }
 

@@ -1,5 +1,6 @@
 //! The bounds of the log, and volumes that are small for the data.
 
+use super::backlog::term_of;
 use super::cluster::{Cluster, ON_REQUEST, Shape};
 use super::permissions::command;
 use super::snapshots::take;
@@ -126,12 +127,12 @@ fn a_node_whose_volume_is_full_is_not_preferred_and_hands_over_as_soon_as_it_lea
     cluster.run(1100);
     assert!(!cluster.node(small).driver.is_fit_to_lead());
 
-    let term = cluster.node(leader).driver.status().term;
+    let term = term_of(&cluster, leader);
     cluster.ask(leader, 1000, RequestBody::Transfer(NodeId::new(small)));
     cluster.run(1000);
     let next = cluster.elect();
     assert_ne!(next, small);
-    assert_eq!(cluster.node(next).driver.status().term.0, term.0 + 2, "it has led in between");
+    assert_eq!(term_of(&cluster, next), term + 2, "it has led in between");
 }
 
 #[test]
