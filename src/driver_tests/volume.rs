@@ -153,7 +153,9 @@ fn leases_are_granted_although_the_data_is_far_above_the_limit_of_the_volume() {
 
 #[test]
 fn a_snapshot_stays_while_a_client_downloads_it() {
-    let (mut cluster, leader) = Cluster::elected(Shape::lone());
+    // A log without a limit would leave no room for a further snapshot.
+    let snapshot_rules = SnapshotRules { min_log_bytes: 64 * MIB, ..ON_REQUEST };
+    let (mut cluster, leader) = Cluster::elected(Shape { snapshot_rules, ..Shape::lone() });
     let value = "v".repeat(VALUE_BYTES);
     for key in 0..40 {
         assert_eq!(cluster.write(leader, &format!("k{key}"), &value), "done");

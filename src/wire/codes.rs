@@ -69,7 +69,7 @@ refusal_codes! {
     Stopping 11 "stopping" true
         "The node is shutting down."
     NoTarget 12 "no_target" true
-        "No other voter can take over leadership, because none can be reached."
+        "No other voter can take over leadership, because none can be reached, or the named one declines."
     TransferFailed 13 "transfer_failed" true
         "The other node didn't take over leadership in time; this node still leads."
     NotYet 14 "not_yet" true

@@ -44,7 +44,7 @@ const GROWING: &str = "append long x; bitcount long; bitfield long {incrby u8 # 
     rpushx list {x}; sadd set {new#}; scan 0 count MAX; sdiff set absent; sdiffstore new set absent; \
     setbit long 7 1; setrange new 1000000 x; sinter set set; sintercard 2 set set; sinterstore new set set; \
     smembers set; smismember set {#}; sort set; sort list alpha store new; sort zset by key* alpha get key*; \
-    sort_ro set by nosort get # get # get # get #; sort_ro short {get #}; spop set 39999; spop set MAX; \
+    sort_ro set by nosort get # get # get # get #; sort_ro short alpha {get #}; spop set 39999; spop set MAX; \
     srandmember set -3300000; srandmember set -20000; srandmember set 39999; srem set {#}; \
     sscan set 0 count MAX; substr long 0 -1; sunion set set; sunionstore new set set; touch {key#}; \
     unlink {key#}; xack stream group {1-#}; xadd stream * {f v}; xautoclaim stream group other 0 0 count 1000000; \

@@ -108,7 +108,7 @@ codes! {
     TimedOut "timed_out" NotDone "refused"
         "A read or a wait didn't finish within --timeout; nothing was written."
     NoTarget "no_target" NotDone "refused"
-        "No other voter can take over; the leader keeps leading."
+        "No other voter can take over, or the named one still has too much to apply; the leader keeps leading."
     TransferFailed "transfer_failed" NotDone "refused"
         "The other node didn't take over in time; the leader keeps leading."
     SnapshotGone "snapshot_gone" NotDone "refused"
