@@ -201,7 +201,8 @@ fn the_interpreter_is_confined_and_ignores_the_signals_that_stop_a_node() {
             "{reply:?}"
         );
     }
-    assert_eq!(scripts.check(), child);
+    // An interpreter that has grown so large isn't kept, since its memory would be missing for data.
+    assert_ne!(scripts.check(), child);
 }
 
 #[test]
