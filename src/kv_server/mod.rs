@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `StoreService` | what isn't replicated: history, streams, waiting clients |
 //! | [`Machine`], a wrapper of `Replicated` | sessions, users, settings and the applied index |
-//! | [`Store`] | the keys and values, and the journal of their old values |
+//! | `Store` | the keys and values, and the journal of their old values |
 
 mod authorize;
 mod executor;
