@@ -29,7 +29,6 @@ mod lookup;
 mod machine;
 mod map;
 mod operation;
-#[cfg(feature = "server")]
 mod query;
 mod read;
 mod records;
