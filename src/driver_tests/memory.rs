@@ -6,7 +6,7 @@ use super::cluster::{Cluster, ON_REQUEST, Shape, id};
 use super::permissions::{command, transaction};
 use crate::kv::{Action, Command, Condition, Lifetime, Operation, SessionId, TransactionBuilder};
 use crate::model::LogTime;
-use crate::node::driver::{Halt, Limits, Notice, SnapshotRules};
+use crate::node::driver::{Limits, Notice, SnapshotRules};
 use crate::wire::{Consistency, MEMORY_FULL, ReplyBody, RequestBody, StorageKind};
 
 /// What a node without data needs, and room for some 50 values.
@@ -364,20 +364,51 @@ fn with_one_far_behind(storage: StorageKind) -> (Cluster, u16) {
     (cluster, away)
 }
 
-#[test]
-fn a_snapshot_that_does_not_fit_beside_the_present_state_is_loaded_by_the_next_start() {
-    let (mut cluster, away) = with_one_far_behind(StorageKind::Synced);
-    cluster.until("it to give up", |cluster| !cluster.halts.is_empty());
-    assert!(matches!(cluster.halts[..], [(node, Halt::NoMemory(_))] if node == away));
-    cluster.kill(away);
-    cluster.start(away);
-    cluster.converge();
-    assert_eq!(cluster.halts.len(), 1);
+/// Like [`with_one_far_behind`], when that node has dropped its data. Its file thread stands still.
+fn with_one_loading_in_place(storage: StorageKind) -> (Cluster, u16) {
+    let (mut cluster, away) = with_one_far_behind(storage);
+    cluster
+        .until("it to drop its data", |cluster| cluster.nodes[&away].driver.is_loading_in_place());
+    cluster.files_still.insert(away);
+    (cluster, away)
 }
 
 #[test]
-fn a_node_that_a_restart_would_empty_loads_a_snapshot_with_whatever_memory_it_has() {
-    let (mut cluster, _) = with_one_far_behind(StorageKind::Memory);
+fn a_snapshot_that_does_not_fit_beside_the_present_state_is_loaded_in_its_place() {
+    for storage in [StorageKind::Synced, StorageKind::Memory] {
+        let (mut cluster, away) = with_one_loading_in_place(storage);
+        assert_eq!(cluster.node(away).store().keys(), 0);
+        assert_eq!(cluster.read(away, "k000", Consistency::Stale), "no_leader");
+        assert_eq!(cluster.read(away, "k000", Consistency::Linearizable), "no_leader");
+        let unready = cluster.node(away).driver.unready();
+        assert_eq!(unready.as_deref(), Some("the node loads a snapshot in place of its data"));
+
+        cluster.files_still.clear();
+        cluster.converge();
+        assert_eq!(cluster.read(away, "k000", Consistency::Stale).len(), VALUE);
+        assert_eq!(cluster.halts, []);
+    }
+}
+
+#[test]
+fn a_node_that_loads_in_place_counts_for_the_majority_and_applies_those_entries_later() {
+    let (mut cluster, away) = with_one_loading_in_place(StorageKind::Synced);
+    let other = away % 3 + 1;
+    let leader = other % 3 + 1;
+    cluster.kill(other);
+    delete(&mut cluster, leader, "k000");
+    assert!(cluster.node(away).driver.is_loading_in_place());
+    cluster.files_still.clear();
     cluster.converge();
-    assert!(cluster.halts.is_empty(), "{:?}", cluster.halts);
+}
+
+#[test]
+fn a_node_that_crashes_while_it_loads_in_place_starts_with_that_snapshot() {
+    let (mut cluster, away) = with_one_loading_in_place(StorageKind::Synced);
+    cluster.kill(away);
+    cluster.files_still.clear();
+    cluster.notices.clear();
+    cluster.start(away);
+    cluster.converge();
+    assert!(!cluster.notices_of(away).any(|notice| matches!(notice, Notice::LoadingInPlace(_))));
 }

@@ -141,9 +141,9 @@ impl Polls {
         self.waiting.retain(|poll| poll.client != client);
     }
 
-    pub(super) fn stop(&mut self, clients: &mut Clients) {
+    pub(super) fn end_all(&mut self, clients: &mut Clients, refusal: &RequestRefusal) {
         for Waiting { client, request, .. } in self.waiting.drain(..) {
-            clients.refuse(client, request, &RequestRefusal::Stopping);
+            clients.refuse(client, request, refusal);
         }
     }
 }

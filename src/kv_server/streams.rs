@@ -222,10 +222,10 @@ impl Streams for StoreService {
         self.hub.end(gone, host.clients, &RequestRefusal::Stopping);
     }
 
-    fn stop(&mut self, host: &mut Host<'_>) {
-        self.scans.end(host, |_, _, _| Some(RequestRefusal::Stopping));
-        self.end_watches(host, &RequestRefusal::Stopping);
-        self.polls.stop(host.clients);
+    fn end_all(&mut self, host: &mut Host<'_>, refusal: &RequestRefusal) {
+        self.scans.end(host, |_, _, _| Some(refusal.clone()));
+        self.end_watches(host, refusal);
+        self.polls.end_all(host.clients, refusal);
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::connections::sockets::LOOK_UP_FOR;
 use super::driver::Halt;
 use crate::daemon::exit;
-use crate::model::LogId;
 
 /// Why a node has stopped. The text is for its operator: what failed, what that means for the data,
 /// and what to do.
@@ -55,13 +54,6 @@ pub enum Exit {
         .0.as_secs()
     )]
     DiskStill(Duration),
-    /// There is no memory for a received snapshot beside the present state.
-    #[error(
-        "the node was far behind and has received the snapshot up to entry {0}, but has no memory to \
-         load it beside its present data (MaxMemory); nothing was lost: start the node again, and it \
-         begins with that snapshot"
-    )]
-    NoMemory(LogId),
     /// The configuration is wrong, or doesn't fit the data directory.
     #[error("{0}")]
     Configuration(String),
@@ -93,7 +85,6 @@ impl Exit {
             Exit::InUse(_)
             | Exit::Listen { .. }
             | Exit::Unresolved { .. }
-            | Exit::NoMemory(_)
             | Exit::System { .. } => exit::UNAVAILABLE,
             Exit::DiskStill(_) => 76,
             Exit::Configuration(_) | Exit::Newer(_) => exit::CONFIGURATION,
@@ -131,7 +122,6 @@ impl From<Halt> for Exit {
             Halt::Disk(text) => Exit::Disk(text),
             Halt::Differs(text) => Exit::Differs(text),
             Halt::DiskStill(age) => Exit::DiskStill(age),
-            Halt::NoMemory(snapshot) => Exit::NoMemory(snapshot),
         }
     }
 }

@@ -43,6 +43,12 @@ pub trait Outside {
         FEATURE_LEVEL
     }
 
+    /// Whether the node handles small snapshots and entries as it does large ones. Otherwise the
+    /// simulator, whose data is small, would never run that code.
+    fn treats_as_large(&self) -> bool {
+        false
+    }
+
     /// Answers a question about the process, or says why it can't.
     fn tell(&mut self, question: &NodeQuestion) -> Result<Vec<u8>, String> {
         Err(format!("this node can't answer {question:?}"))

@@ -81,6 +81,7 @@ impl<D: Disk> FileWorker<D> {
             }
             FileWork::DiscardReceived { snapshot } => self.snapshots.discard(snapshot),
             FileWork::LoadReceived { snapshot, sink } => self.snapshots.load(snapshot, sink),
+            FileWork::LoadKept { snapshot, sink } => self.snapshots.load_kept(snapshot, sink),
             FileWork::ContinueLoad { budget } => self.snapshots.continue_load(budget),
             FileWork::DropSnapshots { keep } => {
                 let base = self.shared.map().base();

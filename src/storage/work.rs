@@ -132,6 +132,8 @@ pub enum FileWork {
     DiscardReceived { snapshot: SnapshotId },
     /// Begin to verify and load the snapshot that was received.
     LoadReceived { snapshot: SnapshotId, sink: Box<dyn SnapshotSink> },
+    /// Begin to load a snapshot that is kept. Damage to it is an error.
+    LoadKept { snapshot: SnapshotId, sink: Box<dyn SnapshotSink> },
     /// Continue loading.
     ContinueLoad {
         /// About how many bytes to read.
@@ -213,13 +215,15 @@ pub enum FileReport {
     },
     /// The partly received snapshot was removed.
     ReceivedDiscarded,
-    /// A part of the received snapshot is loaded.
+    /// A part of the snapshot is loaded.
     Loading {
         /// How much of its file has been read.
         bytes: u64,
     },
     /// The received snapshot was verified and loaded, is durable, and can be used from now on.
     Received { snapshot: SnapshotId, head: SnapshotHead, sink: Box<dyn SnapshotSink> },
+    /// The kept snapshot was loaded.
+    KeptLoaded { head: SnapshotHead, sink: Box<dyn SnapshotSink> },
     /// The received snapshot is damaged, or the sink refused it. It can't be used.
     ReceivedBad {
         snapshot: SnapshotId,

@@ -89,6 +89,10 @@ impl Driver {
     ) -> Result<(), RequestRefusal> {
         let machine = self.replica.machine.common();
         let leads = self.raft.leads().or(self.leadership.leads).is_some();
+        // A leader can't judge requests by the users and the free memory of before the snapshot.
+        if leads && self.is_loading_in_place() && is_for_leader(request) {
+            return Err(RequestRefusal::LoadingSnapshot);
+        }
         if self.access.is_ignored || (!leads && is_for_leader(request)) {
             return Ok(());
         }
@@ -140,6 +144,9 @@ impl Driver {
 
     /// Decides whether a read may be answered from the present state.
     pub(super) fn permit_read(&mut self, read: &ClientRead) -> Result<(), RequestRefusal> {
+        if self.is_loading_in_place() {
+            return Err(RequestRefusal::LoadingSnapshot);
+        }
         let is_open = !self.state().permissions().is_enabled()
             && !self.access.is_ahead_of(self.state().applied().index);
         if is_open || self.access.is_ignored {

@@ -2,7 +2,8 @@
 //!
 //! Entries differ too much in their cost to be counted for that. So a node has a backlog
 //!
-//! - during its *replay*: until it has applied the log that it found at its start, and
+//! - during its *replay*: until it has applied the log that it found at its start,
+//! - while it loads a snapshot [in place](super::snapshot_install) of its data, and
 //! - while it *lags*: committed entries wait for longer than an election timeout to be applied.
 
 use std::fmt;
@@ -120,7 +121,7 @@ impl Driver {
         let patience = self.about.election_timeout;
         self.backlog.own_laps.count(applied, self.raft.commit(), self.now, patience);
         self.backlog.announced_laps.count(applied, announced, self.now, patience);
-        let has_backlog = self.replay().is_some() || self.lags();
+        let has_backlog = self.replay().is_some() || self.is_loading_in_place() || self.lags();
         self.raft.note_backlog(has_backlog);
     }
 

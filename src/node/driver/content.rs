@@ -64,7 +64,7 @@ impl Loading {
         }
     }
 
-    /// A sink that loads nothing, for a snapshot that the next start loads.
+    /// A sink that loads nothing, for a snapshot that is only verified.
     pub(crate) fn sink_without_memory() -> Box<dyn SnapshotSink> {
         Box::new(Loading::Verified)
     }

@@ -323,6 +323,10 @@ impl Driver {
         // The read has waited. Meanwhile its client may have fallen behind with its replies, and
         // keys may have expired.
         let Some(read) = self.clients.admit(read) else { return true };
+        if self.is_loading_in_place() {
+            self.clients.refuse(read.client, read.request, &RequestRefusal::LoadingSnapshot);
+            return true;
+        }
         let allowance = self.allowance_for_job();
         let request = self.read_for_executor(&read, allowance);
         if self.replica.machine.next_expiry().is_some_and(|expiry| expiry <= request.log_time) {

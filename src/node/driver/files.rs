@@ -118,6 +118,11 @@ impl Files {
         self.loading = Some(FileWork::LoadReceived { snapshot, sink });
     }
 
+    /// Loads a kept snapshot into `sink`.
+    pub(crate) fn load_kept(&mut self, snapshot: SnapshotId, sink: Box<dyn SnapshotSink>) {
+        self.loading = Some(FileWork::LoadKept { snapshot, sink });
+    }
+
     /// Writes a snapshot.
     pub(crate) fn make(&mut self, head: SnapshotHead, source: Box<dyn SnapshotSource>, now: Time) {
         self.writing = Some(FileWork::BeginSnapshot { head, source });
@@ -147,6 +152,10 @@ impl Files {
     /// Drops a value that takes long to drop.
     pub(crate) fn free(&mut self, value: Box<dyn Any + Send>) {
         self.to_free.push_back(value);
+    }
+
+    pub(crate) fn has_values_to_free(&self) -> bool {
+        !self.to_free.is_empty()
     }
 
     /// How long the file thread has been busy with the disk.

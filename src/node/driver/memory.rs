@@ -170,8 +170,11 @@ impl Driver {
     /// Whether a snapshot of so many bytes can be loaded while the present state exists. The reserve
     /// that the limit leaves may be used for that.
     pub(super) fn has_memory_to_load(&self, bytes: u64) -> bool {
-        let most = self.needed_memory() + bytes + bytes / 4;
-        self.max_memory().is_none_or(|limit| most <= limit + limit / FREE_PART)
+        // The file doesn't say how many keys it has, so assume as many as there are now.
+        let loaded = bytes + self.replica.machine.usage().overhead_bytes;
+        let most = self.needed_memory() + loaded + loaded / 4;
+        !self.treats_as_large
+            && self.max_memory().is_none_or(|limit| most <= limit + limit / FREE_PART)
     }
 
     /// Why this leader refuses a command, if a member has no memory for what it may add.

@@ -52,6 +52,7 @@ mod requests;
 mod service;
 mod shutdown;
 mod slow_jobs;
+mod snapshot_install;
 mod snapshot_pace;
 mod snapshot_transfers;
 mod snapshot_writer;
@@ -251,6 +252,7 @@ pub struct Driver {
     disk: DiskMonitor,
     volume: Volume,
     memory: Memory,
+    treats_as_large: bool,
     replica: Replica,
     snapshots: SnapshotState,
     clients: Clients,
@@ -319,6 +321,7 @@ impl Driver {
             files: Files::default(),
             disk: DiskMonitor::new(parts.about.election_timeout),
             memory: Memory::default(),
+            treats_as_large: false,
             replica,
             snapshots: SnapshotState::new(parts.snapshot_rules, parts.snapshots, usage),
             clients: Clients::default(),
@@ -509,6 +512,11 @@ impl Driver {
     pub fn was_away(&mut self, now: Time) {
         self.log.restart_clock(now);
         self.files.restart_clock(now);
+    }
+
+    /// Makes the node handle small snapshots and entries as it does large ones.
+    pub(crate) const fn treat_as_large(&mut self) {
+        self.treats_as_large = true;
     }
 
     pub fn set_limits(&mut self, limits: Limits) {

@@ -62,6 +62,8 @@ pub enum Notice {
     NoRoomForChunk(String),
     /// A received snapshot is damaged.
     SnapshotBad { id: SnapshotId, text: String },
+    /// The node has dropped its data, because this received snapshot doesn't fit beside it.
+    LoadingInPlace(SnapshotId),
     /// Segments were removed. The log now begins after `base`, and takes `log_bytes` on disk.
     Compacted { segments: usize, base: LogId, log_bytes: u64 },
 }

@@ -16,7 +16,7 @@ use crate::wire::{
 };
 
 /// Why a request is refused. A refused write has no effect, now or later.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum RequestRefusal {
     // The request itself is wrong.
     /// `what` names the part that can't be decoded, such as "query".
@@ -78,6 +78,8 @@ pub(crate) enum RequestRefusal {
     NotLeader { leader: NodeId },
     #[error("the node hears from no leader, so it may miss changes; watch at another node")]
     CutOff,
+    #[error("the node loads a snapshot in place of its data; nothing was done: ask another node")]
+    LoadingSnapshot,
     #[error("only a leader serves the link of a gate")]
     LinkNeedsLeader,
     #[error("leadership is being transferred; try again in a moment")]
@@ -214,7 +216,9 @@ impl RequestRefusal {
             | Self::SnapshotDisputed => RefusalCode::NotYet,
             Self::NotFormed(_) => RefusalCode::NotFormed,
             Self::Stopping => RefusalCode::Stopping,
-            Self::NoLeader | Self::CutOff | Self::LinkNeedsLeader => RefusalCode::NoLeader,
+            Self::NoLeader | Self::CutOff | Self::LoadingSnapshot | Self::LinkNeedsLeader => {
+                RefusalCode::NoLeader
+            }
             Self::NotLeader { .. } => RefusalCode::NotLeader,
             Self::Transferring => RefusalCode::Transferring,
             Self::LeadershipLost | Self::Replaced => RefusalCode::LeadershipLost,

@@ -154,6 +154,9 @@ impl Applying {
 impl Driver {
     /// Applies as many entries as this turn allows. Returns whether there were any.
     pub(super) fn apply_some(&mut self) -> bool {
+        if self.is_loading_in_place() {
+            return false;
+        }
         let before = self.replica.applying.applied();
         while self.budget.apply_bytes > 0 {
             match self.replica.applying.next(&self.recent, self.budget.apply_steps) {

@@ -126,6 +126,9 @@ impl Driver {
             RequestBody::Watch { .. } if self.stopping.is_stopping() => {
                 self.refuse_stopping(client, id);
             }
+            RequestBody::Watch { .. } if self.is_loading_in_place() => {
+                self.clients.refuse(client, id, &RequestRefusal::LoadingSnapshot);
+            }
             RequestBody::Watch { from, keys } => {
                 let is_cut_off = self.is_cut_off();
                 if !is_cut_off && self.replica.machine.watches_all_keys(&keys) {
@@ -269,6 +272,10 @@ impl Driver {
             return self.refuse(read.client, read.request, Refusal::Busy);
         }
         match read.consistency {
+            // Another node can answer sooner.
+            _ if self.is_loading_in_place() => {
+                self.clients.refuse(read.client, read.request, &RequestRefusal::LoadingSnapshot);
+            }
             Consistency::Stale => self.requests.reads.push_answerable(read),
             Consistency::Linearizable | Consistency::Lease if self.stopping.is_stopping() => {
                 self.refuse_stopping(read.client, read.request);

@@ -142,8 +142,8 @@ pub(crate) trait Streams {
     /// A client has disconnected.
     fn forget(&mut self, _: &mut Host<'_>, _: ClientId) {}
 
-    /// Ends all streams, because the node is shutting down.
-    fn stop(&mut self, _: &mut Host<'_>) {}
+    /// Ends all streams for this reason.
+    fn end_all(&mut self, _: &mut Host<'_>, _: &RequestRefusal) {}
 }
 
 /// A client's request to watch keys.
@@ -245,7 +245,7 @@ impl<M: Served> Load for Loader<M> {
 pub struct MachineType {
     /// `None` for the key-value store.
     pub name: Option<&'static str>,
-    empty: fn() -> Machine,
+    without_data: fn(Common) -> Machine,
     pub(crate) loader: fn() -> Box<dyn Load>,
 }
 
@@ -253,7 +253,9 @@ impl MachineType {
     pub(crate) const fn new<M: Served>() -> MachineType {
         MachineType {
             name: M::OWN_NAME,
-            empty: || Machine(M::serve(Replicated::default())),
+            without_data: |common| {
+                Machine(M::serve(Replicated { common, ..Replicated::default() }))
+            },
             loader: || Box::new(Loader::<M>::default()),
         }
     }
@@ -261,7 +263,12 @@ impl MachineType {
     /// The machine before the first entry.
     #[must_use]
     pub fn empty(&self) -> Machine {
-        (self.empty)()
+        self.without_data(Common::default())
+    }
+
+    /// An empty machine with these sessions, users and settings.
+    pub(super) fn without_data(&self, common: Common) -> Machine {
+        (self.without_data)(common)
     }
 }
 

@@ -4,8 +4,9 @@
 use std::mem;
 use std::time::Duration;
 
+use super::refusal::RequestRefusal;
 use super::{Driver, DriverOutput};
-use crate::model::{Body, Index, LogId, Message, Time};
+use crate::model::{Body, Index, Message, Time};
 use crate::raft::{Input, Refusal};
 
 /// Why a node can't go on.
@@ -23,9 +24,6 @@ pub enum Halt {
     Differs(String),
     /// The disk has been busy with one operation for too long.
     DiskStill(Duration),
-    /// There is no memory to load the snapshot up to this entry beside the present state. The next
-    /// start loads it.
-    NoMemory(LogId),
 }
 
 /// How far the shutdown is.
@@ -74,7 +72,7 @@ impl Driver {
         let transfer_at = self.now + (left - closing) / 2;
         self.stopping = Stopping::Answering { transfer_at, by: self.now + (left - closing) };
         let (machine, mut host) = self.streams();
-        machine.stop(&mut host);
+        machine.end_all(&mut host, &RequestRefusal::Stopping);
     }
 
     /// Passes a member's message to the core. A node that is shutting down ignores the request to

@@ -7,27 +7,16 @@ use bytes::{Bytes, BytesMut};
 
 use super::disk_reads::{DiskRead, Reader, Source};
 use super::files::Removal;
-use super::service::Machine;
-use super::{Driver, DriverOutput, Halt, Notice};
-use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Body, Chunk, Index, LogId, LogTime, Member, SnapshotId, Term, Time};
-use crate::node::driver::content::{Loading, check_end};
+use super::{Driver, DriverOutput, Notice};
+use crate::model::{Body, Chunk, Index, LogId, Member, SnapshotId, Term, Time};
 use crate::raft::Input;
-use crate::storage::{FileReport, SnapshotHead, SnapshotSink};
-use crate::wire::{KeptSnapshot, Reply, ReplyBody, StorageKind, encode_message};
+use crate::storage::FileReport;
+use crate::wire::{Reply, ReplyBody, encode_message};
 
 /// After the last chunk of a snapshot, a member gets this long to load it and to fetch the entries
 /// that follow it, and a second more for each `CATCH_UP_BYTES_PER_SECOND` of the snapshot.
 const CATCH_UP_TIME: Duration = Duration::from_secs(60);
 const CATCH_UP_BYTES_PER_SECOND: u64 = 16 << 20;
-
-/// A received snapshot, loaded into a state machine of its own.
-#[derive(Debug)]
-pub(super) struct ReceivedSnapshot {
-    id: SnapshotId,
-    log_time: LogTime,
-    machine: Machine,
-}
 
 impl Driver {
     /// Reads a chunk of a snapshot for a member. While the snapshot is disputed, the read waits.
@@ -104,68 +93,6 @@ impl Driver {
         self.outputs.push_back(DriverOutput::EntriesToPeer { peer: to, head, entries });
     }
 
-    /// Loads a snapshot that was received completely. If there is no memory for it beside the present
-    /// state, it is only verified and kept for the next start, unless a start would lose everything.
-    pub(super) fn load_received(&mut self, snapshot: SnapshotId) {
-        let keeps_nothing = self.about.storage == StorageKind::Memory;
-        let sink = if keeps_nothing || self.has_memory_to_load(snapshot.bytes) {
-            Loading::sink(self.replica.machine.machine_type())
-        } else {
-            Loading::sink_without_memory()
-        };
-        self.files.load(snapshot, sink);
-    }
-
-    /// A received snapshot is verified and loaded. The core decides whether to install it.
-    fn received(&mut self, id: SnapshotId, head: SnapshotHead, sink: Box<dyn SnapshotSink>) {
-        self.files.snapshot_done(id);
-        if Loading::is_without_memory(&*sink) {
-            return self.halt(Halt::NoMemory(id.last));
-        }
-        let machine = Loading::machine(sink);
-        let SnapshotHead { time: log_time, configuration, .. } = head;
-        if let Err(text) = check_end(&machine, id.last, log_time) {
-            return self.halt(Halt::Corrupt(text));
-        }
-        self.snapshots.schedule.keep(KeptSnapshot { id, log_time });
-        self.snapshots.received = Some(ReceivedSnapshot { id, log_time, machine });
-        self.core(Input::SnapshotReceived { snapshot: id, configuration, log_time });
-    }
-
-    /// Replaces the state machine by that of the received snapshot.
-    pub(super) fn install(&mut self, snapshot: SnapshotId, begins_anew: bool) {
-        let received = self.snapshots.received.take().filter(|received| received.id == snapshot);
-        let received = received.expect("the core installs the snapshot that was just received");
-        if begins_anew {
-            self.files.free(Box::new(mem::take(&mut self.recent)));
-            self.access.cut(snapshot.last.index);
-        }
-        if self.files.reads.drop_for_machine() {
-            self.replica.applying.not_fetched();
-        }
-        self.drop_pending_snapshot();
-        let index = snapshot.last.index;
-        let Machine(mut swapped) = received.machine;
-        self.replica.machine.install(&mut *swapped);
-        self.files.free(swapped);
-        self.review_access();
-        self.replica.applying.jump_to(index);
-        self.snapshots.schedule.installed(received.log_time, self.replica.machine.usage());
-        self.replica.checkpoints.installed(self.about.me);
-        // The last entry of a snapshot is a checkpoint.
-        let hash = self.replica.machine.state_hash();
-        self.reached_checkpoint(CheckpointReport { index, hash });
-        for waiter in self.requests.proposals.passed_over(index) {
-            self.unknown(
-                waiter,
-                "this node has installed a snapshot from another node; the write may have been \
-                 carried out",
-            );
-        }
-        self.requests.reads.applied(index);
-        self.requests.reads.release(self.replica.machine.next_expiry());
-    }
-
     /// Releases the longer log once its time is over. Without writes, nothing else would.
     pub(super) fn check_catch_up(&mut self) {
         let until = self.snapshots.catch_up_until;
@@ -223,6 +150,7 @@ impl Driver {
             }
             FileReport::Loading { .. } => self.files.continue_loading(),
             FileReport::Received { snapshot, head, sink } => self.received(snapshot, head, sink),
+            FileReport::KeptLoaded { head, sink } => self.loaded_in_place(&head, sink),
             FileReport::ReceivedBad { snapshot, reason, has } => {
                 self.files.other_done();
                 self.notice(Notice::SnapshotBad { id: snapshot, text: reason.to_string() });

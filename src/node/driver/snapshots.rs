@@ -11,8 +11,8 @@ use std::time::Duration;
 use super::disk_reads::DiskRead;
 use super::proposals::Waiter;
 use super::service::Usage;
+use super::snapshot_install::{LoadInPlace, ReceivedSnapshot};
 use super::snapshot_pace::SnapshotPace;
-use super::snapshot_transfers::ReceivedSnapshot;
 use super::snapshot_writer::{PendingSnapshot, PinnedSnapshot};
 use super::volume::{LogBudget, SNAPSHOTS};
 use crate::config::AUTO_LOG_RATIO;
@@ -67,6 +67,7 @@ pub(super) struct SnapshotState {
     pub(super) copied_before: u64,
     /// A received snapshot that the core may install.
     pub(super) received: Option<ReceivedSnapshot>,
+    pub(super) in_place: Option<LoadInPlace>,
     /// The reads for members that wait until a dispute about the snapshot's state has ended.
     pub(super) held_back: BTreeMap<Member, (SnapshotId, DiskRead)>,
     pub(super) pinned: Option<PinnedSnapshot>,

@@ -255,7 +255,9 @@ impl Driver {
             );
             tell("few_descriptors", text);
         }
-        if let Some(replay) = self.replay() {
+        if self.is_loading_in_place() {
+            tell("replaying", "the node loads a snapshot in place of its data".to_owned());
+        } else if let Some(replay) = self.replay() {
             tell("replaying", format!("the node {replay}"));
         }
         if self.access.is_ignored {

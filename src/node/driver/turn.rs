@@ -101,6 +101,7 @@ impl Driver {
             return true;
         }
         self.write_pending_snapshot();
+        self.begin_load_in_place();
         if let Some(work) = self.files.next_work(self.now) {
             self.outputs.push_back(DriverOutput::File(work));
             return true;
@@ -121,7 +122,7 @@ impl Driver {
 
     /// Whether work is left that exceeded this turn's budgets.
     pub(super) fn has_work_left(&self) -> bool {
-        self.replica.applying.has_entries(&self.recent)
+        (self.replica.applying.has_entries(&self.recent) && !self.is_loading_in_place())
             || self.requests.reads.has_answerable()
             || self.long_answers.next_due(&self.clients).is_some()
             || self.relocates_values()

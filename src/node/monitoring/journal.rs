@@ -186,6 +186,7 @@ impl Journal {
             | Notice::NoRoomForSnapshot { .. }
             | Notice::NoRoomForChunk(_)
             | Notice::SnapshotBad { .. }
+            | Notice::LoadingInPlace(_)
             | Notice::Compacted { .. } => self.snapshot_notice(now, notice),
         }
     }

@@ -87,6 +87,9 @@ impl<O: Outside> Server<O> {
         if self.ignores_permissions {
             driver.ignore_permissions();
         }
+        if self.outside.treats_as_large() {
+            driver.treat_as_large();
+        }
         let serving = Serving {
             announced_term: driver.raft().last().term,
             adopted_term: Term::ZERO,

@@ -1,6 +1,7 @@
 //! The work of the file thread on snapshots: it builds one, receives and loads one, and keeps
 //! others and reads them for peers.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,11 +32,20 @@ pub(in crate::storage) struct SnapshotWorker<D: Disk> {
     part: Vec<u8>,
 }
 
-/// A received snapshot that is being loaded.
+/// A snapshot that is being loaded.
 #[derive(Debug)]
 struct Load<D: Disk> {
     reader: SnapshotReader<D>,
     sink: Box<dyn SnapshotSink>,
+    origin: Origin,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Origin {
+    /// It gets its final name when it is loaded. The peer can send a damaged part again.
+    Received,
+    /// It has its final name, and the node relies on it.
+    Kept(SnapshotId),
 }
 
 #[derive(Debug)]
@@ -223,16 +233,49 @@ impl<D: Disk> SnapshotWorker<D> {
         }
         let (path, file) = receipt.file();
         file.drop_cache().map_err(StorageError::disk("drop the cache of", path))?;
-        match SnapshotFile::open_with(&self.shared.disk, path, Access::ReadDevice)? {
-            Ok(file) if file.id() == id => {
-                self.load = Some(Load { reader: file.reader(), sink });
+        match self.open_to_load(path, id)? {
+            Ok(file) => {
+                self.load = Some(Load { reader: file.reader(), sink, origin: Origin::Received });
                 Ok(FileReport::Loading { bytes: 0 })
             }
-            Ok(_) => {
-                let what = "the file belongs to another snapshot".to_owned();
-                self.reject(SnapshotFault::Damaged { offset: 0, what })
-            }
             Err(fault) => self.reject(fault),
+        }
+    }
+
+    /// Begins to load a kept snapshot.
+    pub(in crate::storage) fn load_kept(
+        &mut self,
+        id: SnapshotId,
+        sink: Box<dyn SnapshotSink>,
+    ) -> Result<FileReport, StorageError> {
+        let path = self.shared.layout.snapshot(id.last);
+        let file = self.open_to_load(&path, id)?.map_err(|fault| self.unusable(id, fault))?;
+        self.load = Some(Load { reader: file.reader(), sink, origin: Origin::Kept(id) });
+        Ok(FileReport::Loading { bytes: 0 })
+    }
+
+    fn open_to_load(
+        &self,
+        path: &Path,
+        id: SnapshotId,
+    ) -> Result<Result<SnapshotFile<D>, SnapshotFault>, StorageError> {
+        Ok(match SnapshotFile::open_with(&self.shared.disk, path, Access::ReadDevice)? {
+            Ok(file) if file.id() != id => {
+                let what = "the file belongs to another snapshot".to_owned();
+                Err(SnapshotFault::Damaged { offset: 0, what })
+            }
+            opened => opened,
+        })
+    }
+
+    /// The error for a kept snapshot that can't be loaded.
+    fn unusable(&self, id: SnapshotId, fault: SnapshotFault) -> StorageError {
+        let path = self.shared.layout.snapshot(id.last);
+        match fault.into_damage(&path) {
+            Ok(damage) => {
+                self.shared.layout.damage(&path, damage.offset(), damage.to_string()).into()
+            }
+            Err(error) => error,
         }
     }
 
@@ -243,14 +286,20 @@ impl<D: Disk> SnapshotWorker<D> {
         &mut self,
         budget: u64,
     ) -> Result<FileReport, StorageError> {
-        let Load { reader, sink } = self.load.as_mut().expect("a snapshot is being loaded");
-        let step = reader.step(budget, &mut |payload| sink.take(payload))?;
-        match step.and_then(|done| {
-            if done { sink.finish().map(|()| true) } else { Ok(false) }.map_err(SnapshotFault::from)
-        }) {
-            Ok(false) => Ok(FileReport::Loading { bytes: reader.at() }),
-            Ok(true) => self.publish(),
-            Err(fault) => self.reject(fault),
+        let load = self.load.as_mut().expect("a snapshot is being loaded");
+        let outcome = match load.reader.step(budget, &mut |payload| load.sink.take(payload))? {
+            Ok(false) => return Ok(FileReport::Loading { bytes: load.reader.at() }),
+            Ok(true) => load.sink.finish().map_err(SnapshotFault::from),
+            Err(fault) => Err(fault),
+        };
+        match (load.origin, outcome) {
+            (Origin::Received, Ok(())) => self.publish(),
+            (Origin::Received, Err(fault)) => self.reject(fault),
+            (Origin::Kept(_), Ok(())) => {
+                let Load { reader, sink, .. } = self.load.take().expect("it was just loaded");
+                Ok(FileReport::KeptLoaded { head: reader.snapshot().head().clone(), sink })
+            }
+            (Origin::Kept(id), Err(fault)) => Err(self.unusable(id, fault)),
         }
     }
 

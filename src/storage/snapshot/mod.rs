@@ -20,8 +20,11 @@ mod selection;
 
 use std::any::Any;
 use std::fmt::Debug;
+use std::path::Path;
 
 use bytes::BytesMut;
+
+use super::StorageError;
 
 pub(super) use aside::set_aside;
 pub(super) use build::build;
@@ -102,6 +105,21 @@ pub enum SnapshotFault {
 }
 
 impl SnapshotFault {
+    /// Returns the fault if it is damage, which a repair can mend. If the file at `path` is intact and
+    /// needs another program, returns the error that says so.
+    fn into_damage(self, path: &Path) -> Result<SnapshotFault, StorageError> {
+        let path = path.to_owned();
+        match self {
+            SnapshotFault::Refused(PayloadError::Newer { what, found, supported }) => {
+                Err(StorageError::Newer { path, what, found, supported })
+            }
+            SnapshotFault::Refused(PayloadError::Unreadable(why)) => {
+                Err(StorageError::Unreadable { path, why })
+            }
+            damage => Ok(damage),
+        }
+    }
+
     /// Where the damage begins; 0 if that isn't known.
     fn offset(&self) -> u64 {
         match self {

@@ -12,7 +12,7 @@ use crate::storage::{Access, Corruption, Disk, StorageError};
 use super::aside::set_one_aside;
 use super::read::{Judged, READ_BYTES, SnapshotFile, SnapshotReader};
 use super::receipt::{self, ReceiptFound};
-use super::{PayloadError, SnapshotFault, SnapshotHead, SnapshotSink};
+use super::{SnapshotFault, SnapshotHead, SnapshotSink};
 
 #[derive(Debug, Default)]
 pub(in crate::storage) struct SnapshotsFound {
@@ -116,14 +116,7 @@ pub(in crate::storage) fn choose<D: Disk>(
                 chosen.loaded = Some(loaded);
                 break;
             }
-            Err(SnapshotFault::Refused(PayloadError::Newer { what, found, supported })) => {
-                let path = layout.snapshot(last);
-                return Err(StorageError::Newer { path, what, found, supported });
-            }
-            Err(SnapshotFault::Refused(PayloadError::Unreadable(why))) => {
-                return Err(StorageError::Unreadable { path: layout.snapshot(last), why });
-            }
-            Err(fault) => chosen.damaged.push((last, fault)),
+            Err(fault) => chosen.damaged.push((last, fault.into_damage(&layout.snapshot(last))?)),
         }
     }
     if let (None, Some((newest, fault))) = (&chosen.loaded, chosen.damaged.first()) {

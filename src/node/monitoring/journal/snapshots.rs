@@ -32,6 +32,10 @@ impl Journal {
                 event!(self, STORAGE, Error, index = id.last.index.0, reason = text;
                     "received_snapshot_is_bad");
             }
+            Notice::LoadingInPlace(id) => {
+                event!(self, STORAGE, Info, index = id.last.index.0, bytes = id.bytes;
+                    "snapshot_loading");
+            }
             Notice::Compacted { segments, base, log_bytes } => {
                 event!(self, STORAGE, Info, segments = segments, first = base.index.next().0,
                     log_bytes = log_bytes; "log_compacted");

@@ -319,7 +319,7 @@ impl Cluster {
 
     fn applied(&mut self, driver: &Driver, seen: &mut Seen) -> Result<(), Broken> {
         let applied = driver.state().applied();
-        if applied == seen.applied && !seen.is_fresh {
+        if driver.is_loading_in_place() || applied == seen.applied && !seen.is_fresh {
             return Ok(());
         }
         if applied.index < seen.applied.index && !seen.is_fresh {

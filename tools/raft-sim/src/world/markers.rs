@@ -41,6 +41,7 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("snapshot_receiving", "damaged", "has received a damaged snapshot"),
     ("snapshot_installed", "", "installs a snapshot"),
     ("snapshot_installed", "nothing was applied", "begins with a snapshot"),
+    ("snapshot_loading", "", "loads a snapshot in place of its data"),
     ("snapshot_lost", "", "finds a snapshot lost or damaged"),
     ("no_room_to_receive", "", "has no room to receive a snapshot"),
     ("received_snapshot_is_bad", "", "refuses a snapshot that it has received"),

@@ -114,6 +114,7 @@ pub(crate) struct Surroundings {
     pub(crate) random: Random,
     /// The highest feature level that the process supports.
     pub(crate) feature_level: u32,
+    pub(crate) treats_as_large: bool,
     pub(crate) workers: Option<Workers>,
     /// The next work for the log thread.
     pub(crate) log: Option<LogWork>,
@@ -140,6 +141,10 @@ impl Outside for Surroundings {
 
     fn feature_level(&self) -> u32 {
         self.feature_level
+    }
+
+    fn treats_as_large(&self) -> bool {
+        self.treats_as_large
     }
 
     fn look_up(&mut self, _: Callee, address: &Address) -> Option<SocketAddr> {

@@ -188,7 +188,7 @@ impl World {
         let (Some(invariant), Some(driver)) = (&self.invariant, driver) else { return Ok(()) };
         let applied = driver.state().applied();
         let applied_before_turn = self.seen[machine].applied;
-        if applied == applied_before_turn {
+        if applied == applied_before_turn || driver.is_loading_in_place() {
             return Ok(());
         }
         invariant(driver)

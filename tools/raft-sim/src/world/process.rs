@@ -67,6 +67,7 @@ impl World {
             clock: host.clock.clone(),
             random,
             feature_level,
+            treats_as_large: self.scenario.treats_as_large(machine),
             workers: None,
             log: None,
             files: None,

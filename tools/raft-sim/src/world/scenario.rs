@@ -368,6 +368,11 @@ impl Scenario {
         if self.has(Fault::Priorities) { drawn as u16 } else { 0 }
     }
 
+    /// Whether a machine's node handles small snapshots and entries as it does large ones.
+    pub(crate) fn treats_as_large(&self, machine: usize) -> bool {
+        Random::stream(self.seed, &format!("memory {machine}")).permille(400)
+    }
+
     /// The highest feature level that a machine's program supports at first.
     pub(crate) fn feature_level_of(&self, machine: usize) -> u32 {
         let newest = u64::from(FEATURE_LEVEL);

@@ -35,7 +35,8 @@ impl World {
             return 0;
         }
         let election = self.faults.election;
-        if matches!(work, FileWork::LoadReceived { .. }) && self.loads_slowly(machine) {
+        let is_load = matches!(work, FileWork::LoadReceived { .. } | FileWork::LoadKept { .. });
+        if is_load && self.loads_slowly(machine) {
             return self.faults.random.spread(election, 12 * election);
         }
         match self.now < self.hosts[machine].files_slow_until {
