@@ -20,7 +20,7 @@ use super::changes::{ChangeKind, EntryChanges, KeyVersion};
 use super::expirations::Expirations;
 use super::item::{Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
-use super::map::{Map, MapKind};
+use super::map::{Map, MapBuilder, MapKind};
 use super::records::{self, Record, RecordRef, Records};
 use super::snapshot::Restoring;
 use super::value::{Value, ValueRef};
@@ -292,6 +292,8 @@ pub(super) struct Builder {
     /// The record of the last key, if its value is empty. Fields may follow and make it a map, so it isn't in
     /// `map` yet.
     open: Option<Record<Value>>,
+    /// The fields of that key so far.
+    fields: MapBuilder,
     expirations: Expirations,
     bytes: u64,
     sum: u128,
@@ -308,36 +310,32 @@ impl Builder {
         match stored.item.value {
             // A snapshot has a map as a key with an empty value, followed by its fields.
             [] => self.open = Some(Record::new(stored).with(Value::Empty)),
-            _ => self.map.push(key, Record::new(stored)),
+            _ => self.add_last_key(Record::new(stored)),
         }
-        self.sum = self.sum.wrapping_add(element(key, stored.item));
-        self.sum = self.sum.wrapping_add(creation_element(key, stored));
-        self.bytes += (key.len() + stored.item.value.len()) as u64;
         true
     }
 
     /// Adds a field to the last key. Returns false unless that has an empty value, or a map of this kind
     /// whose fields are all less.
     pub(super) fn push_field(&mut self, kind: MapKind, field: &[u8], value: &[u8]) -> bool {
-        let key = &self.last_key;
-        let Some(record) = &mut self.open else { return false };
-        let follows = |map: Map<'_>| map.kind() == kind && map.rank(field) == map.len();
-        if !record.value.as_ref().map().is_none_or(follows) {
-            return false;
-        }
-        let old_hash = record.as_ref().element(key);
-        let old_bytes = record.value.as_ref().size();
-        record.value = std::mem::take(&mut record.value).with_field(kind, field, value);
-        self.sum = self.sum.wrapping_sub(old_hash).wrapping_add(record.as_ref().element(key));
-        self.bytes = self.bytes - old_bytes + record.value.as_ref().size();
-        true
+        self.open.is_some() && self.fields.push(kind, field, value)
     }
 
     /// Adds the last key to the map, if it was held back for its fields.
     fn close(&mut self) {
-        if let Some(record) = self.open.take() {
-            self.map.push(&self.last_key, record.as_ref());
+        let Some(mut record) = self.open.take() else { return };
+        if let Some((kind, root)) = self.fields.take() {
+            record.value = Value::of_root(kind, root);
         }
+        self.add_last_key(record.as_ref());
+    }
+
+    fn add_last_key(&mut self, record: RecordRef<'_>) {
+        let key = &self.last_key;
+        self.map.push(key, record);
+        self.sum = self.sum.wrapping_add(record.element(key));
+        self.sum = self.sum.wrapping_add(creation_element(key, record.stored()));
+        self.bytes += key.len() as u64 + record.value.size();
     }
 
     /// How many keys belong to this session so far.

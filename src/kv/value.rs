@@ -132,7 +132,7 @@ impl Value {
         }
     }
 
-    fn of_root(kind: MapKind, root: Node) -> Value {
+    pub(super) fn of_root(kind: MapKind, root: Node) -> Value {
         match root {
             Node::Leaf(packed) => Value::SmallMap(kind, packed),
             Node::Branch(branch) => Value::LargeMap(kind, branch),

@@ -19,6 +19,7 @@
 
 use std::cmp::Ordering;
 use std::hint::black_box;
+use std::mem;
 use std::ops::Range;
 
 use arrayvec::ArrayVec;
@@ -215,6 +216,41 @@ pub(super) fn try_overwrite(packed: &mut Packed, position: usize, value: &[u8]) 
     true
 }
 
+/// Collects the items of a new leaf, in order.
+#[derive(Clone, Default)]
+pub(super) struct LeafBuilder {
+    items: usize,
+    hash_sum: u64,
+    offsets: Vec<u8>,
+    item_bytes: Vec<u8>,
+}
+
+impl LeafBuilder {
+    pub(super) fn has_room_for(&self, field: &[u8], value: &[u8]) -> bool {
+        let item_bytes = self.item_bytes.len() + Segment::New(field, value).size().item_bytes;
+        Size { items: self.items + 1, item_bytes }.fits_one_leaf()
+    }
+
+    pub(super) fn push(&mut self, field: &[u8], value: &[u8]) {
+        if self.items > 0 {
+            self.offsets.extend((self.item_bytes.len() as u16).to_le_bytes());
+        }
+        Segment::New(field, value).put_items(&mut self.item_bytes);
+        self.items += 1;
+        self.hash_sum = self.hash_sum.wrapping_add(field_hash(field, value));
+    }
+
+    /// The leaf. The builder is empty afterwards.
+    pub(super) fn take(&mut self) -> Packed {
+        let hash_sum = mem::take(&mut self.hash_sum).to_le_bytes();
+        let items = [mem::take(&mut self.items) as u8];
+        let bytes = [&hash_sum[..], &items, &self.offsets, &self.item_bytes].concat();
+        self.offsets.clear();
+        self.item_bytes.clear();
+        ThinArc::from_header_and_slice((), &bytes)
+    }
+}
+
 /// Consecutive items that go into a new leaf.
 enum Segment<'a> {
     /// The items at these positions of an existing leaf.
@@ -237,6 +273,11 @@ impl Size {
             items: total.items + size.items,
             item_bytes: total.item_bytes + size.item_bytes,
         })
+    }
+
+    /// A single item always fits, however long it is.
+    const fn fits_one_leaf(self) -> bool {
+        self.items <= 1 || (self.items <= MAX_ITEMS && self.leaf_bytes() <= MAX_BYTES)
     }
 
     /// An upper bound for the length of a leaf with these items.
@@ -290,10 +331,8 @@ impl Segment<'_> {
     }
 }
 
-/// A single item always fits, however long it is.
 fn fits_one_leaf(segments: &[Segment<'_>]) -> bool {
-    let size = Size::of_all(segments);
-    size.items <= 1 || (size.items <= MAX_ITEMS && size.leaf_bytes() <= MAX_BYTES)
+    Size::of_all(segments).fits_one_leaf()
 }
 
 /// Builds a leaf from segments that fit into one.

@@ -4,12 +4,14 @@
 //! A small map is a single [leaf], and a large one a [tree](node) of leaves. [`Map`] is a view for
 //! reading either. Changes go through [`Node`].
 
+mod builder;
 mod leaf;
 mod node;
 
 use std::fmt;
 use std::ops::Range;
 
+pub(super) use self::builder::MapBuilder;
 use self::leaf::Leaf;
 pub(super) use self::leaf::Packed;
 pub(super) use self::node::{Branch, Node};

@@ -132,6 +132,22 @@ impl Node {
         Node::Leaf(Leaf::single(field, value))
     }
 
+    /// The root of a map with these leaves. There is at least one, and they are in order.
+    pub(super) fn above(leaves: &[Packed]) -> Node {
+        let first = Node::Leaf(leaves[0].clone());
+        if leaves.len() == 1 {
+            return first;
+        }
+        let mut level = vec![Child::new(Key::new(b""), first)];
+        level.extend(children_after_first(leaves));
+        while level.len() > MAX_CHILDREN {
+            // Like merged branches, these keep room for more children.
+            let groups = level.chunks(MAX_MERGED_CHILDREN);
+            level = groups.map(|children| Child::above(children.to_vec())).collect();
+        }
+        Node::branch(level)
+    }
+
     /// Sets a field below this root, and returns the new root.
     pub(crate) fn set(mut self, field: &[u8], value: &[u8]) -> Node {
         let split_off = self.set_below(&Sought::new(field), field, value);
@@ -193,13 +209,17 @@ fn set_in_leaf(packed: &mut Packed, field: &[u8], value: &[u8]) -> Vec<Child> {
         return Vec::new();
     }
     let mut leaves = leaf::with_item(packed, place, field, value);
-    let right_neighbours = leaves.windows(2).map(|pair| {
-        let lower_bound = separator(&pair[0], &pair[1]);
-        Child::new(lower_bound, Node::Leaf(pair[1].clone()))
-    });
-    let right_neighbours = right_neighbours.collect();
+    let right_neighbours = children_after_first(&leaves).collect();
     *packed = leaves.swap_remove(0);
     right_neighbours
+}
+
+/// Makes children of these neighbouring leaves, but not of the first one, whose lower bound isn't known.
+fn children_after_first(leaves: &[Packed]) -> impl Iterator<Item = Child> {
+    leaves.windows(2).map(|pair| {
+        let lower_bound = separator(&pair[0], &pair[1]);
+        Child::new(lower_bound, Node::Leaf(pair[1].clone()))
+    })
 }
 
 impl Branch {
@@ -241,12 +261,7 @@ impl Branch {
         // its children.
         self.children.shrink_to_fit();
         self.recompute_summary();
-        match right_half {
-            Some(children) => {
-                vec![Child::new(children[0].lower_bound.clone(), Node::branch(children))]
-            }
-            None => Vec::new(),
-        }
+        Vec::from_iter(right_half.map(Child::above))
     }
 
     /// Removes some of the branch's fields, but not all. The ranks count from its first field.
@@ -337,6 +352,11 @@ impl Child {
     fn new(lower_bound: Key, node: Node) -> Child {
         let summary = summary_as_child(&node);
         Child { lower_bound, node, summary }
+    }
+
+    /// A branch with these children.
+    fn above(children: Vec<Child>) -> Child {
+        Child::new(children[0].lower_bound.clone(), Node::branch(children))
     }
 
     /// Changes the node, and keeps the summary up to date.

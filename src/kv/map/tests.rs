@@ -48,6 +48,15 @@ impl Twins {
         self.root = self.root.take().and_then(|root| root.remove(ranks));
     }
 
+    /// Replaces the map by one that is built as from a snapshot.
+    fn rebuild(&mut self) {
+        let mut builder = MapBuilder::default();
+        for (field, value) in &self.model {
+            assert!(builder.push(MapKind::Hash, field, value));
+        }
+        self.root = builder.take().map(|(_, root)| root);
+    }
+
     fn assert_same(&self) {
         let map = map(self.root.as_ref());
         let expected = || self.model.iter().map(|(field, value)| (&field[..], &value[..]));
@@ -90,6 +99,10 @@ fn random_changes_give_what_a_sorted_map_gives_and_leave_clones_alone() {
                 earlier.assert_same();
                 earlier = twins.clone();
             }
+            if step % 1500 == 0 {
+                twins.rebuild();
+                twins.assert_same();
+            }
         }
     }
 }
@@ -112,4 +125,16 @@ fn fields_that_come_in_order_fill_their_leaves_wherever_they_go() {
         let bytes = map(root.as_ref()).bytes();
         assert!(bytes < u64::from(FIELDS) * MAX_BYTES_PER_FIELD, "descending: {is_descending}");
     }
+}
+
+#[test]
+fn a_builder_takes_only_ascending_fields_of_one_kind() {
+    let mut builder = MapBuilder::default();
+    assert!(builder.push(MapKind::Set, b"b", b""));
+    assert!(!builder.push(MapKind::Set, b"b", b""));
+    assert!(!builder.push(MapKind::Set, b"a", b""));
+    assert!(!builder.push(MapKind::Hash, b"c", b""));
+    assert!(builder.take().is_some());
+    assert!(builder.take().is_none());
+    assert!(builder.push(MapKind::Hash, b"", b""), "the next map begins anew");
 }
