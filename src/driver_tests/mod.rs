@@ -13,6 +13,7 @@ mod etcd_leases;
 mod execution;
 mod expired_keys;
 mod figures;
+mod heavy_entries;
 mod log_time;
 mod mass_expiry;
 mod members;

@@ -64,6 +64,13 @@ impl StateMachine for Store {
                 if has_adopted {
                     return;
                 }
+                if std::mem::take(&mut self.is_preparing) {
+                    self.prepared = self.prepare(|store| {
+                        store.apply_effects(executed, context);
+                        store.expire_after(|| 1 + executed.count(), context);
+                    });
+                    return;
+                }
                 self.apply_effects(executed, context);
             }
             other => unreachable!("{other:?} isn't for the machine"),

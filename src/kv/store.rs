@@ -56,6 +56,8 @@ pub struct Store {
     pub(super) restoring: Option<Box<Restoring>>,
     /// The store after the next entry, if this node has executed that.
     pub(crate) prepared: Option<Prepared>,
+    /// Whether applying the next entry leaves its result in `prepared`. Only for a clone.
+    pub(super) is_preparing: bool,
     /// How often values were moved to defragment memory. A prepared store from before such a move is dropped.
     pub(super) relocations: u64,
     /// The bytes of all keys and values.

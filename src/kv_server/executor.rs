@@ -16,7 +16,7 @@ use crate::kv::effect::{EXECUTE, EXECUTE_ETCD};
 use crate::kv::{Machine, SessionPart, State, UserCommand};
 use crate::machine::command::Rejected;
 use crate::machine::fields::reader_after;
-use crate::model::{EntryKind, Index, LogId, LogTime, Malformed};
+use crate::model::{EntryKind, EntryRef, Index, LogId, LogTime, Malformed};
 use crate::node::driver::{
     Allowance, AnswerParts, Answered, AuthorizeError, Denial, Executed, Executor, Job, LongAnswer,
     Read, ReadReply, RequestRefusal, Requester, Submitted, Unread, Writes,
@@ -112,6 +112,22 @@ impl Executor for StoreService {
             scripts.end_turn();
             scripts.end_if_large();
             vec![Executed::Answered(frames.expect("no key has expired, and it has all the time"))]
+        }))
+    }
+
+    fn is_heavy(&self, entry: EntryRef<'_>, effects: usize) -> bool {
+        !self.prepared.is_next(entry.id())
+            && crate::kv::Executed::of(entry).is_some_and(|executed| {
+                executed.count() >= effects && self.store().may_prepare(&executed)
+            })
+    }
+
+    fn entry_job(&self, entry: crate::model::Batch) -> Job {
+        let mut machine = Machine::of(self.machine.view());
+        Job(Box::new(move || {
+            let entry = entry.iter().next().expect("no batch is empty");
+            let prepared = machine.prepare(entry);
+            Vec::from_iter(prepared.map(|prepared| Executed::Prepared(Box::new(prepared))))
         }))
     }
 

@@ -26,20 +26,25 @@ impl PreparedStores {
         MAX_STORES.saturating_sub(self.0.len())
     }
 
-    /// Adds the store for the last entry of the log.
+    /// Whether the first store is for this entry.
+    pub(super) fn is_next(&self, id: LogId) -> bool {
+        self.0.front().is_some_and(|(own, _)| *own == id)
+    }
+
+    /// Adds the store for the last entry of the log, or for a heavy entry that is applied next.
     pub(super) fn push(&mut self, id: LogId, prepared: Prepared) {
-        self.0.push_back((id, prepared));
+        let place = self.0.partition_point(|(own, _)| own.index < id.index);
+        self.0.insert(place, (id, prepared));
     }
 
     /// Lets the machine adopt the store for the entry that it applies next, if there is one.
     #[inline]
     pub(super) fn offer(&mut self, id: LogId, machine: &mut Machine) {
-        // They are all of one term: a leader executes only once it has applied an entry of its own.
+        // Those of a leader are all of one term: it executes only once it has applied an entry of its own.
         if self.0.front().is_some_and(|(own, _)| own.term < id.term) {
             self.0.clear();
         }
-        let is_next = self.0.front().is_some_and(|(own, _)| *own == id);
-        let next = if is_next { self.0.pop_front() } else { None };
+        let next = if self.is_next(id) { self.0.pop_front() } else { None };
         machine.store_mut().prepared = next.map(|(_, prepared)| prepared);
     }
 }

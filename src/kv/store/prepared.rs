@@ -5,19 +5,41 @@
 //! 2. Just before the node applies that very entry, it puts this [`Prepared`] into `Store::prepared`.
 //! 3. [`Store::adopt`] takes it from there, and replaces the node's store with it.
 //!
+//! Any node does the same with an entry that has very many effects, to keep that work off its event loop.
+//!
 //! The store's journal of old values is the exception. It isn't replicated state, and the node keeps its own.
 
 use std::mem;
 use std::sync::Arc;
 
+use bytes::BytesMut;
+
 use super::Store;
+use crate::kv::{Executed, Machine};
+use crate::model::EntryRef;
 
 /// The store as it is after the effects of one entry. It is valid only if the log up to that entry is still the
 /// one on which the leader executed the commands.
 #[derive(Clone, Debug)]
 pub(crate) struct Prepared(Arc<Store>);
 
+impl Machine {
+    /// Applies an entry with effects to this clone, and returns the store that the original can adopt for it.
+    pub(crate) fn prepare(&mut self, entry: EntryRef<'_>) -> Option<Prepared> {
+        self.store_mut().prepared = None;
+        self.store_mut().is_preparing = true;
+        // The original meets the same error, and reports it.
+        self.apply(entry, &mut BytesMut::new()).ok()?;
+        self.store_mut().prepared.take()
+    }
+}
+
 impl Store {
+    /// Whether [`Store::prepare`] is worth a try. Effects that begin with a key of the journal add to that.
+    pub(crate) fn may_prepare(&self, executed: &Executed<'_>) -> bool {
+        executed.effects().next().is_some_and(|(key, _)| !self.journal.covers(key))
+    }
+
     /// Calls `run`, which executes the commands of an entry, and returns a clone of the resulting store.
     ///
     /// Returns `None` if the commands have added to the journal: [`Store::adopt`] keeps the node's own journal,

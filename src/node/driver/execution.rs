@@ -110,6 +110,7 @@ struct ClientWrite {
 enum RunningJob {
     Read(ClientRead),
     Writes(WriteJob),
+    HeavyEntry(LogId),
 }
 
 #[derive(Debug)]
@@ -167,6 +168,7 @@ impl Execution {
                 let write = job.writes.get(self.position_in_job.load(Ordering::Relaxed))?;
                 Some((write.waiter.client, write.waiter.request))
             }
+            RunningJob::HeavyEntry(_) => None,
         }
     }
 
@@ -306,10 +308,16 @@ impl Driver {
 impl Driver {
     /// Gives the executor thread its next job, if it is idle.
     pub(super) fn begin_job(&mut self) -> bool {
-        if self.execution.running.is_some() || self.execution.waiting_bytes == 0 {
+        let has_work = self.execution.waiting_bytes > 0 || self.unprepared_entry().is_some();
+        if self.execution.running.is_some() || !has_work {
             return false;
         }
         self.execution.slow_jobs.begin(self.now);
+        if let Some(entry) = self.unprepared_entry() {
+            let job = self.executor().entry_job(entry.clone());
+            self.start_job(job, RunningJob::HeavyEntry(entry.first()), self.allowance_for_job());
+            return true;
+        }
         // Reads and writes take turns.
         if self.execution.last_job_was_read {
             return self.begin_writes() || self.begin_read();
@@ -453,6 +461,7 @@ impl Driver {
                 }
                 other => unreachable!("{other:?} doesn't answer a read"),
             },
+            RunningJob::HeavyEntry(id) => self.entry_prepared(id, results),
         }
     }
 
@@ -516,7 +525,7 @@ impl Driver {
                 Executed::Refused(refusal) => {
                     self.clients.refuse(waiter.client, waiter.request, &refusal);
                 }
-                Executed::Answered(_) => unreachable!("a write isn't answered before its commit"),
+                other => unreachable!("{other:?} isn't the result of a write"),
             }
         }
         self.execution.uncommitted_job_ends.push_back(self.raft.last().index);

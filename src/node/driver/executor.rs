@@ -15,7 +15,7 @@ use super::long_answers::LongAnswer;
 use super::memory::SpareBytes;
 use super::refusal::RequestRefusal;
 use super::reply_memory::Allowance;
-use crate::model::{Batch, EntryKind, LogId, LogTime};
+use crate::model::{Batch, EntryKind, EntryRef, LogId, LogTime};
 
 /// A state machine that executes some requests. The leader runs such a write once, and only its
 /// effects become an entry.
@@ -34,6 +34,12 @@ pub(crate) trait Executor {
 
     /// The job that executes these writes, on the present state with the uncommitted entries on top.
     fn write_job(&self, writes: Writes) -> Job;
+
+    /// Whether the next entry has at least so many effects, and a job could spare the event loop that work.
+    fn is_heavy(&self, entry: EntryRef<'_>, effects: usize) -> bool;
+
+    /// The job that applies the next entry to a clone of the state. The batch has only that entry.
+    fn entry_job(&self, entry: Batch) -> Job;
 
     /// The digest of the script with the longest run since the last call, and the time of that run.
     /// It is called only while no job is running.
@@ -130,6 +136,8 @@ pub(crate) enum Executed {
     },
     /// The reply to a read.
     Answered(Answered),
+    /// The state after a heavy entry.
+    Prepared(Box<dyn Any + Send>),
     /// A write that gets no entry.
     Refused(RequestRefusal),
 }

@@ -28,6 +28,7 @@ mod expired_keys;
 mod figures;
 mod files;
 mod group_commit;
+mod heavy_entries;
 mod leadership;
 mod lease_renewal;
 mod levels;
@@ -297,6 +298,7 @@ impl Driver {
         let last = parts.raft.status().last.index;
         let replica = Replica {
             applying: Applying::new(applied, last),
+            heavy: None,
             copied: 0,
             checkpoints: Checkpoints::new(parts.about.me, &*machine),
             machine,

@@ -3,6 +3,7 @@
 
 use super::checkpoints::{Checkpoints, is_change};
 use super::disk_reads::{DiskRead, Reader, Source};
+use super::heavy_entries::HeavyEntry;
 use super::proposals::Outcome;
 use super::recent::Recent;
 use super::refusal::RequestRefusal;
@@ -26,6 +27,7 @@ pub(super) struct Replica {
     pub(super) machine: Box<dyn Service>,
     /// The entries that the state machine applies next.
     pub(super) applying: Applying,
+    pub(super) heavy: Option<HeavyEntry>,
     /// How many bytes all entries so far would have copied if a snapshot or a scan had always kept an
     /// earlier state.
     pub(super) copied: u64,
@@ -152,13 +154,15 @@ impl Applying {
 }
 
 impl Driver {
+    /// Whether the state is ready for its next entry, and waits for no other thread.
+    pub(super) fn may_apply(&self) -> bool {
+        !self.is_loading_in_place() && self.unprepared_entry().is_none()
+    }
+
     /// Applies as many entries as this turn allows. Returns whether there were any.
     pub(super) fn apply_some(&mut self) -> bool {
-        if self.is_loading_in_place() {
-            return false;
-        }
         let before = self.replica.applying.applied();
-        while self.budget.apply_bytes > 0 {
+        while self.budget.apply_bytes > 0 && self.may_apply() {
             match self.replica.applying.next(&self.recent, self.budget.apply_steps) {
                 Next::Entries(entries) => {
                     if !self.apply(&entries) {
@@ -173,16 +177,20 @@ impl Driver {
         if applied == before {
             return false;
         }
+        self.forget_applied_heavy_entry();
         self.core(Input::Applied(applied));
         self.requests.reads.applied(applied);
         self.requests.reads.release(self.replica.machine.next_expiry());
         true
     }
 
-    /// Applies the first of these entries, and as many more as this turn allows. Returns whether
+    /// Applies as many of these entries as this turn allows, up to a heavy one. Returns whether
     /// the node can go on.
     fn apply(&mut self, entries: &Batch) -> bool {
         for entry in entries.iter() {
+            if self.sets_aside(entry, entries) {
+                break;
+            }
             match self.apply_entry(entry) {
                 Ok(steps) => {
                     self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps)
@@ -199,7 +207,8 @@ impl Driver {
             }
         }
         let applied = entries.slice(entries.first().index, self.replica.applying.applied());
-        let applied = applied.expect("the first entry was applied");
+        // The very first one may be heavy.
+        let Some(applied) = applied else { return true };
         self.replica.copied += applied.bytes_len() as u64 + applied.len() as u64 * COPIED_BYTES;
         // First, so that no watch learns of a change after its permission has ended.
         self.review_access();

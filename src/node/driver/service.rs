@@ -67,7 +67,7 @@ pub(crate) trait Service: Streams + Any + Send {
         None
     }
 
-    /// Takes what a job has prepared for its entry, which is now the last one of the log.
+    /// Takes what a job has prepared for its entry: the last one of the log, or the next to apply.
     fn prepare(&mut self, _: LogId, _prepared: Box<dyn Any + Send>) {}
 
     /// The earliest log time from which reads may have to wait for an entry.

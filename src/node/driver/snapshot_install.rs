@@ -92,6 +92,7 @@ impl Driver {
         }
         self.drop_pending_snapshot();
         self.replica.applying.jump_to(index);
+        self.forget_applied_heavy_entry();
         for waiter in self.requests.proposals.passed_over(index) {
             self.unknown(
                 waiter,

@@ -122,7 +122,7 @@ impl Driver {
 
     /// Whether work is left that exceeded this turn's budgets.
     pub(super) fn has_work_left(&self) -> bool {
-        (self.replica.applying.has_entries(&self.recent) && !self.is_loading_in_place())
+        (self.replica.applying.has_entries(&self.recent) && self.may_apply())
             || self.requests.reads.has_answerable()
             || self.long_answers.next_due(&self.clients).is_some()
             || self.relocates_values()
