@@ -123,12 +123,24 @@ pub(super) fn chunks(mut store: Store) -> Chunks {
         position = put_keys(&store, position.take()?, &mut chunk, &mut sum);
         // Release the pages that are written. While this clone shares a page with the node's store, a write to
         // that page must copy it, and both copies take memory.
-        if let Some(position) = &position {
+        if let Some(position) = &mut position {
             store.map.release_before(&position.key);
+            release_fields(&mut store, position);
         }
         let is_damaged = position.is_none() && sum != store.sum();
         Some(if is_damaged { Err("the keys don't add up to their hash".into()) } else { Ok(chunk) })
     }))
+}
+
+/// Releases the written fields of a map that was written only in part. One map may be most of the data.
+fn release_fields(store: &mut Store, position: &mut Position) {
+    let Some(written) = position.next_field.filter(|rank| *rank > 0) else { return };
+    store.map.alter(&position.key, |mut slot| {
+        let without_value = slot.record().expect("the key was just written").with(());
+        let rest = slot.take_value().without_fields(0..written);
+        slot.set(without_value.with(rest.as_ref()));
+    });
+    position.next_field = Some(0);
 }
 
 /// Where the next chunk begins.

@@ -396,6 +396,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
+    use crate::kv::Effect;
     use crate::machine::key::Key;
     use crate::machine::state::Replicated;
 
@@ -437,6 +438,29 @@ mod tests {
             store.get(&key).unwrap().value.as_ptr() != before
         });
         assert_eq!(is_copied, [false, true]);
+    }
+
+    #[test]
+    fn an_image_shares_only_the_fields_that_it_has_yet_to_write() {
+        // Returns where the field's value is in memory afterwards.
+        let set = |store: &mut Store, number: u16| {
+            let field = &number.to_be_bytes();
+            let effect = Effect::SetField { kind: MapKind::Hash, field, value: &[0; 300] };
+            store.apply_effect(b"hash", effect, Index(2));
+            let Some((Typed::Map(map), _)) = store.typed(b"hash") else { panic!("it is no map") };
+            map.get(field).unwrap().as_ptr()
+        };
+        let mut store = Store::default();
+        for number in 0..2000 {
+            set(&mut store, number);
+        }
+        let [early, late] = [100, 1900].map(|number| set(&mut store, number));
+        let mut image = Replicated { machine: store.clone(), ..Replicated::default() }.image();
+        image.next(&mut BytesMut::new(), 300_000);
+        assert_eq!(set(&mut store, 100), early);
+        assert_ne!(set(&mut store, 1900), late);
+        while image.next(&mut BytesMut::new(), 300_000) {}
+        assert!(image.is_sound());
     }
 
     #[test]

@@ -27,6 +27,12 @@ const RESERVED_PART: u64 = 64;
 /// The same for the consumers of queues, which need some memory before they can free any.
 const CONSUMERS_PART: u64 = 32;
 
+/// While a snapshot is written, the process may take so much beyond its contents before writes slow down.
+const UNLIMITED_COPY_BYTES: u64 = 64 << 20;
+
+/// A process is near its limit if less than this part of it is left.
+const NEAR_PART: u64 = 8;
+
 /// How many bytes of values one turn gives another place. That takes a few milliseconds.
 const RELOCATED_BYTES: usize = 8 << 20;
 
@@ -97,11 +103,15 @@ impl Driver {
     /// About how much memory this node needs for its data, the recent entries and the process for scripts.
     #[must_use]
     pub fn needed_memory(&self) -> u64 {
+        memory_for(self.content_bytes()) + self.memory.interpreter_bytes
+    }
+
+    /// The bytes of the data, the remembered answers and the recent entries.
+    fn content_bytes(&self) -> u64 {
         let usage = self.replica.machine.usage();
         // The end of the log and the history are mostly the same entries.
         let entries = self.raft.taken_memory().max(usage.history_bytes);
-        memory_for(self.data_bytes() + self.state().answer_bytes() + entries)
-            + self.memory.interpreter_bytes
+        self.data_bytes() + self.state().answer_bytes() + entries
     }
 
     /// The bytes of the keys, values and leases.
@@ -110,13 +120,21 @@ impl Driver {
         usage.bytes + usage.overhead_bytes + self.state().lease_bytes()
     }
 
-    /// Takes in how much memory the process takes. If that is near the limit and much more than the
+    /// Takes in how much memory the process takes, which may set the [pace](super::snapshot_pace) of writes.
+    ///
+    /// If it is near the limit and much more than the
     /// data needs, freed memory lies between values that are still used. Then the values move together.
     pub fn note_memory(&mut self, taken: u64) {
         self.memory.taken = Some(taken);
         let Some(limit) = self.max_memory() else { return };
-        let is_scattered =
-            taken > limit - limit / 8 && taken > self.needed_memory() + limit / FREE_PART;
+        let is_near_limit = taken > limit - limit / NEAR_PART;
+        let shows_copies = taken > EMPTY_BYTES + self.content_bytes() + UNLIMITED_COPY_BYTES;
+        if (is_near_limit || shows_copies)
+            && let Some(pace) = &mut self.snapshots.schedule.pace
+        {
+            pace.limit_copies(limit.saturating_sub(taken));
+        }
+        let is_scattered = is_near_limit && taken > self.needed_memory() + limit / FREE_PART;
         if !is_scattered {
             self.memory.relocations = 0;
         } else if self.memory.relocate_at <= self.now {

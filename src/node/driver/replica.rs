@@ -17,9 +17,12 @@ use crate::raft::Input;
 /// How many bytes of entries are read from disk at a time.
 const READ_BYTES: u64 = 4 << 20;
 
-/// What an entry copies of a kept state in addition to its own bytes: the page of its key, and the
+/// What a change copies of a kept state in addition to its own bytes: the page of its key, and the
 /// tree's nodes above it.
 const COPIED_BYTES: u64 = 2048;
+
+/// An entry with more changes mostly adds elements to one collection, and they share their pages.
+const MAX_COPYING_CHANGES: usize = 2048;
 
 /// The state machine and everything that moves with it.
 #[derive(Debug)]
@@ -187,13 +190,16 @@ impl Driver {
     /// Applies as many of these entries as this turn allows, up to a heavy one. Returns whether
     /// the node can go on.
     fn apply(&mut self, entries: &Batch) -> bool {
+        let mut changes = 0;
         for entry in entries.iter() {
             if self.sets_aside(entry, entries) {
                 break;
             }
             match self.apply_entry(entry) {
                 Ok(steps) => {
-                    self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps)
+                    self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps);
+                    // One step is the entry itself.
+                    changes += steps.saturating_sub(1).clamp(1, MAX_COPYING_CHANGES);
                 }
                 Err(halt) => {
                     // No read is answered either: a panic may have left half a change.
@@ -209,7 +215,11 @@ impl Driver {
         let applied = entries.slice(entries.first().index, self.replica.applying.applied());
         // The very first one may be heavy.
         let Some(applied) = applied else { return true };
-        self.replica.copied += applied.bytes_len() as u64 + applied.len() as u64 * COPIED_BYTES;
+        let copied = applied.bytes_len() as u64 + changes as u64 * COPIED_BYTES;
+        self.replica.copied += copied;
+        if let Some(pace) = &mut self.snapshots.schedule.pace {
+            pace.writes_copied(copied);
+        }
         // First, so that no watch learns of a change after its permission has ended.
         self.review_access();
         let (machine, mut host) = self.streams();

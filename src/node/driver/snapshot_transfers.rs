@@ -130,10 +130,7 @@ impl Driver {
     /// Handles the file thread's reports about snapshots and the removal of segments.
     pub(super) fn snapshot_work_done(&mut self, report: FileReport) {
         match report {
-            FileReport::SnapshotWritten { used, .. } => {
-                used.into_iter().for_each(|used| self.files.free(Box::new(used)));
-                self.continue_snapshot();
-            }
+            FileReport::SnapshotWritten { used, .. } => self.continue_snapshot(used),
             FileReport::SnapshotSaved { snapshot } => self.snapshot_saved(snapshot),
             FileReport::NoRoomForSnapshot(error) => self.no_space_for_snapshot(&error),
             FileReport::Chunk { ticket, bytes } => self.chunk_read(ticket, bytes),

@@ -11,7 +11,7 @@ use super::{ClientId, Download, Driver, Notice};
 use crate::machine::snapshot::Image;
 use crate::model::{Index, LogId, LogTime, MAX_CHUNK_BYTES, SnapshotId, Time};
 use crate::raft::{Input, Refusal};
-use crate::storage::{SnapshotHead, StorageError};
+use crate::storage::{SnapshotHead, SnapshotSource, StorageError};
 use crate::wire::{Reply, ReplyBody};
 
 /// The most reads of snapshots that may wait for clients.
@@ -96,13 +96,19 @@ impl Driver {
         }
     }
 
-    /// A part of the snapshot is written.
-    pub(super) fn continue_snapshot(&mut self) {
+    /// A part of the snapshot is written. With the last one, the image comes back as `used`.
+    pub(super) fn continue_snapshot(&mut self, used: Option<Box<dyn SnapshotSource>>) {
         // While clients write, the log thread gets most of the disk, unless the log grows too fast.
         let mut is_paced = self.log.is_in_use();
         if let Some(pace) = &mut self.snapshots.schedule.pace {
             pace.stepped(self.now);
+            if used.is_some() {
+                pace.end_copies();
+            }
             is_paced &= pace.snapshot_may_pause();
+        }
+        if let Some(used) = used {
+            self.files.free(Box::new(used));
         }
         self.files.continue_writing(self.now, is_paced);
     }
