@@ -21,7 +21,7 @@ def encoded(*words: object) -> bytes:
 
 
 class RedisClient:
-    """One connection, with one command at a time."""
+    """One connection, with one command or pipeline at a time."""
 
     def __init__(self, port: int, timeout_s: float = 60) -> None:
         # The file keeps the connection open.
@@ -32,9 +32,23 @@ class RedisClient:
         self.file.close()
 
     def call(self, *words: object) -> Any:
-        self.file.write(encoded(*words))
+        [reply] = self.pipeline([encoded(*words)])
+        return reply
+
+    def pipeline(self, commands: list[bytes]) -> list[Any]:
+        """Reads all replies even if one is an error, so that the connection stays usable."""
+        self.file.write(b"".join(commands))
         self.file.flush()
-        return self.reply()
+        replies = []
+        errors = []
+        for _ in commands:
+            try:
+                replies.append(self.reply())
+            except Refused as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+        return replies
 
     def reply(self) -> Any:
         line = self.file.readline().decode()
