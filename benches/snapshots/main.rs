@@ -7,17 +7,10 @@
 //! The cluster is one node: its driver, its log thread and its file thread, on a real disk (in the
 //! build directory). There is no network: the loop itself gives requests to the driver and counts
 //! the replies, both outside the measured turn.
-//!
-//! `cargo bench --bench snapshots -- start` measures how long `raft` takes to start from the
-//! directory of such a node, with 8 million keys and 1 GiB of log. Two more numbers change the keys
-//! and the MiB of log.
 
 #[path = "../../tests/driver_parts/mod.rs"]
 mod driver_parts;
 mod node;
-#[path = "../processes/mod.rs"]
-mod processes;
-mod start;
 mod turns;
 
 use std::env;
@@ -101,39 +94,10 @@ fn measure_turns(data: &Path, keys: u64, seconds: Duration, rounds: u64) {
     node.end();
 }
 
-fn measure_start(data: &Path, keys: u64, log_bytes: u64, rounds: u64) {
-    let mut node = filled(data, keys);
-    start::prepare(&mut node, data, keys, log_bytes);
-    node.end();
-    let mut ratios = Vec::new();
-    for _ in 0..rounds {
-        let found = start::measure(data);
-        ratios.push(found.start.as_secs_f64() / found.read.as_secs_f64());
-        println!(
-            "  start: {:.0} ms ({:.0} ms of the processors) with {} MiB of log and a snapshot of {} \
-             MiB, which are read in {:.0} ms",
-            milliseconds(found.start),
-            milliseconds(found.processor),
-            found.log_bytes >> 20,
-            found.snapshot_bytes >> 20,
-            milliseconds(found.read)
-        );
-    }
-    println!("median: {:.2} times the read", median(ratios));
-}
-
 fn main() {
-    let words = env::args().skip(1).filter(|word| !word.starts_with("--"));
-    let (names, numbers): (Vec<String>, Vec<String>) =
-        words.partition(|word| word.parse::<u64>().is_err());
-    let number = |place: usize, default: u64| {
-        numbers.get(place).and_then(|word| word.parse().ok()).unwrap_or(default)
-    };
+    let numbers: Vec<u64> = env::args().skip(1).filter_map(|word| word.parse().ok()).collect();
+    let number = |place: usize, default: u64| numbers.get(place).copied().unwrap_or(default);
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room");
-    if names.iter().any(|name| name == "start") {
-        measure_start(data.path(), number(0, 8_000_000), number(1, 1024) << 20, number(2, 3));
-    } else {
-        let seconds = Duration::from_secs(number(1, 10));
-        measure_turns(data.path(), number(0, 1_000_000), seconds, number(2, 3));
-    }
+    let seconds = Duration::from_secs(number(1, 10));
+    measure_turns(data.path(), number(0, 1_000_000), seconds, number(2, 3));
 }

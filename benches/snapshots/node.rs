@@ -257,12 +257,6 @@ impl Node {
         found
     }
 
-    /// Takes a snapshot while there are no writes.
-    pub(crate) fn take_snapshot(&mut self) {
-        self.ask(TRIGGER, RequestBody::TakeSnapshot);
-        self.wait_for_snapshot();
-    }
-
     fn wait_for_snapshot(&mut self) {
         let last = self.saved + 1;
         while self.saved < last {

@@ -163,14 +163,15 @@ class Raft(System):
 
     # More lines for raft.ini, in sections of their own.
     settings = ""
+    nodes = NODES
 
     def start(self):
         text = "[Cluster]\nName = compare\nDataDirectory = data\n[Nodes]\n"
-        text += "".join(f"Node{number} = N{number}\n" for number in range(1, NODES + 1))
-        for number, port in enumerate(free_ports(NODES), 1):
+        text += "".join(f"Node{number} = N{number}\n" for number in range(1, self.nodes + 1))
+        for number, port in enumerate(free_ports(self.nodes), 1):
             text += f"[Node.N{number}]\nHost = 127.0.0.1\nPort = {port}\n"
         (self.directory / "raft.ini").write_text(text + self.settings)
-        for number in range(1, NODES + 1):
+        for number in range(1, self.nodes + 1):
             self.spawn([BUILT / "raft", "-c", "raft.ini", "-n", number])
         self.control("-t", f"{PATIENCE}s", "wait", "--leader")
 
