@@ -380,6 +380,10 @@ fn a_snapshot_that_does_not_fit_beside_the_present_state_is_loaded_in_its_place(
         assert_eq!(cluster.node(away).store().keys(), 0);
         assert_eq!(cluster.read(away, "k000", Consistency::Stale), "no_leader");
         assert_eq!(cluster.read(away, "k000", Consistency::Linearizable), "no_leader");
+        let snapshots = cluster.request(away, RequestBody::Snapshots);
+        assert_eq!(snapshots, "no_leader", "the snapshot may have users that forbid it");
+        let status = cluster.node(away).driver.status();
+        assert!(status.applied < status.snapshot, "{status:?}");
         let unready = cluster.node(away).driver.unready();
         assert_eq!(unready.as_deref(), Some("the node loads a snapshot in place of its data"));
 

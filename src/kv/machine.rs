@@ -64,6 +64,7 @@ impl StateMachine for Store {
                 if has_adopted {
                     return;
                 }
+                // On a clone, keep the store of this very point, where the original will adopt it.
                 if std::mem::take(&mut self.is_preparing) {
                     self.prepared = self.prepare(|store| {
                         store.apply_effects(executed, context);

@@ -126,7 +126,7 @@ impl Executor for StoreService {
         let mut machine = Machine::of(self.machine.view());
         Job(Box::new(move || {
             let entry = entry.iter().next().expect("no batch is empty");
-            let prepared = machine.prepare(entry);
+            let prepared = machine.apply_for_adoption(entry);
             Vec::from_iter(prepared.map(|prepared| Executed::Prepared(Box::new(prepared))))
         }))
     }

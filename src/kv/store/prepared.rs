@@ -25,7 +25,7 @@ pub(crate) struct Prepared(Arc<Store>);
 
 impl Machine {
     /// Applies an entry with effects to this clone, and returns the store that the original can adopt for it.
-    pub(crate) fn prepare(&mut self, entry: EntryRef<'_>) -> Option<Prepared> {
+    pub(crate) fn apply_for_adoption(&mut self, entry: EntryRef<'_>) -> Option<Prepared> {
         self.store_mut().prepared = None;
         self.store_mut().is_preparing = true;
         // The original meets the same error, and reports it.

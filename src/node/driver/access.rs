@@ -89,8 +89,9 @@ impl Driver {
     ) -> Result<(), RequestRefusal> {
         let machine = self.replica.machine.common();
         let leads = self.raft.leads().or(self.leadership.leads).is_some();
-        // A leader can't judge requests by the users and the free memory of before the snapshot.
-        if leads && self.is_loading_in_place() && is_for_leader(request) {
+        // The users are still those of before the snapshot. They can't judge what is newer than that.
+        let is_about_newer = reads_files(request) || (leads && is_for_leader(request));
+        if is_about_newer && self.is_loading_in_place() {
             return Err(RequestRefusal::LoadingSnapshot);
         }
         if self.access.is_ignored || (!leads && is_for_leader(request)) {
@@ -188,6 +189,13 @@ impl Driver {
         let (machine, mut host) = self.streams();
         machine.review(&mut host);
     }
+}
+
+const fn reads_files(request: &RequestBody) -> bool {
+    matches!(
+        request,
+        RequestBody::Log(_) | RequestBody::Snapshots | RequestBody::SnapshotPiece { .. }
+    )
 }
 
 /// Whether only a leader carries out the request. Every other node refuses it and names the leader,

@@ -154,8 +154,10 @@ impl Files {
         self.to_free.push_back(value);
     }
 
-    pub(crate) fn has_values_to_free(&self) -> bool {
-        !self.to_free.is_empty()
+    /// Whether memory or segments are about to be freed.
+    pub(crate) fn has_space_to_free(&self) -> bool {
+        let is_removing = self.removal.is_some() || matches!(self.task, Some(Task::Remove(_)));
+        is_removing || !self.to_free.is_empty()
     }
 
     /// How long the file thread has been busy with the disk.

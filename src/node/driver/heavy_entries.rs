@@ -20,15 +20,16 @@ const LEAST_EFFECT_BYTES: usize = 8;
 /// The next entry to apply, if it is heavy.
 #[derive(Debug)]
 pub(super) struct HeavyEntry {
-    /// It has only this entry. The prepared record of changes points into it, so it stays until it is applied.
+    /// It has only this entry. The prepared store takes all bytes at its addresses for a part of the entry, so
+    /// its memory must not be reused before the entry is applied.
     batch: Batch,
     is_prepared: bool,
 }
 
 impl Driver {
-    /// Whether the next entry has to wait for a job. It is one of `entries`.
+    /// Lets the next entry wait for a job if it is heavy, and returns whether it does. It is one of `entries`.
     #[inline]
-    pub(super) fn sets_aside(&mut self, entry: EntryRef<'_>, entries: &Batch) -> bool {
+    pub(super) fn set_aside_if_heavy(&mut self, entry: EntryRef<'_>, entries: &Batch) -> bool {
         let effects = if self.treats_as_large { FEW_EFFECTS } else { HEAVY_EFFECTS };
         if entry.bytes().len() < effects * LEAST_EFFECT_BYTES {
             return false;

@@ -142,13 +142,14 @@ impl Driver {
         }
     }
 
-    /// Whether values are to move. While a snapshot, a scan or a long answer reads them, they stay, since it
-    /// would keep the old ones.
+    /// Whether values are to move. While a snapshot, a scan, a long answer or the job of a heavy entry reads them,
+    /// they stay, since it would keep the old ones.
     pub(crate) fn relocates_values(&self) -> bool {
         self.memory.relocated.is_some()
             && !self.snapshots.schedule.is_taking()
             && !self.replica.machine.usage().has_views
             && self.long_answers.is_empty()
+            && self.replica.heavy.is_none()
     }
 
     pub(super) fn relocate_some(&mut self) {

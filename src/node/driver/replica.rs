@@ -192,7 +192,7 @@ impl Driver {
     fn apply(&mut self, entries: &Batch) -> bool {
         let mut changes = 0;
         for entry in entries.iter() {
-            if self.sets_aside(entry, entries) {
+            if self.set_aside_if_heavy(entry, entries) {
                 break;
             }
             match self.apply_entry(entry) {

@@ -93,6 +93,7 @@ impl Driver {
         self.drop_pending_snapshot();
         self.replica.applying.jump_to(index);
         self.forget_applied_heavy_entry();
+        self.replica.checkpoints.installed(self.about.me);
         for waiter in self.requests.proposals.passed_over(index) {
             self.unknown(
                 waiter,
@@ -117,12 +118,15 @@ impl Driver {
         self.notice(Notice::LoadingInPlace(id));
     }
 
-    /// Begins to load once the old data is freed. A snapshot that is being written still holds some.
+    /// Begins to load once the old data and log are freed, since the file thread won't do that during the load.
+    /// A job, or a snapshot that is being written, still holds the data. The log goes when its reset is durable.
     pub(super) fn begin_load_in_place(&mut self) {
         if let Some(load) = &mut self.snapshots.in_place
             && !load.has_begun
             && !self.snapshots.schedule.is_taking()
-            && !self.files.has_values_to_free()
+            && self.execution.is_idle()
+            && !self.files.has_space_to_free()
+            && (self.raft.durable() >= load.id.last.index || self.log.is_full())
         {
             load.has_begun = true;
             self.files.load_kept(load.id, Loading::sink(self.replica.machine.machine_type()));
@@ -149,7 +153,6 @@ impl Driver {
         let index = self.state().applied().index;
         let log_time = self.state().log_time();
         self.snapshots.schedule.installed(log_time, self.replica.machine.usage());
-        self.replica.checkpoints.installed(self.about.me);
         // The last entry of a snapshot is a checkpoint.
         let hash = self.replica.machine.state_hash();
         self.reached_checkpoint(CheckpointReport { index, hash });

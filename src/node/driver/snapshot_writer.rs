@@ -98,8 +98,9 @@ impl Driver {
 
     /// A part of the snapshot is written. With the last one, the image comes back as `used`.
     pub(super) fn continue_snapshot(&mut self, used: Option<Box<dyn SnapshotSource>>) {
-        // While clients write, the log thread gets most of the disk, unless the log grows too fast.
-        let mut is_paced = self.log.is_in_use();
+        // While clients write, the log thread gets most of the disk, unless the log grows too fast,
+        // or a load waits for the end of this snapshot.
+        let mut is_paced = self.log.is_in_use() && !self.is_loading_in_place();
         if let Some(pace) = &mut self.snapshots.schedule.pace {
             pace.stepped(self.now);
             if used.is_some() {

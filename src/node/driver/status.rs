@@ -169,7 +169,7 @@ impl Driver {
             last: core.last.index,
             durable: core.durable,
             commit: core.commit,
-            applied: core.applied,
+            applied: self.state().applied().index,
             applied_time: self.state().log_time(),
             log_time: core.log_time,
             snapshot,

@@ -188,7 +188,9 @@ impl Driver {
     }
 
     pub(super) fn note_data_size(&mut self) {
-        self.snapshots.schedule.note_data(self.replica.machine.usage());
+        if !self.is_loading_in_place() {
+            self.snapshots.schedule.note_data(self.replica.machine.usage());
+        }
     }
 
     fn report_volume(&mut self) {

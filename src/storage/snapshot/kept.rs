@@ -183,7 +183,7 @@ impl<D: Disk> SnapshotWorker<D> {
     ) -> Result<FileReport, StorageError> {
         let receives = self.receipt.as_ref().is_some_and(|receipt| receipt.id() == id);
         if !receives {
-            if self.load.is_some() {
+            if matches!(self.load, Some(Load { origin: Origin::Received, .. })) {
                 return Ok(FileReport::ChunkStored { snapshot: id, has: 0 });
             }
             if let Some(old) = self.receipt.take() {
