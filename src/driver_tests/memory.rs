@@ -341,6 +341,24 @@ fn a_node_without_memory_takes_no_snapshot_before_it_has_applied_its_log() {
     assert_eq!(cluster.wait_for(get).len(), VALUE);
 }
 
+#[test]
+fn a_large_state_gets_its_snapshot_at_the_first_checkpoint_after_the_replay() {
+    let (mut cluster, leader) = Cluster::elected(with_memory(1 << 30));
+    let follower = leader % 3 + 1;
+    cluster.full_of_snapshots.insert(follower);
+    cluster.call(leader, RequestBody::TakeSnapshot);
+    assert_eq!(put(&mut cluster, leader, 0), "done");
+    cluster.converge();
+    let replayed = cluster.applied(follower);
+    cluster.kill(follower);
+    cluster.full_of_snapshots.clear();
+    cluster.start(follower);
+    cluster.node(follower).driver.treat_as_large();
+    let newest = |cluster: &mut Cluster| cluster.node(follower).driver.status().snapshot;
+    cluster.until("a snapshot", |cluster| newest(cluster).0 > 0);
+    assert!(newest(&mut cluster) > replayed);
+}
+
 /// A full cluster with a node that needs a snapshot, which doesn't fit beside its present state. Returns
 /// that node.
 fn with_one_far_behind(storage: StorageKind) -> (Cluster, u16) {

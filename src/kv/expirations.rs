@@ -55,7 +55,6 @@ impl Expirations {
     }
 
     fn insert(&mut self, key: Key, expiration: Expiration) {
-        self.sum = self.sum.wrapping_add(element(key.bytes(), expiration.key_end()));
         match &expiration {
             Expiration::Time(at) => self.by_time.insert((*at, key.clone()), ()),
             Expiration::Session(name) => {
@@ -66,6 +65,11 @@ impl Expirations {
                 self.by_session.get_mut(name).expect("it is there now").insert(key.clone(), ());
             }
         }
+        self.insert_by_key(key, expiration);
+    }
+
+    fn insert_by_key(&mut self, key: Key, expiration: Expiration) {
+        self.sum = self.sum.wrapping_add(element(key.bytes(), expiration.key_end()));
         self.by_key.insert(key, expiration);
     }
 
@@ -192,6 +196,48 @@ impl Expirations {
     /// The sum of the hashes of all expirations.
     pub(super) const fn sum(&self) -> u128 {
         self.sum
+    }
+}
+
+/// A [`Builder`] sorts so many times at once. They take 16 MiB.
+const SORTED_TIMES: usize = 1 << 19;
+
+/// Builds [`Expirations`] from a snapshot. That has the keys in order, and so their times in none. Inserting
+/// each time at once would wait for memory at every level of the tree.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Builder {
+    expirations: Expirations,
+    /// These aren't in [`Expirations::by_time`] yet.
+    times: Vec<(LogTime, Key)>,
+}
+
+impl Builder {
+    /// Adds a key that wasn't added before.
+    pub(super) fn push(&mut self, key: &[u8], end: KeyEnd<'_>) {
+        let KeyEnd::At(time) = end else { return self.expirations.set(key, end) };
+        let key = Key::new(key);
+        self.times.push((time, key.clone()));
+        self.expirations.insert_by_key(key, Expiration::Time(time));
+        if self.times.len() == SORTED_TIMES {
+            self.insert_times();
+        }
+    }
+
+    /// How many keys belong to this session so far.
+    pub(super) fn count(&self, session: &[u8]) -> u32 {
+        self.expirations.count(session)
+    }
+
+    pub(super) fn finish(mut self) -> Expirations {
+        self.insert_times();
+        self.expirations
+    }
+
+    fn insert_times(&mut self) {
+        self.times.sort_unstable();
+        for time_and_key in self.times.drain(..) {
+            self.expirations.by_time.insert(time_and_key, ());
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use self::journal::{Before, Journal};
 pub(crate) use self::prepared::Prepared;
 use self::recording::Unrecorded;
 use super::changes::{ChangeKind, EntryChanges, KeyVersion};
-use super::expirations::Expirations;
+use super::expirations::{self, Expirations};
 use super::item::{Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
 use super::map::{Map, MapBuilder, MapKind};
@@ -296,7 +296,7 @@ pub(super) struct Builder {
     open: Option<Record<Value>>,
     /// The fields of that key so far.
     fields: MapBuilder,
-    expirations: Expirations,
+    expirations: expirations::Builder,
     bytes: u64,
     sum: u128,
 }
@@ -347,13 +347,19 @@ impl Builder {
 
     /// Sets when a key that was added expires.
     pub(super) fn set_expiration(&mut self, key: &[u8], end: KeyEnd<'_>) {
-        self.expirations.set(key, end);
+        self.expirations.push(key, end);
     }
 
     pub(super) fn finish(mut self) -> Store {
         self.close();
         let Builder { map, expirations, bytes, sum, .. } = self;
-        Store { map: map.finish(), expirations, bytes, sum, ..Store::default() }
+        Store {
+            map: map.finish(),
+            expirations: expirations.finish(),
+            bytes,
+            sum,
+            ..Store::default()
+        }
     }
 }
 

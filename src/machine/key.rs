@@ -40,7 +40,7 @@ impl Key {
 
 impl Seek<Key> for [u8] {
     fn order(&self, key: &Key) -> Ordering {
-        key.bytes().cmp(self)
+        order(key.bytes(), self)
     }
 }
 
@@ -118,7 +118,7 @@ impl PartialOrd for Key {
 
 impl Ord for Key {
     fn cmp(&self, other: &Key) -> Ordering {
-        self.bytes().cmp(other.bytes())
+        order(self.bytes(), other.bytes())
     }
 }
 

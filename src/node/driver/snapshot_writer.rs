@@ -14,6 +14,9 @@ use crate::raft::{Input, Refusal};
 use crate::storage::{SnapshotHead, SnapshotSource, StorageError};
 use crate::wire::{Reply, ReplyBody};
 
+/// A state of this size gets no snapshot during the replay.
+const LARGE_STATE_BYTES: u64 = 32 << 20;
+
 /// The most reads of snapshots that may wait for clients.
 const MAX_READS: usize = 64;
 
@@ -62,12 +65,15 @@ impl Driver {
     /// Begins a snapshot at a checkpoint that was just applied.
     pub(super) fn begin_snapshot(&mut self, last: LogId, time: LogTime, hash: u128) {
         self.note_data_size();
-        // A node that applies its log after a start can't refuse what changes meanwhile. It takes a
-        // later snapshot.
-        let is_catching_up = self.replica.applying.is_catching_up();
-        if is_catching_up && self.lacks_memory_for_snapshot()
-            || !self.snapshots.schedule.begin(last.index, time, self.now)
+        // A replay can't be slowed down like clients. It would copy most pages of the image, which costs
+        // memory and time.
+        let is_large =
+            self.treats_as_large || self.snapshots.schedule.data_bytes() >= LARGE_STATE_BYTES;
+        if self.replica.applying.is_catching_up() && (is_large || self.lacks_memory_for_snapshot())
         {
+            return self.snapshots.schedule.postpone(self.now);
+        }
+        if !self.snapshots.schedule.begin(last.index, time, self.now) {
             return;
         }
         self.snapshots.copied_before = self.replica.copied;

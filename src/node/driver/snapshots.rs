@@ -114,7 +114,7 @@ pub(crate) struct SnapshotSchedule {
     taking: Option<Taking>,
     /// Set while one is being taken, if intervals are bounded.
     pub(super) pace: Option<SnapshotPace>,
-    /// When to try again, if the disk had no space for the last snapshot.
+    /// When to try again, if the last snapshot was postponed, or the disk had no space for it.
     retry_at: Option<Time>,
     /// The clients that wait for a snapshot. Each comes with the last index of the log when it
     /// asked: every write that was acknowledged before is at or below that index.
@@ -362,8 +362,13 @@ impl SnapshotSchedule {
         (self.stop_taking(), self.take_unserved(Index::ZERO))
     }
 
-    /// Whether to take a snapshot at the next checkpoint because the disk had no space for the last
-    /// one.
+    /// The snapshot that is due now is left to the next checkpoint.
+    pub(crate) const fn postpone(&mut self, now: Time) {
+        self.retry_at = Some(now);
+    }
+
+    /// Whether to take a snapshot at the next checkpoint because the last one was postponed, or the disk
+    /// had no space for it.
     pub(crate) fn is_tried_again(&self, now: Time) -> bool {
         self.retry_at.is_some_and(|at| at <= now)
     }
