@@ -393,8 +393,7 @@ fn is_final(code: RefusalCode, text: &str) -> bool {
         RefusalCode::TransferFailed | RefusalCode::ChangeUnderWay | RefusalCode::NoLiveQuorum
     );
     // Deletions make room, and they may have to wait until this request has ended.
-    let cause = RefusalCause::of(code, text);
-    let lacks_room = matches!(cause, Some(RefusalCause::MemoryFull | RefusalCause::VolumeFull));
+    let lacks_room = RefusalCause::of(code, text).is_some_and(RefusalCause::is_lack_of_room);
     !code.retry_safe() || is_for_a_person || lacks_room
 }
 

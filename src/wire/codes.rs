@@ -154,6 +154,13 @@ impl RefusalCause {
         found.map(|(_, cause)| *cause)
     }
 
+    /// Whether there is no room for more data. Deletions still work, and make room.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_lack_of_room(self) -> bool {
+        matches!(self, RefusalCause::MemoryFull | RefusalCause::VolumeFull)
+    }
+
     /// Whether the client may not make the request.
     #[must_use]
     pub const fn is_denial(self) -> bool {

@@ -13,7 +13,7 @@ use raft_node::kv::Answer;
 use raft_node::model::Index;
 use raft_node::redis::link::Ticket;
 use raft_node::redis::{ErrorCode, Outcome, Reply};
-use raft_node::wire::{RefusalCode, ReplyBody};
+use raft_node::wire::{RefusalCause, RefusalCode, ReplyBody};
 
 use super::batch::{Batch, Command, Kind, ReplySource};
 use super::clients::{ClientId, Stage};
@@ -33,11 +33,11 @@ fn log_line(line: &[u8]) {
     log::debug!(level, text = text.trim_end(); "script_log");
 }
 
-/// Whether a full disk has caused a refusal. Nodes use the same code for full memory.
+/// Whether a full disk has caused a refusal. Nodes use the same code if they only lack room for more data.
 fn is_by_full_disk(failure: &Failure) -> bool {
     let Failure::Refused(refused) = failure else { return false };
     matches!(refused.reason, Reason::Node { code: RefusalCode::DiskFull, .. })
-        && !failure.is_by_full_memory()
+        && !failure.cause().is_some_and(RefusalCause::is_lack_of_room)
 }
 
 impl Gate {

@@ -40,8 +40,7 @@ pub(super) fn may_concern_one_command(failure: &Failure) -> bool {
     let is_too_large = matches!(refused.reason, Reason::Node { code: RefusalCode::TooLarge, .. });
     let is_denied = failure.is_permission_denied() && !failure.is_by_unknown_user();
     // A node without room for more data still accepts the deletions in the batch.
-    let lacks_room =
-        matches!(failure.cause(), Some(RefusalCause::MemoryFull | RefusalCause::VolumeFull));
+    let lacks_room = failure.cause().is_some_and(RefusalCause::is_lack_of_room);
     is_too_large || is_denied || lacks_room
 }
 
