@@ -28,6 +28,7 @@ use super::clients::ClientRead;
 use super::executor::{
     Answered, Executed, Executor, Job, JobReport, Read, ReadReply, Submitted, Unread, Writes,
 };
+use super::held_replies::{HeldReplies, HeldReply};
 use super::proposals::{Proposal, Waiter};
 use super::refusal::RequestRefusal;
 use super::reply_memory::Allowance;
@@ -81,23 +82,8 @@ pub(super) struct Execution {
     /// The last entry of each job that isn't applied yet.
     uncommitted_job_ends: VecDeque<Index>,
     /// The replies for entries that aren't applied yet.
-    replies: VecDeque<HeldReply>,
+    replies: HeldReplies,
     slow_jobs: SlowJobs,
-}
-
-#[derive(Debug)]
-struct HeldReply {
-    entry: LogId,
-    frames: BytesMut,
-    /// The memory of the state that the job has prepared for the entry.
-    copied_bytes: usize,
-}
-
-impl HeldReply {
-    /// Whether its entry may still be applied after this one.
-    fn follows(&self, applied: LogId) -> bool {
-        self.entry.index > applied.index && self.entry.term >= applied.term
-    }
 }
 
 #[derive(Debug)]
@@ -145,14 +131,12 @@ impl Execution {
 
     /// Takes the reply for an entry that was just applied, if a job has made one.
     pub(super) fn take_reply(&mut self, id: LogId) -> Option<BytesMut> {
-        let position = self.replies.iter().position(|reply| reply.entry == id)?;
-        Some(self.replies.remove(position)?.frames)
+        self.replies.take(id)
     }
 
     /// The memory that executed writes keep until their entries, which follow `applied`, are applied.
     pub(super) fn uncommitted_bytes(&self, applied: LogId) -> usize {
-        let waiting = self.replies.iter().filter(|reply| reply.follows(applied));
-        waiting.map(|reply| reply.frames.len() + reply.copied_bytes).sum()
+        self.replies.memory_bytes_after(applied)
     }
 
     pub(super) const fn job_bytes(&self) -> usize {
@@ -198,10 +182,6 @@ impl Execution {
             self.earliest_deadline = None;
         }
         Some(write)
-    }
-
-    fn reply_bytes(&self) -> usize {
-        self.replies.iter().map(|reply| reply.frames.len()).sum()
     }
 }
 
@@ -363,7 +343,9 @@ impl Driver {
             self.refuse(client, request, Refusal::Busy);
             return true;
         }
-        if self.execution.reply_bytes() >= MAX_REPLY_BYTES || self.awaits_memory_of_uncommitted() {
+        if self.execution.replies.frame_bytes() >= MAX_REPLY_BYTES
+            || self.awaits_memory_of_uncommitted()
+        {
             return false;
         }
         let Some(uncommitted) = self.uncommitted_entries() else { return false };
@@ -499,7 +481,7 @@ impl Driver {
                         continue;
                     }
                     if let Some(frames) = reply {
-                        self.execution.replies.push_back(HeldReply {
+                        self.execution.replies.push(HeldReply {
                             entry: last,
                             frames,
                             copied_bytes,
@@ -529,7 +511,7 @@ impl Driver {
     /// nobody has taken.
     pub(super) fn expire_executions(&mut self) {
         let applied = self.state().applied();
-        self.execution.replies.retain(|reply| reply.follows(applied));
+        self.execution.replies.drop_outdated(applied);
         if self.execution.earliest_deadline.is_none_or(|deadline| self.now < deadline) {
             return;
         }

@@ -27,7 +27,7 @@ pub(crate) trait AnswerParts: Debug + Send {
     /// The length of the parts that are still to come.
     fn left_bytes(&self) -> usize;
 
-    /// The memory that it takes beside the values that it shares with the store.
+    /// The memory that it takes beside the values that it shares with the store. It stays the same to the end.
     fn own_bytes(&self) -> usize;
 }
 
@@ -42,7 +42,11 @@ pub(crate) struct LongAnswer {
 
 /// The answers whose last parts aren't encoded yet, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct LongAnswers(Vec<Open>);
+pub(super) struct LongAnswers {
+    open: Vec<Open>,
+    /// The sum of their [`AnswerParts::own_bytes`].
+    held_bytes: usize,
+}
 
 #[derive(Debug)]
 struct Open {
@@ -55,16 +59,32 @@ struct Open {
 
 impl LongAnswers {
     pub(super) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.open.is_empty()
     }
 
-    pub(super) fn held_bytes(&self) -> usize {
-        self.0.iter().map(|open| open.answer.parts.own_bytes()).sum()
+    pub(super) const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    fn push(&mut self, open: Open) {
+        self.held_bytes += open.answer.parts.own_bytes();
+        self.open.push(open);
+    }
+
+    fn remove(&mut self, at: usize) -> Open {
+        let open = self.open.remove(at);
+        self.held_bytes -= open.answer.parts.own_bytes();
+        open
+    }
+
+    fn remove_first(&mut self, is_chosen: impl Fn(&Open) -> bool) -> Option<Open> {
+        let at = self.open.iter().position(is_chosen)?;
+        Some(self.remove(at))
     }
 
     /// The position of the first answer whose client takes another part.
     pub(super) fn next_due(&self, clients: &Clients) -> Option<usize> {
-        self.0.iter().position(|open| clients.takes_more(open.client))
+        self.open.iter().position(|open| clients.takes_more(open.client))
     }
 }
 
@@ -84,13 +104,13 @@ impl Driver {
         }
         self.clients.add_unencoded(client, bytes);
         let copied_before = self.replica.copied;
-        self.long_answers.0.push(Open { client, request, answer, copied_before });
+        self.long_answers.push(Open { client, request, answer, copied_before });
     }
 
     /// Encodes one part for a client that takes it, and returns its length.
     pub(super) fn continue_long_answer(&mut self) -> Option<usize> {
         let at = self.long_answers.next_due(&self.clients)?;
-        let Open { client, request, answer, .. } = &mut self.long_answers.0[at];
+        let Open { client, request, answer, .. } = &mut self.long_answers.open[at];
         let left_before = answer.parts.left_bytes();
         let length = self.clients.tell(*client, |out| {
             let frame =
@@ -101,14 +121,14 @@ impl Driver {
         self.clients.remove_unencoded(*client, left_before - answer.parts.left_bytes());
         if answer.parts.left_bytes() == 0 {
             self.clients.answered(*client);
-            self.long_answers.0.remove(at);
+            self.long_answers.remove(at);
         }
         Some(length)
     }
 
     /// Drops the answers for a client that has disconnected.
     pub(super) fn forget_long_answers(&mut self, client: ClientId) {
-        for open in self.long_answers.0.extract_if(.., |open| open.client == client) {
+        while let Some(open) = self.long_answers.remove_first(|open| open.client == client) {
             self.files.free(Box::new(open));
         }
     }
@@ -121,11 +141,11 @@ impl Driver {
         }
         let copied = self.replica.copied;
         let reserve = self.reserve_for_replies();
-        let may_keep_much = |open: &mut Open| {
+        let may_keep_much = |open: &Open| {
             let left_bytes = open.answer.parts.left_bytes() as u64;
             left_bytes.min(copied - open.copied_before) > reserve
         };
-        for open in self.long_answers.0.extract_if(.., may_keep_much) {
+        while let Some(open) = self.long_answers.remove_first(may_keep_much) {
             self.clients.remove_unencoded(open.client, open.answer.parts.left_bytes());
             self.clients.refuse(open.client, open.request, &RequestRefusal::NoMemoryForNow);
             self.files.free(Box::new(open));

@@ -28,6 +28,7 @@ mod expired_keys;
 mod figures;
 mod files;
 mod group_commit;
+mod held_replies;
 mod leadership;
 mod lease_renewal;
 mod levels;
