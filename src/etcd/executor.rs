@@ -16,6 +16,7 @@ use super::range::Budget;
 use super::txn::{Run, Target};
 use super::{Answer, RangeParts, Request, TxnLimit, range_of};
 use crate::kv::effect::{EXECUTED_ANSWER, EffectLog};
+use crate::kv::execution::PAGE_BYTES;
 use crate::kv::{Execution, KeyRange, SessionPart, State, UserCommand};
 use crate::machine::state::Common;
 use crate::model::{LogId, LogTime};
@@ -83,6 +84,7 @@ pub fn execute(
     environment: &Environment,
 ) -> Execution {
     let mut has_lacked_memory = false;
+    let mut copied_bytes = 0;
     let mut done = state.execute(at, sender, |store, context, log, _session_room| {
         // If an operation fails, the earlier ones are rolled back by restoring a clone of the store. While the
         // clone exists, each change must copy what it touches, so a single operation runs without one.
@@ -90,6 +92,7 @@ pub fn execute(
         let has_several = |txn: &TxnRequest| txn.success.len().max(txn.failure.len()) > 1;
         let may_need_rollback = transactions.any(has_several);
         let before = may_need_rollback.then(|| store.clone());
+        let store_bytes = store.size() as usize;
         let target = Target::Write(store, log, environment);
         let granted = Budget::WHOLE.within(environment.memory_bytes);
         let (answer, budget) = run(target, context.common, request, granted);
@@ -98,11 +101,14 @@ pub fn execute(
             *log = EffectLog::default();
         }
         has_lacked_memory = answer.as_ref().is_err_and(|problem| *problem == NO_MEMORY);
+        // Each effect may have copied a page, and the clone has its key and its value.
+        copied_bytes = (log.count() * PAGE_BYTES).min(store_bytes) + log.len();
         // After so much work, the job ends.
         let is_enough = budget.has_spent_more_than_quick() || log.len() > ENOUGH_BYTES;
         (encode(answer, context.common), is_enough)
     });
     done.has_lacked_memory = has_lacked_memory;
+    done.copied_bytes = copied_bytes;
     done
 }
 

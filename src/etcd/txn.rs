@@ -22,6 +22,7 @@ use super::problem::{
 use super::range::{BYTES_PER_STEP, Budget, Shown, present, range};
 use super::{lease_of, range_of, session_name};
 use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
+use crate::kv::execution::PAGE_BYTES;
 use crate::kv::{Effect, Expiration, KEY_BYTES, KeyEnd, KeyVersion, Store};
 use crate::machine::state::Common;
 use crate::model::Index;
@@ -34,9 +35,6 @@ const PUT_EFFECT_BYTES: usize = 64;
 
 /// What the effect of a deletion takes in an entry beside its key.
 const DELETE_EFFECT_BYTES: usize = 8;
-
-/// A write runs on a clone of the store, so a put copies the page of its key.
-const PAGE_BYTES: usize = 2 << 10;
 
 /// The most bytes of a put that may use the memory that is reserved for locks and leases.
 const LOCK_BYTES: u64 = 4 << 10;

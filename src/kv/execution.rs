@@ -13,6 +13,9 @@ use crate::machine::command::Envelope;
 use crate::machine::fields::MAX_REMEMBERED_BYTES;
 use crate::model::{LogId, LogTime};
 
+/// A request runs on a clone of the store, so the first change of a key copies its page, of about this size.
+pub(crate) const PAGE_BYTES: usize = 2 << 10;
+
 /// The result of executing a request.
 #[derive(Debug)]
 #[non_exhaustive]

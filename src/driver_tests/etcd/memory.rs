@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::etcd::problem::NO_MEMORY;
+use crate::kv::Execution;
+use crate::kv::execution::PAGE_BYTES;
 use crate::node::driver::Limits;
 
 const VALUE_BYTES: usize = 60_000;
@@ -95,8 +97,8 @@ fn a_range_that_keeps_replaced_values_ends_once_the_process_takes_too_much() {
     assert_eq!(etcd.cluster.wait_for(request), "busy");
 }
 
-#[test]
-fn a_lone_deletion_goes_as_far_as_its_memory() {
+/// Executes a request with so much memory, on a store with 100 keys.
+fn execute_within(memory_bytes: usize, request: &Request) -> Execution {
     let mut etcd = Etcd::start(Shape::lone());
     etcd.write((0..100).map(|number| put(&format!("k{number:02}"), "")).collect());
     let mut state = etcd.cluster.node(1).store().view();
@@ -106,10 +108,23 @@ fn a_lone_deletion_goes_as_far_as_its_memory() {
         max_value_bytes: most,
         max_bytes: most,
         max_bytes_for_locks: most,
-        memory_bytes: 10_000,
+        memory_bytes,
     };
-    let done =
-        etcd::execute(&mut state, at, (None, None), &Request::of(delete("k..l")), &environment);
+    etcd::execute(&mut state, at, (None, None), request, &environment)
+}
+
+#[test]
+fn a_write_reports_the_pages_and_values_that_it_has_copied() {
+    let copied_by = |operation| execute_within(usize::MAX, &Request::of(operation)).copied_bytes;
+    assert!(copied_by(put("k00", &"v".repeat(VALUE_BYTES))) > PAGE_BYTES + VALUE_BYTES);
+    assert!(copied_by(delete("k00")) > PAGE_BYTES);
+    assert!(copied_by(delete("k..l")) < 10 * PAGE_BYTES, "the store has no more");
+    assert_eq!(copied_by(delete("absent")), 0);
+}
+
+#[test]
+fn a_lone_deletion_goes_as_far_as_its_memory() {
+    let done = execute_within(10_000, &Request::of(delete("k..l")));
     let answer = Answer::read(done.answer.unwrap().into()).unwrap();
     assert!(answer.is_partial);
     let deletion = answer.txn.unwrap().responses.remove(0).response_delete_range.unwrap();

@@ -15,6 +15,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 
 use super::{Keyspace, Target};
+use crate::kv::execution::PAGE_BYTES;
 use crate::kv::{Effect, MapKind, Typed};
 use crate::redis::Halt;
 use crate::redis::reply::COPIES_OF_VALUE;
@@ -35,9 +36,6 @@ const COPIES_OF_EFFECT: usize = 4;
 
 /// A patch makes a whole new value in the store, and another in its record of changes.
 const COPIES_OF_PATCHED: usize = 2;
-
-/// The first change of a key copies its page of the store.
-const PAGE_BYTES: usize = 2 << 10;
 
 /// The change of a field copies its leaf of the map.
 const LEAF_BYTES: usize = 1 << 10;
