@@ -13,6 +13,7 @@
 //!                '-- an attempt fails, or no request is left
 //! ```
 
+mod detached;
 mod request;
 mod silence;
 
@@ -23,6 +24,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use self::detached::Detached;
 use self::request::{Request, Sent};
 use self::silence::{PING, Silence};
 use super::call::Next;
@@ -76,6 +78,8 @@ pub struct Dispatcher<S, T> {
     silence: Silence,
     /// The outcomes that the loop hasn't taken yet, each with its request's tag.
     pub(super) ended: VecDeque<(T, Result<ReplyBody, Failure>)>,
+    /// The connection that one of these has [taken along](detached). The loop takes it with that outcome.
+    pub(super) detached: Option<Box<Detached<S>>>,
 }
 
 /// What the dispatcher does with the requests that wait to be sent.
@@ -149,6 +153,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             last_reply: LastReply::At(Time::ZERO),
             next_timeout: None,
             ended: VecDeque::new(),
+            detached: None,
         }
     }
 
@@ -336,6 +341,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             if !matches!(body, ReplyBody::Refused { .. } | ReplyBody::Unknown { .. }) {
                 self.silence.end();
             }
+            if self.requests[at].is_outgrown_by(&body) {
+                return self.detach(at, body);
+            }
             let Some(body) = self.requests[at].join_parts(body) else { continue };
             // A part that is left after joining is the first page of a scan.
             let has_more_pages = matches!(body, ReplyBody::Part { .. });
@@ -415,7 +423,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             Stage::Sending => self.stage = Stage::Searching,
             Stage::Searching | Stage::Pausing { .. } => {}
         }
-        let lost = Lost::from(broken);
+        self.end_attempts(&Lost::from(broken));
+    }
+
+    /// Ends the attempts in flight, whose connection is gone.
+    fn end_attempts(&mut self, lost: &Lost) {
         let mut at = 0;
         // `at` stays after an attempt has ended: the request has left the queue, or is no longer in flight.
         while self.in_flight > 0 {
@@ -423,7 +435,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 at += 1;
                 continue;
             }
-            let judged = self.requests[at].run.lost(&self.endpoint, &lost);
+            let judged = self.requests[at].run.lost(&self.endpoint, lost);
             self.finder.lost();
             self.end_attempt(at, judged);
         }

@@ -105,7 +105,7 @@ pub use rules::*;
 // For the gate and raft-ctl. Any version may change them.
 #[cfg(feature = "tokio")]
 #[doc(hidden)]
-pub use asynchronous::Number;
+pub use asynchronous::{Number, RemainingParts};
 #[doc(hidden)]
 pub use {
     connection::{Broken, ReplyReader},

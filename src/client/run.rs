@@ -42,6 +42,8 @@ pub(super) struct Run {
     pub(super) doubt: Option<Doubt>,
     /// Whether the node of the present attempt has been executing the request for long, and hasn't finished.
     pub(super) is_suspect: bool,
+    /// Once more of its answer has arrived in parts, the request ends, and takes the connection along for the rest.
+    pub(super) max_joined_bytes: usize,
     /// The last refusal of the request by a node.
     refused: Option<(RefusalCode, String)>,
     /// The leader that a node has named last.
@@ -87,6 +89,7 @@ impl Run {
             tried: Vec::new(),
             doubt: None,
             is_suspect: false,
+            max_joined_bytes: usize::MAX,
             refused: None,
             named: None,
             overloaded: None,

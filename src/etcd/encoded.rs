@@ -6,19 +6,38 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 /// each field; the bytes of a varint are skipped. Stops at the first malformed field.
 pub(super) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
-        let (tag, kind) = decode_key(&mut message).ok()?;
-        let length = match kind {
-            WireType::LengthDelimited => usize::try_from(decode_varint(&mut message).ok()?).ok()?,
-            WireType::Varint => decode_varint(&mut message).map(|_| 0).ok()?,
-            WireType::SixtyFourBit => 8,
-            WireType::ThirtyTwoBit => 4,
-            WireType::StartGroup | WireType::EndGroup => 0,
-        };
+        let (tag, length) = read_head(&mut message)?;
         Some((tag, message.split_off(..length)?))
     })
 }
 
+/// Advances to the content of the next field with this number, and returns its length. The content needn't have
+/// arrived yet.
+pub(super) fn enter(message: &mut &[u8], wanted: u32) -> Option<usize> {
+    loop {
+        let (tag, length) = read_head(message)?;
+        if tag == wanted {
+            return Some(length);
+        }
+        *message = message.get(length..)?;
+    }
+}
+
+/// Reads the number of a field, and the length of its content.
+fn read_head(message: &mut &[u8]) -> Option<(u32, usize)> {
+    let (tag, kind) = decode_key(message).ok()?;
+    let length = match kind {
+        WireType::LengthDelimited => usize::try_from(decode_varint(message).ok()?).ok()?,
+        WireType::Varint => decode_varint(message).map(|_| 0).ok()?,
+        WireType::SixtyFourBit => 8,
+        WireType::ThirtyTwoBit => 4,
+        WireType::StartGroup | WireType::EndGroup => 0,
+    };
+    Some((tag, length))
+}
+
 /// The content of the first field with this number in an encoded message.
-pub(super) fn field(message: &[u8], wanted: u32) -> Option<&[u8]> {
-    fields(message).find_map(|(tag, content)| (tag == wanted).then_some(content))
+pub(super) fn field(mut message: &[u8], wanted: u32) -> Option<&[u8]> {
+    let length = enter(&mut message, wanted)?;
+    message.get(..length)
 }

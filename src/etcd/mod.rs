@@ -19,8 +19,8 @@ pub use leases::{Lease, LeaseQuery, read_leases};
 pub use limit::TxnLimit;
 pub use parts::RangeParts;
 pub use request::{
-    Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, QUICK_REQUEST_BYTES, Request, Span,
-    lease_of, range_of, session_name,
+    Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, QUICK_REQUEST_BYTES, RangeStart, Request,
+    Span, lease_of, range_of, session_name,
 };
 #[cfg(feature = "server")]
 pub(crate) use {executor::header_of, range::key_value};

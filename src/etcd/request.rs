@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::TxnLimit;
-use super::encoded::{field, fields};
+use super::encoded::{enter, field, fields};
 use super::leases::{Lease, LeaseQuery};
 use super::messages::{
     CompactionRequest, Event, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
@@ -196,6 +196,15 @@ impl TxnRequest {
     }
 }
 
+/// The beginning of an encoded `RangeResponse`, without its header.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct RangeStart {
+    pub bytes: Bytes,
+    /// How many more bytes the response has.
+    pub missing_bytes: usize,
+}
+
 impl Answer {
     /// Reads what a node has answered. `None` if it isn't such an answer.
     #[must_use]
@@ -204,22 +213,27 @@ impl Answer {
         Answer::decode(answer.slice_ref(encoded)).ok()
     }
 
-    /// Like [`Answer::read`], for the answer to a lone range. Returns the `RangeResponse` separately, still encoded
-    /// and without its header, so that the gate can forward a long one without decoding it.
+    /// Like [`Answer::read`], for the answer to a lone range, or its first parts. Returns the `RangeResponse`
+    /// separately, so that the gate can forward a long one without decoding it.
     #[must_use]
-    pub fn read_range(answer: Bytes) -> Option<(Answer, Bytes)> {
+    pub fn read_range(answer: Bytes) -> Option<(Answer, RangeStart)> {
         let all = answer.strip_prefix(&[EXECUTED_ANSWER])?;
-        let path = [ANSWER_TXN_TAG, RESPONSES_TAG, RESPONSE_RANGE_TAG];
-        let Some(range) = path.into_iter().try_fold(all, field) else {
+        let mut unread = all;
+        if enter(&mut unread, ANSWER_TXN_TAG).is_none() {
             // Only a problem has no range.
             let problem = Answer::read(answer).filter(|answer| answer.code != 0)?;
-            return Some((problem, Bytes::new()));
-        };
+            return Some((problem, RangeStart::default()));
+        }
+        enter(&mut unread, RESPONSES_TAG)?;
+        let range_bytes = enter(&mut unread, RESPONSE_RANGE_TAG)?;
+        let range = unread.get(..range_bytes).unwrap_or(unread);
+        let missing_bytes = range_bytes - range.len();
         // Skip the response's header. It is the first field: one byte for the tag, then a length and the content.
         let mut rest = range.get(1..)?;
         ResponseHeader::decode_length_delimited(&mut rest).ok()?;
         let header = ResponseHeader::decode(field(all, ANSWER_HEADER_TAG)?).ok();
-        Some((Answer { header, ..Answer::default() }, answer.slice_ref(rest)))
+        let start = RangeStart { bytes: answer.slice_ref(rest), missing_bytes };
+        Some((Answer { header, ..Answer::default() }, start))
     }
 
     /// Turns an answer that reports a problem into an error.

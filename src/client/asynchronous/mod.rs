@@ -8,6 +8,7 @@
 //!
 //! All waits of a call count against one deadline.
 
+mod parts;
 mod task;
 mod window;
 
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use tokio::sync::{RwLock, mpsc, oneshot};
 
+pub use self::parts::RemainingParts;
 use self::task::{Caller, Job, MAX_REQUESTS};
 pub use self::window::Number;
 use self::window::Window;
@@ -45,6 +47,9 @@ use crate::machine::SerdeMachine;
 use crate::model::Index;
 use crate::model::Time;
 use crate::wire::ReplyBody;
+
+/// As `max_joined_bytes`: the caller gets the whole answer, however long it is.
+const JOIN_ALL: usize = usize::MAX;
 
 /// A client for tokio, with the calls and outcomes of [`Client`](super::Client). It needs the feature
 /// `tokio`.
@@ -337,7 +342,8 @@ impl AsyncClient {
         let deadline = self.deadline();
         let number = self.wait_until(deadline, self.next_number()).await?;
         let ask = make_ask(number.as_ref().map(Number::part))?;
-        self.submit(ask, number, deadline).await
+        let (reply, _) = self.submit(ask, number, deadline, JOIN_ALL).await?;
+        Ok(reply)
     }
 
     /// Like `write`, but leaves the change's sequence number in `number`, also after a failure. While the
@@ -367,9 +373,22 @@ impl AsyncClient {
         self.run(ask, self.deadline()).await
     }
 
+    /// Like `ask`, for a read that a node executes. Once more than `max_joined_bytes` of an unfinished answer have
+    /// arrived, they are returned as a [`ReplyBody::Part`]. The other requests in flight are then sent again, so
+    /// this client should only read.
+    #[doc(hidden)]
+    pub async fn ask_in_parts(
+        &self,
+        ask: Ask,
+        max_joined_bytes: usize,
+    ) -> Result<(ReplyBody, RemainingParts), Failure> {
+        self.submit(ask, None, self.deadline(), max_joined_bytes).await
+    }
+
     /// Carries out a request whose sequence number, if it has one, the task needn't keep in use.
     async fn run(&self, ask: Ask, deadline: Time) -> Result<ReplyBody, Failure> {
-        self.submit(ask, None, deadline).await
+        let (reply, _) = self.submit(ask, None, deadline, JOIN_ALL).await?;
+        Ok(reply)
     }
 
     /// Hands a request to the task, and waits for its outcome. Once this future is dropped, the
@@ -379,10 +398,12 @@ impl AsyncClient {
         ask: Ask,
         number: Option<Number>,
         deadline: Time,
-    ) -> Result<ReplyBody, Failure> {
+        max_joined_bytes: usize,
+    ) -> Result<(ReplyBody, RemainingParts), Failure> {
         let has_effect = ask.has_effect();
         let (outcome, receiver) = oneshot::channel();
-        let job = Job { ask, deadline, caller: Caller { outcome, _number: number } };
+        let caller = Caller { outcome, _number: number };
+        let job = Job { ask, deadline, max_joined_bytes, caller };
         let is_queued = self.wait_until(deadline, self.0.jobs.send(job)).await?.is_ok();
         match receiver.await {
             Ok(outcome) => outcome,

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::parts::RemainingParts;
 use super::window::Number;
 use crate::client::clock::Clock;
 use crate::client::run::Run;
@@ -28,6 +29,8 @@ pub(super) const MAX_REQUESTS: usize = 1024;
 pub(super) struct Job {
     pub(super) ask: Ask,
     pub(super) deadline: Time,
+    /// See [`Run::max_joined_bytes`].
+    pub(super) max_joined_bytes: usize,
     pub(super) caller: Caller,
 }
 
@@ -35,7 +38,7 @@ pub(super) struct Job {
 #[derive(Debug)]
 pub(super) struct Caller {
     /// Where the outcome goes. It is closed if the caller has dropped its future.
-    pub(super) outcome: oneshot::Sender<Result<ReplyBody, Failure>>,
+    pub(super) outcome: oneshot::Sender<Result<(ReplyBody, RemainingParts), Failure>>,
     /// The write's sequence number in the session. It is only kept here, so that it stays in use until the
     /// request has ended, even if its future is dropped.
     pub(super) _number: Option<Number>,
@@ -60,10 +63,7 @@ pub(super) async fn serve(
             dialing =
                 Some(spawn_blocking(move || dial(&target.address, clock.instant(target.until))));
         }
-        while let Some((caller, result)) = dispatcher.take_ended() {
-            // This fails only if the caller has dropped its future.
-            let _ = caller.outcome.send(result);
-        }
+        deliver_outcomes(&mut dispatcher);
         let pending_requests = dispatcher.pending().len();
         if !has_clients && pending_requests == 0 {
             return;
@@ -76,9 +76,11 @@ pub(super) async fn serve(
             received = queue.recv_many(&mut new_jobs, room), if has_clients && room > 0 => {
                 // The queue delivers nothing only after its last sender was dropped.
                 has_clients = received > 0;
-                for Job { ask, deadline, caller } in new_jobs.drain(..) {
+                for Job { ask, deadline, max_joined_bytes, caller } in new_jobs.drain(..) {
                     let options = &dispatcher.options;
-                    dispatcher.start(Run::begin(ask, options, deadline, options.timeout), caller);
+                    let mut run = Run::begin(ask, options, deadline, options.timeout);
+                    run.max_joined_bytes = max_joined_bytes;
+                    dispatcher.start(run, caller);
                 }
             }
             joined = or_never(dialing.as_mut()) => {
@@ -97,6 +99,17 @@ pub(super) async fn serve(
                 dispatcher.time_passed(clock.now());
             }
         }
+    }
+}
+
+fn deliver_outcomes(dispatcher: &mut Dispatcher<Socket, Caller>) {
+    while let Some((caller, result)) = dispatcher.take_ended() {
+        // A read stops at the first request that ends with a part, so the connection belongs to this one.
+        let is_part = matches!(result, Ok(ReplyBody::Part { .. }));
+        let detached = dispatcher.detached.take_if(|_| is_part);
+        let remaining = RemainingParts { detached, patience: dispatcher.options.timeout };
+        // This fails only if the caller has dropped its future.
+        let _ = caller.outcome.send(result.map(|body| (body, remaining)));
     }
 }
 
@@ -124,6 +137,10 @@ impl Socket {
         stream.set_nonblocking(true)?;
         let address = stream.peer_addr()?.ip();
         Ok((Socket { stream: TcpStream::from_std(stream)?, is_full: false }, address))
+    }
+
+    pub(super) async fn readable(&self) -> io::Result<()> {
+        self.stream.readable().await
     }
 
     async fn ready(&self) -> io::Result<()> {

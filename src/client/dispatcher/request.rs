@@ -43,6 +43,12 @@ impl<T> Request<T> {
         (silent_since + sent.patience).min(self.run.last_moment())
     }
 
+    /// Whether this reply is a part that makes the answer too long to be joined.
+    pub(super) fn is_outgrown_by(&self, body: &ReplyBody) -> bool {
+        let ReplyBody::Part { answer, .. } = body else { return false };
+        self.partial_answer.len() + answer.len() > self.run.max_joined_bytes
+    }
+
     /// Joins the parts of an executed request's answer, and returns `None` while more are to come. Any other
     /// reply is returned as it is.
     pub(super) fn join_parts(&mut self, mut body: ReplyBody) -> Option<ReplyBody> {

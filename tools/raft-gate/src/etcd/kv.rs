@@ -11,7 +11,7 @@ use super::api::Call;
 use super::failure::unreadable;
 use super::messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Headed, PutRequest, PutResponse,
-    RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+    RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::retries::Size;
 use super::upstream::Upstream;
@@ -79,7 +79,7 @@ impl Call {
     }
 
     /// The answer with a complete header, unless it tells a problem.
-    async fn completed(&self, answer: Answer) -> Result<Answer, Problem> {
+    pub(super) async fn completed(&self, answer: Answer) -> Result<Answer, Problem> {
         let mut answer = answer.checked()?;
         let ResponseHeader { revision, raft_term, .. } = answer.header.ok_or_else(unreadable)?;
         answer.header = self.header_of_answer(revision, raft_term).await;
@@ -97,16 +97,6 @@ impl Call {
     /// The header of a linearizable read.
     pub(super) async fn now(&self) -> Result<Option<ResponseHeader>, Problem> {
         Ok(self.txn(TxnRequest::default()).await?.header)
-    }
-
-    /// The header of the response, and its other fields as the node has encoded them.
-    pub(super) async fn range(&self, request: RangeRequest) -> Result<(Headed, Bytes), Problem> {
-        let range = RequestOp { request_range: Some(request), ..RequestOp::default() };
-        let upstream = self.upstream().await?;
-        let answer = self.read(&upstream, &Request::of(range)).await?;
-        let (answer, rest) = Answer::read_range(answer).ok_or_else(unreadable)?;
-        let header = self.completed(answer).await?.header;
-        Ok((Headed { header }, rest))
     }
 
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse, Problem> {

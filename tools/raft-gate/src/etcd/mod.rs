@@ -13,6 +13,7 @@ mod members;
 mod messages;
 mod metrics;
 mod quota;
+mod range;
 mod retries;
 mod seldom;
 mod server;

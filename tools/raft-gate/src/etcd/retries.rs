@@ -134,9 +134,20 @@ impl Call {
         ask: impl Fn() -> Result<Ask, Failure>,
         size: Size,
     ) -> Result<ReplyBody, Failure> {
+        self.attempt_until_answered(client, ask, |ask| client.ask(ask), size).await
+    }
+
+    /// The same, where `attempt` gives the request to the client.
+    pub(super) async fn attempt_until_answered<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        client: &AsyncClient,
+        ask: impl Fn() -> Result<Ask, Failure>,
+        attempt: impl Fn(Ask) -> F,
+        size: Size,
+    ) -> Result<T, Failure> {
         let mut retries = Retries::new(self, client, size);
         loop {
-            let failure = match client.ask(ask()?).await {
+            let failure = match attempt(ask()?).await {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };

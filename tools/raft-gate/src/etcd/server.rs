@@ -57,9 +57,11 @@ const SHORT_MESSAGE_BYTES: usize = 64 << 10;
 const MAX_SHORT_BYTES: usize = 256 << 20;
 const MAX_LONG_BYTES: usize = 1 << 30;
 
-/// So have huge ones. Only the answer to a range can be that long, and it has at most 2 GiB.
-const LONG_MESSAGE_BYTES: usize = 256 << 20;
-const MAX_HUGE_BYTES: usize = 2 << 30;
+/// The longest range that the gate holds whole.
+const MAX_WHOLE_RANGE_BYTES: usize = 256 << 20;
+
+/// The most ranges that are passed on in parts at a time. Each takes a connection to a node, and a few parts.
+const MAX_RANGES_IN_PARTS: usize = 64;
 
 /// The requests of all streams that were [read ahead](body).
 const MAX_READ_AHEAD_BYTES: usize = 128 << 20;
@@ -91,7 +93,7 @@ struct Shared {
     call_bytes: Arc<Quota>,
     short_bytes: Arc<Quota>,
     long_bytes: Arc<Quota>,
-    huge_bytes: Arc<Quota>,
+    ranges_in_parts: Arc<Quota>,
     read_ahead_bytes: Arc<Quota>,
     is_stopping: watch::Sender<bool>,
     handshake_failed: Seldom,
@@ -126,7 +128,7 @@ impl Etcd {
             call_bytes: Quota::new(MAX_CALL_BYTES),
             short_bytes: Quota::new(MAX_SHORT_BYTES),
             long_bytes: Quota::new(MAX_LONG_BYTES),
-            huge_bytes: Quota::new(MAX_HUGE_BYTES),
+            ranges_in_parts: Quota::new(MAX_RANGES_IN_PARTS),
             read_ahead_bytes: Quota::new(MAX_READ_AHEAD_BYTES),
             is_stopping: watch::Sender::new(false),
             handshake_failed: Seldom::new(),
@@ -231,13 +233,7 @@ impl Shared {
 
     /// Reserves the memory of a message.
     fn reserve(&self, bytes: usize) -> Option<Permit> {
-        let quota = if bytes <= SHORT_MESSAGE_BYTES {
-            &self.short_bytes
-        } else if bytes <= LONG_MESSAGE_BYTES {
-            &self.long_bytes
-        } else {
-            &self.huge_bytes
-        };
+        let quota = if bytes <= SHORT_MESSAGE_BYTES { &self.short_bytes } else { &self.long_bytes };
         quota.take_many(bytes)
     }
 }

@@ -3,9 +3,9 @@
 use std::future::poll_fn;
 
 use bytes::Bytes;
-use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
-use hyper::Request;
+use h2::{RecvStream, SendStream};
+use hyper::{Request, Response};
 use prost::Message;
 use raft_node::etcd::messages::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use rustix::process::Signal;
@@ -15,7 +15,7 @@ use crate::http::metric;
 use crate::support::{Gate, cluster, post, wait_for};
 
 pub(crate) const PUT: &str = "etcdserverpb.KV/Put";
-const RANGE: &str = "etcdserverpb.KV/Range";
+pub(crate) const RANGE: &str = "etcdserverpb.KV/Range";
 const KEEP_ALIVE: &str = "etcdserverpb.Lease/LeaseKeepAlive";
 
 const TXN: &str = "etcdserverpb.KV/Txn";
@@ -63,7 +63,7 @@ impl Client {
     }
 }
 
-fn framed(message: &impl Message) -> Vec<u8> {
+pub(crate) fn framed(message: &impl Message) -> Vec<u8> {
     let length = u32::try_from(message.encoded_len()).unwrap();
     [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat()
 }
@@ -74,7 +74,12 @@ pub(crate) fn put(key: &'static str, length: usize) -> Vec<u8> {
 
 /// The messages of an answer, and its code with its text.
 pub(crate) async fn finish(response: ResponseFuture) -> (Vec<Bytes>, String) {
-    let (head, mut body) = response.await.unwrap().into_parts();
+    read_to_end(response.await.unwrap()).await
+}
+
+/// The same for an answer whose head has arrived.
+pub(crate) async fn read_to_end(response: Response<RecvStream>) -> (Vec<Bytes>, String) {
+    let (head, mut body) = response.into_parts();
     let (mut bytes, mut status) = (Vec::new(), head.headers);
     if !status.contains_key("grpc-status") {
         while let Some(piece) = body.data().await.transpose().unwrap() {
@@ -308,25 +313,4 @@ async fn a_stream_that_is_not_read_does_not_end_its_connection() {
         body.flow_control().release_capacity(used).unwrap();
         read += body.data().await.unwrap().unwrap().len();
     }
-}
-
-#[tokio::test]
-async fn a_range_may_have_more_than_256_mib() {
-    const KEYS: usize = 270;
-    let value = Bytes::from(vec![7; 1_000_000]);
-    // Other tests take their share of the processors.
-    let file = format!("{}[Gate]\nTimeout = 20s\n", cluster().0);
-    let mut gate = Gate::start_for_etcd(&file).serving();
-    let mut client = Client::connect(&mut gate).await;
-    for number in 0..KEYS {
-        let key = format!("k{number:03}").into();
-        let put = framed(&PutRequest { key, value: value.clone(), ..Default::default() });
-        assert_eq!(client.call(PUT, put).await.1, "0");
-    }
-    let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
-    let (mut messages, status) = client.call(RANGE, framed(&all)).await;
-    assert_eq!(status, "0");
-    let found = RangeResponse::decode(messages.remove(0)).unwrap();
-    assert_eq!((found.kvs.len(), found.count), (KEYS, KEYS as i64));
-    assert!(found.kvs.iter().all(|key| key.value == value));
 }

@@ -15,6 +15,8 @@ mod load;
 #[cfg(test)]
 mod locks;
 #[cfg(test)]
+mod long_ranges;
+#[cfg(test)]
 mod running;
 #[cfg(test)]
 mod sessions;

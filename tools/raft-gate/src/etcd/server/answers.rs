@@ -1,10 +1,11 @@
 //! Turns the result of a call into an HTTP response, in gRPC or JSON.
 //!
-//! Each call has one [`Answers`], and consumes it with one of `single`, `range`, `page`, `stream` or `error`.
+//! Each call has one [`Answers`], and consumes it with a method such as `single`, `page`, `stream` or `error`.
 //! The encoded bytes count against the gate's memory until hyper has sent them, and the client has a time
 //! limit for reading them.
 
 use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
@@ -19,12 +20,13 @@ use prost::Message;
 use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
 
 use super::connection::{Peer, TimeLimit};
-use super::{LONG_MESSAGE_BYTES, Protocol, SHORT_MESSAGE_BYTES, grpc, json};
+use super::{MAX_WHOLE_RANGE_BYTES, Protocol, SHORT_MESSAGE_BYTES, grpc, json};
 use crate::etcd::api::{Messages, User};
 use crate::etcd::failure::unreadable;
 use crate::etcd::fields::Json;
-use crate::etcd::messages::{Headed, RangeResponse};
+use crate::etcd::messages::RangeResponse;
 use crate::etcd::quota::Permit;
+use crate::etcd::range::{Missing, Range};
 
 /// How a call that waits ends when the gate stops. Clients then try another gate.
 pub(super) const STOPPED: Problem = Problem {
@@ -50,13 +52,19 @@ pub(super) struct Answers {
 
 /// The owner of bytes that were given to hyper. hyper drops it when it has sent them, which releases their
 /// memory and stops their time limit.
-struct Unsent<B> {
+struct Unsent<B, H> {
     bytes: B,
+    /// A [`Held`], or a share in one.
+    _held: H,
+}
+
+/// What a message holds until all of it is sent.
+struct Held {
     _memory: Permit,
     _time_limit: TimeLimit,
 }
 
-impl<B: AsRef<[u8]>> AsRef<[u8]> for Unsent<B> {
+impl<B: AsRef<[u8]>, H> AsRef<[u8]> for Unsent<B, H> {
     fn as_ref(&self) -> &[u8] {
         self.bytes.as_ref()
     }
@@ -73,21 +81,69 @@ impl Answers {
         self.grpc_message(message.map(|bytes| [bytes]))
     }
 
-    /// Answers a Range call. The answer has two parts: the header, and the remaining fields as the node has
-    /// encoded them in protobuf. A gRPC client gets those without their being decoded.
-    pub(super) fn range(self, answer: Result<(Headed, Bytes), Problem>) -> Response {
-        let (headed, rest) = match answer {
-            Ok(answer) => answer,
-            Err(problem) => return self.error(&problem),
-        };
-        if self.protocol == Protocol::Json {
-            // JSON needs the decoded response and its text, several times the memory.
-            if rest.len() > LONG_MESSAGE_BYTES {
-                let mebibytes = LONG_MESSAGE_BYTES >> 20;
-                let text =
-                    format!("an answer in JSON has at most {mebibytes} MiB: use limit, or gRPC");
-                return self.error(&Problem::new(Code::ResourceExhausted, text));
+    /// Answers a Range call whose response has arrived only in part.
+    pub(super) async fn long_range(self, mut range: Range) -> Response {
+        if self.protocol == Protocol::Grpc
+            && let Some(permit) = self.peer.shared.ranges_in_parts.take()
+        {
+            return self.range_in_parts(range, permit);
+        }
+        // JSON needs the whole response. So does gRPC while slow clients have all permits.
+        match self.complete(&mut range).await {
+            Ok(()) => self.whole_range(range),
+            Err(problem) => self.error(&problem),
+        }
+    }
+
+    /// Reads the rest of a range into memory, if there is enough.
+    async fn complete(&self, range: &mut Range) -> Result<(), Problem> {
+        if range.field_bytes() > MAX_WHOLE_RANGE_BYTES {
+            // At its next attempt, the client may get it in parts.
+            if self.protocol == Protocol::Grpc {
+                return Err(TIMED_OUT);
             }
+            let mebibytes = MAX_WHOLE_RANGE_BYTES >> 20;
+            let text = format!("an answer in JSON has at most {mebibytes} MiB: use limit, or gRPC");
+            return Err(Problem::new(Code::ResourceExhausted, text));
+        }
+        let _memory = self.peer.shared.reserve(range.field_bytes()).ok_or(TIMED_OUT)?;
+        range.complete().await.map_err(|_| TIMED_OUT)
+    }
+
+    /// Sends one gRPC message while it arrives. hyper asks for a part only when it has sent most of the last one.
+    fn range_in_parts(self, range: Range, permit: Permit) -> Response {
+        let start = grpc::encode_start(&range.headed, range.field_bytes());
+        let arrived = stream::iter([start.into(), range.arrived]);
+        // All parts share one time limit. Otherwise a slow client could hold the node's memory for hours.
+        let held = Arc::new(Held { _memory: permit, _time_limit: self.peer.start_time_limit() });
+        let track = move |bytes| Bytes::from_owner(Unsent { bytes, _held: Arc::clone(&held) });
+        let missing = stream::unfold((self, range.missing), |(answers, mut missing)| async move {
+            let part = answers.next_part(&mut missing).await?;
+            Some((part, (answers, missing)))
+        });
+        let data = arrived.chain(missing).map(track).map(Frame::data);
+        let end = stream::iter([Frame::trailers(grpc::status(None))]);
+        streamed(grpc::CONTENT_TYPE, data.chain(end))
+    }
+
+    /// The next part of a message that has begun. If the node fails, this closes the connection and never returns.
+    async fn next_part(&self, missing: &mut Missing) -> Option<Bytes> {
+        let cause = match missing.next().await {
+            Ok(part) => return part,
+            Err(cause) => cause,
+        };
+        // If a stream ends within a message, Go's gRPC ignores the status, and reports an error that nobody retries.
+        // A lost connection is `Unavailable` to every client, as when a member of etcd dies.
+        self.count_error(&TIMED_OUT);
+        self.peer.break_off(&cause);
+        pending().await
+    }
+
+    /// Answers a Range call whose whole response has arrived. A gRPC client gets the fields after the header
+    /// without their being decoded.
+    pub(super) fn whole_range(self, range: Range) -> Response {
+        let Range { headed, arrived: rest, .. } = range;
+        if self.protocol == Protocol::Json {
             let rest = RangeResponse::decode(rest).map_err(|_| unreadable());
             return self.single(rest.map(|rest| RangeResponse { header: headed.header, ..rest }));
         }
@@ -219,7 +275,8 @@ impl Answers {
         // open.
         let memory = self.peer.shared.reserve(bytes.as_ref().len()).ok_or(TIMED_OUT)?;
         let time_limit = start_time_limit(&self.peer);
-        Ok(Bytes::from_owner(Unsent { bytes, _memory: memory, _time_limit: time_limit }))
+        let held = Held { _memory: memory, _time_limit: time_limit };
+        Ok(Bytes::from_owner(Unsent { bytes, _held: held }))
     }
 
     fn count_error(&self, problem: &Problem) {

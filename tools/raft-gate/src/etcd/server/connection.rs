@@ -25,6 +25,7 @@ use log::warn;
 use raft_node::model::IncidentKind;
 use raft_node::tls::Failure;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::socket::{Socket, Unopened};
@@ -68,6 +69,7 @@ pub(super) struct Peer {
     unread: PendingMessages,
     /// The number of the current period. Only `too_slow` advances it.
     period: AtomicUsize,
+    must_close: Notify,
 }
 
 /// Counts messages by the period in which they began. Only two periods can matter, so there is one counter
@@ -100,6 +102,15 @@ impl Peer {
     pub(super) fn start_lenient_time_limit(&self) -> TimeLimit {
         let period = self.period.load(Ordering::Relaxed);
         TimeLimit { _counted: self.unread.of(period).take() }
+    }
+
+    /// Closes the connection with all its calls, because a message that has begun can't be finished.
+    pub(super) fn break_off(&self, cause: &io::Error) {
+        if self.shared.connection_failed.take_turn() {
+            let reason = format!("a node hasn't finished a long range: {cause}");
+            warn!(client:% = self.address, reason; "connection_failed");
+        }
+        self.must_close.notify_one();
     }
 
     /// Advances the periods, and returns when the client has exceeded a time limit.
@@ -150,6 +161,7 @@ pub(super) async fn serve(
         unfinished: PendingMessages::new(),
         unread: PendingMessages::new(),
         period: AtomicUsize::new(0),
+        must_close: Notify::new(),
     });
     tokio::select! {
         biased;
@@ -163,6 +175,7 @@ pub(super) async fn serve(
             let reason = "it doesn't finish a request, or doesn't read an answer";
             warn!(client:%, reason; "client_expelled");
         }
+        () = peer.must_close.notified() => {}
         () = sleep(REFUSAL_TIME), if is_refused => {}
     }
 }

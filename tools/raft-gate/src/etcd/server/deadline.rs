@@ -71,7 +71,7 @@ pub(super) async fn enforce(
 struct Limited {
     body: answers::Body,
     deadline: Instant,
-    /// Created when the body first has to wait. That of a unary call never does, and so saves the timer.
+    /// Created when the body first has to wait. That of a whole answer never does, and so saves the timer.
     timer: Option<Pin<Box<Sleep>>>,
     metrics: Arc<Metrics>,
 }

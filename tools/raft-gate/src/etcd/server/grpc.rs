@@ -62,7 +62,7 @@ pub(super) fn encode_start(message: &impl Message, rest_bytes: usize) -> Vec<u8>
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.push(UNCOMPRESSED);
-    // A message beyond 4 GiB is never sent: the memory for answers refuses it.
+    // A message beyond 4 GiB is never sent: a node answers with at most 2 GiB.
     bytes.extend(u32::try_from(length + rest_bytes).unwrap_or(u32::MAX).to_be_bytes());
     message.encode_raw(&mut bytes);
     bytes

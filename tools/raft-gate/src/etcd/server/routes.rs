@@ -304,7 +304,12 @@ async fn range(Exchange { call, mut requests, answers }: Exchange) -> Response {
     {
         return answers.error(&problem);
     }
-    answers.range(call.range(request).await)
+    match call.range(request).await {
+        Ok(range) if range.is_whole() => answers.whole_range(range),
+        // Boxed, so that the future of a short range stays small.
+        Ok(range) => Box::pin(answers.long_range(range)).await,
+        Err(problem) => answers.error(&problem),
+    }
 }
 
 /// Whether this is the read by which `etcdctl endpoint health` judges a member.

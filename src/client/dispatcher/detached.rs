@@ -1,0 +1,40 @@
+//! Gives the connection away to a request whose answer is too long to be joined.
+//!
+//! Its caller reads the rest at its own pace, and TCP slows the node down to that. The other requests must not wait
+//! for this, so they are sent again on a new connection.
+
+use std::io::{Read, Write};
+use std::mem::take;
+
+use super::Dispatcher;
+use crate::client::connection::{Connection, Lost};
+use crate::client::run::Judged;
+use crate::wire::ReplyBody;
+
+/// A connection on which the rest of an answer arrives.
+#[derive(Debug)]
+#[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the async client reads it"))]
+pub(in crate::client) struct Detached<S> {
+    pub(in crate::client) connection: Connection<S>,
+    /// The id of the request. Replies to others may still arrive, too.
+    pub(in crate::client) id: u64,
+}
+
+impl<S: Read + Write, T> Dispatcher<S, T> {
+    /// Ends the request at this position with one part that has its answer so far, up to the end of `part`.
+    pub(super) fn detach(&mut self, at: usize, mut part: ReplyBody) {
+        let request = &mut self.requests[at];
+        let id = request.id;
+        if let ReplyBody::Part { answer, .. } = &mut part {
+            request.partial_answer.extend_from_slice(answer);
+            *answer = take(&mut request.partial_answer).into();
+        }
+        let connection = self.connection.take().expect("the part has arrived on it");
+        self.detached = Some(Box::new(Detached { connection, id }));
+        self.end_attempt(at, Judged::End(Ok(part)));
+        self.end_attempts(&Lost::Goodbye("a long answer has taken the connection".to_owned()));
+        // The node hasn't failed, so the other requests stay with it.
+        self.retry = None;
+        self.finder.served(&self.endpoint);
+    }
+}
