@@ -62,7 +62,7 @@ pub(super) fn ready(shape: Shape) -> (Cluster, u16) {
 
 /// Waits for the replies to a batch.
 #[track_caller]
-fn replies(cluster: &mut Cluster, request: u64) -> Vec<Reply> {
+pub(super) fn replies(cluster: &mut Cluster, request: u64) -> Vec<Reply> {
     cluster.reply(request);
     let parts = cluster.streamed(request).into_iter().map(|reply| match reply.body {
         ReplyBody::Part { answer, .. }

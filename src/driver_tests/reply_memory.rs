@@ -1,7 +1,7 @@
 //! The memory for replies, and the requests that a node tells its clients it is busy with.
 
 use super::cluster::{CLIENT, Cluster, Shape};
-use super::execution::{call, read, ready, write};
+use super::execution::{call, read, ready, replies, write};
 use super::permissions::encoded;
 use crate::kv::Query;
 use crate::node::driver::{ClientId, DriverInput};
@@ -17,9 +17,9 @@ fn small_node() -> Cluster {
     cluster
 }
 
-/// A command whose reply has about so many megabytes.
+/// A transaction whose reply has about so many megabytes, and is built whole.
 fn mget(megabytes: usize) -> String {
-    format!("MGET{}", " k".repeat(megabytes * 1_000_000 / VALUE_BYTES))
+    format!("PING, MGET{}", " k".repeat(megabytes * 1_000_000 / VALUE_BYTES))
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn a_call_that_does_not_fit_is_refused_and_changes_nothing() {
     let mut cluster = small_node();
     let refused = Reply::Error(NO_MEMORY.into());
     call(&mut cluster, 1, write("HSET h f v"));
-    assert_eq!(call(&mut cluster, 1, read("HRANDFIELD h -3300000 WITHVALUES")), refused);
+    assert_eq!(call(&mut cluster, 1, read("PING, HRANDFIELD h -3300000 WITHVALUES")), refused);
     assert!(call(&mut cluster, 1, read(&mget(10))) == refused);
     assert!(call(&mut cluster, 1, write(&format!("DEL h, {}", mget(10)))) == refused);
     assert_eq!(call(&mut cluster, 1, read("HLEN h")), Reply::Integer(1));
@@ -35,6 +35,39 @@ fn a_call_that_does_not_fit_is_refused_and_changes_nothing() {
     for _ in 0..5 {
         assert!(matches!(call(&mut cluster, 1, read(&mget(5))), Reply::Array(_)));
     }
+}
+
+#[test]
+fn a_long_listing_is_encoded_while_it_is_read_and_shows_one_state() {
+    const COUNT: usize = 200;
+    let value = "v".repeat(VALUE_BYTES);
+    for line in [format!("MGET{}", " k".repeat(COUNT)), format!("SRANDMEMBER s -{COUNT}")] {
+        let mut cluster = small_node();
+        call(&mut cluster, 1, write(&format!("SADD s {value}")));
+        let reader = ClientId(1);
+        cluster.silent.insert(reader);
+        let request = cluster.ask_as(reader, 1, 0, read(&line));
+        cluster.until("the first part", |cluster| cluster.held_bytes() > 0);
+        call(&mut cluster, 1, write("SETRANGE k 0 new, SADD s new"));
+        cluster.run(50);
+        assert!(cluster.held_bytes() < 1 << 20, "{}", cluster.held_bytes());
+        cluster.listen(reader);
+        let expected = Reply::Array(vec![Reply::bulk(value.clone()); COUNT]);
+        assert!(replies(&mut cluster, request) == [expected]);
+    }
+}
+
+#[test]
+fn a_listing_of_tiny_elements_is_spread_over_many_turns() {
+    let mut cluster = small_node();
+    call(&mut cluster, 1, write("SADD s m"));
+    let reader = ClientId(1);
+    cluster.silent.insert(reader);
+    let request = cluster.ask_as(reader, 1, 0, read("SRANDMEMBER s -200000"));
+    cluster.until("the first part", |cluster| cluster.held_bytes() > 0);
+    assert!(cluster.held_bytes() < 200_000, "{}", cluster.held_bytes());
+    cluster.listen(reader);
+    assert!(replies(&mut cluster, request) == [Reply::Array(vec![Reply::bulk("m"); 200_000])]);
 }
 
 #[test]
@@ -61,7 +94,7 @@ fn unread_replies_hold_their_memory_until_their_client_reads_or_leaves() {
     assert_eq!(call(&mut cluster, 1, write("INCR n")), Reply::Integer(1));
     // What can never fit isn't put off.
     assert_eq!(
-        call(&mut cluster, 1, read("HRANDFIELD h -3300000")),
+        call(&mut cluster, 1, read("PING, HRANDFIELD h -3300000")),
         Reply::Error(NO_MEMORY.into())
     );
     cluster.listen(ClientId(1));

@@ -68,7 +68,7 @@ pub use state::{Machine, State};
 pub(crate) use store::KEY_BYTES;
 pub(crate) use store::{Prepared, Store};
 pub use transaction::{Transaction, TransactionBuilder};
-#[cfg(feature = "server")]
+#[cfg(feature = "redis")]
 pub(crate) use value::Value;
 #[cfg(feature = "etcd")]
 pub(crate) use {changes::KeyVersion, expirations::Expiration};

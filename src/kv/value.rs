@@ -58,7 +58,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    pub(super) fn map(self) -> Option<Map<'a>> {
+    pub(crate) fn map(self) -> Option<Map<'a>> {
         if let ValueRef::Owned(Value::LargeMap(kind, branch)) = self {
             return Some(Map::large(*kind, branch));
         }
@@ -71,7 +71,7 @@ impl<'a> ValueRef<'a> {
         self.map().map_or(self.bytes().len() as u64, Map::bytes)
     }
 
-    pub(super) fn to_owned(self) -> Value {
+    pub(crate) fn to_owned(self) -> Value {
         match self {
             ValueRef::Plain(bytes) => Value::new(bytes),
             ValueRef::SmallMap(kind, packed) => Value::SmallMap(kind, copy(packed)),
@@ -98,7 +98,7 @@ impl Value {
         if value.is_empty() { Value::Empty } else { Value::Plain(copy(value)) }
     }
 
-    pub(super) const fn as_ref(&self) -> ValueRef<'_> {
+    pub(crate) const fn as_ref(&self) -> ValueRef<'_> {
         ValueRef::Owned(self)
     }
 

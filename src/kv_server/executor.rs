@@ -21,7 +21,9 @@ use crate::node::driver::{
     Allowance, AnswerParts, Answered, AuthorizeError, Denial, Executed, Executor, Job, LongAnswer,
     Read, ReadReply, RequestRefusal, Requester, Submitted, Unread, Writes,
 };
-use crate::redis::{self, Batch, Environment, Scripts, Spare, Unanswered, Undecoded};
+use crate::redis::{
+    self, Batch, Environment, ReadAnswer, ReplyParts, Scripts, Spare, Unanswered, Undecoded,
+};
 use crate::wire::{encode_answer, encode_done, open_part};
 
 /// A longer query isn't even decoded on the event loop.
@@ -151,7 +153,7 @@ fn requester(asked: &Submitted, state: &State) -> Option<Requester> {
 /// The answer to a read.
 enum Found {
     Whole(Vec<u8>),
-    InParts(RangeParts),
+    InParts(Box<dyn AnswerParts>),
 }
 
 impl Found {
@@ -176,8 +178,10 @@ enum NoAnswer {
 }
 
 impl AnswerParts for RangeParts {
-    fn put_next(&mut self, out: &mut BytesMut) {
+    fn put_next(&mut self, out: &mut BytesMut) -> usize {
         RangeParts::put_next(self, out);
+        // The job has found the keys.
+        0
     }
 
     fn left_bytes(&self) -> usize {
@@ -186,6 +190,20 @@ impl AnswerParts for RangeParts {
 
     fn own_bytes(&self) -> usize {
         RangeParts::own_bytes(self)
+    }
+}
+
+impl AnswerParts for ReplyParts {
+    fn put_next(&mut self, out: &mut BytesMut) -> usize {
+        ReplyParts::put_next(self, out)
+    }
+
+    fn left_bytes(&self) -> usize {
+        ReplyParts::left_bytes(self)
+    }
+
+    fn own_bytes(&self) -> usize {
+        ReplyParts::own_bytes(self)
     }
 }
 
@@ -220,7 +238,7 @@ fn answer(
             encode_answer(request.id, read_index, log_time, heard_ago, last, &mut frames);
         }
         Ok(Found::InParts(parts)) => {
-            let answer = LongAnswer { read_index, log_time, heard_ago, parts: Box::new(parts) };
+            let answer = LongAnswer { read_index, log_time, heard_ago, parts };
             return Ok(Answered { reply: ReadReply::InParts(answer), denial });
         }
         Err(NoAnswer::Refused(refusal)) => {
@@ -256,12 +274,16 @@ fn read_for_redis(
     })?;
     environment.memory_bytes = memory_bytes;
     environment.max_script_time = read.max_script_time;
-    let answer = redis::read(state, read.log_time, &batch, environment, scripts);
+    let answer = redis::read_in_parts(state, read.log_time, &batch, environment, scripts);
     let answer = answer.map_err(NoAnswer::NotYet)?;
     if environment.has_lacked_memory.get() && read.allowance.may_grow {
         return Err(NoAnswer::Refused(RequestRefusal::NoMemoryForNow));
     }
-    Found::Whole(answer).within(read.allowance)
+    let found = match answer {
+        ReadAnswer::Whole(answer) => Found::Whole(answer),
+        ReadAnswer::InParts(parts) => Found::InParts(Box::new(parts)),
+    };
+    found.within(read.allowance)
 }
 
 /// Answers a call of etcd that was sent as a read.
@@ -293,7 +315,7 @@ fn read_for_etcd(
         ReadOutcome::Whole(answer) | ReadOutcome::NoMemory(answer) => {
             Found::Whole(answer).within(read.allowance)
         }
-        ReadOutcome::InParts(parts) => Found::InParts(parts).within(read.allowance),
+        ReadOutcome::InParts(parts) => Found::InParts(Box::new(parts)).within(read.allowance),
         ReadOutcome::Slow => Err(NoAnswer::NotYet(Unanswered::Slow)),
     }
 }

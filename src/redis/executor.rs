@@ -2,8 +2,8 @@
 //!
 //! - [`execute`] is for a batch that may write. The leader runs it on the executor thread, on a clone of its state.
 //!   The batch's *effects*, its elementary writes, become the next entry of the log.
-//! - [`read`] is for a batch that changes nothing. It runs on the event loop with a small budget of work. If that
-//!   isn't enough for its first call, it runs again on the executor thread with the full budget.
+//! - [`read_in_parts`] is for a batch that changes nothing. It runs on the event loop with a small budget of work. If
+//!   that isn't enough for its first call, it runs again on the executor thread with the full budget.
 //!
 //! The calls run in order, and each ends in one of three ways:
 //!
@@ -11,6 +11,8 @@
 //! 2. It is *halted*, for example by a limit. Its effects are rolled back, and its outcome is an error.
 //! 3. It is *deferred*, because the batch has done enough or has no budget or memory left for it. It leaves neither effects nor
 //!    an outcome, nor do the calls after it, and the gate sends them all again. The first call is never deferred.
+//!
+//! A reply that is encoded in [parts](super::parts) ends its batch, and the later calls are deferred.
 
 mod memory;
 
@@ -26,6 +28,8 @@ use super::keyspace::{
     Budget, CALLS_PER_UNPATCHED_CALL, EFFECT_STEPS, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES,
     Removals, Room, Target,
 };
+use super::parts::{LongReply, ReadAnswer, ReplyParts};
+use super::random::Random;
 use super::stop::{Halt, NO_MEMORY, NOT_PERMITTED, Result, Stop};
 use super::table::find;
 use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
@@ -119,7 +123,7 @@ pub fn execute(
             Keyspace::new(target, context.time(), request.batch, environment, scripts, FULL_BUDGET);
         keyspace.supports_patches = context.common.feature_level() >= PATCH_LEVEL;
         let mode = Mode::Write { before: &before, session_room };
-        let outcomes = keyspace.run_batch(mode).expect("only reads are left unanswered");
+        let (outcomes, _) = keyspace.run_batch(mode).expect("only reads are left unanswered");
         // After so much work, the executor thread also ends its job, to let other writes in.
         let is_enough = keyspace.has_done_enough(FULL_BUDGET, outcomes.len());
         keyspace.put_script_log(&mut script_log);
@@ -146,13 +150,13 @@ pub enum Unanswered {
 
 /// Answers a read-only batch. The event loop passes no `scripts`, and gets a small budget. If the result is
 /// [`Unanswered::Slow`], the executor thread repeats the read with `scripts` and the full budget.
-pub fn read(
+pub fn read_in_parts(
     state: &State,
     now: LogTime,
     batch: &Batch,
     environment: &Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
-) -> std::result::Result<Vec<u8>, Unanswered> {
+) -> std::result::Result<ReadAnswer, Unanswered> {
     let mode = if scripts.is_some() { Mode::Read } else { Mode::ReadOnEventLoop };
     let budget = if scripts.is_some() { FULL_BUDGET } else { EVENT_LOOP_BUDGET };
     let living = state.living();
@@ -160,9 +164,34 @@ pub fn read(
     let mut keyspace = Keyspace::new(target, now, batch, environment, scripts, budget);
     // A read may call a key absent only if it had expired by the last applied entry.
     keyspace.hidden_until = living.time;
-    let mut answer = keyspace.run_batch(mode)?;
-    keyspace.put_script_log(&mut answer);
-    Ok(answer)
+    let (mut answer, long_reply) = keyspace.run_batch(mode)?;
+    let Some(reply) = long_reply else {
+        keyspace.put_script_log(&mut answer);
+        return Ok(ReadAnswer::Whole(answer));
+    };
+    let mut script_log = Vec::new();
+    keyspace.put_script_log(&mut script_log);
+    Ok(ReadAnswer::InParts(ReplyParts::new(answer, *reply, script_log)))
+}
+
+/// Like [`read_in_parts`], but joins the parts. It is for tests and the simulator.
+pub fn read(
+    state: &State,
+    now: LogTime,
+    batch: &Batch,
+    environment: &Environment,
+    scripts: Option<&mut (dyn Scripts + 'static)>,
+) -> std::result::Result<Vec<u8>, Unanswered> {
+    Ok(match read_in_parts(state, now, batch, environment, scripts)? {
+        ReadAnswer::Whole(answer) => answer,
+        ReadAnswer::InParts(parts) => parts.join(),
+    })
+}
+
+/// The result of a call that wasn't halted.
+enum Completed {
+    Whole(Outcome),
+    Long(Box<LongReply>),
 }
 
 /// How a batch is run.
@@ -208,13 +237,16 @@ impl<'a> Keyspace<'a> {
             budget: Cell::new(budget),
             room: Room::new(environment.memory_bytes, store_bytes),
             removals: Removals::default(),
-            random: Cell::new(batch.seed),
+            random: Cell::new(Random(batch.seed)),
         }
     }
 
-    /// Runs calls in order until the batch has done enough work, and returns their encoded outcomes. The
-    /// gate sends the other calls again.
-    fn run_batch(&mut self, mode: Mode<'_>) -> std::result::Result<Vec<u8>, Unanswered> {
+    /// Runs calls in order until the batch has done enough work, and returns their encoded outcomes. In a read, a
+    /// long reply may follow these. The gate sends the other calls again.
+    fn run_batch(
+        &mut self,
+        mode: Mode<'_>,
+    ) -> std::result::Result<(Vec<u8>, Option<Box<LongReply>>), Unanswered> {
         let mut answer = vec![EXECUTED_ANSWER];
         let initial_budget = self.budget.get();
         let is_on_event_loop = matches!(mode, Mode::ReadOnEventLoop);
@@ -235,7 +267,8 @@ impl<'a> Keyspace<'a> {
                 self.room.writes = earlier_writes;
             }
             let outcome = match ran {
-                Ok(outcome) => outcome,
+                Ok(Completed::Whole(outcome)) => outcome,
+                Ok(Completed::Long(reply)) => return Ok((answer, Some(reply))),
                 // The call will be the first of the next batch, and have the full budget there.
                 Err(Halt::Exhausted(_) | Halt::NoMemory | Halt::Expired) if may_defer => break,
                 Err(Halt::Expired) => return Err(Unanswered::Expired),
@@ -272,7 +305,7 @@ impl<'a> Keyspace<'a> {
                 break;
             }
         }
-        Ok(answer)
+        Ok((answer, None))
     }
 
     /// Runs a call whose effects begin at `mark`, and checks the limits that count only at its end.
@@ -280,12 +313,12 @@ impl<'a> Keyspace<'a> {
         &mut self,
         call: &Call,
         mark: usize,
-    ) -> std::result::Result<Outcome, Halt> {
+    ) -> std::result::Result<Completed, Halt> {
         let size_before = self.store().size();
-        let outcome = self.run_call(call)?;
+        let completed = self.run_call(call)?;
         self.check_memory(size_before)?;
         self.count_removals(mark)?;
-        Ok(outcome)
+        Ok(completed)
     }
 
     /// Appends what the scripts have logged, if the gate wants it.
@@ -355,15 +388,16 @@ impl<'a> Keyspace<'a> {
     }
 
     /// Runs a call. After an `Err`, the caller must roll it back.
-    fn run_call(&mut self, call: &Call) -> std::result::Result<Outcome, Halt> {
+    fn run_call(&mut self, call: &Call) -> std::result::Result<Completed, Halt> {
         self.begin_call(call);
         let ran = match call.is_transaction {
             true => self.run_transaction(call),
             false => self.run(&call.commands[0]),
         };
         match ran {
-            Ok(reply) | Err(Stop::Error(reply)) => Ok(Outcome::Reply(reply)),
-            Err(Stop::Wait(wait)) => Ok(Outcome::Wait(*wait)),
+            Ok(reply) | Err(Stop::Error(reply)) => Ok(Completed::Whole(Outcome::Reply(reply))),
+            Err(Stop::Wait(wait)) => Ok(Completed::Whole(Outcome::Wait(*wait))),
+            Err(Stop::Long(reply)) => Ok(Completed::Long(reply)),
             Err(Stop::Refused(error)) => Err(Halt::Limit(error)),
             Err(Stop::Halt(halt)) => Err(halt),
         }

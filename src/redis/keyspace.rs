@@ -28,6 +28,7 @@ pub(super) use self::room::Room;
 use super::executor::Environment;
 use super::expiry::Left;
 use super::link::Topic;
+use super::random::Random;
 use super::stop::{Halt, Result, Stop};
 use super::{Batch, Database, Reply, Wait, glob};
 use crate::kv::effect::EffectLog;
@@ -130,7 +131,7 @@ pub(super) struct Keyspace<'a> {
     pub(super) budget: Cell<Budget>,
     pub(super) room: Room,
     /// The state of [`Keyspace::random_below`].
-    pub(super) random: Cell<u64>,
+    pub(super) random: Cell<Random>,
 
     // The executor resets the remaining fields at the beginning of each call.
     /// The client's database. `SELECT` changes it for the rest of a transaction or script.
@@ -170,10 +171,15 @@ impl Keyspace<'_> {
 
     /// A copy of stored bytes, which counts as work and as part of a reply.
     pub(super) fn copy(&self, bytes: &[u8]) -> Result<Bytes> {
-        self.visit(bytes.len())?;
-        self.count_reply_bytes(bytes.len() + REPLY_OVERHEAD_BYTES)?;
+        self.count_value(bytes)?;
         self.reserve_value(bytes.len())?;
         Ok(Bytes::copy_from_slice(bytes))
+    }
+
+    /// Counts stored bytes as work and as part of a reply.
+    pub(super) fn count_value(&self, bytes: &[u8]) -> Result<()> {
+        self.visit(bytes.len())?;
+        self.count_reply_bytes(bytes.len() + REPLY_OVERHEAD_BYTES)
     }
 
     /// Subtracts so many bytes from the budget for replies.
@@ -204,15 +210,12 @@ impl Keyspace<'_> {
         Ok(is_match)
     }
 
-    /// A random number below `end`, which isn't 0. The generator is SplitMix64.
+    /// A random number below `end`, which isn't 0.
     pub(super) fn random_below(&self, end: usize) -> usize {
-        let mut mixed = self.random.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
-        self.random.set(mixed);
-        mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^= mixed >> 31;
-        // This scales it from all 64-bit numbers to those below `end`, without a division.
-        ((u128::from(mixed) * end as u128) >> u64::BITS) as usize
+        let mut random = self.random.get();
+        let number = random.below(end);
+        self.random.set(random);
+        number
     }
 
     /// Whether a blocking command may pop an element of this list or sorted set.

@@ -4,6 +4,7 @@
 use bytes::{BufMut, Bytes};
 
 use super::Reply;
+use super::listing::Item;
 use super::reply::Shape;
 use crate::model::{ByteReader, Malformed, PutBytes};
 
@@ -35,12 +36,12 @@ impl Reply {
             Reply::Null => out.put_u8(b'_'),
             Reply::NullArray => out.put_u8(b'N'),
             Reply::Boolean(value) => out.put_u8(if *value { b't' } else { b'f' }),
-            Reply::Array(items) => put_items(b'*', items, out),
-            Reply::Set(items) => put_items(b'~', items, out),
-            Reply::Push(items) => put_items(b'>', items, out),
-            Reply::Map(pairs) => put_pairs(b'%', pairs, out),
-            Reply::Pairs(pairs) => put_pairs(b'P', pairs, out),
-            Reply::Groups(pairs) => put_pairs(b'G', pairs, out),
+            Reply::Array(items) => put_items(Shape::Array, items, out),
+            Reply::Set(items) => put_items(Shape::Set, items, out),
+            Reply::Push(items) => put_items(Shape::Push, items, out),
+            Reply::Map(pairs) => put_pairs(Shape::Map, pairs, out),
+            Reply::Pairs(pairs) => put_pairs(Shape::Pairs, pairs, out),
+            Reply::Groups(pairs) => put_pairs(Shape::Groups, pairs, out),
             Reply::Encoded(encoded) => out.put_slice(&encoded.bytes),
         }
     }
@@ -73,6 +74,50 @@ impl Reply {
     }
 }
 
+impl Item<'_> {
+    /// Appends the same as [`Reply::write`] does for its values.
+    pub(super) fn write(self, out: &mut impl PutBytes) {
+        match self {
+            Item::Null => Reply::Null.write(out),
+            Item::Bulk(bytes) => put_bytes(BULK, bytes, out),
+            Item::Pair(name, value) => {
+                put_bytes(BULK, name, out);
+                put_bytes(BULK, value, out);
+            }
+            Item::Scored(name, score) => {
+                put_bytes(BULK, name, out);
+                Reply::Double(score).write(out);
+            }
+        }
+    }
+
+    /// How many bytes [`Item::write`] appends.
+    pub(super) fn written_bytes(self) -> usize {
+        let bulk_bytes = |bytes: &[u8]| TAG_BYTES + COUNT_BYTES + bytes.len();
+        match self {
+            Item::Null => TAG_BYTES,
+            Item::Bulk(bytes) => bulk_bytes(bytes),
+            Item::Pair(name, value) => bulk_bytes(name) + bulk_bytes(value),
+            Item::Scored(name, _) => bulk_bytes(name) + TAG_BYTES + NUMBER_BYTES,
+        }
+    }
+}
+
+impl Shape {
+    /// Appends what precedes so many items.
+    pub(super) fn write_head(self, count: usize, out: &mut impl BufMut) {
+        out.put_u8(match self {
+            Shape::Array => b'*',
+            Shape::Set => b'~',
+            Shape::Push => b'>',
+            Shape::Map => b'%',
+            Shape::Pairs => b'P',
+            Shape::Groups => b'G',
+        });
+        out.put_u32_le(count as u32);
+    }
+}
+
 /// The collection that begins with this tag, if one does.
 pub(super) const fn shape_of(tag: u8) -> Option<Shape> {
     match tag {
@@ -96,15 +141,13 @@ fn put_number(tag: u8, number: u64, out: &mut impl BufMut) {
     out.put_u64_le(number);
 }
 
-fn put_items(tag: u8, items: &[Reply], out: &mut impl PutBytes) {
-    out.put_u8(tag);
-    out.put_u32_le(items.len() as u32);
+fn put_items(shape: Shape, items: &[Reply], out: &mut impl PutBytes) {
+    shape.write_head(items.len(), out);
     items.iter().for_each(|item| item.write(out));
 }
 
-fn put_pairs(tag: u8, pairs: &[(Reply, Reply)], out: &mut impl PutBytes) {
-    out.put_u8(tag);
-    out.put_u32_le(pairs.len() as u32);
+fn put_pairs(shape: Shape, pairs: &[(Reply, Reply)], out: &mut impl PutBytes) {
+    shape.write_head(pairs.len(), out);
     for (name, value) in pairs {
         name.write(out);
         value.write(out);

@@ -8,6 +8,7 @@
 //! | `Stop::Refused` | yes | are rolled back, unless a script catches it and then succeeds |
 //! | `Stop::Halt` | no | are always rolled back |
 
+use super::parts::LongReply;
 use super::{Mistake, Reply, Wait};
 
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -40,6 +41,8 @@ pub(super) enum Stop {
     Refused(Reply),
     /// A blocking command, such as `BLPOP`, has found no element, so its client must wait.
     Wait(Box<Wait>),
+    /// A read outside transactions and scripts has succeeded, and its reply will be encoded in parts.
+    Long(Box<LongReply>),
     /// The whole call is aborted and rolled back.
     Halt(Halt),
 }

@@ -1,5 +1,7 @@
 //! Runs every Redis command with the largest counts that it takes, and measures what it allocates.
 
+mod in_parts;
+
 use std::collections::BTreeSet;
 
 use allocation_counter::measure;

@@ -1,4 +1,4 @@
-//! Answers that are encoded part by part, as their clients read them: those to the ranges of etcd.
+//! Answers that are encoded part by part, as their clients read them: ranges of etcd, and listings of Redis.
 //!
 //! A job finds the keys, and hands over a [`LongAnswer`], which shares their values with the store. The event loop
 //! encodes the next part whenever the client has read most of the last one. A client gets its long answers one
@@ -19,10 +19,13 @@ use crate::wire::open_part;
 const HUGE_ANSWER_LEVEL: u32 = 10;
 const HUGE_ANSWER_BYTES: usize = 256 << 20;
 
+/// Finding an element takes the event loop at most about as long as so many bytes of a reply.
+const ELEMENT_WORK_BYTES: usize = 256;
+
 /// What is left of an answer.
 pub(crate) trait AnswerParts: Debug + Send {
-    /// Appends the next part. It fits into a frame.
-    fn put_next(&mut self, out: &mut BytesMut);
+    /// Appends the next part. It fits into a frame. Returns how many elements it had to find in the store.
+    fn put_next(&mut self, out: &mut BytesMut) -> usize;
 
     /// The length of the parts that are still to come.
     fn left_bytes(&self) -> usize;
@@ -107,23 +110,26 @@ impl Driver {
         self.long_answers.push(Open { client, request, answer, copied_before });
     }
 
-    /// Encodes one part for a client that takes it, and returns its length.
+    /// Encodes one part for a client that takes it. Returns how much work that was, in bytes of a reply.
     pub(super) fn continue_long_answer(&mut self) -> Option<usize> {
         let at = self.long_answers.next_due(&self.clients)?;
         let Open { client, request, answer, .. } = &mut self.long_answers.open[at];
         let left_before = answer.parts.left_bytes();
+        let mut elements = 0;
         let length = self.clients.tell(*client, |out| {
             let frame =
                 open_part(*request, answer.read_index, answer.log_time, answer.heard_ago, out);
-            answer.parts.put_next(out);
+            elements = answer.parts.put_next(out);
             frame.seal(answer.parts.left_bytes() == 0, out);
         });
         self.clients.remove_unencoded(*client, left_before - answer.parts.left_bytes());
         if answer.parts.left_bytes() == 0 {
             self.clients.answered(*client);
-            self.long_answers.remove(at);
+            // It may hold the last reference to a large collection.
+            let finished = self.long_answers.remove(at);
+            self.files.free(Box::new(finished));
         }
-        Some(length)
+        Some(length + elements * ELEMENT_WORK_BYTES)
     }
 
     /// Drops the answers for a client that has disconnected.

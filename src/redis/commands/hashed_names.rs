@@ -1,7 +1,7 @@
 //! How the names in a hash or set are stored, and the operations that both types share.
 //!
 //! A *name* is what Redis calls the field of a hash or the member of a set. It is stored in a
-//! *field* of the key's [`Map`](crate::kv::Map):
+//! *field* of the key's [`Map`]:
 //!
 //! ```text
 //! prefix (empty, except in sorted sets) | 3 bytes of the name's hash | name
@@ -10,9 +10,10 @@
 //! So the fields are ordered by hash, and a hash can be the cursor of a scan. Such a cursor needs
 //! no state, and works in scripts and at every gate.
 
-use crate::kv::MapKind;
+use crate::kv::{Map, MapKind};
 use crate::model::Hash128;
 use crate::redis::keyspace::Keyspace;
+use crate::redis::listing::{Item, Ranks};
 use crate::redis::stop::Result;
 use crate::redis::{Reply, Words, integer};
 
@@ -54,7 +55,7 @@ pub(super) fn field_for(keyspace: &Keyspace<'_>, name: &[u8]) -> Result<Vec<u8>>
 
 /// Sorts a few pairs of name and value by name: numerically if all names are integers, otherwise by
 /// their bytes.
-pub(super) fn sort_if_small(pairs: &mut [(&[u8], &[u8])]) {
+pub(super) fn sort_if_small<T>(pairs: &mut [(&[u8], T)]) {
     if pairs.len() > MAX_SMALL_LEN {
         return;
     }
@@ -63,6 +64,22 @@ pub(super) fn sort_if_small(pairs: &mut [(&[u8], &[u8])]) {
         let number = if are_integers { integer(name) } else { None };
         (number, *name)
     });
+}
+
+/// All ranks of a hash or set, in the order in which it is listed.
+pub(super) fn all_ranks(map: Map<'_>) -> Ranks {
+    if map.len() > MAX_SMALL_LEN {
+        return Ranks::Ascending(0..map.len());
+    }
+    let names = map.iter().map(|(field, _)| unhashed(NO_PREFIX, field));
+    let mut ranked: Vec<_> = names.zip(0..).collect();
+    sort_if_small(&mut ranked);
+    let ranks: Vec<usize> = ranked.into_iter().map(|(_, rank)| rank).collect();
+    Ranks::Chosen(ranks.into_iter())
+}
+
+pub(super) fn show_name<'a>(field: &'a [u8], _value: &'a [u8]) -> Item<'a> {
+    Item::Bulk(unhashed(NO_PREFIX, field))
 }
 
 /// Calls `convert` with the name and the value of each of these fields, and collects the results. A

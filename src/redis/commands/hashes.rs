@@ -6,11 +6,13 @@
 use super::arguments::{expect_end, read_signed_count};
 use super::collection_scan::Scan;
 use super::decimal::Decimal;
-use super::hashed_names::{NO_PREFIX, field_for, list_names, remove_names};
-use super::sampling::{check_pair_count, random_names, sample_names};
+use super::hashed_names::{NO_PREFIX, all_ranks, field_for, remove_names, show_name, unhashed};
+use super::sampling::{check_pair_count, random_names, sample_ranks};
 use crate::kv::MapKind::Hash;
 use crate::kv::{Map, Right};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::listing::{Item, Listing};
+use crate::redis::reply::Shape;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, ONE, read, write};
 use crate::redis::{Mistake, Reply, Words, integer};
@@ -77,8 +79,8 @@ fn requested_value<'a>(
     get_value(keyspace, hash, &name)
 }
 
-fn pair_reply(keyspace: &Keyspace<'_>, name: &[u8], value: &[u8]) -> Result<(Reply, Reply)> {
-    Ok((keyspace.bulk(name)?, keyspace.bulk(value)?))
+fn show_pair<'a>(field: &'a [u8], value: &'a [u8]) -> Item<'a> {
+    Item::Pair(unhashed(NO_PREFIX, field), value)
 }
 
 /// `HGET key field`
@@ -118,23 +120,27 @@ fn hmget(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 
 /// `HGETALL key`
 fn hgetall(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let hash = keyspace.map(&words.key()?, Hash)?;
-    let pairs = list_names(hash.iter(), |name, value| pair_reply(keyspace, name, value))?;
-    Ok(Reply::Map(pairs))
+    let key = words.key()?;
+    let hash = keyspace.map(&key, Hash)?;
+    let listing = Listing { shape: Shape::Map, ranks: all_ranks(hash), show: show_pair };
+    keyspace.list(&key, hash, listing)
 }
 
 /// `HKEYS key`
 fn hkeys(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let hash = keyspace.map(&words.key()?, Hash)?;
-    let names = list_names(hash.iter(), |name, _| keyspace.bulk(name))?;
-    Ok(Reply::Array(names))
+    let key = words.key()?;
+    let hash = keyspace.map(&key, Hash)?;
+    let listing = Listing { shape: Shape::Array, ranks: all_ranks(hash), show: show_name };
+    keyspace.list(&key, hash, listing)
 }
 
 /// `HVALS key`
 fn hvals(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let hash = keyspace.map(&words.key()?, Hash)?;
-    let values = list_names(hash.iter(), |_, value| keyspace.bulk(value))?;
-    Ok(Reply::Array(values))
+    let key = words.key()?;
+    let hash = keyspace.map(&key, Hash)?;
+    let listing =
+        Listing { shape: Shape::Array, ranks: all_ranks(hash), show: |_, value| Item::Bulk(value) };
+    keyspace.list(&key, hash, listing)
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
@@ -151,9 +157,8 @@ fn hrandfield(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     expect_end(words)?;
     check_pair_count(count)?;
     let hash = keyspace.map(&key, Hash)?;
-    let pairs =
-        sample_names(keyspace, hash, count, |name, value| pair_reply(keyspace, name, value))?;
-    Ok(Reply::Pairs(pairs))
+    let ranks = sample_ranks(keyspace, hash, count)?;
+    keyspace.list(&key, hash, Listing { shape: Shape::Pairs, ranks, show: show_pair })
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`

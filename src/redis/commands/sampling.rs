@@ -4,36 +4,43 @@
 //! asks for exactly `-count` elements, which may repeat.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::Bytes;
 
 use super::arguments::read_signed_count;
-use super::hashed_names::{NO_PREFIX, list_names, unhashed};
+use super::hashed_names::{NO_PREFIX, all_ranks, show_name, unhashed};
 use crate::kv::{Map, MapKind};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::listing::{Listing, Ranks};
+use crate::redis::random::Random;
+use crate::redis::reply::Shape;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words};
 
 /// The work of drawing one position and finding its element.
 const DRAW_STEPS: usize = 4;
 
-/// Draws `count` random positions in `0..len`.
-pub(super) fn random_positions(
+/// Draws `count` random ranks among these.
+pub(super) fn random_ranks(
     keyspace: &Keyspace<'_>,
-    len: usize,
+    among: Range<usize>,
     count: i64,
-) -> Result<Vec<usize>> {
+) -> Result<Ranks> {
+    let len = among.len();
     let may_repeat = count < 0;
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let wants_all = !may_repeat && wanted >= len;
     if len == 0 || wants_all {
         keyspace.spend(len)?;
-        keyspace.reserve_items(len)?;
-        return Ok((0..len).collect());
+        return Ok(Ranks::Ascending(among));
     }
     keyspace.spend(wanted.saturating_mul(DRAW_STEPS))?;
-    keyspace.reserve_items(wanted)?;
     if may_repeat {
-        return Ok((0..wanted).map(|_| keyspace.random_below(len)).collect());
+        let random = Random(keyspace.random_below(usize::MAX) as u64);
+        return Ok(Ranks::Drawn { among, count: wanted, random });
     }
+    keyspace.reserve_items(wanted)?;
     // Floyd's algorithm: each round draws from a range that is one longer. If the position was
     // chosen before, the round takes the new end of the range, which can't have been. All subsets
     // are equally likely.
@@ -44,23 +51,26 @@ pub(super) fn random_positions(
             chosen.insert(highest);
         }
     }
-    Ok(chosen.into_iter().collect())
+    let ranks: Vec<usize> = chosen.into_iter().map(|position| among.start + position).collect();
+    Ok(Ranks::Chosen(ranks.into_iter()))
 }
 
-/// Calls `convert` with the name and the value of `count` random fields of a hash or set, and
-/// collects the results.
-pub(super) fn sample_names<'a, T>(
-    keyspace: &Keyspace<'_>,
-    map: Map<'a>,
-    count: i64,
-    convert: impl Fn(&'a [u8], &'a [u8]) -> Result<T>,
-) -> Result<Vec<T>> {
+/// The ranks of `count` random fields of a hash or set.
+pub(super) fn sample_ranks(keyspace: &Keyspace<'_>, map: Map<'_>, count: i64) -> Result<Ranks> {
     if count >= map.len() as i64 {
-        return list_names(map.iter(), convert);
+        return Ok(all_ranks(map));
     }
-    let positions = random_positions(keyspace, map.len(), count)?;
-    let fields = positions.into_iter().filter_map(|position| map.nth(position));
-    fields.map(|(field, value)| convert(unhashed(NO_PREFIX, field), value)).collect()
+    random_ranks(keyspace, 0..map.len(), count)
+}
+
+/// Copies `count` random names of a hash or set.
+pub(super) fn sample_names(
+    keyspace: &Keyspace<'_>,
+    map: Map<'_>,
+    count: i64,
+) -> Result<Vec<Bytes>> {
+    let mut ranks = sample_ranks(keyspace, map, count)?;
+    ranks.take_fields(map).map(|(field, _)| keyspace.copy(unhashed(NO_PREFIX, field))).collect()
 }
 
 /// `SRANDMEMBER`, and `HRANDFIELD` without values: `key [count]`.
@@ -76,11 +86,12 @@ pub(super) fn random_names(
         _ => return Err(Mistake::Syntax.into()),
     };
     let map = keyspace.map(&key, kind)?;
-    let mut names = sample_names(keyspace, map, count.unwrap_or(1), |name, _| keyspace.bulk(name))?;
-    match count {
-        Some(_) => Ok(Reply::Array(names)),
-        None => Ok(names.pop().unwrap_or(Reply::Null)),
-    }
+    let Some(count) = count else {
+        let name = sample_names(keyspace, map, 1)?.pop();
+        return Ok(name.map_or(Reply::Null, Reply::Bulk));
+    };
+    let ranks = sample_ranks(keyspace, map, count)?;
+    keyspace.list(&key, map, Listing { shape: Shape::Array, ranks, show: show_name })
 }
 
 /// With `WITHVALUES` or `WITHSCORES` the reply has two items for each element. Redis refuses a

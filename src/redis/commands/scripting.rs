@@ -237,6 +237,7 @@ fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: 
                 Ok(error)
             }
             Err(Stop::Wait(_)) => Ok(Reply::NullArray),
+            Err(Stop::Long(_)) => unreachable!("a script gets whole replies"),
             Err(Stop::Halt(halt)) => Err(halt),
         });
 

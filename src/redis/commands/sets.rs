@@ -12,11 +12,15 @@ use super::arguments::{
     read_at_least, read_keys, read_pop_count, takes_with_value, zero_as_unlimited,
 };
 use super::collection_scan::Scan;
-use super::hashed_names::{NO_PREFIX, charge_lookup, field_for, list_names, remove_names};
+use super::hashed_names::{
+    NO_PREFIX, all_ranks, charge_lookup, field_for, list_names, remove_names, show_name,
+};
 use super::sampling::{random_names, sample_names};
 use crate::kv::MapKind::Set;
 use crate::kv::{Map, Right};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::listing::Listing;
+use crate::redis::reply::Shape;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{ALL, Entry, Keys, ONE, TWO, read, write};
 use crate::redis::{Mistake, Reply, Words};
@@ -94,9 +98,10 @@ fn membership_reply(keyspace: &Keyspace<'_>, set: Map<'_>, member: &[u8]) -> Res
 
 /// `SMEMBERS key`
 fn smembers(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let set = keyspace.map(&words.key()?, Set)?;
-    let members = list_names(set.iter(), |member, _| keyspace.bulk(member))?;
-    Ok(Reply::Set(members))
+    let key = words.key()?;
+    let set = keyspace.map(&key, Set)?;
+    let listing = Listing { shape: Shape::Set, ranks: all_ranks(set), show: show_name };
+    keyspace.list(&key, set, listing)
 }
 
 /// `SRANDMEMBER key [count]`
@@ -167,7 +172,7 @@ fn spop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let count = read_pop_count(words)?;
     let set = keyspace.map(&key, Set)?;
     let wanted = count.unwrap_or(1) as i64;
-    let members = sample_names(keyspace, set, wanted, |member, _| keyspace.copy(member))?;
+    let members = sample_names(keyspace, set, wanted)?;
     if members.len() == set.len() {
         keyspace.delete(&key)?;
     } else {

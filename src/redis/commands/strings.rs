@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::arguments::index_range;
 use super::decimal::Decimal;
 use super::lcs::lcs;
-use crate::kv::{Right, Typed};
+use crate::kv::Right;
 use crate::redis::expiry::{Expiry, Left, Unit};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::set_options::{
@@ -90,16 +90,7 @@ fn get(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 
 /// `MGET key [key ...]`
 fn mget(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let mut values = Vec::new();
-    for key in &words.keys()? {
-        let value = match keyspace.get(key)? {
-            Some(Typed::String(value)) => keyspace.bulk(value)?,
-            // Unlike in `GET`, another type is no error.
-            Some(Typed::Map(_)) | None => Reply::Null,
-        };
-        values.push(value);
-    }
-    Ok(Reply::Array(values))
+    keyspace.list_strings(&words.keys()?)
 }
 
 /// `STRLEN key`

@@ -1,4 +1,4 @@
-//! Requests that could end a node: they are refused, or at least reach no second one.
+//! Requests that could end a node: they are answered in parts or refused, or at least reach no second one.
 
 use std::fs;
 use std::thread;
@@ -34,12 +34,20 @@ fn short_requests_for_huge_replies_leave_a_node_within_its_memory() {
     for line in ["HSET h f v", "SADD s a", "ZADD z 1 a"] {
         ask::<()>(client, line).unwrap();
     }
+    for (line, values) in [
+        ("HRANDFIELD h -700000 WITHVALUES", 1_400_000),
+        ("SRANDMEMBER s -700000", 700_000),
+        ("ZRANDMEMBER z -700000", 700_000),
+        (&format!("MGET{}", " k".repeat(60)), 60),
+    ] {
+        assert_eq!(ask::<Vec<Value>>(client, line).unwrap().len(), values, "{line:.60}");
+        // A transaction needs the whole reply.
+        ask::<()>(client, "MULTI").unwrap();
+        ask::<()>(client, line).unwrap();
+        assert_eq!(ask::<()>(client, "EXEC").unwrap_err().code(), Some("OOM"), "{line:.60}");
+    }
     for line in [
-        "HRANDFIELD h -3300000 WITHVALUES",
-        "SRANDMEMBER s -700000",
-        "ZRANDMEMBER z -700000 WITHSCORES",
         &format!("SORT l{}", " GET #".repeat(3000)),
-        &format!("MGET{}", " k".repeat(60)),
         "EVAL return(redis.call('hrandfield','h',-700000)) 0",
         "EVAL local\ts=('x'):rep(4e6)return(#(s..s..s..s..s..s..s)) 0",
         "EVAL local\ts=('x'):rep(4e6)return{s,s,s,s,s,s,s} 0",

@@ -112,8 +112,10 @@ fn node_and_gate_return_the_memory_of_a_long_reply_to_the_system() {
     let mut connection = gate.connect();
     wait_until("the value is set", || connection.set("k", vec![b'v'; 1 << 20]) == Ok(()));
 
-    let reply = redis::cmd("MGET").arg(&["k"; REPLY_MIB]).query::<Vec<Vec<u8>>>(&mut connection);
-    assert_eq!(reply.expect("it is read").len(), REPLY_MIB);
+    // In a transaction, the node builds the reply whole.
+    let reply = redis::pipe().atomic().cmd("MGET").arg(&["k"; REPLY_MIB]).query(&mut connection);
+    let (values,): (Vec<Vec<u8>>,) = reply.expect("it is read");
+    assert_eq!(values.len(), REPLY_MIB);
     for (name, process) in [("node", cluster.node(1).pid()), ("gate", gate.process.pid())] {
         let what = format!("the {name} to return its memory");
         wait_until(&what, || returned_mib(process) > REPLY_MIB as u64 / 2);

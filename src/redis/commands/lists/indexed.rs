@@ -4,6 +4,8 @@ use crate::kv::MapKind::List;
 use crate::kv::{Map, Right};
 use crate::redis::commands::arguments::index_range;
 use crate::redis::keyspace::Keyspace;
+use crate::redis::listing::{Item, Listing, Ranks};
+use crate::redis::reply::Shape;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Reply, Words};
 
@@ -57,11 +59,9 @@ pub(super) fn lrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Resu
     let start = words.integer()?;
     let stop = words.integer()?;
     let list = keyspace.map(&key, List)?;
-    let mut elements = Vec::new();
-    for (_, element) in list.range(index_range(start, stop, list.len())) {
-        elements.push(keyspace.bulk(element)?);
-    }
-    Ok(Reply::Array(elements))
+    let ranks = Ranks::Ascending(index_range(start, stop, list.len()));
+    let listing = Listing { shape: Shape::Array, ranks, show: |_, element| Item::Bulk(element) };
+    keyspace.list(&key, list, listing)
 }
 
 /// `LTRIM key start stop`

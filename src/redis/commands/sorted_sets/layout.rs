@@ -21,6 +21,8 @@ use crate::redis::commands::hashed_names::hashed;
 use crate::redis::commands::pops::End;
 use crate::redis::digits;
 use crate::redis::keyspace::Keyspace;
+use crate::redis::listing::{Item, Listing, Ranks};
+use crate::redis::reply::Shape;
 use crate::redis::stop::Result;
 
 pub(super) const BY_MEMBER: &[u8] = b"m";
@@ -59,10 +61,28 @@ fn score_field(encoded_score: u64, member: &[u8]) -> Vec<u8> {
 }
 
 /// The member and the score in a field of the index by score.
-fn parse_score_field(field: &[u8]) -> (&[u8], f64) {
+pub(super) fn parse_score_field(field: &[u8]) -> (&[u8], f64) {
     let score_and_member = field.get(BY_SCORE.len()..).unwrap_or_default();
     let member = score_and_member.get(SCORE_BYTES..).unwrap_or_default();
     (member, decode_score(score_and_member))
+}
+
+/// Lists the members in these fields of the index by score.
+pub(super) fn listing(ranks: Ranks, with_scores: bool) -> Listing {
+    match with_scores {
+        true => Listing { shape: Shape::Pairs, ranks, show: show_with_score },
+        false => Listing { shape: Shape::Array, ranks, show: show_member },
+    }
+}
+
+fn show_with_score<'a>(field: &'a [u8], _value: &'a [u8]) -> Item<'a> {
+    let (member, score) = parse_score_field(field);
+    Item::Scored(member, score)
+}
+
+fn show_member<'a>(field: &'a [u8], _value: &'a [u8]) -> Item<'a> {
+    let (member, _) = parse_score_field(field);
+    Item::Bulk(member)
 }
 
 /// The members of a sorted set, for reading. There are none if the key is absent.
@@ -114,7 +134,7 @@ impl<'a> Members<'a> {
     }
 
     /// Where the members of these ranks are in the map's index by score.
-    fn score_field_ranks(self, ranks: &Range<usize>) -> Range<usize> {
+    pub(super) fn score_field_ranks(self, ranks: &Range<usize>) -> Range<usize> {
         self.len() + ranks.start..self.len() + ranks.end
     }
 

@@ -3,13 +3,12 @@
 use bytes::Bytes;
 
 use super::layout::{self, BY_MEMBER, Members, Side};
-use super::members_reply;
 use crate::kv::MapKind::SortedSet;
 use crate::kv::Right;
 use crate::redis::commands::arguments::{double, expect_end, read_signed_count};
 use crate::redis::commands::collection_scan::Scan;
 use crate::redis::commands::pops::End;
-use crate::redis::commands::sampling::{check_pair_count, random_positions};
+use crate::redis::commands::sampling::{check_pair_count, random_ranks};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words, digits};
@@ -231,14 +230,14 @@ pub(super) fn zrandmember(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) ->
         check_pair_count(count)?;
     }
     let members = Members::of(keyspace, &key)?;
-    let mut chosen = Vec::new();
-    for rank in random_positions(keyspace, members.len(), count.unwrap_or(1))? {
-        chosen.extend(members.copy(keyspace, rank..rank + 1, End::Front)?);
+    let all = members.score_field_ranks(&(0..members.len()));
+    let mut ranks = random_ranks(keyspace, all, count.unwrap_or(1))?;
+    if count.is_some() {
+        return keyspace.list(&key, members.0, layout::listing(ranks, with_scores));
     }
-    match count {
-        Some(_) => Ok(members_reply(chosen, with_scores)),
-        None => Ok(chosen.pop().map_or(Reply::Null, |(member, _)| Reply::Bulk(member))),
-    }
+    let Some((field, _)) = ranks.take_fields(members.0).next() else { return Ok(Reply::Null) };
+    let (member, _) = layout::parse_score_field(field);
+    keyspace.bulk(member)
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`

@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use super::interval::{By, Interval};
 use super::layout::{self, Members, ScoredMember};
-use super::members_reply;
 use crate::redis::commands::arguments::takes_with_values;
 use crate::redis::commands::pops::End;
 use crate::redis::keyspace::Keyspace;
+use crate::redis::listing::Ranks;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words};
 
@@ -104,8 +104,13 @@ pub(super) fn zrangestore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) ->
 
 fn reply_with_range(keyspace: &Keyspace<'_>, words: &mut Words<'_>, variant: Variant) -> Result {
     let query = RangeQuery::parse(words, variant)?;
-    let members = query.run(keyspace)?;
-    Ok(members_reply(members, query.with_scores))
+    let members = Members::of(keyspace, &query.key)?;
+    let fields = members.score_field_ranks(&query.ranks(members));
+    let ranks = match query.from {
+        End::Front => Ranks::Ascending(fields),
+        End::Back => Ranks::Descending(fields),
+    };
+    keyspace.list(&query.key, members.0, layout::listing(ranks, query.with_scores))
 }
 
 /// Which options of `ZRANGE` a command has.
@@ -185,6 +190,10 @@ impl RangeQuery {
 
     fn run(&self, keyspace: &Keyspace<'_>) -> Result<Vec<ScoredMember>> {
         let members = Members::of(keyspace, &self.key)?;
+        members.copy(keyspace, self.ranks(members), self.from)
+    }
+
+    fn ranks(&self, members: Members<'_>) -> Range<usize> {
         let in_interval = self.interval.ranks(members);
         let skipped = self.offset.min(in_interval.len());
         let count = self.count.min(in_interval.len() - skipped);
@@ -192,6 +201,6 @@ impl RangeQuery {
             End::Front => in_interval.start + skipped,
             End::Back => in_interval.end - skipped - count,
         };
-        members.copy(keyspace, start..start + count, self.from)
+        start..start + count
     }
 }
