@@ -1,4 +1,4 @@
-//! Answers that are encoded part by part, as their clients read them: those to the ranges of etcd.
+//! Answers that are encoded part by part, as their clients read them: ranges of etcd, and listings of Redis.
 //!
 //! A job finds the keys, and hands over a [`LongAnswer`], which shares their values with the store. The event loop
 //! encodes the next part whenever the client has read most of the last one. A client gets its long answers one
@@ -19,15 +19,18 @@ use crate::wire::open_part;
 const HUGE_ANSWER_LEVEL: u32 = 10;
 const HUGE_ANSWER_BYTES: usize = 256 << 20;
 
+/// Finding an element takes the event loop at most about as long as so many bytes of a reply.
+const ELEMENT_WORK_BYTES: usize = 256;
+
 /// What is left of an answer.
 pub(crate) trait AnswerParts: Debug + Send {
-    /// Appends the next part. It fits into a frame.
-    fn put_next(&mut self, out: &mut BytesMut);
+    /// Appends the next part. It fits into a frame. Returns how many elements it had to find in the store.
+    fn put_next(&mut self, out: &mut BytesMut) -> usize;
 
     /// The length of the parts that are still to come.
     fn left_bytes(&self) -> usize;
 
-    /// The memory that it takes beside the values that it shares with the store.
+    /// The memory that it takes beside the values that it shares with the store. It stays the same to the end.
     fn own_bytes(&self) -> usize;
 }
 
@@ -42,7 +45,11 @@ pub(crate) struct LongAnswer {
 
 /// The answers whose last parts aren't encoded yet, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct LongAnswers(Vec<Open>);
+pub(super) struct LongAnswers {
+    open: Vec<Open>,
+    /// The sum of their [`AnswerParts::own_bytes`].
+    held_bytes: usize,
+}
 
 #[derive(Debug)]
 struct Open {
@@ -55,16 +62,32 @@ struct Open {
 
 impl LongAnswers {
     pub(super) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.open.is_empty()
     }
 
-    pub(super) fn held_bytes(&self) -> usize {
-        self.0.iter().map(|open| open.answer.parts.own_bytes()).sum()
+    pub(super) const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    fn push(&mut self, open: Open) {
+        self.held_bytes += open.answer.parts.own_bytes();
+        self.open.push(open);
+    }
+
+    fn remove(&mut self, at: usize) -> Open {
+        let open = self.open.remove(at);
+        self.held_bytes -= open.answer.parts.own_bytes();
+        open
+    }
+
+    fn remove_first(&mut self, is_chosen: impl Fn(&Open) -> bool) -> Option<Open> {
+        let at = self.open.iter().position(is_chosen)?;
+        Some(self.remove(at))
     }
 
     /// The position of the first answer whose client takes another part.
     pub(super) fn next_due(&self, clients: &Clients) -> Option<usize> {
-        self.0.iter().position(|open| clients.takes_more(open.client))
+        self.open.iter().position(|open| clients.takes_more(open.client))
     }
 }
 
@@ -84,31 +107,34 @@ impl Driver {
         }
         self.clients.add_unencoded(client, bytes);
         let copied_before = self.replica.copied;
-        self.long_answers.0.push(Open { client, request, answer, copied_before });
+        self.long_answers.push(Open { client, request, answer, copied_before });
     }
 
-    /// Encodes one part for a client that takes it, and returns its length.
+    /// Encodes one part for a client that takes it. Returns how much work that was, in bytes of a reply.
     pub(super) fn continue_long_answer(&mut self) -> Option<usize> {
         let at = self.long_answers.next_due(&self.clients)?;
-        let Open { client, request, answer, .. } = &mut self.long_answers.0[at];
+        let Open { client, request, answer, .. } = &mut self.long_answers.open[at];
         let left_before = answer.parts.left_bytes();
+        let mut elements = 0;
         let length = self.clients.tell(*client, |out| {
             let frame =
                 open_part(*request, answer.read_index, answer.log_time, answer.heard_ago, out);
-            answer.parts.put_next(out);
+            elements = answer.parts.put_next(out);
             frame.seal(answer.parts.left_bytes() == 0, out);
         });
         self.clients.remove_unencoded(*client, left_before - answer.parts.left_bytes());
         if answer.parts.left_bytes() == 0 {
             self.clients.answered(*client);
-            self.long_answers.0.remove(at);
+            // It may hold the last reference to a large collection.
+            let finished = self.long_answers.remove(at);
+            self.files.free(Box::new(finished));
         }
-        Some(length)
+        Some(length + elements * ELEMENT_WORK_BYTES)
     }
 
     /// Drops the answers for a client that has disconnected.
     pub(super) fn forget_long_answers(&mut self, client: ClientId) {
-        for open in self.long_answers.0.extract_if(.., |open| open.client == client) {
+        while let Some(open) = self.long_answers.remove_first(|open| open.client == client) {
             self.files.free(Box::new(open));
         }
     }
@@ -121,11 +147,11 @@ impl Driver {
         }
         let copied = self.replica.copied;
         let reserve = self.reserve_for_replies();
-        let may_keep_much = |open: &mut Open| {
+        let may_keep_much = |open: &Open| {
             let left_bytes = open.answer.parts.left_bytes() as u64;
             left_bytes.min(copied - open.copied_before) > reserve
         };
-        for open in self.long_answers.0.extract_if(.., may_keep_much) {
+        while let Some(open) = self.long_answers.remove_first(may_keep_much) {
             self.clients.remove_unencoded(open.client, open.answer.parts.left_bytes());
             self.clients.refuse(open.client, open.request, &RequestRefusal::NoMemoryForNow);
             self.files.free(Box::new(open));

@@ -29,6 +29,7 @@ mod figures;
 mod files;
 mod group_commit;
 mod heavy_entries;
+mod held_replies;
 mod leadership;
 mod lease_renewal;
 mod levels;
