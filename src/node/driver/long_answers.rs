@@ -151,9 +151,17 @@ impl Driver {
             let left_bytes = open.answer.parts.left_bytes() as u64;
             left_bytes.min(copied - open.copied_before) > reserve
         };
-        while let Some(open) = self.long_answers.remove_first(may_keep_much) {
+        self.end_long_answers_if(may_keep_much, &RequestRefusal::NoMemoryForNow);
+    }
+
+    pub(super) fn end_all_long_answers(&mut self, refusal: &RequestRefusal) {
+        self.end_long_answers_if(|_| true, refusal);
+    }
+
+    fn end_long_answers_if(&mut self, must_end: impl Fn(&Open) -> bool, refusal: &RequestRefusal) {
+        while let Some(open) = self.long_answers.remove_first(&must_end) {
             self.clients.remove_unencoded(open.client, open.answer.parts.left_bytes());
-            self.clients.refuse(open.client, open.request, &RequestRefusal::NoMemoryForNow);
+            self.clients.refuse(open.client, open.request, refusal);
             self.files.free(Box::new(open));
         }
     }

@@ -108,7 +108,8 @@ impl Driver {
     }
 
     fn drop_data_for(&mut self, id: SnapshotId) {
-        // Scans would keep the data alive.
+        // Long answers and scans would keep the data alive.
+        self.end_all_long_answers(&RequestRefusal::LoadingSnapshot);
         let (machine, mut host) = self.streams();
         machine.end_all(&mut host, &RequestRefusal::LoadingSnapshot);
         // The users stay: without them, the node would admit everybody.
