@@ -23,6 +23,7 @@ mod import;
 mod inspection;
 mod leader;
 mod limits;
+mod long_run;
 mod lost_directory;
 mod members;
 mod memory;

@@ -21,7 +21,13 @@ from http.client import HTTPException
 from pathlib import Path
 
 from bounds import GIB, disk_bound_bytes, memory_bound_bytes, restart_bound_s
-from limited_cluster import POLL_S, LimitedCluster, Start, add_options, prepare_directory
+from limited_cluster import (
+    POLL_S,
+    LimitedCluster,
+    Start,
+    add_options,
+    prepare_directory,
+)
 from mixed_load import CLIENTS, Client, DiskProbe, Target, WrongReply
 from systems import NODES
 from timeline import Panel, Timeline
