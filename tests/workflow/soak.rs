@@ -72,7 +72,7 @@ fn seeds(sweeps: &[String]) -> Vec<u64> {
 fn a_soak_runs_each_piece_once_for_a_commit_and_has_fresh_seeds_for_the_next() {
     let checkout = checkout();
     let summary = checkout.expect("tools/soak", PASSED);
-    for (kind, passed) in [("seeds", 20), ("scope", 3), ("tests", 4), ("fuzz", 1), ("bug", 2)] {
+    for (kind, passed) in [("seeds", 20), ("scope", 3), ("tests", 5), ("fuzz", 1), ("bug", 2)] {
         assert_contains(&summary, &format!("\n{kind:7} {passed:7}       0        0 "));
     }
     let first_seeds = BTreeSet::from_iter(seeds(&take_calls(&checkout, "sweep")));
