@@ -226,7 +226,8 @@ fn a_long_read_runs_beside_the_event_loop_and_its_answer_comes_in_parts() {
     assert!(
         replies(&mut cluster, long) == [Reply::Array(vec![Reply::bulk("v".repeat(50_000)); 200])]
     );
-    assert_eq!(cluster.streamed(long).len(), 3);
+    // The head, and 34 parts of up to six values.
+    assert_eq!(cluster.streamed(long).len(), 35);
 }
 
 #[test]
