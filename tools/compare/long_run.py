@@ -28,7 +28,7 @@ from limited_cluster import (
     add_options,
     prepare_directory,
 )
-from mixed_load import CLIENTS, Client, DiskProbe, Target, WrongReply
+from mixed_load import CLIENTS, Client, DiskProbe, LongPush, Target, WrongReply
 from systems import NODES
 from timeline import Panel, Timeline
 
@@ -134,17 +134,17 @@ def restart_all(cluster: LimitedCluster, run: Run, start: float, first: int, lat
         print(f"second {began_s:.0f}: node {node + 1} restarted in {took.until_ready_s:.1f} s{moment}")
 
 
-def measure(cluster: LimitedCluster, run: Run, data_bytes: int) -> None:
+def measure(cluster: LimitedCluster, run: Run, data_bytes: int, kinds: list[type[Client]]) -> None:
     target = Target(cluster.port, cluster.etcd_port, cluster.directory, data_bytes)
     # Each client has a process, so that none waits for Python's global lock.
-    with multiprocessing.Pool(len(CLIENTS)) as pool:
+    with multiprocessing.Pool(len(kinds)) as pool:
         print(f"writing {data_bytes / GIB:.2f} GiB")
-        pool.starmap(fill, [(kind, target) for kind in CLIENTS], chunksize=1)
+        pool.starmap(fill, [(kind, target) for kind in kinds], chunksize=1)
         print(f"running for {run.seconds} s")
         start = time.monotonic()
         asking = {
             kind.name: pool.apply_async(keep_asking, (kind, target, start, run.seconds))
-            for kind in CLIENTS
+            for kind in kinds
         }
         sampler = threading.Thread(target=keep_sampling, args=(cluster, run, start), daemon=True)
         sampler.start()
@@ -219,6 +219,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--gib", type=float, default=4, help="write so much data [default: 4]")
     parser.add_argument("--minutes", type=float, default=30, help="run so long [default: 30]")
     parser.add_argument("--no-limit", action="store_true", help="set no memory limit; needs no root")
+    parser.add_argument("--long-push", action="store_true", help="add RPUSHes of 100,000 elements")
     add_options(parser)
     parser.add_argument("--plot", type=Path, help="draw latency, memory and disk into this SVG file")
     parser.add_argument("--json", type=Path, help="save all measurements in this file")
@@ -239,7 +240,8 @@ def main() -> int:
             arguments.logs.mkdir(parents=True, exist_ok=True)
             for log in cluster.directory.glob("*.log"):
                 stack.callback(shutil.copy, log, arguments.logs)
-        measure(cluster, run, data_bytes)
+        kinds = [*CLIENTS, LongPush] if arguments.long_push else CLIENTS
+        measure(cluster, run, data_bytes, kinds)
     if arguments.json:
         arguments.json.write_text(json.dumps(asdict(run)))
     if arguments.plot:

@@ -158,7 +158,7 @@ class Queues(OfRedis):
 
 
 class LongPush(OfRedis):
-    """Makes a long list with one command, and deletes it."""
+    """Makes a long list with one command, and deletes it. All other writes wait meanwhile."""
 
     name = "long RPUSH"
     requests_per_second = 1 / 30
@@ -229,4 +229,4 @@ class DiskProbe(Client):
         os.fdatasync(self.file)
 
 
-CLIENTS: list[type[Client]] = [ShortStrings, LongStrings, Queues, EtcdObjects, LongPush, DiskProbe]
+CLIENTS: list[type[Client]] = [ShortStrings, LongStrings, Queues, EtcdObjects, DiskProbe]
