@@ -105,6 +105,11 @@ impl Run {
         Run { patient: true, fixed: false, is_only: false, is_pipelined: true, ..run }
     }
 
+    /// Extends the deadline, because the client itself has given up a working connection.
+    pub(super) fn allow_for_new_connection(&mut self) {
+        self.deadline = self.deadline + MAX_CONNECT_TIME;
+    }
+
     /// Whether to connect or to pause before the next attempt. `None`: give up.
     pub(super) fn next(
         &self,

@@ -1,10 +1,12 @@
 //! The memory for replies, and the requests that a node tells its clients it is busy with.
 
+use std::time::Duration;
+
 use super::cluster::{CLIENT, Cluster, Shape};
 use super::execution::{call, read, ready, replies, write};
 use super::permissions::encoded;
 use crate::kv::Query;
-use crate::node::driver::{ClientId, DriverInput};
+use crate::node::driver::{ClientId, DriverInput, Limits};
 use crate::redis::{NO_MEMORY, Reply};
 use crate::wire::{Consistency, LISTENING_PING, ReplyBody, Request, RequestBody};
 
@@ -15,6 +17,19 @@ fn small_node() -> Cluster {
     let (mut cluster, node) = ready(Shape { max_memory: Some(32 << 20), ..Shape::lone() });
     assert_eq!(cluster.write(node, "k", &"v".repeat(VALUE_BYTES)), "done");
     cluster
+}
+
+/// Tells node 1 that its process takes twice this limit.
+pub(super) fn exceed_memory(cluster: &mut Cluster, max_memory: u64) {
+    cluster.node(1).driver.set_limits(Limits {
+        max_value_bytes: 64 << 10,
+        max_script_time: Duration::from_secs(2),
+        request_timeout: Duration::from_secs(10),
+        history_bytes: 1 << 20,
+        max_memory: Some(max_memory),
+        excess_memory: Some(2 * max_memory),
+    });
+    cluster.run(1);
 }
 
 /// A transaction whose reply has about so many megabytes, and is built whole.
@@ -68,6 +83,37 @@ fn a_listing_of_tiny_elements_is_spread_over_many_turns() {
     assert!(cluster.held_bytes() < 200_000, "{}", cluster.held_bytes());
     cluster.listen(reader);
     assert!(replies(&mut cluster, request) == [Reply::Array(vec![Reply::bulk("m"); 200_000])]);
+}
+
+#[test]
+fn a_long_listing_does_not_hold_up_that_of_another_client() {
+    let mut cluster = small_node();
+    call(&mut cluster, 1, write("SADD s m"));
+    let long = cluster.ask_as(ClientId(1), 1, 0, read("SRANDMEMBER s -1000000"));
+    let shorter = cluster.ask_as(ClientId(2), 1, 0, read("SRANDMEMBER s -100000"));
+    cluster.reply(shorter);
+    assert!(!cluster.replies.contains_key(&long));
+}
+
+#[test]
+fn a_listing_of_a_few_elements_ends_if_it_keeps_a_large_deleted_list_in_memory() {
+    let (mut cluster, _) = ready(Shape::lone());
+    let push = format!("RPUSH list {}", "v".repeat(VALUE_BYTES));
+    let push_30_megabytes = |cluster: &mut Cluster| {
+        for _ in 0..30_000_000 / VALUE_BYTES {
+            call(cluster, 1, write(&push));
+        }
+    };
+    push_30_megabytes(&mut cluster);
+    let reader = ClientId(1);
+    cluster.silent.insert(reader);
+    let request = cluster.ask_as(reader, 1, 0, read("LRANGE list 0 99"));
+    cluster.until("the first part", |cluster| cluster.held_bytes() > 0);
+    call(&mut cluster, 1, write("DEL list"));
+    push_30_megabytes(&mut cluster);
+    exceed_memory(&mut cluster, 64 << 20);
+    cluster.listen(reader);
+    assert_eq!(cluster.wait_for(request), "busy");
 }
 
 #[test]

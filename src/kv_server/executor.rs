@@ -221,6 +221,10 @@ impl AnswerParts for ReplyParts {
     fn own_bytes(&self) -> usize {
         ReplyParts::own_bytes(self)
     }
+
+    fn shared_bytes(&self) -> usize {
+        ReplyParts::shared_bytes(self)
+    }
 }
 
 /// Answers a read: a call of etcd, a batch of Redis commands, or a scan that was too slow for the event loop.

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::listing::{Extent, Item, Listing};
 use super::reply::Shape;
-use crate::kv::Value;
+use crate::kv::{Map, Value};
 
 /// A part ends with the item that takes it to this length, or to this count.
 pub(super) const PART_BYTES: usize = 256 << 10;
@@ -93,6 +93,14 @@ impl ReplyParts {
     #[must_use]
     pub const fn own_bytes(&self) -> usize {
         self.own_bytes
+    }
+
+    /// How much it shares with the store. That is the whole collection, however little of it the reply has.
+    pub(crate) fn shared_bytes(&self) -> usize {
+        match &self.source {
+            Source::Map(value, _) => value.as_ref().map().map_or(0, Map::bytes) as usize,
+            Source::Strings(_) => self.left_bytes,
+        }
     }
 
     pub(super) fn join(mut self) -> Vec<u8> {

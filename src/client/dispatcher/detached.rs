@@ -32,9 +32,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         let connection = self.connection.take().expect("the part has arrived on it");
         self.detached = Some(Box::new(Detached { connection, id }));
         self.end_attempt(at, Judged::End(Ok(part)));
+        // The others may have waited behind several long answers, each of which has cost them a connection.
+        for request in self.requests.iter_mut().filter(|request| request.is_in_flight()) {
+            request.run.allow_for_new_connection();
+        }
         self.end_attempts(&Lost::Goodbye("a long answer has taken the connection".to_owned()));
         // The node hasn't failed, so the other requests stay with it.
         self.retry = None;
-        self.finder.served(&self.endpoint);
+        self.finder.found(&self.endpoint);
     }
 }

@@ -1,10 +1,10 @@
 //! Calls whose answers are large for the node's memory.
 
 use super::*;
+use crate::driver_tests::reply_memory::exceed_memory;
 use crate::etcd::problem::NO_MEMORY;
 use crate::kv::Execution;
 use crate::kv::execution::PAGE_BYTES;
-use crate::node::driver::Limits;
 
 const VALUE_BYTES: usize = 60_000;
 const KEYS: usize = 500;
@@ -84,15 +84,7 @@ fn a_range_that_keeps_replaced_values_ends_once_the_process_takes_too_much() {
     let reader = ClientId(1);
     let request = begin_range(&mut etcd, reader);
     write_all(&mut etcd, "b");
-    etcd.cluster.node(1).driver.set_limits(Limits {
-        max_value_bytes: 64 << 10,
-        max_script_time: Duration::from_secs(2),
-        request_timeout: Duration::from_secs(10),
-        history_bytes: 1 << 20,
-        max_memory: Some(MAX_MEMORY),
-        excess_memory: Some(2 * MAX_MEMORY),
-    });
-    etcd.cluster.run(1);
+    exceed_memory(&mut etcd.cluster, MAX_MEMORY);
     etcd.cluster.listen(reader);
     assert_eq!(etcd.cluster.wait_for(request), "busy");
 }

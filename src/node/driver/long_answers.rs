@@ -1,8 +1,8 @@
 //! Answers that are encoded part by part, as their clients read them: ranges of etcd, and listings of Redis.
 //!
-//! A job finds the keys, and hands over a [`LongAnswer`], which shares their values with the store. The event loop
-//! encodes the next part whenever the client has read most of the last one. A client gets its long answers one
-//! after the other, so that it needn't collect several at once.
+//! A job measures the answer, and hands over a [`LongAnswer`], which shares its values with the store. The event loop
+//! encodes the next part whenever the client has read most of the last one. Clients take turns. Each gets its long
+//! answers one after the other, so that it needn't collect several at once.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -22,6 +22,9 @@ const HUGE_ANSWER_BYTES: usize = 256 << 20;
 /// Finding an element takes the event loop at most about as long as so many bytes of a reply.
 const ELEMENT_WORK_BYTES: usize = 256;
 
+/// Freeing a larger collection could take the event loop a millisecond or more.
+const QUICKLY_FREED_BYTES: usize = 8 << 20;
+
 /// What is left of an answer.
 pub(crate) trait AnswerParts: Debug + Send {
     /// Appends the next part. It fits into a frame. Returns how many elements it had to find in the store.
@@ -32,6 +35,11 @@ pub(crate) trait AnswerParts: Debug + Send {
 
     /// The memory that it takes beside the values that it shares with the store. It stays the same to the end.
     fn own_bytes(&self) -> usize;
+
+    /// How much of the store it keeps alive, even if the store replaces or deletes that.
+    fn shared_bytes(&self) -> usize {
+        self.left_bytes()
+    }
 }
 
 /// An answer, with what each of its frames tells of the read.
@@ -43,7 +51,7 @@ pub(crate) struct LongAnswer {
     pub(crate) parts: Box<dyn AnswerParts>,
 }
 
-/// The answers whose last parts aren't encoded yet, the oldest first.
+/// The answers whose last parts aren't encoded yet, in the order of their turns.
 #[derive(Debug, Default)]
 pub(super) struct LongAnswers {
     open: Vec<Open>,
@@ -85,6 +93,11 @@ impl LongAnswers {
         Some(self.remove(at))
     }
 
+    /// Puts a client's answers after those of all others.
+    fn end_turn_of(&mut self, client: ClientId) {
+        self.open.sort_by_key(|open| open.client == client);
+    }
+
     /// The position of the first answer whose client takes another part.
     pub(super) fn next_due(&self, clients: &Clients) -> Option<usize> {
         self.open.iter().position(|open| clients.takes_more(open.client))
@@ -114,21 +127,25 @@ impl Driver {
     pub(super) fn continue_long_answer(&mut self) -> Option<usize> {
         let at = self.long_answers.next_due(&self.clients)?;
         let Open { client, request, answer, .. } = &mut self.long_answers.open[at];
+        let client = *client;
         let left_before = answer.parts.left_bytes();
         let mut elements = 0;
-        let length = self.clients.tell(*client, |out| {
+        let length = self.clients.tell(client, |out| {
             let frame =
                 open_part(*request, answer.read_index, answer.log_time, answer.heard_ago, out);
             elements = answer.parts.put_next(out);
             frame.seal(answer.parts.left_bytes() == 0, out);
         });
-        self.clients.remove_unencoded(*client, left_before - answer.parts.left_bytes());
+        self.clients.remove_unencoded(client, left_before - answer.parts.left_bytes());
         if answer.parts.left_bytes() == 0 {
-            self.clients.answered(*client);
-            // It may hold the last reference to a large collection.
+            self.clients.answered(client);
+            // It may hold the last reference to its collection.
             let finished = self.long_answers.remove(at);
-            self.files.free(Box::new(finished));
+            if finished.answer.parts.shared_bytes() > QUICKLY_FREED_BYTES {
+                self.files.free(Box::new(finished));
+            }
         }
+        self.long_answers.end_turn_of(client);
         Some(length + elements * ELEMENT_WORK_BYTES)
     }
 
@@ -148,8 +165,8 @@ impl Driver {
         let copied = self.replica.copied;
         let reserve = self.reserve_for_replies();
         let may_keep_much = |open: &Open| {
-            let left_bytes = open.answer.parts.left_bytes() as u64;
-            left_bytes.min(copied - open.copied_before) > reserve
+            let shared_bytes = open.answer.parts.shared_bytes() as u64;
+            shared_bytes.min(copied - open.copied_before) > reserve
         };
         self.end_long_answers_if(may_keep_much, &RequestRefusal::NoMemoryForNow);
     }

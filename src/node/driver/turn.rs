@@ -20,6 +20,9 @@ const ANSWERS: usize = 4096;
 /// The most bytes of answers to reads in one turn. The last answer may exceed this.
 const ANSWER_BYTES: usize = 4 << 20;
 
+/// The same for the parts of long answers. With one budget for both, steady reads would starve them.
+const PART_BYTES: usize = 2 << 20;
+
 /// What is left of this turn's budgets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Budget {
@@ -27,6 +30,7 @@ pub(super) struct Budget {
     pub(super) apply_bytes: usize,
     answers: usize,
     answer_bytes: usize,
+    part_bytes: usize,
 }
 
 impl Driver {
@@ -37,6 +41,7 @@ impl Driver {
             apply_bytes: APPLY_BYTES,
             answers: ANSWERS,
             answer_bytes: ANSWER_BYTES,
+            part_bytes: PART_BYTES,
         };
         // Keepalives wait behind a long script, which must not end their leases.
         let is_blocked = self.execution.holds_log_for(self.now) > self.about.election_timeout;
@@ -141,10 +146,10 @@ impl Driver {
             self.budget.answer_bytes = self.budget.answer_bytes.saturating_sub(bytes);
             answered = true;
         }
-        while self.budget.answer_bytes > 0
+        while self.budget.part_bytes > 0
             && let Some(bytes) = self.continue_long_answer()
         {
-            self.budget.answer_bytes = self.budget.answer_bytes.saturating_sub(bytes);
+            self.budget.part_bytes = self.budget.part_bytes.saturating_sub(bytes);
             answered = true;
         }
         answered

@@ -60,7 +60,8 @@ struct Unsent<B, H> {
 
 /// What a message holds until all of it is sent.
 struct Held {
-    _memory: Permit,
+    /// For its memory, or for one of the ranges that are passed on in parts.
+    _permit: Permit,
     _time_limit: TimeLimit,
 }
 
@@ -115,7 +116,7 @@ impl Answers {
         let start = grpc::encode_start(&range.headed, range.field_bytes());
         let arrived = stream::iter([start.into(), range.arrived]);
         // All parts share one time limit. Otherwise a slow client could hold the node's memory for hours.
-        let held = Arc::new(Held { _memory: permit, _time_limit: self.peer.start_time_limit() });
+        let held = Arc::new(Held { _permit: permit, _time_limit: self.peer.start_time_limit() });
         let track = move |bytes| Bytes::from_owner(Unsent { bytes, _held: Arc::clone(&held) });
         let missing = stream::unfold((self, range.missing), |(answers, mut missing)| async move {
             let part = answers.next_part(&mut missing).await?;
@@ -275,7 +276,7 @@ impl Answers {
         // open.
         let memory = self.peer.shared.reserve(bytes.as_ref().len()).ok_or(TIMED_OUT)?;
         let time_limit = start_time_limit(&self.peer);
-        let held = Held { _memory: memory, _time_limit: time_limit };
+        let held = Held { _permit: memory, _time_limit: time_limit };
         Ok(Bytes::from_owner(Unsent { bytes, _held: held }))
     }
 
