@@ -27,8 +27,13 @@ const RESERVED_PART: u64 = 64;
 /// The same for the consumers of queues, which need some memory before they can free any.
 const CONSUMERS_PART: u64 = 32;
 
-/// While a snapshot is written, the process may take so much beyond its contents before writes slow down.
-const UNLIMITED_COPY_BYTES: u64 = 64 << 20;
+/// While a snapshot is written, writes slow down if the process exceeds the estimate by this part of the data,
+/// and by so many bytes.
+const FREE_COPIES_PART: u64 = 8;
+const LEAST_FREE_COPY_BYTES: u64 = 64 << 20;
+
+/// The copies may exceed the limit by this part of the data. In between, writes are slow instead of refused.
+const TOLERATED_COPIES_PART: u64 = 16;
 
 /// A process is near its limit if less than this part of it is left.
 const NEAR_PART: u64 = 8;
@@ -103,15 +108,11 @@ impl Driver {
     /// About how much memory this node needs for its data, the recent entries and the process for scripts.
     #[must_use]
     pub fn needed_memory(&self) -> u64 {
-        memory_for(self.content_bytes()) + self.memory.interpreter_bytes
-    }
-
-    /// The bytes of the data, the remembered answers and the recent entries.
-    fn content_bytes(&self) -> u64 {
         let usage = self.replica.machine.usage();
         // The end of the log and the history are mostly the same entries.
         let entries = self.raft.taken_memory().max(usage.history_bytes);
-        self.data_bytes() + self.state().answer_bytes() + entries
+        memory_for(self.data_bytes() + self.state().answer_bytes() + entries)
+            + self.memory.interpreter_bytes
     }
 
     /// The bytes of the keys, values and leases.
@@ -127,18 +128,24 @@ impl Driver {
     pub fn note_memory(&mut self, taken: u64) {
         self.memory.taken = Some(taken);
         let Some(limit) = self.max_memory() else { return };
+        self.pace_copies(taken, limit);
         let is_near_limit = taken > limit - limit / NEAR_PART;
-        let shows_copies = taken > EMPTY_BYTES + self.content_bytes() + UNLIMITED_COPY_BYTES;
-        if (is_near_limit || shows_copies)
-            && let Some(pace) = &mut self.snapshots.schedule.pace
-        {
-            pace.limit_copies(limit.saturating_sub(taken));
-        }
         let is_scattered = is_near_limit && taken > self.needed_memory() + limit / FREE_PART;
         if !is_scattered {
             self.memory.relocations = 0;
         } else if self.memory.relocate_at <= self.now {
             self.memory.relocated.get_or_insert_default();
+        }
+    }
+
+    /// Limits what writes copy during a snapshot, for as long as the process takes too much.
+    fn pace_copies(&mut self, taken: u64, limit: u64) {
+        let free_copies = (self.data_bytes() / FREE_COPIES_PART).max(LEAST_FREE_COPY_BYTES);
+        let takes_too_much = taken > limit.min(self.needed_memory() + free_copies);
+        match &mut self.snapshots.schedule.pace {
+            Some(pace) if takes_too_much => pace.limit_copies(limit.saturating_sub(taken)),
+            Some(pace) => pace.allow_copies(),
+            None => {}
         }
     }
 
@@ -273,7 +280,8 @@ impl Driver {
                 // Keys that change again and again are copied only once. The process shows that.
                 let taken = self.memory.taken.unwrap_or(u64::MAX);
                 let copied = copied.min(taken.saturating_sub(self.needed_memory()));
-                copied.min(self.replica.machine.usage().bytes)
+                let bytes = self.replica.machine.usage().bytes;
+                copied.min(bytes).saturating_sub(bytes / TOLERATED_COPIES_PART)
             }
             false => 0,
         };

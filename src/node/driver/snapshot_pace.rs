@@ -13,7 +13,7 @@
 //! [short time](super::log::Yielding), and the debt slows the following ones down.
 //!
 //! Writes also cost memory: they copy the pages that the snapshot has yet to write, and each step frees
-//! only the pages that it has written. Once those copies show in the size of the process, writes have to
+//! only the pages that it has written. While those copies show in the size of the process, writes have to
 //! earn them in the same way.
 
 use std::iter;
@@ -29,11 +29,12 @@ const FIRST_PART: u64 = 4;
 /// stalled.
 const MAX_WAIT: Duration = Duration::from_millis(250);
 
-/// Writes get the copies of so many steps at once.
+/// Writes get the copies of so many steps at once, and never owe more. A follower that no majority waits for
+/// slows nobody down, and would pay for all that as soon as it is needed.
 const FIRST_COPY_STEPS: u64 = 16;
 
 /// A step earns copies of at least this part of its length, so that a full node still takes writes.
-const LEAST_COPY_PART: u64 = 16;
+const LEAST_COPY_PART: u64 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotPace {
@@ -79,13 +80,19 @@ impl SnapshotPace {
     }
 
     /// Spreads the memory that is still free over the steps. With plenty of it, writes may copy as much
-    /// as the snapshot writes. Only the first call counts.
+    /// as the snapshot writes. A limit that is in force stays.
     pub(super) fn limit_copies(&mut self, free_bytes: u64) {
         if let Copies::Unlimited = self.copies {
             let share = free_bytes / self.writing_steps;
             let bytes_per_step = share.clamp(STEP_BYTES / LEAST_COPY_PART, STEP_BYTES);
             let earned_bytes = FIRST_COPY_STEPS * bytes_per_step;
             self.copies = Copies::Limited(Credit { bytes_per_step, earned_bytes, used_bytes: 0 });
+        }
+    }
+
+    pub(super) const fn allow_copies(&mut self) {
+        if let Copies::Limited(_) = self.copies {
+            self.copies = Copies::Unlimited;
         }
     }
 
@@ -107,9 +114,10 @@ impl SnapshotPace {
         }
     }
 
-    pub(super) const fn writes_copied(&mut self, bytes: u64) {
+    pub(super) fn writes_copied(&mut self, bytes: u64) {
         if let Copies::Limited(credit) = &mut self.copies {
-            credit.used_bytes += bytes;
+            let most = credit.earned_bytes + FIRST_COPY_STEPS * credit.bytes_per_step;
+            credit.used_bytes = most.min(credit.used_bytes + bytes);
         }
     }
 
@@ -156,8 +164,7 @@ mod tests {
 
     #[test]
     fn limited_copies_are_earned_by_steps_until_the_state_is_written() {
-        for (free_steps, per_step) in
-            [(900, STEP_BYTES), (25, STEP_BYTES / 4), (0, STEP_BYTES / 16)]
+        for (free_steps, per_step) in [(900, STEP_BYTES), (50, STEP_BYTES / 2), (0, STEP_BYTES / 4)]
         {
             let mut pace = SnapshotPace::new(8000, 100 * STEP_BYTES);
             pace.stepped(NOW);
@@ -176,6 +183,21 @@ mod tests {
             pace.writes_copied(1 << 30);
             assert!(pace.snapshot_may_pause());
         }
+    }
+
+    #[test]
+    fn a_debt_of_copies_ends_after_a_few_steps_or_when_memory_is_free_again() {
+        let mut pace = SnapshotPace::new(8000, 100 * STEP_BYTES);
+        pace.limit_copies(0);
+        pace.writes_copied(1 << 30);
+        for _ in 0..FIRST_COPY_STEPS {
+            pace.stepped(NOW);
+        }
+        assert_eq!(pace.log_waits_until(NOW), None);
+        pace.writes_copied(1 << 30);
+        assert!(pace.log_waits_until(NOW).is_some());
+        pace.allow_copies();
+        assert_eq!(pace.log_waits_until(NOW), None);
     }
 
     #[test]
