@@ -157,7 +157,10 @@ impl Earlier {
     /// Cargo in one of the folders. It shares the dependencies that are already built.
     fn cargo(&self, sources: &str, arguments: &[&str]) -> Command {
         let mut cargo = ctl::cargo();
-        cargo.current_dir(self.folder.join(sources)).args(arguments);
+        // In the sources of 0.8, cargo would find other flags for the C compiler. It would build the shared `ring`
+        // and mimalloc again, and so would the next command of a developer, with all that depends on them.
+        cargo.current_dir(&self.folder).args(arguments);
+        cargo.arg("--manifest-path").arg(self.folder.join(sources).join("Cargo.toml"));
         cargo.args(["--quiet", "--target-dir"]).arg(&self.folder);
         cargo.env("CARGO_BUILD_BUILD_DIR", target());
         // Cargo tells builds apart by version and profile, not by folder. Without a profile for each
