@@ -87,8 +87,8 @@ fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &
 
 #[test]
 #[ignore = "needs BullMQ"]
-fn bullmq_drains_a_backlog_of_delayed_jobs_within_the_default_limits() {
-    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
+fn bullmq_drains_a_backlog_of_delayed_jobs_within_the_default_limits_of_size() {
+    let (_cluster, gate) = cluster_with_gate(&UNHURRIED);
     let mut connection = gate.connect();
     fill(&mut connection, |transaction, id| {
         transaction.hset(format!("bull:jobs:{id}"), "data", "{}").zadd("bull:jobs:delayed", id, 1);
