@@ -42,6 +42,7 @@ const GROWING: &str = "append long x; bitcount long; bitfield long {incrby u8 # 
     linsert list before absent x; lmpop 1 list left count MAX; lpop list MAX; lpos list x count 0; \
     lpush list {x}; lpushx list {x}; lrange list 0 -1; lrem list 0 x; ltrim list 1 1; mget {long}; mget {absent}; \
     mget {key#}; move hash 1; mset {key# y}; msetnx {new# y}; pubsub numsub {#}; raft.flush all 0; \
+    pfadd new {#}; pfcount {absent}; pfmerge new {absent}; \
     raft.watch {key#}; rename hash new; rename long new; renamenx hash new; rpop list MAX; rpush list {x}; \
     rpushx list {x}; sadd set {new#}; scan 0 count MAX; sdiff set absent; sdiffstore new set absent; \
     setbit long 7 1; setrange new 1000000 x; sinter set set; sintercard 2 set set; sinterstore new set set; \

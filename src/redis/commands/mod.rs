@@ -16,6 +16,7 @@ mod decimal;
 mod expiration;
 mod hashed_names;
 mod hashes;
+mod hyperloglog;
 mod key_span;
 mod keys;
 mod lcs;
@@ -34,6 +35,7 @@ mod strings;
 
 pub(super) use self::arguments::double;
 pub(super) use self::hashed_names::unhashed;
+pub use self::hyperloglog::hyperloglog_registers;
 pub(super) use self::sorted_sets::scored_members;
 pub(super) use self::streams::{stream_elements, stream_length};
 use super::table::Entry;
@@ -42,6 +44,7 @@ use super::table::Entry;
 pub(super) const TABLES: &[(&str, &[Entry])] = &[
     ("string", strings::COMMANDS),
     ("bitmap", bits::COMMANDS),
+    ("hyperloglog", hyperloglog::COMMANDS),
     ("generic", keys::COMMANDS),
     ("generic", databases::COMMANDS),
     ("generic", sort::COMMANDS),

@@ -1,0 +1,44 @@
+//! The dense encoding: 6 bits for each register. A *group* of three bytes is a little-endian number
+//! with four registers, the first one in its lowest bits.
+
+use super::hash::REGISTERS;
+
+const RANK_BITS: usize = 6;
+const RANK_MASK: u32 = (1 << RANK_BITS) - 1;
+
+const GROUP_BYTES: usize = 3;
+const GROUP_REGISTERS: usize = 4;
+
+/// The length of every body that the functions here get.
+pub(super) const BODY_BYTES: usize = REGISTERS / GROUP_REGISTERS * GROUP_BYTES;
+
+fn unpack([low, middle, high]: [u8; GROUP_BYTES]) -> [u8; GROUP_REGISTERS] {
+    let bits = u32::from_le_bytes([low, middle, high, 0]);
+    std::array::from_fn(|place| ((bits >> (place * RANK_BITS)) & RANK_MASK) as u8)
+}
+
+fn pack(ranks: [u8; GROUP_REGISTERS]) -> [u8; GROUP_BYTES] {
+    let bits = ranks.into_iter().rfold(0_u32, |bits, rank| (bits << RANK_BITS) | u32::from(rank));
+    let [low, middle, high, _] = bits.to_le_bytes();
+    [low, middle, high]
+}
+
+/// The ranks of all registers, in order.
+pub(super) fn ranks(body: &[u8]) -> impl Iterator<Item = u8> {
+    let (groups, _) = body.as_chunks();
+    groups.iter().copied().flat_map(unpack)
+}
+
+/// Raises a register to `rank`, and returns whether it was lower.
+pub(super) fn raise(body: &mut [u8], index: usize, rank: u8) -> bool {
+    let (groups, _) = body.as_chunks_mut();
+    let group = &mut groups[index / GROUP_REGISTERS];
+    let mut ranks = unpack(*group);
+    let register = &mut ranks[index % GROUP_REGISTERS];
+    if *register >= rank {
+        return false;
+    }
+    *register = rank;
+    *group = pack(ranks);
+    true
+}

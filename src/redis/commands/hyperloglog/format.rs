@@ -1,0 +1,165 @@
+//! A HyperLogLog as Redis stores it in a string: a *sketch*.
+//!
+//! | Bytes | Content |
+//! |---|---|
+//! | 0 to 3 | `HYLL` |
+//! | 4 | the encoding of the body: 0 for dense, 1 for sparse |
+//! | 5 to 7 | unused |
+//! | 8 to 15 | the cached count, little-endian. Its highest bit is set if it is stale. |
+//! | from 16 | the *body*, with the registers |
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use super::dense;
+use super::estimator::{EMPTY_HISTOGRAM, estimate};
+use super::hash::REGISTERS;
+use super::sparse::{self, Corrupt, Raised};
+
+const MAGIC: &[u8] = b"HYLL";
+const HEADER_BYTES: usize = 16;
+
+const ENCODING_OFFSET: usize = 4;
+const DENSE: u8 = 0;
+const SPARSE: u8 = 1;
+
+/// In the last byte of the header.
+const STALE_FLAG: u8 = 0x80;
+
+pub(super) const DENSE_BYTES: usize = HEADER_BYTES + dense::BODY_BYTES;
+
+/// A sparse sketch becomes dense rather than grow beyond this: Redis' default `hll-sparse-max-bytes`.
+const MAX_SPARSE_BYTES: usize = 3000;
+
+/// A sketch with a valid header. A sparse body may still be corrupt.
+pub(super) struct Sketch<'a> {
+    header: [u8; HEADER_BYTES],
+    body: Cow<'a, [u8]>,
+}
+
+impl<'a> Sketch<'a> {
+    pub(super) fn empty() -> Sketch<'a> {
+        let mut header = [0; HEADER_BYTES];
+        header[..MAGIC.len()].copy_from_slice(MAGIC);
+        header[ENCODING_OFFSET] = SPARSE;
+        Sketch { header, body: sparse::empty().into() }
+    }
+
+    /// `None` if the string isn't a HyperLogLog.
+    pub(super) fn parse(value: &'a [u8]) -> Option<Sketch<'a>> {
+        let (header, body) = value.split_first_chunk::<HEADER_BYTES>()?;
+        let fits_encoding = match header[ENCODING_OFFSET] {
+            DENSE => value.len() == DENSE_BYTES,
+            SPARSE => true,
+            _ => false,
+        };
+        let is_valid = header.starts_with(MAGIC) && fits_encoding;
+        is_valid.then_some(Sketch { header: *header, body: body.into() })
+    }
+
+    /// The string to store after a change. Its cached count is marked as stale.
+    pub(super) fn into_changed_value(mut self) -> Vec<u8> {
+        self.header[HEADER_BYTES - 1] |= STALE_FLAG;
+        [&self.header[..], &self.body].concat()
+    }
+
+    pub(super) const fn is_dense(&self) -> bool {
+        self.header[ENCODING_OFFSET] == DENSE
+    }
+
+    pub(super) fn body_bytes(&self) -> usize {
+        self.body.len()
+    }
+
+    /// The count in the header that was parsed; `None` if it is stale.
+    pub(super) fn cached_count(&self) -> Option<i64> {
+        let count = i64::from_le_bytes(*self.header.last_chunk()?);
+        // The stale flag is the sign bit.
+        (count >= 0).then_some(count)
+    }
+
+    /// Estimates the count from the registers.
+    pub(super) fn count(&self) -> Result<i64, Corrupt> {
+        let mut histogram = EMPTY_HISTOGRAM;
+        self.for_each_run(|indexes, rank| histogram[usize::from(rank)] += indexes.len() as u32)?;
+        Ok(estimate(&histogram))
+    }
+
+    /// Raises a register to `rank`, and returns whether it was lower.
+    pub(super) fn raise(&mut self, index: usize, rank: u8) -> Result<bool, Corrupt> {
+        if !self.is_dense() {
+            match sparse::raise(self.body.to_mut(), index, rank, MAX_SPARSE_BYTES - HEADER_BYTES)? {
+                Raised::Changed => return Ok(true),
+                Raised::Unchanged => return Ok(false),
+                Raised::NeedsDense => self.make_dense()?,
+            }
+        }
+        Ok(dense::raise(self.body.to_mut(), index, rank))
+    }
+
+    pub(super) fn make_dense(&mut self) -> Result<(), Corrupt> {
+        if self.is_dense() {
+            return Ok(());
+        }
+        let mut body = vec![0; dense::BODY_BYTES];
+        self.for_each_used_register(|index, rank| {
+            dense::raise(&mut body, index, rank);
+        })?;
+        self.body = body.into();
+        self.header[ENCODING_OFFSET] = DENSE;
+        Ok(())
+    }
+
+    /// Calls `visit` with the index and the rank of each register that isn't 0.
+    fn for_each_used_register(&self, mut visit: impl FnMut(usize, u8)) -> Result<(), Corrupt> {
+        self.for_each_run(|indexes, rank| {
+            if rank > 0 {
+                indexes.for_each(|index| visit(index, rank));
+            }
+        })
+    }
+
+    /// Each register of a dense sketch counts as a run.
+    fn for_each_run(&self, mut visit: impl FnMut(Range<usize>, u8)) -> Result<(), Corrupt> {
+        if !self.is_dense() {
+            return sparse::for_each_run(&self.body, visit);
+        }
+        dense::ranks(&self.body)
+            .enumerate()
+            .for_each(|(index, rank)| visit(index..index + 1, rank));
+        Ok(())
+    }
+}
+
+/// The union of some sketches.
+pub(super) struct Union {
+    /// For each register, its highest rank in any of the sketches.
+    pub(super) ranks: Vec<u8>,
+    pub(super) has_dense_source: bool,
+}
+
+impl Union {
+    pub(super) fn empty() -> Union {
+        Union { ranks: vec![0; REGISTERS], has_dense_source: false }
+    }
+
+    pub(super) fn add(&mut self, sketch: &Sketch<'_>) -> Result<(), Corrupt> {
+        self.has_dense_source |= sketch.is_dense();
+        sketch.for_each_used_register(|index, rank| self.ranks[index] = self.ranks[index].max(rank))
+    }
+
+    pub(super) fn count(&self) -> i64 {
+        let mut histogram = EMPTY_HISTOGRAM;
+        self.ranks.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
+        estimate(&histogram)
+    }
+}
+
+/// The registers of a HyperLogLog, a byte for each; `None` if the string isn't an intact one. Unlike
+/// the string, they don't depend on the encoding or the cached count.
+pub fn hyperloglog_registers(value: &[u8]) -> Option<Vec<u8>> {
+    let sketch = Sketch::parse(value)?;
+    let mut union = Union::empty();
+    union.add(&sketch).ok()?;
+    Some(union.ranks)
+}

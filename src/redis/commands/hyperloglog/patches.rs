@@ -1,0 +1,36 @@
+//! Finds the parts of a sketch that a command has changed, so that the log needn't hold all of it.
+
+use std::ops::Range;
+
+/// Values are compared in blocks of this length.
+const BLOCK_BYTES: usize = 32;
+
+/// Every node copies and hashes the whole value for each patch. So changes that are this close
+/// share a patch, and a command makes only a few.
+const MAX_GAP_BYTES: usize = 512;
+const MAX_PATCHES: usize = 4;
+
+/// The ranges of `new` that turn `old` into it, in ascending order. `None` if the value has shrunk,
+/// which a patch can't express.
+pub(super) fn changed_ranges(old: &[u8], new: &[u8]) -> Option<Vec<Range<usize>>> {
+    if new.len() < old.len() {
+        return None;
+    }
+    let mut ranges: Vec<Range<usize>> = Vec::new();
+    for start in (0..new.len()).step_by(BLOCK_BYTES) {
+        let end = new.len().min(start + BLOCK_BYTES);
+        if old.get(start..end) == new.get(start..end) {
+            continue;
+        }
+        match ranges.last_mut() {
+            Some(last) if start - last.end <= MAX_GAP_BYTES => last.end = end,
+            _ => ranges.push(start..end),
+        }
+    }
+    if ranges.len() > MAX_PATCHES {
+        // One patch covers them all.
+        ranges[0].end = ranges[ranges.len() - 1].end;
+        ranges.truncate(1);
+    }
+    Some(ranges)
+}
