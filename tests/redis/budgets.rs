@@ -92,6 +92,23 @@ fn a_small_change_of_a_long_string_is_mostly_logged_as_a_patch_from_level_8_on()
 }
 
 #[test]
+fn a_small_change_of_a_dense_hyperloglog_is_mostly_logged_as_patches() {
+    let mut store = local();
+    // It is empty, and has a cached count, so its header changes too.
+    store.call(&["SET", "k", &format!("HYLL{}", "\0".repeat(12_300))]);
+    let calls =
+        vec![Call::one(Database::default(), ["PFADD", "k", "a", "b"].map(Into::into).to_vec())];
+    let at = (LogId::new(Term(1), store.machine.applied().index.next()), store.log_time);
+    let is_long = |seed: &u64| {
+        let batch = Batch { seed: *seed, calls: calls.clone(), ..Batch::default() };
+        let request = Request { session: None, sent: None, batch: &batch };
+        let done = execute(&mut store.machine.view(), at, &request, &store.environment, None);
+        done.command.len() > 300
+    };
+    assert!((1..30).contains(&(0..640).filter(is_long).count()));
+}
+
+#[test]
 fn a_call_logs_a_long_string_whole_at_most_once() {
     let mut store = local();
     store.call(&["SET", "k", &"v".repeat(20_000)]);

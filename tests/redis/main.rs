@@ -6,6 +6,7 @@ mod cursors;
 mod deadline;
 mod formats;
 mod hashes;
+mod hyperloglog;
 mod keys;
 mod lists;
 mod scripts;

@@ -13,6 +13,7 @@ use super::edits::Script;
 /// A key of each type, named by the group of its commands.
 const BEGINNING: &[&str] = &[
     "SET string 10",
+    "PFADD hyperloglog a b c d",
     "HSET hash a 1 b x",
     "RPUSH list a b a 1",
     "SADD set a b 1",
@@ -24,7 +25,7 @@ const BEGINNING: &[&str] = &[
     "XREADGROUP GROUP a b COUNT 2 STREAMS stream >",
 ];
 
-const KEYS: &str = "string hash list set sorted-set stream absent";
+const KEYS: &str = "string hash list set sorted-set stream hyperloglog absent";
 const NAMES: &str = "a a a b 1";
 const IDS: &str = "1-1 2 5-0 0 6-* * $ > - + (1-1 18446744073709551615-18446744073709551615";
 const SMALL: &str = "0 1 1 1 2 2 3 -1 -2 100";
@@ -58,6 +59,9 @@ pub fn redis_commands(input: &[u8]) {
         let command = |_| {
             let number = usize::from(u16::from_le_bytes([script.u8(), script.u8()]));
             let (group, entry) = entries[number % entries.len()];
+            if group == "hyperloglog" {
+                damage_hyperloglog(&mut local, &mut script);
+            }
             words(group, entry, &mut script)
         };
         let is_transaction = how % 4 == 0;
@@ -71,6 +75,31 @@ pub fn redis_commands(input: &[u8]) {
     }
     assert_snapshot_is_loaded(&local.machine);
     assert_collections_are_restored(&local.machine);
+}
+
+/// May edit the bytes of the HyperLogLog, which the words of other commands would hardly do.
+fn damage_hyperloglog(local: &mut Local, script: &mut Script<'_>) {
+    const HEADER_BYTES: usize = 16;
+    const DENSE_BYTES: usize = 12_304;
+    let Reply::Bulk(value) = local.call(&["GET", "hyperloglog"]) else { return };
+    let mut value = value.to_vec();
+    let offset = usize::from(script.u8()) % (value.len() + 1);
+    let byte = script.u8();
+    match script.u8() % 8 {
+        0 => value.truncate(offset),
+        1 => value.insert(offset, byte),
+        2 | 3 if offset < value.len() => value[offset] = byte,
+        // A sparse value of this length becomes dense when it grows.
+        4 => value.resize(DENSE_BYTES, byte),
+        // A dense value without a cached count, and with ranks that no element may have.
+        5 => {
+            value = b"HYLL\0".to_vec();
+            value.resize(HEADER_BYTES, 0xff);
+            value.resize(DENSE_BYTES, byte);
+        }
+        _ => return,
+    }
+    local.call(&[&b"SET"[..], b"hyperloglog", &value]);
 }
 
 /// Words that mostly follow the usage of a command, so that they get past its first checks.
