@@ -147,7 +147,9 @@ fn what_the_cluster_cannot_take_is_named_before_anything_is_written() {
     let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut redis = Redis::start(&cluster, "--databases 20 --repl-diskless-sync no");
     let long_key = "k".repeat(5000);
-    redis.ask(&format!("SET good 1; SET {long_key} 1; SETRANGE long 2000000 x; PFADD visitors a"));
+    redis.ask(&format!(
+        "SET good 1; SET {long_key} 1; SETRANGE long 2000000 x; GEOADD places 1 2 a"
+    ));
     let library = "#!lua name=tools\nredis.register_function('f', function() end)";
     redis::cmd("FUNCTION").arg("LOAD").arg(library).exec(&mut redis.client).unwrap();
     let script = "for n = 1, 3000 do redis.call('rpush', 'late', n) end";
@@ -156,12 +158,12 @@ fn what_the_cluster_cannot_take_is_named_before_anything_is_written() {
     redis.ask("SELECT 17; SET far 1");
     let import = format!("import --from redis://{}", redis.address);
     let ran = cluster.try_ctl(&import);
-    let named = ["\"kkkk", "\"long\"", "\"late\"", "name=tools", "no database 17", "PFADD"];
+    let named = ["\"kkkk", "\"long\"", "\"late\"", "name=tools", "no database 17", "GEOADD"];
     assert_contains(&ran.errors, &named);
     ran.expect(6);
     assert!(content(&mut gate.connect()).is_empty());
     cluster.ctl(&format!("{import} --skip-unsupported"));
-    assert_eq!(ask(&mut gate.connect(), "KEYS *"), Ok(["good", "visitors"].map(String::from)));
+    assert_eq!(ask(&mut gate.connect(), "KEYS *"), Ok(["good", "places"].map(String::from)));
 
     let bus = cluster.another_port();
     let shard = Redis::start(&cluster, &format!("--cluster-enabled yes --cluster-port {bus}"));
@@ -208,6 +210,31 @@ fn following_applies_each_write_once_through_killed_leaders_and_lost_links() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn hyperloglogs_are_followed_and_compared_whatever_their_cache_and_encoding() {
+    let (cluster, gate) = cluster_with_gate(&Shape::LONE);
+    let mut redis = Redis::start(&cluster, "--hll-sparse-max-bytes 100");
+    redis.ask("PFADD copied ann ben; PFCOUNT copied");
+    let mut import = redis.follow(&cluster, &gate, "");
+    // The first is dense only in Redis, and the second is too long for one call.
+    for (key, count) in [("some", 200), ("many", 30_000)] {
+        redis::cmd("PFADD").arg(key).arg(Vec::from_iter(0..count)).exec(&mut redis.client).unwrap();
+    }
+    redis.ask("PFADD copied eve; PFMERGE merged copied some");
+    let lines = ["PFCOUNT copied", "PFCOUNT some", "PFCOUNT many", "PFCOUNT merged"];
+    let counts = lines.map(|line| redis.ask(line));
+    redis.catch_up(&gate, &mut import);
+    import.signal(Signal::TERM);
+    import.ends_with(0, &[]);
+    assert!(!import.output().contains("PFADD"), "{}", import.output());
+    assert_eq!(lines.map(|line| ask::<Value>(&mut gate.connect(), line).unwrap()), counts);
+
+    redis.ask("PFADD copied joe");
+    let ran = cluster.try_ctl(&format!("import --from redis://{} --compare", redis.address));
+    assert_contains(&ran.errors, &["1 key differs", "\"copied\": its value differs"]);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn a_replica_without_its_primary_is_neither_switched_from_nor_imported() {
     let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut primary = Redis::start(&cluster, "");
@@ -243,12 +270,15 @@ fn following_ends_clearly_at_a_gap_or_an_unknown_command_and_can_be_repeated() {
     let mut redis = Redis::start(&cluster, "--repl-backlog-size 16kb");
     redis.ask("SET session 1 EX 3000; RPUSH queue old");
     let mut import = redis.follow(&cluster, &gate, "");
-    redis.ask("SET last 1; PFADD visitors ann");
-    import.ends_with(1, &["\"PFADD\" \"visitors\" can't be applied"]);
+    // Redis replicates GEOADD as ZADD.
+    redis.ask(
+        "SET last 1; GEOADD places 1 2 a; GEOSEARCHSTORE near places FROMMEMBER a BYRADIUS 1 km",
+    );
+    import.ends_with(1, &["\"GEOSEARCHSTORE\" \"near\" can't be applied"]);
     assert_eq!(ask(&mut gate.connect(), "GET last"), Ok(1));
     assert!(ask::<u64>(&mut gate.connect(), "TTL session").unwrap() < 3200);
 
-    redis.ask("DEL queue visitors");
+    redis.ask("DEL queue places near");
     let mut import = redis.follow(&cluster, &gate, " --replace --yes");
     import.freeze();
     redis.ask("CLIENT KILL TYPE replica");

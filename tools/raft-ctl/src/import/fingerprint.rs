@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use raft_node::kv::MapKind;
 use raft_node::redis::elements::Element;
+use raft_node::redis::hyperloglog_registers;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fingerprint {
@@ -11,6 +12,9 @@ pub(super) enum Fingerprint {
     Absent,
     /// The hash of a string.
     String(u64),
+    /// The hash of a HyperLogLog's registers. Its bytes may differ after the same commands: only Redis
+    /// caches the count in them, and its `hll-sparse-max-bytes` may choose another encoding.
+    HyperLogLog(u64),
     /// The sum of the elements' hashes. A sum doesn't depend on their order, which differs between Redis
     /// and the cluster.
     Collection(MapKind, u64),
@@ -18,7 +22,10 @@ pub(super) enum Fingerprint {
 
 impl Fingerprint {
     pub(super) fn of_string(string: &[u8]) -> Fingerprint {
-        Fingerprint::String(hash(string))
+        match hyperloglog_registers(string) {
+            Some(registers) => Fingerprint::HyperLogLog(hash(registers)),
+            None => Fingerprint::String(hash(string)),
+        }
     }
 
     /// Adds a part of a collection. `offset` is the number of elements in the earlier parts, whose
@@ -87,6 +94,18 @@ mod tests {
             offset += part.len() as u64;
         }
         fingerprint
+    }
+
+    #[test]
+    fn an_intact_hyperloglog_depends_only_on_its_registers() {
+        let sparse = |body: &[u8]| {
+            Fingerprint::of_string(&[b"HYLL\x01\0\0\0\x07\0\0\0\0\0\0\x80", body].concat())
+        };
+        let empty_dense = Fingerprint::of_string(&[&b"HYLL"[..], &[0; 12_300]].concat());
+        assert_eq!(sparse(b"\x7f\xff"), empty_dense);
+        assert_ne!(sparse(b"\x7f\xfe\x80"), empty_dense);
+        // These have too few registers, so their bytes are compared.
+        assert_ne!(sparse(b"\x01"), sparse(b"\x02"));
     }
 
     #[test]

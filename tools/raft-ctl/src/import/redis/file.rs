@@ -34,9 +34,6 @@ const PROGRESS_STEP_BYTES: u64 = 64 << 10;
 
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
-const HYPERLOGLOG_WARNING: &str =
-    "HyperLogLogs are imported as strings, but the cluster has no PFCOUNT";
-
 pub(super) struct DumpFile {
     dump: Dump<BufReader<File>>,
     databases: Databases,
@@ -80,15 +77,6 @@ impl DumpFile {
     /// Makes one pass over the file, from its beginning.
     pub(super) fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
         self.dump.rewind()?;
-        // The sink is wrapped, so that it gets a warning before the first HyperLogLog.
-        let mut has_warned = false;
-        let sink = &mut |item: Item| {
-            if !has_warned && is_hyperloglog(&item) {
-                has_warned = true;
-                sink(Item::Warning(HYPERLOGLOG_WARNING.to_owned()))?;
-            }
-            sink(item)
-        };
         let mut reported_position = 0;
         loop {
             match self.dump.next()? {
@@ -183,13 +171,6 @@ impl DumpFile {
         }
         Ok(Outcome::Unfit(why_unfit))
     }
-}
-
-/// Redis stores a HyperLogLog as a string with a header of its own.
-fn is_hyperloglog(item: &Item) -> bool {
-    const HEADER_BYTES: usize = 16;
-    let Item::Record(Record { value: Value::String(string), .. }) = item else { return false };
-    string.len() >= HEADER_BYTES && string.starts_with(b"HYLL")
 }
 
 /// Names a key in a message.

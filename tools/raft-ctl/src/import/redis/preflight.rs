@@ -10,7 +10,7 @@ use crate::output;
 
 /// The prefixes of the commands that Redis has, and the cluster doesn't.
 const MISSING_COMMANDS: [&str; 8] =
-    ["pf", "geo", "fcall", "restore", "swapdb", "hexpire", "hpexpire", "hsetex"];
+    ["pfdebug", "geo", "fcall", "restore", "swapdb", "hexpire", "hpexpire", "hsetex"];
 
 /// The most columns that the server's own words take in a warning.
 const POLICY_COLUMNS: usize = 40;

@@ -157,7 +157,7 @@ impl Shape {
         match &command[0].to_ascii_lowercase()[..] {
             b"del" | b"unlink" => shape(1, 1),
             b"mset" => shape(1, 2),
-            b"sadd" | b"srem" | b"lpush" | b"rpush" | b"hdel" | b"zrem" => shape(2, 1),
+            b"sadd" | b"srem" | b"lpush" | b"rpush" | b"hdel" | b"zrem" | b"pfadd" => shape(2, 1),
             b"hset" | b"hmset" => shape(2, 2),
             b"zadd" => {
                 let is_option = |word: &&Bytes| is_one_of(word, &["nx", "xx", "gt", "lt", "ch"]);

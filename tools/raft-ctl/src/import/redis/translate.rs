@@ -60,6 +60,8 @@ impl Translator {
         match &name[..] {
             // These change no keys.
             b"ping" | b"replconf" | b"script" | b"publish" | b"spublish" => {}
+            // Redis replicates this read when it caches the count in the value. The cluster needs no cache.
+            b"pfcount" => {}
             b"function" => log::warn!("the functions of Redis have changed; the cluster has none"),
             b"select" => match integer_at(&command, 1) {
                 Some(number) => self.selected = number,
@@ -203,6 +205,12 @@ mod tests {
     }
 
     #[test]
+    fn only_the_writes_of_a_hyperloglog_are_applied() {
+        let applied = steps(None, "pfadd a x; PFCOUNT a; multi; pfcount a; pfmerge b a; exec");
+        assert_eq!(applied.unwrap(), "0:pfadd a x; 0:[pfmerge b a]");
+    }
+
+    #[test]
     fn each_postponed_deadline_is_noticed() {
         for (command, postpones) in [
             ("set k v", false),
@@ -228,7 +236,7 @@ mod tests {
     #[test]
     fn what_the_cluster_would_miss_is_an_error() {
         for (only, commands, why) in [
-            (None, "pfadd k secret", "\"pfadd\" \"k\" can't be applied: the cluster doesn't"),
+            (None, "geoadd k 1 2 secret", "\"geoadd\" \"k\" can't be applied: the cluster doesn't"),
             (None, "hsetex h pxat 5 fields 1 f v", "doesn't have it"),
             (None, "select 16; set a b", "database 16"),
             (Some(1), "swapdb 0 1", "doesn't have it"),
