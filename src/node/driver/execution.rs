@@ -437,6 +437,11 @@ impl Driver {
                     self.write(waiter, command);
                 }
             }
+            // The data was dropped during the job. A long answer would keep it in memory during the load.
+            RunningJob::Read(read) if self.is_loading_in_place() => {
+                self.files.free(Box::new(results));
+                self.clients.refuse(read.client, read.request, &RequestRefusal::LoadingSnapshot);
+            }
             RunningJob::Read(read) => match results.into_iter().next() {
                 Some(Executed::Answered(answered)) => {
                     self.answer_read(&read, answered);
