@@ -16,6 +16,8 @@ use super::table::{HOUR, millis, with_defaults};
 pub struct Gate {
     /// Where it listens for Redis clients, if anywhere.
     pub redis: Option<SocketAddr>,
+    /// The Unix socket at which it also listens for them, if it has one.
+    pub redis_socket: Option<PathBuf>,
     /// Where it listens for clients of etcd, if anywhere.
     pub etcd: Option<SocketAddr>,
     /// The URLs of all gates, as these clients are told; empty if they aren't known.
@@ -53,6 +55,13 @@ pub(super) const GATE: &[Key<Gate>] = &[
         doc: "Where the gate listens for Redis clients. Unless `RequireLogin` is on, any client \
               that reaches this address has the permissions of the gate's own user. With port 0 \
               the system chooses a free port, which the log names.",
+    },
+    Key {
+        name: "RedisSocket",
+        default: Fallback::Absent("no Unix socket"),
+        kind: Kind::File(|gate| &mut gate.redis_socket),
+        doc: "A Unix socket at which the gate also listens for Redis clients, without TLS. The \
+              gate's own user and group may connect.",
     },
     Key {
         name: "Etcd",
@@ -182,6 +191,7 @@ impl Default for Gate {
     fn default() -> Gate {
         let blank = Gate {
             redis: None,
+            redis_socket: None,
             etcd: None,
             etcd_urls: Vec::new(),
             certificate: None,

@@ -268,6 +268,7 @@ impl Store {
             sum = number_of(found)?.checked_add(by).ok_or(CommandRefusal::Overflow)?;
             Ok(decimal(sum))
         })?;
+        self.changes.mark_increment();
         Ok((sum, version))
     }
 

@@ -11,6 +11,8 @@
 //! Each effect is a tag followed by its arguments, and applies to the key that was named last. The *end* of a key
 //! is its expiry.
 
+use std::ops::Range;
+
 use bytes::{BufMut, BytesMut};
 
 use super::fields::{MAX_COMMAND_BYTES, VALUE_BOUND, read_key};
@@ -173,6 +175,17 @@ impl<'a> Executed<'a> {
         effects(self.effects)
     }
 
+    /// Whether it has effects of etcd. An entry never mixes those with effects of Redis.
+    pub(crate) fn is_of_etcd(&self) -> bool {
+        // Both kinds may begin by deleting an expired key.
+        let first =
+            self.effects().map(|(_, effect)| effect).find(|effect| *effect != Effect::Expire);
+        matches!(
+            first,
+            Some(Effect::JournaledPut { .. } | Effect::JournaledDelete | Effect::Compact(_))
+        )
+    }
+
     /// How many effects there are.
     #[must_use]
     pub const fn count(&self) -> usize {
@@ -269,8 +282,8 @@ pub(crate) struct EffectLog {
     bytes: Vec<u8>,
     /// The key that was named last; empty if the next effect must name its own.
     key: Vec<u8>,
-    /// Where in `bytes` the last effect begins, if it is a put that the next put of the same key may replace.
-    last_put: Option<usize>,
+    /// Where in `bytes` the last change is, if it is a put that the next put of the same key may replace.
+    last_put: Option<Range<usize>>,
 }
 
 impl EffectLog {
@@ -293,23 +306,27 @@ impl EffectLog {
     /// Appends an effect. For [`Effect::Publish`], `key` is the channel.
     pub(crate) fn push(&mut self, key: &[u8], effect: Effect<'_>) {
         let out = &mut self.bytes;
-        let last_put = self.last_put.take();
+        // A message, such as the put's own notification, may lie between two puts that are merged.
+        let last_put = self.last_put.take_if(|_| !matches!(effect, Effect::Publish(_)));
         let needs_key = !matches!(effect, Effect::Publish(_) | Effect::Compact(_));
         if self.key != key && needs_key {
             key.clone_into(&mut self.key);
             out.put_u8(KEY);
             out.put_long_bytes(key);
-        } else if let (Effect::Put(_), Some(start)) = (effect, last_put) {
+        } else if let (Effect::Put(_), Some(replaced)) = (effect, last_put) {
             // This put replaces the previous put of the same key. So a loop of `APPEND` or `INCR` logs only
             // its last value.
-            out.truncate(start);
+            out.drain(replaced);
         }
         // Most effects are one byte followed by byte strings, which the last two lines write. The arms of the
         // other effects write everything themselves, and return.
         let (first_byte, parts): (u8, &[&[u8]]) = match effect {
             Effect::Put(value) => {
-                self.last_put = Some(out.len());
-                (PUT, &[value])
+                let start = out.len();
+                out.put_u8(PUT);
+                out.put_long_bytes(value);
+                self.last_put = Some(start..out.len());
+                return;
             }
             Effect::Delete => (DELETE, &[]),
             Effect::Expire => (EXPIRE, &[]),

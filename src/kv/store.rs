@@ -60,6 +60,8 @@ pub struct Store {
     pub(super) is_preparing: bool,
     /// How often values were moved to defragment memory. A prepared store from before such a move is dropped.
     pub(super) relocations: u64,
+    /// How many keys have expired since the store was loaded. It isn't replicated state.
+    pub(crate) expired_keys: u64,
     /// The bytes of all keys and values.
     bytes: u64,
     /// The keys' share of the state hash: the wrapping sum of the hashes of their *elements*. A change subtracts

@@ -6,7 +6,8 @@
 //! effects, and a reply that the driver holds back until that entry is applied.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
@@ -65,11 +66,17 @@ pub(super) fn session_of(command: &[u8]) -> Result<(Option<SessionPart<'_>>, usi
     Ok((SessionPart::decode(&mut reader)?, reader.offset()))
 }
 
+/// The clock for `SLOWLOG`. It is read only for gates that ask for slow calls, which simulated ones don't.
+fn clock() -> Duration {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
+}
+
 impl StoreService {
     fn environment(&self) -> Environment {
         let (subscriptions, waiting) = self.hub.counts();
         let cursors = self.cursors.clone();
-        Environment { subscriptions, waiting, cursors, ..Environment::default() }
+        Environment { subscriptions, waiting, cursors, clock, ..Environment::default() }
     }
 }
 
@@ -96,7 +103,7 @@ impl Executor for StoreService {
         })
     }
 
-    fn take_slowest_script(&self) -> Option<(String, std::time::Duration)> {
+    fn take_slowest_script(&self) -> Option<(String, Duration)> {
         self.scripts.try_lock().ok()?.take_slowest()
     }
 

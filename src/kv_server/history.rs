@@ -17,6 +17,7 @@ use crate::kv::{
 };
 use crate::machine::users::command_of;
 use crate::model::{Batch, EntryRef, Index};
+use crate::redis::notifications::Notifications;
 
 /// The overhead of an [`AppliedBatch`] in memory, for the limit of the history.
 const BATCH_BYTES: usize = 256;
@@ -33,6 +34,8 @@ pub(crate) struct History {
     changes: ChangeBuffer,
     /// The answer to the last of these entries.
     answer: BytesMut,
+    /// The keyspace notifications that were on before the first of them; `None` between two batches.
+    notifications: Option<Notifications>,
 }
 
 /// Consecutive entries that were applied together.
@@ -40,6 +43,8 @@ pub(crate) struct History {
 pub(crate) struct AppliedBatch {
     entries: Batch,
     changes: BatchChanges,
+    /// The keyspace notifications that were on before its first entry.
+    pub(crate) notifications: Notifications,
 }
 
 impl History {
@@ -51,6 +56,7 @@ impl History {
             last,
             changes: ChangeBuffer::default(),
             answer: BytesMut::new(),
+            notifications: None,
         }
     }
 
@@ -61,6 +67,7 @@ impl History {
         entry: EntryRef<'_>,
     ) -> Result<Applied, ApplyError> {
         self.answer.clear();
+        self.notifications.get_or_insert_with(|| Notifications::of(machine.store_mut()));
         let applied = machine.apply(entry, &mut self.answer)?;
         self.changes.append(&mut machine.store_mut().changes);
         Ok(applied)
@@ -75,7 +82,11 @@ impl History {
     /// more than `most_bytes`, but always keeps the new one.
     pub(crate) fn extend(&mut self, entries: &Batch, most_bytes: usize) {
         self.last = entries.last().index;
-        let batch = AppliedBatch { entries: entries.clone(), changes: self.changes.take() };
+        let batch = AppliedBatch {
+            entries: entries.clone(),
+            changes: self.changes.take(),
+            notifications: self.notifications.take().unwrap_or_default(),
+        };
         self.bytes += batch.bytes();
         self.batches.push_back(batch);
         while self.bytes > most_bytes
@@ -154,10 +165,11 @@ impl AppliedBatch {
         events
     }
 
-    fn entries_from(
+    /// The entries from `first` on, each with its changes.
+    pub(crate) fn entries_from(
         &self,
         first: Index,
-    ) -> impl Iterator<Item = (EntryRef<'_>, impl Iterator<Item = Change<'_>>)> {
+    ) -> impl Iterator<Item = (EntryRef<'_>, impl Iterator<Item = Change<'_>> + Clone)> {
         let all = self.changes.by_entry(self.entries.iter());
         all.skip_while(move |(entry, _)| entry.id().index < first)
     }

@@ -1,8 +1,8 @@
 //! What a gate sends to the nodes, and what they answer. docs/state-machine.md has the encodings.
 //!
 //! The gate gathers the *calls* of many clients, each a command or a transaction, into a [`Batch`]. The node's
-//! *answer* has an [`Outcome`] for each call that it has run, and then the lines of `redis.log`, if the gate wants
-//! them. A "key in the cluster" is a key with the prefix of its database.
+//! *answer* has an [`Outcome`] for each call that it has run, and then an [`Appendix`], if the gate wants
+//! one. A "key in the cluster" is a key with the prefix of its database.
 //!
 //! Decoders take the whole message as `source`, so that what they return can share its memory.
 
@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 
 use super::reply_codec::{read_bytes, read_list};
+use super::report::{REPORT, Report, ReportRequest};
 use super::{Database, Reply};
 use crate::kv::MapKind;
 use crate::kv::effect::EXECUTED_ANSWER;
@@ -29,11 +30,14 @@ const COMMAND: u8 = 0;
 const TRANSACTION: u8 = 1;
 const NEWCOMER: u8 = 2;
 
+/// The bit in the kind of a call that encodes [`Call::is_tracked`].
+const TRACKED: u8 = 0x80;
+
 /// The first byte of a [`Wait`]. No reply begins with it.
 const WAIT: u8 = b'W';
 
-/// In an answer, the first byte of a line of `redis.log`; no reply begins with it either. As the optional last
-/// byte of a batch, it encodes [`Batch::wants_log`].
+/// In an answer, the first byte of a line of `redis.log`; no reply begins with it either. After the calls
+/// of a batch, it encodes [`Batch::wants_log`].
 const LOG_LINE: u8 = b'L';
 
 /// A gate builds no trees for the collections in a longer answer.
@@ -85,6 +89,16 @@ pub struct Batch {
     pub calls: Vec<Call>,
     /// Whether the answer should include the lines that scripts write with `redis.log`.
     pub wants_log: bool,
+    /// Whether the answer should include a [`Report`].
+    pub report: Option<ReportRequest>,
+}
+
+/// What follows the outcomes in an answer.
+#[derive(Debug, Default)]
+pub struct Appendix {
+    /// The lines of `redis.log`. Each is a level, a space and a text.
+    pub script_log: Vec<Bytes>,
+    pub report: Option<Report>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -103,6 +117,8 @@ pub struct Call {
     /// Whether this is the first attempt of a blocking command, such as `BLPOP`. It must leave one element
     /// for each client that is already waiting, so that clients are served in order of arrival.
     pub is_newcomer: bool,
+    /// Whether its client caches what it reads, so that the [`Report`] must name those keys.
+    pub is_tracked: bool,
     /// If one of these keys has changed, no command runs, and the reply is [`Reply::NullArray`].
     pub watched: Vec<Watched>,
     /// The words of each command.
@@ -161,11 +177,12 @@ impl Call {
 
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(self.database.number());
-        out.put_u8(match self {
+        let kind = match self {
             Call { is_transaction: true, .. } => TRANSACTION,
             Call { is_newcomer: true, .. } => NEWCOMER,
             _ => COMMAND,
-        });
+        };
+        out.put_u8(if self.is_tracked { kind | TRACKED } else { kind });
         put_list(&self.watched, out, |watched, out| {
             out.put_long_bytes(&watched.key);
             out.put_u64_le(watched.mod_index.0);
@@ -183,6 +200,8 @@ impl Call {
         let invalid = |_| reader.invalid("database", 1, number.into());
         let database = Database::new(number.into()).map_err(invalid)?;
         let kind = reader.u8("kind of call")?;
+        let is_tracked = kind & TRACKED != 0;
+        let kind = kind & !TRACKED;
         if !matches!(kind, COMMAND | TRANSACTION | NEWCOMER) {
             return Err(reader.invalid("kind of call", 1, kind.into()));
         }
@@ -199,17 +218,19 @@ impl Call {
         if !is_transaction && commands.len() != 1 {
             return Err(reader.invalid("commands", 0, commands.len() as u64));
         }
-        Ok(Call { database, is_transaction, is_newcomer, watched, commands })
+        Ok(Call { database, is_transaction, is_newcomer, is_tracked, watched, commands })
     }
 }
 
 impl Batch {
     /// The bytes that `Ask::execute` and `Ask::execute_read` take.
     pub fn encode(&self) -> Vec<u8> {
-        /// The clock, the seed, and the counts of scripts and of calls.
-        const HEAD_BYTES: usize = 2 * size_of::<u64>() + 2 * COUNT_BYTES;
+        /// Enough for all but the scripts and the calls.
+        const OTHER_BYTES: usize = 32;
+        let bytes_of = |script: &Script| 2 * COUNT_BYTES + script.digest.len() + script.text.len();
+        let script_bytes: usize = self.scripts.iter().map(bytes_of).sum();
         let call_bytes: usize = self.calls.iter().map(Call::bytes).sum();
-        let mut out = Vec::with_capacity(HEAD_BYTES + call_bytes);
+        let mut out = Vec::with_capacity(OTHER_BYTES + script_bytes + call_bytes);
         out.put_i64_le(self.wall);
         out.put_u64_le(self.seed);
         put_list(&self.scripts, &mut out, |script, out| {
@@ -219,6 +240,9 @@ impl Batch {
         put_list(&self.calls, &mut out, Call::encode);
         if self.wants_log {
             out.put_u8(LOG_LINE);
+        }
+        if let Some(request) = self.report {
+            request.encode(&mut out);
         }
         out
     }
@@ -248,8 +272,10 @@ impl Batch {
         if wants_log {
             reader.u8("flag")?;
         }
+        let wants_report = source.get(reader.offset()) == Some(&REPORT);
+        let report = wants_report.then(|| ReportRequest::decode(&mut reader)).transpose()?;
         reader.finish()?;
-        Ok(Batch { wall, seed, scripts, calls, wants_log })
+        Ok(Batch { wall, seed, scripts, calls, wants_log, report })
     }
 }
 
@@ -275,16 +301,11 @@ impl Outcome {
 
     /// Reads the answer to a batch: the outcomes of its first calls.
     pub fn decode_all(answer: &Bytes) -> Result<Vec<Outcome>, Malformed> {
-        Outcome::decode_with_log(answer).map(|(outcomes, _)| outcomes)
+        Outcome::decode_answer(answer, Reply::read).map(|(outcomes, _)| outcomes)
     }
 
-    /// Reads the outcomes and the lines of `redis.log` in an answer. Each line is a level, a space and a text.
-    pub fn decode_with_log(answer: &Bytes) -> Result<(Vec<Outcome>, Vec<Bytes>), Malformed> {
-        Outcome::decode_answer(answer, Reply::read)
-    }
-
-    /// The same for a gate: in a long answer, each collection is a [`Reply::Encoded`].
-    pub fn decode_to_pass_on(answer: &Bytes) -> Result<(Vec<Outcome>, Vec<Bytes>), Malformed> {
+    /// Reads all of an answer, for a gate: in a long answer, each collection is a [`Reply::Encoded`].
+    pub fn decode_to_pass_on(answer: &Bytes) -> Result<(Vec<Outcome>, Appendix), Malformed> {
         let is_short = answer.len() <= SHORT_ANSWER_BYTES;
         Outcome::decode_answer(answer, if is_short { Reply::read } else { Reply::read_lazily })
     }
@@ -292,19 +313,21 @@ impl Outcome {
     fn decode_answer(
         answer: &Bytes,
         read_reply: ReadReply,
-    ) -> Result<(Vec<Outcome>, Vec<Bytes>), Malformed> {
+    ) -> Result<(Vec<Outcome>, Appendix), Malformed> {
         let mut reader = reader_after(EXECUTED_ANSWER, "answer", answer)?;
         let mut outcomes = Vec::new();
-        let mut lines = Vec::new();
+        let mut appendix = Appendix::default();
         while let Some(&first) = answer.get(reader.offset()) {
             if first == LOG_LINE {
                 reader.u8("line")?;
-                lines.push(read_bytes(&mut reader, answer)?);
+                appendix.script_log.push(read_bytes(&mut reader, answer)?);
+            } else if first == REPORT {
+                appendix.report = Some(Report::decode(&mut reader, answer)?);
             } else {
                 outcomes.push(Outcome::decode(&mut reader, answer, read_reply)?);
             }
         }
-        Ok((outcomes, lines))
+        Ok((outcomes, appendix))
     }
 
     fn decode(

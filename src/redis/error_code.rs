@@ -23,17 +23,20 @@ pub enum ErrorCode {
     NoAuth,
     /// The user lacks a permission.
     NoPermission,
+    /// There is no memory or disk space for the command.
+    OutOfMemory,
     /// The command may have taken effect.
     Unknown,
 }
 
 impl ErrorCode {
-    const ALL: [ErrorCode; 6] = [
+    const ALL: [ErrorCode; 7] = [
         ErrorCode::General,
         ErrorCode::Loading,
         ErrorCode::NotReady,
         ErrorCode::NoAuth,
         ErrorCode::NoPermission,
+        ErrorCode::OutOfMemory,
         ErrorCode::Unknown,
     ];
 
@@ -44,6 +47,7 @@ impl ErrorCode {
             ErrorCode::NotReady => "NOTREADY",
             ErrorCode::NoAuth => "NOAUTH",
             ErrorCode::NoPermission => "NOPERM",
+            ErrorCode::OutOfMemory => "OOM",
             ErrorCode::Unknown => "UNKNOWN",
         }
     }

@@ -15,6 +15,7 @@
 //! A reply that is encoded in [parts](super::parts) ends its batch, and the later calls are deferred.
 
 mod memory;
+mod reporter;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -23,11 +24,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use self::memory::Spare;
+pub(super) use self::reporter::Reporter;
 use super::batch::put_line;
 use super::keyspace::{
     Budget, CALLS_PER_UNPATCHED_CALL, EFFECT_STEPS, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES,
     Removals, Room, Target,
 };
+use super::notifications::Notifications;
 use super::parts::{LongReply, ReadAnswer, ReplyParts};
 use super::random::Random;
 use super::stop::{Halt, NO_MEMORY, NOT_PERMITTED, Result, Stop};
@@ -36,7 +39,7 @@ use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions
 use crate::kv::effect::{EXECUTED_ANSWER, PATCH_LEVEL};
 use crate::kv::execution::can_remember;
 use crate::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
-use crate::model::{Index, LogId, LogTime};
+use crate::model::{Index, LogId, LogTime, Term};
 
 /// What a batch may use on the executor thread, and so the most for one call. It is about a second of work.
 const FULL_BUDGET: Budget =
@@ -70,6 +73,8 @@ pub struct Environment {
     pub waiting: Counts,
     /// The node's cache for the cursors of `SCAN`.
     pub cursors: super::Cursors,
+    /// Reads a monotonic clock. Only the report of slow calls depends on it.
+    pub clock: fn() -> Duration,
     /// An output: it is set when a call lacks a permission. The caller takes it, to report the denial.
     pub has_denied: Cell<bool>,
     /// An output: it is set when a call gets the reply [`NO_MEMORY`].
@@ -88,6 +93,7 @@ impl Default for Environment {
             subscriptions: Subscriptions::default(),
             waiting: Counts::default(),
             cursors: super::Cursors::default(),
+            clock: || Duration::ZERO,
             has_denied: Cell::new(false),
             has_lacked_memory: Cell::new(false),
         }
@@ -113,7 +119,7 @@ pub fn execute(
     environment: &Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Execution {
-    let mut script_log = Vec::new();
+    let mut appendix = Vec::new();
     let mut copied_bytes = 0;
     let sender = (request.session, request.sent);
     let mut done = state.execute((id, time), sender, |store, context, log, session_room| {
@@ -121,22 +127,29 @@ pub fn execute(
         let target = Target::Write(store, log, id.index);
         let mut keyspace =
             Keyspace::new(target, context.time(), request.batch, environment, scripts, FULL_BUDGET);
-        keyspace.supports_patches = context.common.feature_level() >= PATCH_LEVEL;
+        keyspace.feature_level = context.common.feature_level();
+        keyspace.notifications = Notifications::of(&before);
         let mode = Mode::Write { before: &before, session_room };
         let (outcomes, _) = keyspace.run_batch(mode).expect("only reads are left unanswered");
         // After so much work, the executor thread also ends its job, to let other writes in.
         let is_enough = keyspace.has_done_enough(FULL_BUDGET, outcomes.len());
-        keyspace.put_script_log(&mut script_log);
+        keyspace.put_appendix(id.term, &mut appendix);
         copied_bytes = keyspace.room.writes.copied_bytes();
         (outcomes, is_enough)
     });
     done.copied_bytes = copied_bytes;
     done.has_lacked_memory = environment.has_lacked_memory.take();
-    // The lines of `redis.log` are added only now, so that no session remembers them.
+    // The appendix is added only now, so that no session remembers it.
     if let Some(answer) = &mut done.answer {
-        answer.extend(&script_log);
+        extend_exactly(answer, &appendix);
     }
     done
+}
+
+/// An ordinary `extend` would double the memory of a long answer.
+fn extend_exactly(answer: &mut Vec<u8>, appendix: &[u8]) {
+    answer.reserve_exact(appendix.len());
+    answer.extend_from_slice(appendix);
 }
 
 /// Why a read has no answer yet.
@@ -164,14 +177,15 @@ pub fn read_in_parts(
     let mut keyspace = Keyspace::new(target, now, batch, environment, scripts, budget);
     // A read may call a key absent only if it had expired by the last applied entry.
     keyspace.hidden_until = living.time;
+    keyspace.feature_level = state.feature_level();
     let (mut answer, long_reply) = keyspace.run_batch(mode)?;
+    let mut appendix = Vec::new();
+    keyspace.put_appendix(state.applied().term, &mut appendix);
     let Some(reply) = long_reply else {
-        keyspace.put_script_log(&mut answer);
+        extend_exactly(&mut answer, &appendix);
         return Ok(ReadAnswer::Whole(answer));
     };
-    let mut script_log = Vec::new();
-    keyspace.put_script_log(&mut script_log);
-    Ok(ReadAnswer::InParts(ReplyParts::new(answer, *reply, script_log)))
+    Ok(ReadAnswer::InParts(ReplyParts::new(answer, *reply, appendix)))
 }
 
 /// Like [`read_in_parts`], but joins the parts. It is for tests and the simulator.
@@ -231,8 +245,11 @@ impl<'a> Keyspace<'a> {
             is_newcomer: false,
             adds_lasting_data: false,
             first_writer: None,
+            key_effects: 0,
             allows_oom: false,
-            supports_patches: false,
+            feature_level: 0,
+            notifications: Notifications::OFF,
+            reporter: Reporter::new(batch, environment.clock),
             patch_budget: 0,
             budget: Cell::new(budget),
             room: Room::new(environment.memory_bytes, store_bytes),
@@ -268,7 +285,10 @@ impl<'a> Keyspace<'a> {
             }
             let outcome = match ran {
                 Ok(Completed::Whole(outcome)) => outcome,
-                Ok(Completed::Long(reply)) => return Ok((answer, Some(reply))),
+                Ok(Completed::Long(reply)) => {
+                    self.reporter.end_call(at);
+                    return Ok((answer, Some(reply)));
+                }
                 // The call will be the first of the next batch, and have the full budget there.
                 Err(Halt::Exhausted(_) | Halt::NoMemory | Halt::Expired) if may_defer => break,
                 Err(Halt::Expired) => return Err(Unanswered::Expired),
@@ -301,6 +321,7 @@ impl<'a> Keyspace<'a> {
                 answer.truncate(earlier_bytes);
                 break;
             }
+            self.reporter.end_call(at);
             if self.has_done_enough(initial_budget, answer.len()) {
                 break;
             }
@@ -321,8 +342,13 @@ impl<'a> Keyspace<'a> {
         Ok(completed)
     }
 
-    /// Appends what the scripts have logged, if the gate wants it.
-    fn put_script_log(&mut self, answer: &mut Vec<u8>) {
+    /// Appends the report and what the scripts have logged, if the gate wants them.
+    fn put_appendix(&mut self, term: Term, answer: &mut Vec<u8>) {
+        if self.batch.report.is_some() {
+            self.reporter.report.expired_keys = self.store().expired_keys;
+            self.reporter.report.term = term;
+            self.reporter.report.encode(answer);
+        }
         let Some(scripts) = &mut self.scripts else { return };
         // They are taken in any case, so that the next batch doesn't get them.
         let lines = scripts.take_log();
@@ -365,6 +391,8 @@ impl<'a> Keyspace<'a> {
             let budget = self.budget.get();
             let steps = budget.steps.saturating_sub(EFFECT_STEPS * replayed);
             self.budget.set(Budget { steps, ..budget });
+            // The call may have changed the setting.
+            self.notifications = Notifications::of(store);
         }
     }
 
@@ -377,7 +405,8 @@ impl<'a> Keyspace<'a> {
         self.first_writer = None;
         self.allows_oom = false;
         self.removals = Removals::default();
-        if self.supports_patches {
+        self.reporter.begin_call(call);
+        if self.feature_level >= PATCH_LEVEL {
             // A few calls, chosen at random, use no patches; the constant says why.
             let logs_whole_values = self.random_below(CALLS_PER_UNPATCHED_CALL) == 0;
             self.patch_budget = if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES };
@@ -455,18 +484,17 @@ impl<'a> Keyspace<'a> {
         if !entry.takes(words.len()) {
             return Err(Mistake::Count(entry.name).into());
         }
-        let effect_bytes_before = self.effect_bytes();
+        let key_effects_before = self.key_effects;
         let held_before = self.room.held.get();
         self.reserve_words(words)?;
+        self.reporter.begin_command(entry, words);
         let ran = run(self, &mut Words::new(&words[1..], self.database));
         self.room.held.set(held_before);
         if let Ok(reply) | Err(Stop::Error(reply)) = &ran {
             self.reserve(reply.memory_bytes())?;
         }
-        let has_effects = self.effect_bytes() != effect_bytes_before;
-        // The first command that changes a key decides which memory limit the call has. A published message is
-        // an effect, too, but changes no key.
-        if has_effects && !matches!(entry.name, "publish" | "spublish") {
+        // The first command that changes a key decides which memory limit the call has.
+        if self.key_effects != key_effects_before {
             self.first_writer.get_or_insert(entry.name);
         }
         ran

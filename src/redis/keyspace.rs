@@ -14,6 +14,7 @@
 //!
 //! Memory is counted separately, in the batch's [`Room`].
 
+mod notifying;
 mod removals;
 mod room;
 
@@ -25,9 +26,10 @@ use bytes::Bytes;
 
 pub(super) use self::removals::Removals;
 pub(super) use self::room::Room;
-use super::executor::Environment;
+use super::executor::{Environment, Reporter};
 use super::expiry::Left;
 use super::link::Topic;
+use super::notifications::Notifications;
 use super::random::Random;
 use super::stop::{Halt, Result, Stop};
 use super::{Batch, Database, Reply, Wait, glob};
@@ -125,8 +127,13 @@ pub(super) struct Keyspace<'a> {
     /// Keys that have expired by this time count as absent. For a write this is `now`, and for a read it is
     /// the log time of the last applied entry.
     pub(super) hidden_until: LogTime,
-    /// Whether the cluster's feature level allows patches in entries.
-    pub(super) supports_patches: bool,
+    /// The cluster's feature level.
+    pub(super) feature_level: u32,
+    /// The keyspace notifications that commands publish. For a read they are off.
+    pub(super) notifications: Notifications,
+    pub(super) reporter: Reporter,
+    /// How many effects have changed a key. Messages don't.
+    pub(super) key_effects: usize,
     /// What is left for the whole batch. It is a cell, since reads count their work through `&self`.
     pub(super) budget: Cell<Budget>,
     pub(super) room: Room,
@@ -255,6 +262,11 @@ impl Keyspace<'_> {
         if is_permitted { Ok(()) } else { Err(Halt::Denied.into()) }
     }
 
+    /// Whether the user may do everything.
+    pub(super) fn is_admin(&self) -> bool {
+        self.environment.roles.as_ref().is_none_or(|roles| roles.iter().any(|role| role.is_admin()))
+    }
+
     pub(super) fn permit_range(&self, right: Right, keys: &KeyRange) -> Result<()> {
         let Some(roles) = &self.environment.roles else { return Ok(()) };
         let is_permitted = roles.iter().any(|role| role.permits_range(right, keys));
@@ -294,7 +306,9 @@ impl Keyspace<'_> {
     /// The value of a key of any type; `None` if the key is absent or has expired.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Typed<'_>>> {
         self.permit(Right::Read, key)?;
-        Ok(self.peek(key)?.map(|(value, _)| value))
+        let value = self.peek(key)?.map(|(value, _)| value);
+        self.reporter.count_lookup(value.is_some());
+        Ok(value)
     }
 
     /// The value of a string key; `None` if the key is absent. Another type gives `WRONGTYPE`.
@@ -339,7 +353,7 @@ impl Keyspace<'_> {
             return self.delete(key).map(drop);
         }
         self.check_value_length(value)?;
-        let existed = self.prepare_write(key)?;
+        let existed = self.prepare_value(key)?;
         let may_be_lock = matches!(time_to_live, Left::Time(time) if time <= MAX_LOCK_TIME);
         if !existed && !may_be_lock {
             self.adds_lasting_data = true;
@@ -352,7 +366,7 @@ impl Keyspace<'_> {
     ///
     /// Nodes rebuild `value` from the old string: they pad it with zero bytes up to the end of `changed`,
     /// and overwrite that range. So `changed` must cover all other differences, and if the string grows, it
-    /// must reach the new end.
+    /// must reach the new end. Several calls with the same `value` may cover them together.
     pub(super) fn patch(&mut self, key: &[u8], value: &[u8], changed: Range<usize>) -> Result<()> {
         let saves_enough = value.len() >= MIN_BYTES_SAVED_BY_PATCH + changed.len();
         let is_within_budget = value.len() <= self.patch_budget;
@@ -361,7 +375,7 @@ impl Keyspace<'_> {
         }
         self.check_value_length(value)?;
         self.visit(value.len())?;
-        let existed = self.prepare_write(key)?;
+        let existed = self.prepare_value(key)?;
         if !existed {
             self.adds_lasting_data = true;
         }
@@ -403,7 +417,7 @@ impl Keyspace<'_> {
     ) -> Result<()> {
         self.check_length(field.len(), FIELD_SLACK_BYTES)?;
         self.check_value_length(value)?;
-        self.prepare_write(key)?;
+        self.prepare_value(key)?;
         self.adds_lasting_data = true;
         let bytes_before = self.store().bytes();
         self.record(key, Effect::SetField { kind, field, value }, ONE_CHANGE)?;
@@ -454,6 +468,7 @@ impl Keyspace<'_> {
         }
         // The value is a map, which a single effect copies.
         self.delete(to)?;
+        self.notify_creation(to)?;
         self.adds_lasting_data = true;
         let bytes_before = self.store().bytes();
         self.record(to, Effect::CopyMap(from), ONE_CHANGE)?;
@@ -482,6 +497,15 @@ impl Keyspace<'_> {
         }
         let text = format_args!("the value has {bytes} bytes; MaxValueSize allows {most}");
         Err(Halt::Limit(Reply::error(text)).into())
+    }
+
+    /// Like [`Keyspace::prepare_write`], for a write that creates the key if it is absent.
+    fn prepare_value(&mut self, key: &[u8]) -> Result<bool> {
+        let exists = self.prepare_write(key)?;
+        if !exists {
+            self.notify_creation(key)?;
+        }
+        Ok(exists)
     }
 
     /// Checks that a key may be written, deletes it if it has expired, and returns whether it exists.
@@ -533,6 +557,7 @@ impl Keyspace<'_> {
         }
         store.apply_effect(key, effect, *index);
         let added_bytes = log.len().saturating_sub(logged);
+        self.key_effects += usize::from(!matches!(effect, Effect::Publish(_)));
         self.note_logged(effect, added_bytes);
         Ok(())
     }

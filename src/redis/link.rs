@@ -1,4 +1,4 @@
-//! What a gate and the leader tell each other about waiting clients and subscribers.
+//! What a gate and the leader tell each other about waiting clients, subscribers and caches.
 //! docs/wire-protocol.md has the encodings.
 //!
 //! A *link* is a gate's connection for this purpose. The gate sends an [`Update`] when its clients subscribe
@@ -35,6 +35,9 @@ const MAX_TAIL_BYTES: usize = 256;
 /// The prefix that tells a shard channel (`SPUBLISH`) from an ordinary one in a log entry.
 const SHARD_MARK: &[u8] = b"\xffshard/";
 
+/// An entry with a message on this channel has flushed a database. It is a shard channel, so no pattern matches it.
+pub(crate) const FLUSH_CHANNEL: &[u8] = b"\xffshard/\xffflush";
+
 /// The first byte of each kind of [`Change`].
 const SUBSCRIBERS: u8 = 1;
 const WAIT: u8 = 2;
@@ -51,13 +54,19 @@ const WAKE: u8 = 2;
 const GAP: u8 = 3;
 const TOPIC_REFUSED: u8 = 4;
 const WAIT_REFUSED: u8 = 5;
+const CHANGED: u8 = 6;
+const FLUSHED: u8 = 7;
 
-/// The three namespaces of subscriptions.
+/// The namespaces of subscriptions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TopicKind {
     Channel,
     Pattern,
     Shard,
+    /// The changes of the keys whose names begin with the topic's: for `CLIENT TRACKING ... BCAST`.
+    KeyPrefix,
+    /// The changes of all keys, of which the gate passes on those that its clients have read. The name is empty.
+    ReadKeys,
 }
 
 /// What a client subscribes to.
@@ -131,6 +140,26 @@ pub enum Notice {
     Gap,
     TopicRefused(Topic, Refusal),
     WaitRefused(Ticket, Refusal),
+    /// A tracked key has changed.
+    Changed(ChangedKey),
+    /// Any key may have changed.
+    Flushed,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangedKey {
+    /// The entry that has changed it.
+    pub index: Index,
+    /// Its name, without its database.
+    pub name: Bytes,
+    pub cause: Cause,
+}
+
+/// Why an entry has changed a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause {
+    Command,
+    Expiry,
 }
 
 /// Why the leader has refused a subscription or a waiting client.
@@ -143,7 +172,22 @@ pub enum Refusal {
 }
 
 impl TopicKind {
-    pub const ALL: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];
+    pub const ALL: [TopicKind; 5] = [
+        TopicKind::Channel,
+        TopicKind::Pattern,
+        TopicKind::Shard,
+        TopicKind::KeyPrefix,
+        TopicKind::ReadKeys,
+    ];
+
+    /// The kinds of pub/sub, and those of `CLIENT TRACKING`.
+    pub const OF_MESSAGES: [TopicKind; 3] =
+        [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];
+    pub const OF_KEYS: [TopicKind; 2] = [TopicKind::KeyPrefix, TopicKind::ReadKeys];
+
+    pub fn is_of_keys(self) -> bool {
+        TopicKind::OF_KEYS.contains(&self)
+    }
 }
 
 impl Topic {
@@ -322,8 +366,18 @@ impl Notice {
         out.put_long_bytes(message);
     }
 
+    /// Appends a [`Notice::Changed`].
+    pub fn put_changed(index: Index, name: &[u8], cause: Cause, out: &mut Vec<u8>) {
+        out.put_u8(CHANGED);
+        out.put_u64_le(index.0);
+        out.put_long_bytes(name);
+        out.put_u8(cause as u8);
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
+            Notice::Changed(key) => Notice::put_changed(key.index, &key.name, key.cause, out),
+            Notice::Flushed => out.put_u8(FLUSHED),
             Notice::Message(channel, message) => Notice::put_message(channel, message, out),
             Notice::Wake(ticket) => {
                 out.put_u8(WAKE);
@@ -357,6 +411,12 @@ impl Notice {
                 }
                 WAKE => Notice::Wake(Ticket::decode(reader)?),
                 GAP => Notice::Gap,
+                CHANGED => Notice::Changed(ChangedKey {
+                    index: Index(reader.u64("entry")?),
+                    name: read_name(reader)?,
+                    cause: one_of(reader, "cause", &[Cause::Command, Cause::Expiry])?,
+                }),
+                FLUSHED => Notice::Flushed,
                 TOPIC_REFUSED => Notice::TopicRefused(Topic::decode(reader)?, refusal(reader)?),
                 WAIT_REFUSED => Notice::WaitRefused(Ticket::decode(reader)?, refusal(reader)?),
                 other => return Err(reader.invalid("notice", 1, other.into())),

@@ -6,7 +6,9 @@ use bytes::{Bytes, BytesMut};
 
 use super::table::find;
 use super::{Batch, Call, Database, Environment, Outcome, Reply, Request, Scripts, Unanswered};
-use crate::kv::{FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, SessionPart};
+use crate::kv::{
+    Effect, Executed, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, SessionPart,
+};
 use crate::model::{EntryHeader, EntryKind, EntryRef, LogId, LogTime, Term};
 
 /// Does what a leader does, and commits each entry at once.
@@ -17,14 +19,22 @@ pub struct Local {
     pub log_time: LogTime,
     /// The wall clock of [`Local::call`], in milliseconds since 1970.
     pub wall: i64,
+    /// The channels and messages that the last entry of [`Local::execute`] has published.
+    pub published: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Local {
     pub fn new(scripts: Box<dyn Scripts>) -> Local {
         let machine = Machine::new();
         let environment = Environment::default();
-        let mut local =
-            Local { machine, environment, scripts, log_time: LogTime(1), wall: 1_700_000_000_000 };
+        let mut local = Local {
+            machine,
+            environment,
+            scripts,
+            log_time: LogTime(1),
+            wall: 1_700_000_000_000,
+            published: Vec::new(),
+        };
         let mut level = Vec::new();
         FeatureLevel { level: FEATURE_LEVEL, version: FEATURE_LEVEL_SINCE }.encode(&mut level);
         local.apply(EntryKind::FEATURE_LEVEL, &level);
@@ -62,6 +72,13 @@ impl Local {
             super::execute(&mut state, at, &request, &self.environment, Some(&mut *self.scripts));
         let (id, answer) = self.apply(EntryKind::COMMAND, &done.command);
         assert_eq!(self.machine.state_hash(), state.state_hash(), "the effects aren't all");
+        self.published.clear();
+        for (channel, effect) in Executed::decode(&done.command).iter().flat_map(Executed::effects)
+        {
+            if let Effect::Publish(message) = effect {
+                self.published.push((channel.to_vec(), message.to_vec()));
+            }
+        }
         // A batch that its session repeats or refuses isn't executed. Then the answer is that of applying the entry.
         (id, done.answer.map_or(answer, Bytes::from))
     }

@@ -71,11 +71,19 @@ impl Database {
 
     /// The database of a key of the cluster; `None` if no Redis client can name that key.
     pub fn of(key: &[u8]) -> Option<Database> {
-        let mut prefixed = (1..DATABASES).map(Database);
-        let database =
-            prefixed.find(|database| key.starts_with(&database.prefix())).unwrap_or_default();
-        let name = Bytes::copy_from_slice(database.name(key));
-        database.key(&name).is_ok().then_some(database)
+        let is_short = key.len() <= MAX_KEY_BYTES as usize;
+        Database::split(key).filter(|_| is_short).map(|(database, _)| database)
+    }
+
+    /// The database of a key of the cluster, and the name that clients use for it there.
+    pub fn split(key: &[u8]) -> Option<(Database, &[u8])> {
+        let (number, name) = match key {
+            [DATABASE_MARK, ones @ b'1'..=b'9', b'/', name @ ..] => (ones - b'0', name),
+            [DATABASE_MARK, b'1', ones @ b'0'..=b'9', b'/', name @ ..] => (10 + ones - b'0', name),
+            [DATABASE_MARK, ..] => return None,
+            name => (0, name),
+        };
+        (number < DATABASES && !name.is_empty()).then_some((Database(number), name))
     }
 
     pub const fn number(self) -> u8 {

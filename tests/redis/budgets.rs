@@ -244,3 +244,13 @@ fn removals_that_cannot_be_merged_are_still_limited() {
     assert_eq!(error(&reply), refusal);
     assert_eq!(say(&mut store, "ZCARD z"), Reply::Integer(80_000));
 }
+
+#[test]
+fn repeated_writes_of_a_long_value_fit_into_an_entry_with_their_notifications() {
+    let mut local = local();
+    local.call(&["RAFT.NOTIFICATIONS", "K$"]);
+    let set = vec!["SET".into(), "k".into(), vec![b'v'; 100_000].into()];
+    let calls = vec![Call { is_transaction: true, commands: vec![set; 100], ..Call::default() }];
+    local.execute(None, &Batch { calls, ..Batch::default() });
+    assert_eq!(local.published.len(), 100);
+}

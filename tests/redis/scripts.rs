@@ -148,7 +148,7 @@ fn a_batch_gets_the_first_lines_of_the_log_if_it_asks() {
         batch(&[&["EVALSHA", "for i = 1, 99 do redis.log(redis.LOG_NOTICE, 'a', i) end", "0"]]);
     let asking = Batch { wants_log: true, ..plain.clone() };
     assert_eq!(Batch::decode(&asking.encode().into()).as_ref(), Ok(&asking));
-    let lines = |answer| Outcome::decode_with_log(&answer).unwrap().1;
+    let lines = |answer| Outcome::decode_to_pass_on(&answer).unwrap().1.script_log;
     assert_eq!(lines(local.execute(None, &plain).1), [""; 0]);
     let expected: Vec<_> = (1..=64).map(|number| format!("LOG_NOTICE a {number}")).collect();
     assert_eq!(lines(local.execute(None, &asking).1), expected);

@@ -1,4 +1,4 @@
-//! Sends the same commands to the executor and to a real Redis.
+//! Sends the same commands to the executor and to a real Redis, and compares replies and keyspace notifications.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -77,6 +77,8 @@ pub(crate) struct Twin {
     pub(crate) local: Local,
     pub(crate) version: Version,
     redis: BufReader<UnixStream>,
+    /// Another connection to Redis, which subscribes to all channels.
+    subscriber: BufReader<UnixStream>,
     /// The commands of this round, for the report of a difference.
     past: Vec<String>,
     child: Child,
@@ -105,11 +107,23 @@ impl Twin {
             }
             std::thread::sleep(Duration::from_millis(10)); // polls
         };
-        let (redis, past) = (BufReader::new(stream), Vec::new());
-        Twin { local: local(), version: Version::Two, redis, past, child, _directory: directory }
+        let redis = BufReader::new(stream);
+        let mut subscriber = BufReader::new(UnixStream::connect(&socket).expect("Redis listens"));
+        subscriber.get_mut().write_all(b"PSUBSCRIBE __key*\r\n").expect("Redis reads");
+        Resp::read(&mut subscriber);
+        Twin {
+            local: local(),
+            version: Version::Two,
+            redis,
+            subscriber,
+            past: Vec::new(),
+            child,
+            _directory: directory,
+        }
     }
 
     /// Takes `steps` steps in each round. Rounds begin without keys, and alternate between the versions.
+    /// Every third one has no notifications.
     pub(crate) fn rounds(
         &mut self,
         rounds: u64,
@@ -121,6 +135,9 @@ impl Twin {
             self.theirs(&["HELLO", &(self.version as u8).to_string()]);
             self.theirs(&["FLUSHALL"]);
             (self.local, self.past) = (local(), Vec::new());
+            let letters = if round % 3 == 2 { "" } else { "AKEn" };
+            self.theirs(&["CONFIG", "SET", "notify-keyspace-events", letters]);
+            self.local.call(&["RAFT.NOTIFICATIONS", letters]);
             let mut dice = Dice(StdRng::seed_from_u64(round));
             (0..steps).for_each(|_| step(self, &mut dice));
         }
@@ -147,8 +164,35 @@ impl Twin {
 
     /// Both give the same reply, but for what `level` takes out, such as an order that Redis doesn't promise.
     pub(crate) fn alike<W: AsRef<str>>(&mut self, words: &[W], level: impl Fn(Resp) -> Resp) {
+        // These are left from commands that only one of the two has got.
+        self.their_events();
+        self.our_events();
         let (ours, theirs) = (level(self.ours(words)), level(self.theirs(words)));
         assert_eq!(ours, theirs, "ours is left; {:?} after {}", self.version, self.past.join("; "));
+        let ours = self.our_events();
+        let theirs = self.their_events();
+        assert_eq!(ours, theirs, "our events are left; after {}", self.past.join("; "));
+    }
+
+    /// Takes the notifications of the last write, each as its channel and its message.
+    fn our_events(&mut self) -> Vec<String> {
+        let published = self.local.published.drain(..);
+        let events = published.filter(|(channel, _)| channel.starts_with(b"__key"));
+        events
+            .map(|(channel, text)| format!("{} {}", channel.escape_ascii(), text.escape_ascii()))
+            .collect()
+    }
+
+    fn their_events(&mut self) -> Vec<String> {
+        self.subscriber.get_mut().write_all(b"PING\r\n").expect("Redis reads");
+        let mut events = Vec::new();
+        // The reply to `PING` follows the messages, and has only two parts.
+        while let Resp::List(_, parts) = Resp::read(&mut self.subscriber)
+            && let [_, _, Resp::Leaf(_, channel), Resp::Leaf(_, text)] = &parts[..]
+        {
+            events.push(format!("{channel} {text}"));
+        }
+        events
     }
 }
 

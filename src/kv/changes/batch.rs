@@ -36,6 +36,9 @@ const WRITE_NEVER: u8 = 1;
 const WRITE_AT: u8 = 2;
 const WRITE_WITH_SESSION: u8 = 3;
 
+/// The bit that the tag of an increment has in addition.
+const INCREMENT: u8 = 0x80;
+
 /// The tag of the marker that follows the keys of a deleted range. It is no change, and readers skip it.
 const END_OF_RANGE: u8 = 4;
 
@@ -115,7 +118,7 @@ impl BatchChanges {
     pub(crate) fn by_entry<'a>(
         &'a self,
         entries: impl Iterator<Item = EntryRef<'a>>,
-    ) -> impl Iterator<Item = (EntryRef<'a>, impl Iterator<Item = Change<'a>>)> {
+    ) -> impl Iterator<Item = (EntryRef<'a>, impl Iterator<Item = Change<'a>> + Clone)> {
         let mut unread = &self.encoded[..];
         entries.map(move |entry| {
             let count = unread.get_u32_le() as usize;
@@ -135,13 +138,14 @@ impl BatchChanges {
 #[inline]
 fn encode(packed: &Packed) -> [u8; CHANGE_BYTES] {
     let (tag, words): (u8, [u64; WORDS]) = match *packed {
-        Packed::Write { key, value, version, created, end } => {
+        Packed::Write { key, value, version, created, end, is_increment } => {
             let (tag, end) = match end {
                 PackedEnd::Unchanged => (WRITE_UNCHANGED, 0),
                 PackedEnd::Never => (WRITE_NEVER, 0),
                 PackedEnd::At(time) => (WRITE_AT, time.0),
                 PackedEnd::WithSession(name) => (WRITE_WITH_SESSION, word_of(name)),
             };
+            let tag = if is_increment { tag | INCREMENT } else { tag };
             (tag, [word_of(key), word_of(value), version, created.0, end])
         }
         Packed::Other { key, kind } => {
@@ -160,7 +164,8 @@ fn decode(mut encoded: &[u8]) -> Packed {
     let tag = encoded.get_u8();
     let [key, value, version, created, end] = std::array::from_fn(|_| encoded.get_u64_le());
     let key = span_of(key);
-    let end = match tag {
+    let is_increment = tag & INCREMENT != 0;
+    let end = match tag & !INCREMENT {
         WRITE_UNCHANGED => PackedEnd::Unchanged,
         WRITE_NEVER => PackedEnd::Never,
         WRITE_AT => PackedEnd::At(LogTime(end)),
@@ -168,7 +173,14 @@ fn decode(mut encoded: &[u8]) -> Packed {
         END_OF_RANGE => return Packed::EndOfRange,
         _ => return Packed::Other { key, kind: OTHER_KINDS[usize::from(tag - FIRST_OTHER)] },
     };
-    Packed::Write { key, value: span_of(value), version, created: Index(created), end }
+    Packed::Write {
+        key,
+        value: span_of(value),
+        version,
+        created: Index(created),
+        end,
+        is_increment,
+    }
 }
 
 /// A span as one word: its start is the lower half, and its length the upper half.

@@ -1,5 +1,5 @@
 //! The record of changes. The store writes one [`Change`] for each change of a key, whoever makes it.
-//! Watches, polls and the [journal](super::store::journal) all read these.
+//! Watches, polls, the links of gates and the [journal](super::store::journal) all read these.
 //!
 //! A [`Change`] is only a view for readers. The store collects the changes of the present entry in a compact form
 //! ([`packed`]), and a node then moves them to its history of recent entries (`batch.rs`).
@@ -27,6 +27,8 @@ pub(crate) struct Change<'a> {
     pub(crate) kind: ChangeKind,
     /// The key after the change, if the change [is a write](ChangeKind::is_write).
     pub(crate) written: Option<KeyVersion<'a>>,
+    /// Whether the write has added to a number. The journal doesn't keep this.
+    pub(crate) is_increment: bool,
 }
 
 /// Identifies a change. Ids are in the order in which the changes were made.
@@ -84,6 +86,11 @@ impl ChangeKind {
     /// Whether the key got a value.
     pub(crate) const fn is_write(self) -> bool {
         matches!(self, ChangeKind::Put | ChangeKind::Replaced)
+    }
+
+    /// Whether the key's time to live or its session has ended.
+    pub(crate) const fn is_expiry(self) -> bool {
+        matches!(self, ChangeKind::ExpiredBefore | ChangeKind::ExpiredAfter)
     }
 
     /// Whether the key is absent afterwards.

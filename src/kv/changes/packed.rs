@@ -34,7 +34,14 @@ pub(super) struct Span {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Packed {
     /// A key got a value. `version` is its new version, and `created` the entry that has created it.
-    Write { key: Span, value: Span, version: u64, created: Index, end: PackedEnd },
+    Write {
+        key: Span,
+        value: Span,
+        version: u64,
+        created: Index,
+        end: PackedEnd,
+        is_increment: bool,
+    },
     /// A removal, or a change of the expiry alone. Its key is always copied, so that it can be read without the entry.
     Other { key: Span, kind: ChangeKind },
     /// A marker after the keys of one deleted range, for [`Machine::swept`](crate::kv::Machine::swept).
@@ -104,7 +111,14 @@ impl EntryChanges {
             Some(KeyEnd::WithSession(name)) => PackedEnd::WithSession(self.refer_to(name)),
         };
         let Record { version, created, .. } = written;
-        self.push(Packed::Write { key, value, version, created, end })
+        self.push(Packed::Write { key, value, version, created, end, is_increment: false })
+    }
+
+    /// Notes that the write that was just recorded is an increment.
+    pub(in crate::kv) fn mark_increment(&mut self) {
+        if let Some(Packed::Write { is_increment, .. }) = self.packed.last_mut() {
+            *is_increment = true;
+        }
     }
 
     /// Records a removal, or a change of the expiry alone.
@@ -188,7 +202,7 @@ impl<'a> Source<'a> {
     /// The change with its bytes. `None` for a marker, which is no change.
     pub(super) fn unpack(self, packed: Packed, id: ChangeId) -> Option<Change<'a>> {
         match packed {
-            Packed::Write { key, value, version, created, end } => {
+            Packed::Write { key, value, version, created, end, is_increment } => {
                 let key = self.bytes(key);
                 let value = ValueRef::Plain(self.bytes(value));
                 let (kind, end) = match end {
@@ -200,10 +214,10 @@ impl<'a> Source<'a> {
                     }
                 };
                 let written = KeyVersion { key, value, version, mod_index: id.index, created, end };
-                Some(Change { id, key, kind, written: Some(written) })
+                Some(Change { id, key, kind, written: Some(written), is_increment })
             }
             Packed::Other { key, kind } => {
-                Some(Change { id, key: self.bytes(key), kind, written: None })
+                Some(Change { id, key: self.bytes(key), kind, written: None, is_increment: false })
             }
             Packed::EndOfRange => None,
         }

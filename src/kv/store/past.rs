@@ -120,7 +120,7 @@ impl<'a> Journaled<'a> {
     pub(crate) fn change(&self) -> Change<'a> {
         let kind = self.undo.kind;
         let written = kind.is_write().then(|| self.written());
-        Change { id: self.id, key: self.key(), kind, written }
+        Change { id: self.id, key: self.key(), kind, written, is_increment: false }
     }
 
     /// The version that this write has made. It is the old version in the key's next change, or, without a next

@@ -80,6 +80,7 @@ impl Store {
 
     /// Records a removal, or a change of the expiry alone.
     pub(super) fn record(&mut self, key: &[u8], kind: ChangeKind, before: Before) {
+        self.expired_keys += u64::from(kind.is_expiry());
         let id = self.changes.push_other(key, kind);
         self.journal.add(id, key, kind, before);
     }

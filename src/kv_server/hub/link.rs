@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Context;
+use super::notices::NoticeWriter;
 use super::topics::Topics;
-use crate::kv::{Effect, Executed, KeyRange, Right};
+use super::{Context, TURN_STEPS};
+use crate::kv::{KeyRange, Right};
 use crate::model::Index;
 use crate::node::driver::{ClientId, Clients, Requester};
 use crate::redis::link::{Change, Notice, Topic, Waiter};
@@ -102,13 +103,18 @@ impl Link {
     }
 
     pub(super) fn may_wait(&self, waiter: &Waiter) -> bool {
-        let Some(requester) = &self.requester else { return true };
-        waiter.keys.iter().all(|key| requester.permits_key(Right::Read, key))
+        waiter.keys.iter().all(|key| self.may_read_key(key))
+    }
+
+    pub(super) fn may_read_key(&self, key: &[u8]) -> bool {
+        self.requester.as_ref().is_none_or(|requester| requester.permits_key(Right::Read, key))
     }
 
     pub(super) fn may_read(&self, topic: &Topic) -> bool {
         let Some(requester) = &self.requester else { return true };
         match topic.prefix() {
+            // The right to each key is checked when it changes.
+            _ if topic.kind.is_of_keys() => true,
             // A pattern needs the right to all channels that it could match.
             Some(prefix) => requester.keys(Right::Read, &KeyRange::prefix(prefix)).is_ok(),
             None => requester.permits_key(Right::Read, &topic.name),
@@ -130,27 +136,31 @@ impl Link {
             return 1;
         };
 
-        let mut messages = Vec::new();
-        let mut steps = 1;
-        for entry in batch.entries().skip_while(|entry| entry.id().index < next) {
-            if !messages.is_empty() && messages.len() + entry.bytes().len() > REPLY_BYTES {
+        let mut writer =
+            NoticeWriter::new(self, batch.notifications, context.notifications_after(batch));
+        let mut notices = Vec::new();
+        let mut through = self.delivered_through;
+        for (entry, changes) in batch.entries_from(batch.first()) {
+            if entry.id().index < next {
+                writer.follow_setting(changes);
+                continue;
+            }
+            writer.write(entry, changes);
+            if !notices.is_empty() && notices.len() + writer.encoded.len() > REPLY_BYTES {
                 break;
             }
-            for (channel, effect) in
-                Executed::of(entry).into_iter().flat_map(|executed| executed.effects())
-            {
-                steps += 1;
-                if let Effect::Publish(message) = effect
-                    && self.topics.wants(channel, &mut steps)
-                {
-                    Notice::put_message(channel, message, &mut messages);
-                }
+            notices.append(&mut writer.encoded);
+            through = entry.id().index;
+            if writer.steps > TURN_STEPS {
+                break;
             }
-            self.delivered_through = entry.id().index;
         }
-        steps += batch.len() / ENTRIES_PER_STEP + messages.len() / BYTES_PER_STEP;
-        if !messages.is_empty() {
-            self.send_notices(messages, context.clients);
+        let steps =
+            1 + writer.steps + batch.len() / ENTRIES_PER_STEP + notices.len() / BYTES_PER_STEP;
+        self.delivered_through = through;
+        // A gate whose clients have caches answers a write only when it has heard of its entry here.
+        if !notices.is_empty() || self.topics.tracks_keys() {
+            self.send_notices(notices, context.clients);
         }
         steps
     }

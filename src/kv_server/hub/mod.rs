@@ -1,8 +1,8 @@
-//! The leader's side of Redis' blocking commands and pub/sub.
+//! The leader's side of Redis' blocking commands, pub/sub and client tracking.
 //!
 //! Each gate keeps one [link] to the leader, over which it reports its blocked clients
 //! ([`waiters`]) and its subscriptions ([`topics`]). The hub tells the gate when to wake a client,
-//! and passes published messages on.
+//! and passes on published messages and changed keys ([`notices`]).
 //!
 //! Nothing of this is in the log, and no message is queued. A link is a position in the
 //! [`History`], which every node has, so a gate continues at the next leader where it left the
@@ -22,6 +22,7 @@
 //! cost in *steps*.
 
 mod link;
+mod notices;
 mod subscribers;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ use crate::kv::{ChangeKind, Effect, Executed, State};
 use crate::model::Time;
 use crate::node::driver::{ClientId, Clients, RequestRefusal, Requester};
 use crate::redis::link::{Change, Notice, Refusal, Update};
+use crate::redis::notifications::Notifications;
 use crate::redis::{Counts, Subscriptions};
 use crate::wire::open_answer;
 
@@ -150,7 +152,10 @@ impl Hub {
             return;
         }
         let Some(batch) = context.history.latest() else { return };
-        let has_messages = self.note_effects(batch);
+        let has_published = self.note_effects(batch);
+        let may_notify =
+            !batch.notifications.are_off() || !context.notifications_after(batch).are_off();
+        let has_messages = has_published || may_notify;
         // A key can also vanish without an effect: when it expires, or another kind of client
         // deletes it.
         if self.waiters.wake_on_deletions() {
@@ -161,9 +166,11 @@ impl Hub {
             }
         }
         for link in self.links.values_mut() {
-            let may_get_messages = has_messages && (link.is_restoring || !link.topics.is_empty());
+            let may_get_messages = has_messages && !link.topics.is_empty();
+            let may_get_notices =
+                may_get_messages || link.is_restoring || link.topics.tracks_keys();
             let was_up_to_date = link.delivered_through.next() == batch.first();
-            if was_up_to_date && !may_get_messages {
+            if was_up_to_date && !may_get_notices {
                 // The batch has nothing for this link, so it needn't be served.
                 link.delivered_through = batch.last();
             } else {
@@ -399,6 +406,14 @@ impl Hub {
 }
 
 impl Context<'_> {
+    /// The keyspace notifications that were on after a batch of the history.
+    fn notifications_after(&self, batch: &AppliedBatch) -> Notifications {
+        match self.history.batch_with(batch.last().next()) {
+            Some(next) => next.notifications,
+            None => Notifications::of(self.state.living().store),
+        }
+    }
+
     /// Answers an update. The answer has the milliseconds of silence after which the gate should
     /// look for a new leader.
     fn acknowledge(&mut self, client: ClientId, request: u64) {

@@ -46,6 +46,6 @@ impl Subscribers {
 fn pattern_weight(topic: &Topic) -> usize {
     match topic.kind {
         TopicKind::Pattern => topic.weight() + TAIL_BYTE_WEIGHT * topic.tail_bytes(),
-        TopicKind::Channel | TopicKind::Shard => 0,
+        _ => 0,
     }
 }

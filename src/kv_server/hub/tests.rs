@@ -1,5 +1,7 @@
 //! Runs the hub with two gates, `A` and `B`, on a leader without a cluster.
 
+mod keys;
+
 use bytes::Bytes;
 
 use super::subscribers::MAX_PATTERN_WEIGHT;
@@ -30,6 +32,7 @@ struct Leader {
     history: History,
     history_bytes: usize,
     now: Time,
+    log_time: LogTime,
     unread: BTreeMap<ClientId, Vec<u8>>,
 }
 
@@ -42,6 +45,7 @@ impl Leader {
             history: History::after(Index::ZERO),
             history_bytes: 64 << 20,
             now: Time::ZERO,
+            log_time: LogTime(1),
             unread: BTreeMap::new(),
         };
         let mut level = Vec::new();
@@ -81,7 +85,7 @@ impl Leader {
     fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> Index {
         let id = LogId::new(Term(1), self.history.last().next());
         let mut batch = BatchBuilder::default();
-        batch.push(EntryHeader { kind, id, time: LogTime(1) }, payload);
+        batch.push(EntryHeader { kind, id, time: self.log_time }, payload);
         let batch = batch.take().expect("it has an entry");
         self.history
             .apply(&mut self.machine, batch.iter().next().expect("it has one"))

@@ -1,11 +1,11 @@
-//! What the clients of one gate subscribe to. A *topic* is a channel, a shard channel or a pattern.
+//! What the clients of one gate subscribe to. A *topic* is a channel, a shard channel, a pattern, or tracked keys.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use bytes::Bytes;
 
 use crate::redis::link::{Topic, TopicKind};
+use crate::redis::prefixes_of;
 
 /// A count for each name. Names whose count is 0 are absent.
 type NameCounts = BTreeMap<Bytes, u32>;
@@ -59,29 +59,29 @@ impl Topics {
             return true;
         }
         // Patterns don't apply to shard channels.
-        kind != TopicKind::Shard && self.has_prefix_of(name, steps)
+        kind != TopicKind::Shard && prefixes_of(name, &self.prefixes, steps).next().is_some()
     }
 
-    /// Whether one of the prefixes is a prefix of this name.
-    fn has_prefix_of(&self, mut name: &[u8], steps: &mut usize) -> bool {
-        while let Some(nearest) = self.greatest_prefix_up_to(name) {
-            *steps += 1;
-            let common = nearest.iter().zip(name).take_while(|(left, right)| left == right).count();
-            if common == nearest.len() {
-                return true;
-            }
-            // A prefix of the name would also be a prefix of `nearest`, which sorts between the
-            // two. So only their common part is left to search: for `abd`, after finding `abc`,
-            // search `ab`.
-            name = &name[..common];
-        }
-        false
+    /// Whether the link may get the messages of any channel with this prefix.
+    pub(super) fn may_want(&self, prefix: &'static [u8]) -> bool {
+        let has_longer = |names: &NameCounts| {
+            let first = names.range(Bytes::from_static(prefix)..).next();
+            first.is_some_and(|(name, _)| name.starts_with(prefix))
+        };
+        let channels = &self.subscribers[TopicKind::Channel as usize];
+        has_longer(channels) || has_longer(&self.prefixes) || self.wants(prefix, &mut 0)
     }
 
-    fn greatest_prefix_up_to(&self, name: &[u8]) -> Option<&Bytes> {
-        let up_to_name = (Bound::Unbounded, Bound::Included(name));
-        let (prefix, _) = self.prefixes.range::<[u8], _>(up_to_name).next_back()?;
-        Some(prefix)
+    /// Whether the link gets the changes of any keys.
+    pub(super) fn tracks_keys(&self) -> bool {
+        TopicKind::OF_KEYS.into_iter().any(|kind| !self.subscribers[kind as usize].is_empty())
+    }
+
+    /// Whether it gets those of the keys with this name. Adds its lookups to `steps`.
+    pub(super) fn tracks(&self, name: &[u8], steps: &mut usize) -> bool {
+        let prefixes = &self.subscribers[TopicKind::KeyPrefix as usize];
+        let tracks_all = !self.subscribers[TopicKind::ReadKeys as usize].is_empty();
+        tracks_all || prefixes_of(name, prefixes, steps).next().is_some()
     }
 }
 

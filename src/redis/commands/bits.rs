@@ -7,6 +7,7 @@ use super::strings::{padded_copy, substring_range};
 use crate::kv::Right;
 use crate::redis::expiry::Left;
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, Keys, ONE, read, write};
 use crate::redis::{Mistake, Reply, Words, integer};
@@ -100,6 +101,7 @@ pub(super) fn modify_bits<T>(
     let result = modify(&mut new);
     if new != old {
         keyspace.patch(key, &new, changed_bytes)?;
+        keyspace.notify(Class::String, "setbit", key)?;
     }
     // The copy is freed here, and one `BITFIELD` may make many.
     keyspace.room.held.set(held_before);
@@ -263,9 +265,9 @@ fn bitop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     }
 
     if result.is_empty() {
-        keyspace.delete(&destination)?;
+        keyspace.delete_and_notify(&destination)?;
     } else {
-        keyspace.put(&destination, &result, Left::Unlimited)?;
+        keyspace.put_and_notify(&destination, &result, Left::Unlimited)?;
     }
     Ok(Reply::count(result.len()))
 }

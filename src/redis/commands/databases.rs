@@ -10,8 +10,11 @@ use super::collection_scan::DEFAULT_SCAN_COUNT;
 use super::key_span::{ANY_USER, FIRST_NAME, KeySpan};
 use crate::kv::{MAX_KEY_BYTES, Right, Typed};
 use crate::redis::cursors::{self, Cursor};
+use crate::redis::expiry::Left;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::{Result, Stop};
+use crate::redis::notifications::{Notifications, SETTING_KEY};
+use crate::redis::report::REPORTS_LEVEL;
+use crate::redis::stop::{Halt, Result, Stop};
 use crate::redis::table::{Entry, NO, read, write};
 use crate::redis::{DATABASES, Database, Mistake, Reply, Words};
 
@@ -64,6 +67,8 @@ pub(super) const INTERNAL_COMMANDS: &[Entry] = &[
         ("ALL|DB cursor", "Deletes a page of keys, and tells the next cursor.")),
     read("raft.keyspace", 1, NO, raft_keyspace,
         ("", "Tells the size of the store, and counts the keys that expire and those of each database.")),
+    write("raft.notifications", -1, NO, raft_notifications,
+        ("[letters]", "Tells or sets which keyspace notifications are on.")),
     read("raft.watch", -2, NO, raft_watch,
         ("key [key ...]", "Tells the two numbers that WATCH compares of each key.")),
 ];
@@ -207,12 +212,30 @@ fn raft_watch(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 
 /// `RAFT.ADMIN`
 fn raft_admin(keyspace: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
-    let is_admin = match &keyspace.environment.roles {
-        Some(roles) => roles.iter().any(|role| role.is_admin()),
-        // No permissions apply to this client.
-        None => true,
-    };
-    Ok(Reply::Integer(is_admin.into()))
+    Ok(Reply::Integer(keyspace.is_admin().into()))
+}
+
+/// `RAFT.NOTIFICATIONS [letters]`
+///
+/// The reply is the value of `notify-keyspace-events`. An admin can set it.
+fn raft_notifications(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    // After the next election, an older node would drop notifications. So this answers as that node would.
+    if keyspace.feature_level < REPORTS_LEVEL {
+        return Err(Stop::error("unknown command 'raft.notifications'"));
+    }
+    if let Some(letters) = words.rest().first() {
+        let setting = Notifications::parse(letters).map_err(Stop::error)?;
+        if !keyspace.is_admin() {
+            return Err(Halt::Denied.into());
+        }
+        if setting.are_off() {
+            keyspace.delete(SETTING_KEY)?;
+        } else {
+            keyspace.put(SETTING_KEY, setting.to_string().as_bytes(), Left::Unlimited)?;
+        }
+        keyspace.notifications = setting;
+    }
+    Ok(Reply::bulk(Notifications::of(keyspace.store()).to_string()))
 }
 
 /// `RAFT.KEYSPACE`
@@ -308,8 +331,12 @@ fn delete_page(
         }
         page.push(key.to_vec());
     }
-    for key in &page {
+    for key in page.iter().filter(|key| *key != SETTING_KEY) {
         keyspace.delete(key)?;
+    }
+    // Otherwise a user who may only read could empty all caches, by flushing a database without keys.
+    if keyspace.permit_range(Right::Write, &span.range).is_ok() {
+        keyspace.notify_flush()?;
     }
     Ok(next_key)
 }

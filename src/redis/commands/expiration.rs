@@ -72,7 +72,7 @@ pub(super) fn persist(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Res
     let key = words.key()?;
     let had_expiry = keyspace.get(&key)?.is_some() && keyspace.expires_at(&key).is_some();
     if had_expiry {
-        keyspace.set_time_to_live(&key, Left::Unlimited)?;
+        keyspace.expire_and_notify(&key, Left::Unlimited)?;
     }
     Ok(Reply::Integer(had_expiry.into()))
 }
@@ -160,7 +160,7 @@ fn set_expiry(
     let exists = keyspace.peek(&key)?.is_some();
     let is_changed = exists && conditions.allow(old, new);
     if is_changed {
-        keyspace.set_time_to_live(&key, time_left)?;
+        keyspace.expire_and_notify(&key, time_left)?;
     }
     Ok(Reply::Integer(is_changed.into()))
 }

@@ -14,6 +14,7 @@ use crate::kv::{Map, MapKind};
 use crate::model::Hash128;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::{Item, Ranks};
+use crate::redis::notifications::Class;
 use crate::redis::stop::Result;
 use crate::redis::{Reply, Words, integer};
 
@@ -108,6 +109,11 @@ pub(super) fn remove_names(
         let field = field_for(keyspace, name)?;
         let existed = keyspace.remove_field(&key, kind, &field)?;
         removed += i64::from(existed);
+    }
+    if removed > 0 {
+        let (class, event) =
+            if kind == MapKind::Hash { (Class::Hash, "hdel") } else { (Class::Set, "srem") };
+        keyspace.notify_removal(class, event, &key)?;
     }
     Ok(Reply::Integer(removed))
 }

@@ -12,6 +12,7 @@ use crate::kv::MapKind::Hash;
 use crate::kv::{Map, Right};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::{Item, Listing};
+use crate::redis::notifications::Class;
 use crate::redis::reply::Shape;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, ONE, read, write};
@@ -202,6 +203,7 @@ fn set_pairs(
     for [name, value] in pairs {
         set_value(keyspace, &key, name, value)?;
     }
+    keyspace.notify(Class::Hash, "hset", &key)?;
     let len_after = keyspace.map(&key, Hash)?.len();
     Ok(len_after - len_before)
 }
@@ -216,6 +218,7 @@ fn hsetnx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let is_new = get_value(keyspace, hash, &name)?.is_none();
     if is_new {
         set_value(keyspace, &key, &name, &value)?;
+        keyspace.notify(Class::Hash, "hset", &key)?;
     }
     Ok(Reply::Integer(is_new.into()))
 }
@@ -237,6 +240,7 @@ fn hincrby(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     };
     let new = old.checked_add(increment).ok_or(Mistake::Overflow)?;
     set_value(keyspace, &key, &name, new.to_string().as_bytes())?;
+    keyspace.notify(Class::Hash, "hincrby", &key)?;
     Ok(Reply::Integer(new))
 }
 
@@ -253,5 +257,6 @@ fn hincrbyfloat(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let old = Decimal::parse(old_text).map_err(|_| Stop::error("hash value is not a float"))?;
     let new_text = old.sum(increment)?;
     set_value(keyspace, &key, &name, new_text.as_bytes())?;
+    keyspace.notify(Class::Hash, "hincrbyfloat", &key)?;
     Ok(Reply::bulk(new_text))
 }

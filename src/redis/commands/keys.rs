@@ -3,6 +3,7 @@
 use super::expiration;
 use crate::kv::{Right, Typed};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{ALL, Entry, ONE, TWO, read, write};
 use crate::redis::{Database, Mistake, Reply, Words};
@@ -61,7 +62,7 @@ pub(super) const RAFT_COMMANDS: &[Entry] = &[
 fn del(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let mut deleted = 0;
     for key in words.keys()? {
-        let existed = keyspace.delete(&key)?;
+        let existed = keyspace.delete_and_notify(&key)?;
         deleted += i64::from(existed);
     }
     Ok(Reply::Integer(deleted))
@@ -137,7 +138,12 @@ fn rename_key(
     if source == destination {
         return Ok(false);
     }
-    try_move(keyspace, &source, &destination, if_exists)
+    let is_renamed = try_move(keyspace, &source, &destination, if_exists)?;
+    if is_renamed {
+        keyspace.notify(Class::Generic, "rename_from", &source)?;
+        keyspace.notify(Class::Generic, "rename_to", &destination)?;
+    }
+    Ok(is_renamed)
 }
 
 /// `COPY source destination [DB index] [REPLACE]`
@@ -157,6 +163,9 @@ fn copy(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     }
     let destination = database.key(&destination_name)?;
     let is_copied = try_copy(keyspace, &source, &destination, if_exists)?;
+    if is_copied {
+        keyspace.notify(Class::Generic, "copy_to", &destination)?;
+    }
     Ok(Reply::Integer(is_copied.into()))
 }
 
@@ -167,6 +176,10 @@ fn move_key(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let other_database = Database::new(words.integer()?)?;
     let destination = other_database.key(&name)?;
     let is_moved = try_move(keyspace, &source, &destination, IfExists::Skip)?;
+    if is_moved {
+        keyspace.notify(Class::Generic, "move_from", &source)?;
+        keyspace.notify(Class::Generic, "move_to", &destination)?;
+    }
     Ok(Reply::Integer(is_moved.into()))
 }
 

@@ -30,6 +30,15 @@ pub(super) struct EndNames {
     pub(super) back: &'static str,
 }
 
+impl EndNames {
+    pub(super) const fn of(self, end: End) -> &'static str {
+        match end {
+            End::Front => self.front,
+            End::Back => self.back,
+        }
+    }
+}
+
 impl End {
     pub(super) fn parse(words: &mut Words<'_>, names: EndNames) -> Result<End> {
         if words.takes(names.front) {

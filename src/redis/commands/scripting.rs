@@ -33,7 +33,8 @@ pub(super) const COMMANDS: &[Entry] = &[
 /// What scripts can't use: the commands of a connection or a gate, and those that only a gate may send.
 const FORBIDDEN: &str = "acl auth client command config discard eval eval_ro evalsha evalsha_ro exec \
     flushall flushdb hello info multi psubscribe punsubscribe quit raft.admin raft.compile raft.flush raft.keyspace \
-    raft.metrics raft.once raft.watch reset script ssubscribe subscribe sunsubscribe unsubscribe unwatch watch";
+    raft.metrics raft.notifications raft.once raft.watch reset script slowlog ssubscribe subscribe sunsubscribe \
+    unsubscribe unwatch wait waitaof watch";
 
 /// The length of a SHA-1 digest in hexadecimal.
 const DIGEST_BYTES: usize = 40;

@@ -20,6 +20,7 @@ use crate::kv::MapKind::Set;
 use crate::kv::{Map, Right};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::Listing;
+use crate::redis::notifications::Class;
 use crate::redis::reply::Shape;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{ALL, Entry, Keys, ONE, TWO, read, write};
@@ -127,6 +128,9 @@ fn sadd(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
         let is_new = add_field(keyspace, &key, &field)?;
         added += i64::from(is_new);
     }
+    if added > 0 {
+        keyspace.notify(Class::Set, "sadd", &key)?;
+    }
     Ok(Reply::Integer(added))
 }
 
@@ -158,7 +162,11 @@ fn smove(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let is_member = source_set.get(&field).is_some();
     if is_member && source != destination {
         keyspace.remove_field(&source, Set, &field)?;
-        add_field(keyspace, &destination, &field)?;
+        keyspace.notify_removal(Class::Set, "srem", &source)?;
+        let is_new = add_field(keyspace, &destination, &field)?;
+        if is_new {
+            keyspace.notify(Class::Set, "sadd", &destination)?;
+        }
     }
     Ok(Reply::Integer(is_member.into()))
 }
@@ -180,6 +188,9 @@ fn spop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
             let field = field_for(keyspace, member)?;
             keyspace.remove_field(&key, Set, &field)?;
         }
+    }
+    if !members.is_empty() {
+        keyspace.notify_removal(Class::Set, "spop", &key)?;
     }
     let mut replies = members.into_iter().map(Reply::Bulk);
     match count {
@@ -205,17 +216,17 @@ fn sdiff(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 
 /// `SUNIONSTORE destination key [key ...]`
 fn sunionstore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    store_result(keyspace, words, union)
+    store_result(keyspace, words, union, "sunionstore")
 }
 
 /// `SINTERSTORE destination key [key ...]`
 fn sinterstore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    store_result(keyspace, words, intersection)
+    store_result(keyspace, words, intersection, "sinterstore")
 }
 
 /// `SDIFFSTORE destination key [key ...]`
 fn sdiffstore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    store_result(keyspace, words, difference)
+    store_result(keyspace, words, difference, "sdiffstore")
 }
 
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
@@ -262,6 +273,7 @@ fn store_result(
     keyspace: &mut Keyspace<'_>,
     words: &mut Words<'_>,
     operation: SetOperation,
+    command: &str,
 ) -> Result {
     let destination = words.key()?;
     let sets = look_up_sets(keyspace, &words.keys()?)?;
@@ -270,10 +282,9 @@ fn store_result(
     for field in operation(keyspace, sets)? {
         fields.push(keyspace.copy(field)?);
     }
-    keyspace.delete(&destination)?;
-    for field in &fields {
-        keyspace.set_field(&destination, Set, field, NO_VALUE)?;
-    }
+    keyspace.store_and_notify(Class::Set, command, &destination, |keyspace| {
+        fields.iter().try_for_each(|field| keyspace.set_field(&destination, Set, field, NO_VALUE))
+    })?;
     Ok(Reply::count(fields.len()))
 }
 

@@ -8,6 +8,7 @@ use super::arguments::{double, takes_with_values};
 use super::hashes;
 use crate::kv::{MapKind, Typed};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, ONE, read, write};
 use crate::redis::{Mistake, Reply, Words};
@@ -134,13 +135,13 @@ fn run(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, variant: Variant) -> 
         return Ok(Reply::Array(replies.collect()));
     };
     let destination_key = words.database().key(&destination)?;
-    keyspace.delete(&destination_key)?;
-    if values.is_empty() {
-        return Ok(Reply::Integer(0));
-    }
+    let count = values.len();
     let mut rpush = vec!["rpush".into(), destination];
     rpush.extend(values.into_iter().map(Option::unwrap_or_default));
-    keyspace.run(&rpush)
+    keyspace.store_and_notify(Class::List, "sortstore", &destination_key, |keyspace| {
+        if count == 0 { Ok(()) } else { keyspace.run(&rpush).map(drop) }
+    })?;
+    Ok(Reply::count(count))
 }
 
 /// The elements that `LIMIT` selects from the collection with this name, in the requested order.

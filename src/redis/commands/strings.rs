@@ -10,6 +10,7 @@ use super::lcs::lcs;
 use crate::kv::Right;
 use crate::redis::expiry::{Expiry, Left, Unit};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::set_options::{
     Condition, ExpiryOption, Set, SetAnswer, parse_set, positive_expiry,
 };
@@ -158,7 +159,7 @@ fn run_set(keyspace: &mut Keyspace<'_>, request: &Set) -> Result {
     let old_value = keyspace.bulk_or_null(old_value)?;
     let is_set = condition_holds(keyspace, key, condition)?;
     if is_set {
-        keyspace.put(key, value, expiry.left(keyspace.batch.wall))?;
+        keyspace.put_and_notify(key, value, expiry.left(keyspace.batch.wall))?;
     }
     Ok(match answer {
         SetAnswer::Done if is_set => Reply::OK,
@@ -204,7 +205,7 @@ fn set_with_expiry(
     let is_date = false;
     let expiry = positive_expiry(time_to_live, unit, is_date, command)?;
     let value = words.next()?;
-    keyspace.put(&key, &value, expiry.left(keyspace.batch.wall))?;
+    keyspace.put_and_notify(&key, &value, expiry.left(keyspace.batch.wall))?;
     Ok(Reply::OK)
 }
 
@@ -212,7 +213,7 @@ fn set_with_expiry(
 fn getdel(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let key = words.key()?;
     let reply = keyspace.bulk_or_null(keyspace.string(&key)?)?;
-    keyspace.delete(&key)?;
+    keyspace.delete_and_notify(&key)?;
     Ok(reply)
 }
 
@@ -227,7 +228,7 @@ fn getex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let reply = keyspace.bulk(value)?;
     // Redis checks the time only if the key exists.
     if let Some(expiry) = expiry_option.read("getex")? {
-        keyspace.set_time_to_live(&key, expiry.left(keyspace.batch.wall))?;
+        keyspace.expire_and_notify(&key, expiry.left(keyspace.batch.wall))?;
     }
     Ok(reply)
 }
@@ -246,7 +247,7 @@ fn delex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     if !condition_holds(keyspace, &key, &condition)? {
         return Ok(Reply::Integer(0));
     }
-    let existed = keyspace.delete(&key)?;
+    let existed = keyspace.delete_and_notify(&key)?;
     Ok(Reply::Integer(existed.into()))
 }
 
@@ -287,7 +288,7 @@ fn read_pairs(words: &mut Words<'_>, command: &'static str) -> Result<Vec<(Bytes
 
 fn put_pairs(keyspace: &mut Keyspace<'_>, pairs: &[(Bytes, Bytes)]) -> Result<()> {
     for (key, value) in pairs {
-        keyspace.put(key, value, Left::Unlimited)?;
+        keyspace.put_and_notify(key, value, Left::Unlimited)?;
     }
     Ok(())
 }
@@ -301,6 +302,7 @@ fn append(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let new = [old, &suffix].concat();
     let changed_bytes = old.len()..new.len();
     keyspace.patch(&key, &new, changed_bytes)?;
+    keyspace.notify(Class::String, "append", &key)?;
     Ok(Reply::count(new.len()))
 }
 
@@ -318,6 +320,7 @@ fn setrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let mut new = padded_copy(keyspace, old, changed_bytes.end)?;
     new[changed_bytes.clone()].copy_from_slice(&replacement);
     keyspace.patch(&key, &new, changed_bytes)?;
+    keyspace.notify(Class::String, "setrange", &key)?;
     Ok(Reply::count(new.len()))
 }
 
@@ -371,6 +374,7 @@ fn add_to_integer(keyspace: &mut Keyspace<'_>, key: &[u8], increment: i64) -> Re
     };
     let new = old.checked_add(increment).ok_or(Mistake::Overflow)?;
     keyspace.put(key, itoa::Buffer::new().format(new).as_bytes(), Left::Kept)?;
+    keyspace.notify(Class::String, "incrby", key)?;
     Ok(Reply::Integer(new))
 }
 
@@ -381,5 +385,6 @@ fn incrbyfloat(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let increment = Decimal::parse(&words.next()?)?;
     let new_text = old.sum(increment)?;
     keyspace.put(&key, new_text.as_bytes(), Left::Kept)?;
+    keyspace.notify(Class::String, "incrbyfloat", &key)?;
     Ok(Reply::bulk(new_text))
 }

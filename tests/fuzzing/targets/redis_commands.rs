@@ -4,6 +4,8 @@ use bytes::{Bytes, BytesMut};
 use raft_node::kv::{Executed, Loader, Machine, Scan};
 use raft_node::model::EntryKind;
 use raft_node::redis::elements::{self, Target};
+use raft_node::redis::link::{Notice, Update};
+use raft_node::redis::report::ReportRequest;
 use raft_node::redis::table::{self, Entry};
 use raft_node::redis::typed_scan::{Content, Detail, Resume, TypedPage, TypedRecord, TypedScan};
 use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply};
@@ -49,6 +51,9 @@ pub fn redis_commands(input: &[u8]) {
     if script.u8() == 0 {
         return encoding(&mut local, &Bytes::copy_from_slice(script.0));
     }
+    if input.len().is_multiple_of(2) {
+        local.call(&["RAFT.NOTIFICATIONS", "AKEn"]);
+    }
     let entries: Vec<_> = table::all().collect();
     // Later commands would rarely find the first keys.
     for _ in 0..40 {
@@ -66,10 +71,11 @@ pub fn redis_commands(input: &[u8]) {
         };
         let is_transaction = how % 4 == 0;
         let commands = (0..1 + u8::from(is_transaction)).map(command).collect();
-        let calls = vec![Call { is_transaction, commands, ..Call::default() }];
+        let calls = vec![Call { is_transaction, is_tracked: true, commands, ..Call::default() }];
+        let report = Some(ReportRequest::default());
         run(
             &mut local,
-            &Batch { wall: 1_700_000_000_000, seed: how.into(), calls, ..Batch::default() },
+            &Batch { wall: 1_700_000_000_000, seed: how.into(), calls, report, ..Batch::default() },
         );
         local.pass(std::time::Duration::from_millis((how / 64).into()));
     }
@@ -146,6 +152,7 @@ fn run(local: &mut Local, batch: &Batch) {
 
 fn encoding(local: &mut Local, bytes: &Bytes) {
     let _ = (Outcome::decode_all(bytes), TypedPage::decode(bytes));
+    let _ = (Notice::decode_all(bytes), Update::decode(bytes));
     if let Ok(batch) = Batch::decode(bytes) {
         assert_eq!(batch.encode(), *bytes);
         run(local, &batch);

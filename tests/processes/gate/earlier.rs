@@ -222,12 +222,22 @@ fn gates_of_both_versions_serve_collections_and_scripts_throughout_an_upgrade() 
         let paths = [programs.raft_gate(), tool("raft-gate")];
         let gates = paths.map(|path| Gate::start_of(&cluster, &path, &PATIENT));
         let mut rounds = 0;
+        let [_, present_gate] = &gates;
+        let mut client = present_gate.connect();
+        let newer_commands = ["CLIENT TRACKING ON", "CONFIG SET notify-keyspace-events KEA"];
         for id in cluster.ids() {
+            for command in newer_commands {
+                let refusal = ask::<()>(&mut client, command).unwrap_err().to_string();
+                assert!(refusal.contains("must be upgraded"), "{refusal}");
+            }
             gates.iter().for_each(|gate| use_gate(gate, &mut rounds));
             restart(&mut cluster, id);
             lead(&cluster, id);
         }
         wait_for_level(&cluster, FEATURE_LEVEL);
+        for command in newer_commands {
+            assert_eq!(ask(&mut client, command), Ok(()));
+        }
         gates.iter().for_each(|gate| use_gate(gate, &mut rounds));
         assert_same_state(&cluster);
     }

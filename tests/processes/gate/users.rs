@@ -1,6 +1,8 @@
 //! Redis and etcd clients log in as users of the cluster, and may do what these may.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::path::Path;
 
 use super::{Gate, Python, etcd, kill_leaders};
@@ -51,6 +53,30 @@ fn use_own_keys(gate: &Path) {
     let output = gate.output();
     assert!(!output.contains(&bot) && !output.contains(&cat), "a token is in the log");
     assert!(output.contains("cluster_serves"), "{output}");
+}
+
+#[test]
+fn a_cache_hears_only_of_the_keys_that_its_user_may_read() {
+    let (cluster, gate, [bot, _]) = start(&tool("raft-gate"));
+    let mut stream = TcpStream::connect(format!("{}:{}", gate.host, gate.port)).unwrap();
+    write!(stream, "HELLO 3 AUTH bot {bot}\r\nCLIENT TRACKING ON BCAST\r\n").unwrap();
+    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line == "+OK"));
+    cluster.ctl("put cat/secret 1");
+    cluster.ctl("put bot/own 1");
+    cluster.ctl("role set bot --read other/");
+    // The key, and then a flush for the change of rights.
+    let expected = ">2 $10 invalidate *1 $7 bot/own >2 $10 invalidate _";
+    assert_eq!(Vec::from_iter(lines.take(10)).join(" "), expected);
+}
+
+#[test]
+fn wait_counts_the_follower_that_makes_a_majority_of_three() {
+    let (_cluster, gate, [bot, _]) = start(&tool("raft-gate"));
+    let mut connection = gate.connect();
+    assert_eq!(super::ask(&mut connection, &format!("AUTH bot {bot}")), Ok(()));
+    assert_eq!(super::ask(&mut connection, "WAIT 2 0"), Ok(1));
+    assert_eq!(super::ask(&mut connection, "WAITAOF 1 1 0"), Ok((1, 1)));
 }
 
 #[test]

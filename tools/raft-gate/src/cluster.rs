@@ -4,13 +4,14 @@ mod continuity;
 mod health;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
 use raft_node::client::{Access, Client, Failure, Options, Reason};
+use raft_node::model::{Configuration, MemberRole};
 use raft_node::wire::{Consistency, Intent, NodeQuestion, RefusalCause, RefusalCode, StatusReply};
 
 use self::continuity::Continuity;
@@ -46,6 +47,8 @@ pub(crate) struct Cluster {
     is_outdated: AtomicBool,
     /// The first 63 bits of the cluster's id, or [`UNKNOWN_ID`].
     id: AtomicU64,
+    /// How many voters are a majority; 0 until a leader has told its members.
+    majority: AtomicUsize,
 }
 
 /// The state of the cluster that the gate has logged last. Only changes are logged.
@@ -70,6 +73,11 @@ impl Cluster {
     /// Whether a node has told this feature level, or a higher one.
     pub(crate) fn has_level(&self, level: u32) -> bool {
         self.level.load(Ordering::Relaxed) >= level
+    }
+
+    /// How many nodes sync a write before it is acknowledged, if that is known.
+    pub(crate) fn majority(&self) -> Option<usize> {
+        Some(self.majority.load(Ordering::Relaxed)).filter(|majority| *majority > 0)
     }
 
     /// Takes the id from a node's status, unless it is known.
@@ -135,6 +143,7 @@ impl Cluster {
     ) -> Result<Box<StatusReply>, Obstacle> {
         let status = check_leader(client, continuity).and_then(|()| client.status());
         let status = status.map_err(|failure| Obstacle::of_failure(&failure, client))?;
+        self.majority.store(majority_of(&status.configuration), Ordering::Relaxed);
         let Some(obstacle) = Obstacle::of_leader(&status) else { return Ok(status) };
         // Reads still work. So the gate still needs the cluster's id and level, and has denials to report.
         self.update_level(id_in(&status), status.feature_level);
@@ -201,6 +210,15 @@ impl Cluster {
     }
 }
 
+/// While the members change, this is the smaller one of the old and the new majority.
+fn majority_of(configuration: &Configuration) -> usize {
+    let count = |votes: fn(MemberRole) -> bool| {
+        configuration.members().iter().filter(|member| votes(member.standing)).count()
+    };
+    let voters = count(MemberRole::votes_in_outgoing).min(count(MemberRole::votes_in_incoming));
+    voters / 2 + 1
+}
+
 /// The first 63 of the 128 bits of the cluster's id.
 fn id_in(status: &StatusReply) -> u64 {
     status.cluster.map_or(UNKNOWN_ID, |cluster| (cluster.0 >> 65) as u64)
@@ -250,7 +268,7 @@ fn own_admin(client: &mut Client) -> Result<Option<String>, Failure> {
     Ok(roles.iter().any(|role| role.is_admin()).then_some(user))
 }
 
-const MUST_BE_UPGRADED: &str = concat!(
+pub(crate) const MUST_BE_UPGRADED: &str = concat!(
     "the cluster must be upgraded: run raft ",
     env!("CARGO_PKG_VERSION"),
     " or later on every node, and have all of them up; `raft-ctl status` shows them"

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use raft_node::daemon::exit::{BUG, CLEAN, CONFIGURATION, UNAVAILABLE, USAGE, stopped_by};
 
@@ -28,6 +29,12 @@ pub(crate) enum Exit {
     #[error("can't listen on {address}: {error}; nothing was started: {}", advice(error, option))]
     Listen { address: SocketAddr, error: io::Error, option: &'static str },
     #[error(
+        "can't create the socket {}: {error}; nothing was started: with --redis-socket, choose an unused \
+         path of at most 107 bytes, in a directory that the gate may write",
+        path.display()
+    )]
+    ListenAtSocket { path: PathBuf, error: io::Error },
+    #[error(
         "the system refuses {what}: {error}; what was acknowledged is in the cluster: free some \
          memory, threads or file descriptors, then start raft-gate again"
     )]
@@ -40,7 +47,7 @@ impl Exit {
             Exit::Clean => CLEAN,
             Exit::AtOnce { signal } => stopped_by(*signal),
             Exit::Configuration(_) => CONFIGURATION,
-            Exit::Listen { .. } | Exit::System { .. } => UNAVAILABLE,
+            Exit::Listen { .. } | Exit::ListenAtSocket { .. } | Exit::System { .. } => UNAVAILABLE,
         }
     }
 }

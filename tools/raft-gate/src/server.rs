@@ -1,33 +1,31 @@
 //! The event loop: sockets of clients, connections to the cluster, signals and the clock.
 
 mod farewell;
+mod listener;
 mod polls;
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mio::event::Event;
-use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Token, Waker};
 use raft_node::client::rules::Greeting;
 use raft_node::client::{Access, Options};
 use raft_node::daemon::{ONE_REQUEST, ServiceManager};
 use raft_node::model::{StartNumber, Time};
-use raft_node::tls::ServerCertificate;
 use raft_node::wire::ReplyBody;
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook_mio::v1_0::Signals;
-use socket2::{SockRef, TcpKeepalive};
 
+use self::listener::Arrival;
+pub(crate) use self::listener::{BACKLOG, Listener};
 use self::polls::Polls;
 use crate::cluster::{self, Cluster};
 use crate::etcd::Etcd;
 use crate::exit::Exit;
-use crate::keepalive::KEEPALIVE;
 use crate::redis::gate::{Gate, Now, Settings};
 use crate::redis::resp::{Filled, Reader};
 use crate::redis::socket::Socket;
@@ -72,9 +70,7 @@ pub(crate) struct Server {
     polls: Polls,
     signals: Signals,
     manager: ServiceManager,
-    listener: Option<TcpListener>,
-    /// What clients are shown if they must use TLS.
-    certificate: Option<ServerCertificate>,
+    listeners: Vec<Listener>,
     /// When all clients are checked next.
     next_check: Time,
     /// Whether there may be connections to accept.
@@ -102,13 +98,13 @@ pub(crate) struct Server {
     /// When the gate was told to stop.
     stopping: Option<Time>,
     /// The connections that have ended during shutdown. [`farewell`] closes them.
-    finished: Vec<TcpStream>,
+    finished: Vec<socket2::Socket>,
 }
 
 impl Server {
     pub(crate) fn new(
-        (listener, etcd): (Option<std::net::TcpListener>, Option<Etcd>),
-        certificate: Option<ServerCertificate>,
+        listeners: Vec<Listener>,
+        etcd: Option<Etcd>,
         mut signals: Signals,
         (options, access): (&Options, &Access),
         settings: Settings,
@@ -117,12 +113,9 @@ impl Server {
     ) -> io::Result<Server> {
         let polls = Polls::new()?;
         let registry = polls.main.registry();
-        let listener = listener.map(|listener| {
-            listener.set_nonblocking(true)?;
-            let mut listener = TcpListener::from_std(listener);
-            registry.register(&mut listener, LISTENER, Interest::READABLE)?;
-            io::Result::Ok(listener)
-        });
+        for listener in &listeners {
+            listener.register(registry, LISTENER)?;
+        }
         registry.register(&mut signals, SIGNALS, Interest::READABLE)?;
         let dialer = Dialer::new(Waker::new(registry, WAKER)?);
         let greeting = Greeting::new(options.cluster.as_deref(), StartNumber(rand::random()));
@@ -131,8 +124,7 @@ impl Server {
             polls,
             signals,
             manager: ServiceManager::find(),
-            listener: listener.transpose()?,
-            certificate,
+            listeners,
             next_check: now.time,
             has_arrivals: false,
             max_clients,
@@ -197,7 +189,7 @@ impl Server {
     fn handle_event(&mut self, event: &Event, now: Now) -> Result<(), Exit> {
         match event.token() {
             SIGNALS => self.take_signals(now)?,
-            LISTENER => self.has_arrivals = self.listener.is_some(),
+            LISTENER => self.has_arrivals = true,
             WAKER => {
                 while let Some(dialed) = self.dialer.take() {
                     let upstream = dialed.upstream;
@@ -249,11 +241,11 @@ impl Server {
         log::info!(clients = self.gate.clients.len(); "stopping");
         self.manager.stopping();
         // The system has accepted some connections already, and they may have sent something.
-        self.has_arrivals = self.listener.is_some();
+        self.has_arrivals = true;
         while self.has_arrivals {
             self.accept();
         }
-        self.listener = None;
+        self.listeners.clear();
         self.gate.stop_waiting();
         self.etcd.iter().for_each(Etcd::begin_to_stop);
         self.stopping = Some(now.time);
@@ -343,22 +335,22 @@ impl Server {
     }
 
     fn accept(&mut self) {
+        if std::mem::take(&mut self.has_arrivals) {
+            (0..self.listeners.len()).for_each(|number| self.accept_at(number));
+        }
+    }
+
+    fn accept_at(&mut self, listener: usize) {
         for _ in 0..TURN_CONNECTIONS {
-            let Some(listener) = self.listener.as_ref().filter(|_| self.has_arrivals) else {
-                return;
-            };
-            match listener.accept() {
-                Ok((stream, address)) => self.admit(stream, address),
+            match self.listeners[listener].accept() {
+                Ok(arrival) => self.admit(arrival),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-                Err(error) => {
-                    // After a failure, the next check tries again.
-                    self.has_arrivals = false;
-                    if error.kind() != io::ErrorKind::WouldBlock {
-                        self.cannot_accept(&error);
-                    }
-                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                // The next check tries again.
+                Err(error) => return self.cannot_accept(&error),
             }
         }
+        self.has_arrivals = true;
     }
 
     fn cannot_accept(&mut self, error: &io::Error) {
@@ -369,34 +361,26 @@ impl Server {
         }
     }
 
-    fn admit(&mut self, mut stream: TcpStream, address: SocketAddr) {
+    fn admit(&mut self, mut arrival: Arrival) {
         if self.gate.clients.len() >= self.max_clients {
             self.gate.counters.refused_connections += 1;
-            if self.certificate.is_none() {
+            if arrival.tls.is_none() {
                 // If it can't be told, it still sees that the connection ends.
-                let _ = stream.write(b"-ERR max number of clients reached\r\n");
+                let _ = arrival.stream.write(b"-ERR max number of clients reached\r\n");
             }
             return;
         }
-        let client = self.gate.connect(address.to_string());
-        let local_address = stream.local_addr().map(|address| address.to_string());
-        self.gate.clients[client.place].local_address = local_address.unwrap_or_default();
+        let client = self.gate.connect(arrival.address.clone());
         let token = Token(CLIENTS + client.place);
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
-        let begun = stream
-            .set_nodelay(true)
-            .and_then(|()| SockRef::from(&stream).set_tcp_keepalive(&keepalive))
-            .and_then(|()| self.polls.clients.registry().register(&mut stream, token, interest));
-        if let Err(error) = begun {
+        if let Err(error) = arrival.register(self.polls.clients.registry(), token) {
             self.gate.disconnect(client.place);
             return self.cannot_accept(&error);
         }
         if self.sockets.len() <= client.place {
             self.sockets.resize_with(client.place + 1, || None);
         }
-        let session = self.certificate.as_ref().map(ServerCertificate::accept);
-        self.sockets[client.place] = Some(Socket::new(stream, session, now().time));
+        self.gate.clients[client.place].local_address = arrival.local_address;
+        self.sockets[client.place] = Some(Socket::new(arrival.stream, arrival.tls, now().time));
     }
 
     /// Reads once from each client that has sent something, and begins what it asks for.
@@ -472,12 +456,13 @@ impl Server {
     }
 
     fn let_time_pass(&mut self, now: Now) {
+        self.gate.note_cluster(&self.cluster);
         self.gate.expire(now);
         if self.next_check <= now.time {
             // No event tells that a client is silent, or that the threads for etcd clients are done.
             self.next_check =
                 now.time + self.stopping.map_or(CHECK_INTERVAL, |_| SHUTDOWN_CHECK_INTERVAL);
-            self.has_arrivals = self.listener.is_some();
+            self.has_arrivals = true;
             self.check_clients(now.time);
             self.upstreams.close_idle(now.time);
         }

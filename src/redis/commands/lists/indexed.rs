@@ -5,6 +5,7 @@ use crate::kv::{Map, Right};
 use crate::redis::commands::arguments::index_range;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::{Item, Listing, Ranks};
+use crate::redis::notifications::Class;
 use crate::redis::reply::Shape;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Reply, Words};
@@ -50,6 +51,7 @@ pub(super) fn lset(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result
         let field = field.to_vec();
         keyspace.set_field(&key, List, &field, &new)?;
     }
+    keyspace.notify(Class::List, "lset", &key)?;
     Ok(Reply::OK)
 }
 
@@ -74,5 +76,8 @@ pub(super) fn ltrim(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Resul
     // The back goes first, so that the ranks at the front stay valid.
     keyspace.remove_ranks(&key, List, kept.end..len)?;
     keyspace.remove_ranks(&key, List, 0..kept.start)?;
+    if len > 0 {
+        keyspace.notify_removal(Class::List, "ltrim", &key)?;
+    }
     Ok(Reply::OK)
 }

@@ -8,10 +8,15 @@ use crate::kv::Right;
 use crate::redis::commands::arguments::{parse_timeout, read_pop_count};
 use crate::redis::commands::pops::{End, EndNames, Pop};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::Result;
 use crate::redis::{Mistake, Reply, Wait, Words};
 
 const LEFT_RIGHT: EndNames = EndNames { front: "LEFT", back: "RIGHT" };
+
+/// The names of the keyspace notifications.
+const PUSH_EVENTS: EndNames = EndNames { front: "lpush", back: "rpush" };
+const POP_EVENTS: EndNames = EndNames { front: "lpop", back: "rpop" };
 
 /// What a push does if the list doesn't exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,6 +61,7 @@ fn push(
         layout::insert(keyspace, &key, rank_for_push(end, len), element)?;
         len += 1;
     }
+    keyspace.notify(Class::List, PUSH_EVENTS.of(end), &key)?;
     Ok(Reply::count(len))
 }
 
@@ -88,8 +94,8 @@ fn pop(
     }
     let key = words.key()?;
     let Some(count) = read_pop_count(words)? else {
-        let mut popped = layout::pop(keyspace, &key, end, 1)?;
-        return Ok(popped.pop().map_or(Reply::Null, Reply::Bulk));
+        let mut popped = pop_as_replies(keyspace, &key, end, 1)?;
+        return Ok(popped.pop().unwrap_or(Reply::Null));
     };
     if keyspace.map(&key, List)?.is_empty() {
         return Ok(Reply::NullArray);
@@ -104,6 +110,9 @@ fn pop_as_replies(
     count: usize,
 ) -> Result<Vec<Reply>> {
     let popped = layout::pop(keyspace, key, end, count)?;
+    if !popped.is_empty() {
+        keyspace.notify_removal(Class::List, POP_EVENTS.of(end), key)?;
+    }
     Ok(popped.into_iter().map(Reply::Bulk).collect())
 }
 
@@ -209,5 +218,7 @@ fn move_element(
         let source_len = source_len + usize::from(is_rotation);
         keyspace.remove_ranks(&source, List, from.ranks(1, source_len))?;
     }
+    keyspace.notify(Class::List, PUSH_EVENTS.of(to), &destination)?;
+    keyspace.notify_removal(Class::List, POP_EVENTS.of(from), &source)?;
     Ok(Reply::Bulk(element))
 }

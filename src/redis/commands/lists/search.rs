@@ -6,6 +6,7 @@ use crate::kv::MapKind::List;
 use crate::redis::commands::arguments::{read_at_least, read_signed_count, zero_as_unlimited};
 use crate::redis::commands::pops::{End, EndNames};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words};
 
@@ -65,6 +66,7 @@ pub(super) fn linsert(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Res
         End::Back => pivot_rank + 1,
     };
     layout::insert(keyspace, &key, rank, &words.next()?)?;
+    keyspace.notify(Class::List, "linsert", &key)?;
     Ok(Reply::count(len + 1))
 }
 
@@ -88,6 +90,9 @@ pub(super) fn lrem(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result
     // ranks stay valid.
     for run in ranks.chunk_by(|rank, next| rank + 1 == *next).rev() {
         keyspace.remove_ranks(&key, List, run[0]..run[0] + run.len())?;
+    }
+    if !ranks.is_empty() {
+        keyspace.notify_removal(Class::List, "lrem", &key)?;
     }
     Ok(Reply::count(ranks.len()))
 }

@@ -78,7 +78,7 @@ fn store_result(
     let destination = words.key()?;
     let query = Query::parse(keyspace, words, operation, Output::Store, command)?;
     let members = sorted_copy(keyspace, query.run(keyspace)?)?;
-    layout::replace(keyspace, &destination, &members)?;
+    layout::replace(keyspace, &destination, &members, command)?;
     Ok(Reply::count(members.len()))
 }
 

@@ -22,6 +22,7 @@ use crate::redis::commands::pops::End;
 use crate::redis::digits;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::{Item, Listing, Ranks};
+use crate::redis::notifications::Class;
 use crate::redis::reply::Shape;
 use crate::redis::stop::Result;
 
@@ -215,10 +216,12 @@ pub(super) fn replace(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
     members: &[ScoredMember],
+    command: &str,
 ) -> Result<()> {
-    keyspace.delete(key)?;
-    for (member, score) in members {
-        set_score(keyspace, key, member, None, *score)?;
-    }
-    Ok(())
+    keyspace.store_and_notify(Class::SortedSet, command, key, |keyspace| {
+        for (member, score) in members {
+            set_score(keyspace, key, member, None, *score)?;
+        }
+        Ok(())
+    })
 }

@@ -10,6 +10,7 @@ use crate::redis::commands::collection_scan::Scan;
 use crate::redis::commands::pops::End;
 use crate::redis::commands::sampling::{check_pair_count, random_ranks};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words, digits};
 
@@ -110,6 +111,7 @@ fn add(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, mut options: AddOptio
     keyspace.permit(Right::Write, &key)?;
 
     let mut count = 0;
+    let mut has_changed = false;
     // The reply with `INCR`, which allows only one member.
     let mut last_score = None;
     for (given, member) in pairs {
@@ -120,10 +122,15 @@ fn add(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, mut options: AddOptio
             && old != Some(new)
         {
             layout::set_score(keyspace, &key, member, old, new)?;
+            has_changed = true;
             if old.is_none() || options.counts_changed {
                 count += 1;
             }
         }
+    }
+    if has_changed {
+        let event = if options.increments { "zincr" } else { "zadd" };
+        keyspace.notify(Class::SortedSet, event, &key)?;
     }
     if options.increments {
         return Ok(last_score.map_or(Reply::Null, Reply::Double));
@@ -150,6 +157,9 @@ pub(super) fn zrem(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result
     for member in words.rest() {
         let existed = layout::remove(keyspace, &key, member)?;
         removed += usize::from(existed);
+    }
+    if removed > 0 {
+        keyspace.notify_removal(Class::SortedSet, "zrem", &key)?;
     }
     Ok(Reply::count(removed))
 }

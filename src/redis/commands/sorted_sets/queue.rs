@@ -6,10 +6,14 @@ use crate::kv::MapKind::SortedSet;
 use crate::redis::commands::arguments::read_pop_count;
 use crate::redis::commands::pops::{End, EndNames, Pop};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::Result;
 use crate::redis::{Mistake, Reply, Words};
 
 const MIN_MAX: EndNames = EndNames { front: "MIN", back: "MAX" };
+
+/// The names of the keyspace notifications.
+const POP_EVENTS: EndNames = EndNames { front: "zpopmin", back: "zpopmax" };
 
 /// Removes up to `count` members at an end, and returns them, the outermost first.
 fn pop_members(
@@ -22,6 +26,9 @@ fn pop_members(
     let ranks = end.ranks(count, members.len());
     let popped = members.copy(keyspace, ranks.clone(), end)?;
     layout::remove_ranks(keyspace, key, ranks)?;
+    if !popped.is_empty() {
+        keyspace.notify_removal(Class::SortedSet, POP_EVENTS.of(end), key)?;
+    }
     Ok(popped)
 }
 

@@ -11,6 +11,7 @@ use crate::redis::commands::arguments::takes_with_values;
 use crate::redis::commands::pops::End;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::Ranks;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words};
 
@@ -48,6 +49,14 @@ fn remove_range(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, by: By) -> R
     let (key, ranks) = find_range(keyspace, words, by)?;
     let count = ranks.len();
     layout::remove_ranks(keyspace, &key, ranks)?;
+    if count > 0 {
+        let event = match by {
+            By::Rank => "zremrangebyrank",
+            By::Score => "zremrangebyscore",
+            By::Lex => "zremrangebylex",
+        };
+        keyspace.notify_removal(Class::SortedSet, event, &key)?;
+    }
     Ok(Reply::count(count))
 }
 
@@ -98,7 +107,7 @@ pub(super) fn zrevrangebylex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>)
 pub(super) fn zrangestore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let destination = words.key()?;
     let members = RangeQuery::parse(words, Variant::Store)?.run(keyspace)?;
-    layout::replace(keyspace, &destination, &members)?;
+    layout::replace(keyspace, &destination, &members, "zrangestore")?;
     Ok(Reply::count(members.len()))
 }
 

@@ -10,6 +10,7 @@ use super::trim::Trim;
 use crate::redis::commands::arguments::{expect_end, takes_with_value};
 use crate::redis::commands::pops::End;
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words};
 
@@ -88,6 +89,7 @@ pub(super) fn xadd(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result
     }
     let id = requested_id.resolve(stream.head.last_id, keyspace.batch.wall)?;
     stream.append(keyspace, id, words.rest())?;
+    keyspace.notify(Class::Stream, "xadd", &stream.key)?;
     trim.apply(keyspace, &stream)?;
     Ok(id.reply())
 }
@@ -167,6 +169,9 @@ pub(super) fn xdel(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result
         }
     }
     stream.save_head(keyspace)?;
+    if deleted > 0 {
+        keyspace.notify(Class::Stream, "xdel", &stream.key)?;
+    }
     Ok(Reply::count(deleted))
 }
 
@@ -216,6 +221,7 @@ pub(super) fn xsetid(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Resu
         stream.head.max_deleted_id = max_deleted_id;
     }
     stream.save_head(keyspace)?;
+    keyspace.notify(Class::Stream, "xsetid", &stream.key)?;
     Ok(Reply::OK)
 }
 

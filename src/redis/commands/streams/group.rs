@@ -15,6 +15,7 @@ use super::layout::{
 use super::stream::Stream;
 use crate::kv::{Map, MapKind};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Reply, quoted};
 
@@ -157,6 +158,9 @@ impl Group {
     ) -> Result<()> {
         let now = keyspace.batch.wall;
         let before = self.consumer(keyspace, name)?;
+        if before.is_none() {
+            keyspace.notify(Class::Stream, "xgroup-createconsumer", &self.key)?;
+        }
         let active_at = match activity {
             Activity::Received => Some(now),
             Activity::Asked => before.and_then(|consumer| consumer.active_at),
@@ -180,7 +184,10 @@ impl Group {
             self.remove_field(keyspace, &self.pending_field(Owner::Any, *id))?;
         }
         self.remove_fields_with_prefix(keyspace, &self.pending_prefix(owner))?;
-        self.remove_field(keyspace, &self.consumer_field(name))?;
+        let existed = self.remove_field(keyspace, &self.consumer_field(name))?;
+        if existed {
+            keyspace.notify(Class::Stream, "xgroup-delconsumer", &self.key)?;
+        }
         Ok(ids.len())
     }
 }

@@ -6,6 +6,7 @@ use super::stream::Stream;
 use crate::redis::Words;
 use crate::redis::commands::arguments::{takes_with_value, zero_as_unlimited};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 
 /// Redis keeps entries in nodes of this many, and with `~` it deletes only whole nodes. Doing the
@@ -102,6 +103,9 @@ impl Trim {
             }
         }
         stream.remove_oldest(keyspace, count)?;
+        if count > 0 {
+            keyspace.notify(Class::Stream, "xtrim", &stream.key)?;
+        }
         Ok(count)
     }
 }

@@ -7,6 +7,7 @@ use super::stream::Stream;
 use super::subcommand::{Spec, Subcommand};
 use crate::redis::commands::arguments::takes_with_value;
 use crate::redis::keyspace::Keyspace;
+use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Reply, Words};
 
@@ -128,11 +129,13 @@ pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Resu
             stream.save_head(keyspace)?;
             let progress = Progress { last_delivered_id, entries_read };
             Group::new(&stream, group_name, progress).save(keyspace)?;
+            keyspace.notify(Class::Stream, "xgroup-create", &stream.key)?;
             Ok(Reply::OK)
         }
         (Action::Destroy, None) => Ok(Reply::count(0)),
         (Action::Destroy, Some(group)) => {
             group.destroy(keyspace)?;
+            keyspace.notify(Class::Stream, "xgroup-destroy", &stream.key)?;
             Ok(Reply::count(1))
         }
         (_, None) => Err(no_such_group(keyspace, &stream, &group_name)),
@@ -144,6 +147,7 @@ pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Resu
                 if argument == "$" { stream.head.last_id } else { Id::parse_bound(&argument, 0)? };
             group.progress = Progress { last_delivered_id, entries_read };
             group.save(keyspace)?;
+            keyspace.notify(Class::Stream, "xgroup-setid", &stream.key)?;
             Ok(Reply::OK)
         }
         (Action::CreateConsumer, Some(group)) => {

@@ -63,6 +63,10 @@ pub(crate) struct Arguments {
     )]
     redis: Option<String>,
 
+    /// Also listen for Redis clients at a Unix socket with this path
+    #[arg(long, value_name = "FILE", value_parser = value_of("RedisSocket"), env = "RAFT_GATE_REDISSOCKET")]
+    redis_socket: Option<String>,
+
     /// Listen for etcd clients at this address, or nowhere (off) [default:
     /// 127.0.0.1:2379]
     #[arg(
@@ -176,6 +180,7 @@ impl Arguments {
     pub(crate) fn override_settings(&self, gate: &mut Gate) {
         let options = [
             ("Redis", &self.redis),
+            ("RedisSocket", &self.redis_socket),
             ("Etcd", &self.etcd),
             ("EtcdUrls", &self.etcd_urls),
             ("Certificate", &self.server_cert),

@@ -25,7 +25,7 @@ use crate::etcd::{self, Etcd};
 use crate::exit::Exit;
 use crate::files::{ConfigFile, Files, Hangups};
 use crate::redis::gate::Settings;
-use crate::server::Server;
+use crate::server::{BACKLOG, Listener, Server};
 use arguments::Arguments;
 
 /// The descriptors that the gate needs besides those of its clients: for its connections to the
@@ -34,10 +34,6 @@ const OWN_DESCRIPTORS: u64 = 64;
 
 /// The most memory that the requests and replies of all clients take together.
 const MAX_HELD_BYTES: usize = 512 << 20;
-
-/// How many connections the kernel queues until they are accepted. All clients may connect at once
-/// after a restart.
-const BACKLOG: i32 = 1024;
 
 pub fn run() -> ExitCode {
     let arguments = Arguments::parse();
@@ -138,6 +134,9 @@ fn serve(
     let etcd = listen_for_etcd(&gate, wants_etcd)?;
     let redis_address = redis.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
     let etcd_address = etcd.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
+    let mut listeners =
+        Vec::from_iter(redis.map(|redis| Listener::tcp(redis, certificate.clone())));
+    listeners.extend(gate.redis_socket.as_deref().map(listen_at_socket).transpose()?);
     let own_descriptors = OWN_DESCRIPTORS + etcd.as_ref().map_or(0, |_| etcd::DESCRIPTORS);
     let few_descriptors =
         daemon::bound_clients("MaxClients", &mut gate.max_clients, own_descriptors);
@@ -155,7 +154,7 @@ fn serve(
     let cluster = Arc::new(Cluster::new(level));
     let reach = (&options, &access);
     // Clients of etcd get the descriptors that neither the gate nor its Redis clients need.
-    let taken = own_descriptors + redis.as_ref().map_or(0, |_| gate.max_clients);
+    let taken = own_descriptors + if listeners.is_empty() { 0 } else { gate.max_clients };
     let spare = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(taken);
     let start = |listener| {
         Etcd::start((listener, certificate.clone()), reach, (&gate, spare), Arc::clone(&cluster))
@@ -172,15 +171,8 @@ fn serve(
         etcd: etcd.as_ref().map(Etcd::metrics),
     };
     let max_clients = usize::try_from(gate.max_clients).unwrap_or(usize::MAX);
-    let server = Server::new(
-        (redis, etcd),
-        certificate,
-        signals,
-        reach,
-        settings,
-        max_clients,
-        Arc::clone(&cluster),
-    );
+    let server =
+        Server::new(listeners, etcd, signals, reach, settings, max_clients, Arc::clone(&cluster));
     let server = server.map_err(|error| Exit::System { what: "to wait for events", error })?;
     log_start(&options, (redis_address, etcd_address), &gate);
     if let Some(detail) = few_descriptors {
@@ -223,16 +215,21 @@ fn listen(address: SocketAddr, option: &'static str) -> Result<TcpListener, Exit
     listen().map_err(|error| Exit::Listen { address, error, option })
 }
 
+fn listen_at_socket(path: &Path) -> Result<Listener, Exit> {
+    Listener::unix(path).map_err(|error| Exit::ListenAtSocket { path: path.to_owned(), error })
+}
+
 /// Listens for etcd clients. Somebody who wants to serve only Redis clients, and hasn't thought of
 /// etcd, may have an etcd server on the same machine.
 fn listen_for_etcd(gate: &Gate, is_wanted: bool) -> Result<Option<TcpListener>, Exit> {
+    let serves_redis = gate.redis.is_some() || gate.redis_socket.is_some();
     let Some(address) = gate.etcd else {
         let text = "there is nothing to serve: Redis and Etcd are off. Give an address with --redis \
                     or --etcd";
-        return if gate.redis.is_some() { Ok(None) } else { Err(Exit::Configuration(text.into())) };
+        return if serves_redis { Ok(None) } else { Err(Exit::Configuration(text.into())) };
     };
     match listen(address, "--etcd") {
-        Err(Exit::Listen { error, .. }) if gate.redis.is_some() && !is_wanted => {
+        Err(Exit::Listen { error, .. }) if serves_redis && !is_wanted => {
             let detail = "etcd clients aren't served; --etcd chooses another address, or off";
             info!(etcd:% = address, reason:% = error, detail; "etcd_off");
             Ok(None)

@@ -179,7 +179,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
 
     /// Whether a batch is on its way to the cluster or back.
     pub fn has_batch_under_way(&self) -> bool {
-        !self.upstreams.iter().all(Upstream::is_idle)
+        !self.upstreams.iter().all(Upstream::is_idle) || self.gate.holds_answers()
     }
 
     /// Names something that the gate keeps for clients. After the last one has gone, that is a leak.

@@ -3,7 +3,6 @@
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
 
-use mio::net::TcpStream;
 use raft_node::model::Time;
 use raft_node::tls::{Failure, Session};
 
@@ -16,7 +15,7 @@ const WRITE_BYTES: usize = 1 << 20;
 const WITHOUT_TLS: &[u8] = b"-ERR this gate serves only clients that use TLS\r\n";
 
 pub(crate) struct Socket {
-    stream: TcpStream,
+    stream: socket2::Socket,
     tls: Option<Box<Session>>,
     /// Whether there may be something to read.
     pub(crate) is_readable: bool,
@@ -32,7 +31,7 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, tls: Option<Session>, now: Time) -> Socket {
+    pub(crate) fn new(stream: socket2::Socket, tls: Option<Session>, now: Time) -> Socket {
         Socket {
             stream,
             tls: tls.map(Box::new),
@@ -135,7 +134,7 @@ impl Socket {
     }
 
     /// Says that nothing more comes from the gate. What the client still sends must then be read.
-    pub(crate) fn finish(mut self) -> TcpStream {
+    pub(crate) fn finish(mut self) -> socket2::Socket {
         // If this fails, the connection has ended.
         if let Some(session) = &mut self.tls {
             let _ = session.close(&mut self.stream);

@@ -6,7 +6,6 @@
 use std::io::Read;
 use std::time::{Duration, Instant};
 
-use mio::net::TcpStream;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 /// Who has sent nothing for so long has seen that the gate has said its last.
@@ -17,11 +16,12 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Drops what clients still send after their last reply, until they have closed their connections or are
 /// silent.
-pub(crate) fn hear_out(mut streams: Vec<TcpStream>) {
+pub(crate) fn hear_out(mut streams: Vec<socket2::Socket>) {
     let began = Instant::now();
     let mut scratch = vec![0; 64 << 10];
     while !streams.is_empty() && began.elapsed() < PATIENCE {
-        let mut fds: Vec<_> = streams.iter().map(|it| PollFd::new(it, PollFlags::IN)).collect();
+        let mut fds: Vec<_> =
+            streams.iter().map(|stream| PollFd::new(stream, PollFlags::IN)).collect();
         let silence = Timespec::try_from(SILENCE).expect("it is short");
         if poll(&mut fds, Some(&silence)) == Ok(0) {
             return;

@@ -1,8 +1,8 @@
 //! A running gate: what it logs, and how it stops.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{UnixDatagram, UnixStream};
 
 use bytes::BytesMut;
 use raft_node::model::{Incarnation, Member, NodeId};
@@ -28,6 +28,30 @@ fn it_serves_before_the_cluster_is_there_and_says_when_it_is() {
     let expected = format!(" cluster=test nodes=127.0.0.1:{port}\n");
     assert!(output.contains(&expected), "{output}");
     assert_eq!(output.matches("cluster_").count(), 2, "{output}");
+}
+
+#[test]
+fn a_unix_socket_replaces_that_of_a_killed_gate_and_nothing_else() {
+    let (file, _) = cluster();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("redis.sock");
+    let start = || Gate::start(&file, &["--redis-socket", path.to_str().unwrap()]);
+    let unavailable = raft_node::daemon::exit::UNAVAILABLE.into();
+    start().serving().kill();
+    let mut gate = start().serving();
+    start().ends_with(unavailable, &["can't create the socket"]);
+
+    let mut client = UnixStream::connect(&path).unwrap();
+    client.write_all(b"INCR k\r\nWAITAOF 1 0 0\r\nQUIT\r\n").unwrap();
+    let mut replies = String::new();
+    client.read_to_string(&mut replies).unwrap();
+    assert_eq!(replies, ":1\r\n*2\r\n:1\r\n:0\r\n+OK\r\n");
+    gate.shut_down();
+    assert!(!path.exists());
+
+    std::fs::write(&path, "data").unwrap();
+    start().ends_with(unavailable, &["can't create the socket"]);
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), "data");
 }
 
 /// ioredis waits for it when it connects.

@@ -10,5 +10,5 @@ mod table;
 pub(crate) use direct::{Direct, Size, Steps};
 pub(crate) use docs::about_commands;
 pub(crate) use numbered::{Expected, Numbered};
-pub(crate) use subcommand::{help, subcommand};
+pub(crate) use subcommand::{has_subcommands, help, name_with_subcommand, subcommand};
 pub(crate) use table::{find, mode};

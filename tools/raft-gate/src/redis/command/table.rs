@@ -8,8 +8,14 @@ use bytes::Bytes;
 use raft_node::redis::table::{self, ALL as ALL_ARE_KEYS, Entry, Keys, Mode, NO as NO_KEYS};
 
 /// Commands of the nodes that only the gate sends.
-const INTERNAL: [&str; 5] =
-    ["raft.admin", "raft.compile", "raft.flush", "raft.keyspace", "raft.watch"];
+const INTERNAL: [&str; 6] = [
+    "raft.admin",
+    "raft.compile",
+    "raft.flush",
+    "raft.keyspace",
+    "raft.notifications",
+    "raft.watch",
+];
 
 /// A command of the gate that has no keys. As in Redis, `arity` counts the words including the name, and a
 /// negative one means "at least this many".
@@ -32,6 +38,7 @@ const TABLES: &[(&str, &[Entry])] = &[
     ("pubsub", PUBSUB),
     ("connection", CONNECTION),
     ("server", SERVER),
+    ("generic", DURABILITY),
     ("raft", RAFT),
 ];
 
@@ -89,9 +96,26 @@ const CONNECTION: &[Entry] = &[
 const SERVER: &[Entry] = &[
     own("acl", -2, "subcommand", "Tells who the user is."),
     own("command", -1, "[subcommand]", "Tells the commands."),
-    own("config", -2, "subcommand", "Tells settings."),
+    own("config", -2, "subcommand", "Tells and changes settings."),
     own("info", -1, "[section ...]", "Tells about the gate and the keys."),
     own("role", 1, "", "Tells whether clients can write through the gate."),
+    own("latency", -2, "subcommand", "Answers as if the latency monitor were off."),
+    own("slowlog", -2, "subcommand", "Tells the commands that the leader took long to execute."),
+];
+
+const DURABILITY: &[Entry] = &[
+    own(
+        "wait",
+        3,
+        "numreplicas timeout",
+        "Tells how many followers certainly have the earlier writes.",
+    ),
+    own(
+        "waitaof",
+        4,
+        "numlocal numreplicas timeout",
+        "Tells which nodes have certainly synced the earlier writes.",
+    ),
 ];
 
 const RAFT: &[Entry] = &[

@@ -12,7 +12,8 @@ use raft_node::client::{Failure, Reason};
 use raft_node::kv::Answer;
 use raft_node::model::Index;
 use raft_node::redis::link::Ticket;
-use raft_node::redis::{ErrorCode, Outcome, Reply};
+use raft_node::redis::report::CallReport;
+use raft_node::redis::{Call, ErrorCode, Outcome, Reply};
 use raft_node::wire::{RefusalCause, RefusalCode, ReplyBody};
 
 use super::batch::{Batch, Command, Kind, ReplySource};
@@ -46,10 +47,9 @@ impl Gate {
         self.now = now;
         match (work, result) {
             // A batch of changes was applied.
-            (Work::Batch(batch), Ok(ReplyBody::Done { answer, at })) => match batch.kind {
-                Kind::Direct => self.reply_to_direct_batch(batch, &answer, now),
-                _ => self.reply_to_calls(batch, &answer, at.index, now),
-            },
+            (Work::Batch(batch), Ok(ReplyBody::Done { answer, at })) => {
+                self.reply_or_hold(batch, answer, at.index)
+            }
             // A batch of reads was answered.
             (Work::Batch(batch), Ok(ReplyBody::Answer { answer, read_index, .. })) => {
                 self.reply_to_calls(batch, &answer, read_index, now);
@@ -76,6 +76,20 @@ impl Gate {
             }
             (work, Ok(_)) => self.fail_work(work, &Reply::UNREADABLE, now),
         }
+        self.send_invalidations();
+    }
+
+    /// Replies to the commands of a batch that was applied at the entry `index`.
+    pub(super) fn reply_to_changes(&mut self, batch: Batch, answer: &Bytes, index: Index) {
+        if let Some(id) = self.sole_writer(&batch) {
+            self.drop_invalidations_of_entry(id, index);
+        }
+        let user = batch.user;
+        match batch.kind {
+            Kind::Direct => self.reply_to_direct_batch(batch, answer, self.now),
+            _ => self.reply_to_calls(batch, answer, index, self.now),
+        }
+        self.hurry_invalidations(user, index);
     }
 
     fn fail_work(&mut self, work: Work, error: &Reply, now: Now) {
@@ -123,10 +137,12 @@ impl Gate {
         // The client would give up and send everything again. So the rest is refused at once.
         if reply.error_code() == Some(ErrorCode::Unknown) {
             client.refuse_rest(not_ready());
+            client.has_unknown_outcome = true;
         }
         client.stage = Stage::Free;
         client.answered_at = now;
         client.was_denied = reply.is_key_denied();
+        self.count_reply(id.place, reply);
         self.deliver(id.place, reply);
         self.wake(id);
     }
@@ -169,13 +185,18 @@ impl Gate {
     fn reply_to_calls(&mut self, batch: Batch, answer: &Bytes, index: Index, now: Now) {
         let sent_calls = batch.calls.calls.len();
         // The leader executes at least one call.
-        let mut outcomes = match Outcome::decode_to_pass_on(answer) {
-            Ok((outcomes, lines)) if (1..=sent_calls).contains(&outcomes.len()) => {
-                lines.iter().for_each(|line| log_line(line));
-                outcomes.into_iter()
+        let (mut outcomes, report) = match Outcome::decode_to_pass_on(answer) {
+            Ok((outcomes, appendix)) if (1..=sent_calls).contains(&outcomes.len()) => {
+                appendix.script_log.iter().for_each(|line| log_line(line));
+                (outcomes.into_iter(), appendix.report)
             }
             _ => return self.handle_mismatch(batch, answer, now),
         };
+        if let Some(report) = &report {
+            self.statistics.add_report(report);
+        }
+        let report = report.unwrap_or_default();
+        let read_at = self.seen_through(&batch, index);
         let executed_calls = outcomes.len();
         let is_whole = executed_calls == sent_calls;
         let origin = Origin { user: batch.user, kind: batch.kind, deadline: batch.deadline };
@@ -190,13 +211,18 @@ impl Gate {
                 }
                 Command::Job(job) => job,
             };
+            let earlier_calls = executed_calls - outcomes.len();
             match outcomes.next() {
-                Some(Outcome::Reply(reply)) => self.finish_call(id, job, reply, now),
+                Some(Outcome::Reply(reply)) => {
+                    self.note_call(id, &job.call, report.call(earlier_calls), read_at);
+                    self.repeat_broadcasts(origin.user, &job.call, read_at);
+                    self.finish_call(id, job, reply, now);
+                }
                 // A blocking command has found nothing.
                 Some(Outcome::Wait(wait)) if job.waits_since().is_some() => {
                     // Blocked clients are served in the order of their tickets: by entry, and then by the
                     // position of the call in it, counted from 1.
-                    let position = (executed_calls - outcomes.len()) as u32;
+                    let position = earlier_calls as u32 + 1;
                     self.block(id, job, wait, Ticket(index, position));
                 }
                 // After `RAFT.ONCE`, a command never waits.
@@ -210,6 +236,22 @@ impl Gate {
             if !is_whole {
                 served.insert(id);
             }
+        }
+    }
+
+    /// Takes what the node has reported of a call: its time, and the keys that it has read.
+    fn note_call(
+        &mut self,
+        id: ClientId,
+        call: &Call,
+        report: Option<&CallReport>,
+        read_at: Index,
+    ) {
+        if let Some(time) = report.and_then(|report| report.slow_time) {
+            self.log_slow_call(id, call, time);
+        }
+        if call.is_tracked {
+            self.track_reads(id, report.and_then(|report| report.read_keys.as_deref()), read_at);
         }
     }
 

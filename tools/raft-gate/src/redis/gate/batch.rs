@@ -67,6 +67,8 @@ pub(crate) struct Batch {
     pub(super) slots: Vec<Slot>,
     /// Whether nothing else may be added.
     pub(super) is_closed: bool,
+    /// Whether only its first client may add to it.
+    pub(super) is_private: bool,
     /// Changes of subscriptions are numbered. The batch isn't sent until the leader has confirmed those up to
     /// this number. The outbox sets it once, when it finds unconfirmed ones.
     pub(super) awaited_confirmation: Option<u64>,

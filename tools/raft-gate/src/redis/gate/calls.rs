@@ -14,6 +14,7 @@ use raft_node::redis::{Call, Database, ErrorCode, Mistake, Reply, Script, Words}
 use super::batch::{Batch, Command, Kind};
 use super::clients::{ClientId, Stage};
 use super::requests::{Handled, Outcome};
+use super::tracking::TrackingRequest;
 use super::transactions::Own;
 use super::{Gate, Now};
 use crate::redis::command::mode;
@@ -48,6 +49,11 @@ pub(super) enum After {
     Info(Vec<Bytes>),
     /// Resumes this command. The reply says whether the user is an admin.
     Admin(Vec<Bytes>),
+    /// Completes `CONFIG GET` or `CONFIG SET` with these arguments. The reply has the keyspace notifications.
+    ConfigGet(Vec<Bytes>),
+    ConfigSet(Vec<Bytes>),
+    /// Turns tracking on, if the reply shows that the nodes support it.
+    Track(Box<TrackingRequest>),
     /// Completes a transaction: applies its `SELECT`, and runs these commands of the gate itself.
     Exec(Vec<Own>),
 }
@@ -149,7 +155,8 @@ impl Gate {
 
     /// Adds a call to the batch that has the client's earlier commands, or if it has none, to the next batch
     /// of this kind. Returns `Outcome::Wait` if the call can't join the earlier commands.
-    pub(super) fn submit(&mut self, place: usize, kind: Kind, job: Job, now: Now) -> Outcome {
+    pub(super) fn submit(&mut self, place: usize, kind: Kind, mut job: Job, now: Now) -> Outcome {
+        job.call.is_tracked |= self.clients[place].caches_reads_of(&job);
         let id = self.clients[place].id;
         let bytes = job.call.bytes();
         let is_barrier = job.is_barrier();
@@ -193,6 +200,9 @@ impl Gate {
             After::Admin(words) => {
                 reply = self.resume_after_admin_check(id.place, &words, reply, now)
             }
+            After::ConfigGet(patterns) => reply = self.end_config_get(&patterns, reply),
+            After::ConfigSet(words) => reply = self.end_config_set(&words, reply),
+            After::Track(request) => return self.resume_tracking(id, *request, reply),
             After::Exec(own) => self.complete_exec(id.place, &job.call, own, &mut reply, now),
         }
         self.finish(id, &reply);

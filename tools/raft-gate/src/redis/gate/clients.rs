@@ -3,6 +3,8 @@
 //! A request moves from `Client::input` into a batch for the cluster, unless the gate answers it itself, and
 //! its reply is added to `Client::output`. [`Stage`] says whether the client's next request can begin.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use raft_node::model::Time;
 use raft_node::redis::link::Ticket;
@@ -12,10 +14,15 @@ use super::batch::{Command, Kind};
 use super::login::Login;
 use super::pipeline::Pipeline;
 use super::pubsub::Subscriber;
+use super::statistics::Unanswered;
+use super::tracking::Tracker;
 use super::transactions::{Queue, Watches};
 use super::users::UserId;
 use super::waiting::Blocked;
 use crate::redis::resp::{Buffer, Reader, Request};
+
+/// An idle connection keeps room for so many [`Client::unanswered`] requests.
+const KEPT_REQUESTS: usize = 16;
 
 /// Identifies a connection. Its `place`, the index among the gate's clients, is reused after it has ended.
 /// Its `number` never is, so a late reply can't reach the wrong client.
@@ -71,6 +78,13 @@ pub(crate) struct Client {
     /// Its blocking command, such as `BLPOP`, while that waits.
     pub(super) blocked: Option<Box<Blocked>>,
     pub(super) subscriber: Subscriber,
+    /// `Some` while `CLIENT TRACKING` is on.
+    pub(super) tracker: Option<Box<Tracker>>,
+    pub(super) reply_mode: ReplyMode,
+    /// Its requests that have begun, the oldest first.
+    pub(super) unanswered: VecDeque<Unanswered>,
+    /// Whether a command has ended with `UNKNOWN` since its last `WAIT`.
+    pub(super) has_unknown_outcome: bool,
     /// Its entry in `Gate::timers`, if it has one. `Gate::set_timer` keeps the two in step.
     pub(super) timer: Option<Timer>,
     /// Whether it has closed its side of the connection. What it has sent may still be unread.
@@ -98,6 +112,17 @@ pub(crate) struct Client {
     pub(crate) is_ending: bool,
     /// Whether it ends at once, because of `CLIENT KILL` or since it would miss messages.
     pub(crate) is_killed: bool,
+}
+
+/// What `CLIENT REPLY` has chosen. Messages and invalidations are sent in every mode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// The reply to `CLIENT REPLY SKIP` itself is dropped, and then one more.
+    SkipTwo,
+    SkipOne,
 }
 
 /// The state of a client whose further requests are all refused, and dropped as they arrive.
@@ -163,7 +188,14 @@ impl Client {
 
     /// Adds a reply to the output. An error gets another code if a retry of the pipeline would be unsafe.
     pub(super) fn reply(&mut self, reply: &Reply) {
-        self.pipeline.prevent_unsafe_retry(reply).encode(self.version, &mut self.output);
+        if self.reply_mode == ReplyMode::On || matches!(reply, Reply::Push(_)) {
+            self.pipeline.prevent_unsafe_retry(reply).encode(self.version, &mut self.output);
+        }
+        self.reply_mode = match self.reply_mode {
+            ReplyMode::SkipTwo => ReplyMode::SkipOne,
+            ReplyMode::SkipOne => ReplyMode::On,
+            lasting => lasting,
+        };
     }
 
     pub(super) const fn is_free(&self) -> bool {
@@ -179,6 +211,9 @@ impl Client {
     pub(super) fn weigh(&mut self) -> usize {
         self.input.release();
         self.output.release();
+        if self.unanswered.is_empty() {
+            self.unanswered.shrink_to(KEPT_REQUESTS);
+        }
         let queue = self.queue.as_ref().map_or(0, |queue| queue.bytes);
         let deferred = self.deferred.as_ref().map_or(0, Request::held_bytes);
         let buffers = self.input.held_bytes() + self.output.held_bytes() + self.socket_bytes;
@@ -188,5 +223,6 @@ impl Client {
             + queue
             + self.watched.bytes
             + self.subscriber.held_bytes()
+            + self.tracker.as_ref().map_or(0, |tracker| tracker.unsent.bytes)
     }
 }

@@ -1,4 +1,4 @@
-//! The commands about the connection and the server, such as `HELLO`, `CLIENT` and `CONFIG`. The gate carries
+//! The commands about the connection and the server, such as `HELLO` and `CLIENT`. The gate carries
 //! them out itself, and answers as Redis does.
 //!
 //! `place` is the index in `Gate::clients` of the client that has sent the command, and `words` are the
@@ -7,12 +7,10 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use raft_node::kv::MAX_KEY_BYTES;
-use raft_node::redis::table::VERSION;
-use raft_node::redis::{Database, Mistake, Reply, Version, Words, glob, integer, quoted};
+use raft_node::redis::{Database, Mistake, Reply, Version, Words, integer, quoted};
 
 use super::calls::take_flush_mode;
-use super::clients::Client;
+use super::clients::{Client, ReplyMode};
 use super::info::client_line;
 use super::login::{HELLO_NEEDS_LOGIN, Hello};
 use super::pubsub::subscription_command;
@@ -22,12 +20,16 @@ use crate::redis::command::{about_commands, help, subcommand};
 use crate::redis::resp::Reader;
 use crate::redis::scripts::Scripts;
 
+/// The version in the reply to `HELLO`. redis-py refuses to cache below it. `INFO` has a
+/// [lower one](raft_node::redis::table::VERSION), by which programs choose their commands.
+const HELLO_VERSION: &str = "7.4.0";
+
 /// The reply to a command, or the mistake in it, which the client gets as an error.
 type Answered = Result<Reply, Mistake>;
 
 impl Gate {
-    /// Carries out a command of the gate itself. The client's earlier commands are done. Logins, `INFO`,
-    /// `RAFT.ONCE` and subscriptions may need the cluster, and then reply later.
+    /// Carries out a command of the gate itself. The client's earlier commands are done. Some need
+    /// the cluster, and then reply later.
     pub(super) fn run_own_command(
         &mut self,
         place: usize,
@@ -51,6 +53,17 @@ impl Gate {
                 _ => Err(Mistake::Syntax),
             },
             "info" => Ok(self.begin_info(place, words.rest(), now)),
+            "config" => match self.begin_config(place, words.rest(), now)? {
+                Some(outcome) => Ok(outcome),
+                None => self.answer_at_once(place, name, words, now).map(Outcome::Reply),
+            },
+            "client" if words.len() > 1 && words.takes("TRACKING") => {
+                self.switch_tracking(place, words, now)
+            }
+            "client" if words.len() == 2 && words.takes("REPLY") => {
+                set_reply_mode(&mut self.clients[place], words).map(Outcome::Reply)
+            }
+            "wait" | "waitaof" if self.defers_wait(place) => Ok(Outcome::Wait),
             "raft.once" => self.once(place, words, now),
             _ => match subscription_command(name) {
                 Some(command) => self.subscribe(place, command, words.rest()),
@@ -68,7 +81,8 @@ impl Gate {
         now: Now,
     ) -> Answered {
         let client = &mut self.clients[place];
-        Ok(match name {
+        let arguments = words.rest();
+        let reply = match name {
             "ping" => self.ping(place, words)?,
             "role" => self.role(),
             "echo" => Reply::Bulk(words.next()?),
@@ -93,12 +107,23 @@ impl Gate {
             },
             "client" => self.about_client(place, words)?,
             "command" => about_commands(words)?,
-            "config" => about_settings(words)?,
+            "config" => self.about_config(words)?,
+            "slowlog" => self.slow_log.answer(words)?,
+            // These are the replies of a Redis whose latency monitor is off. redis_exporter logs any error.
+            "latency" => match subcommand("latency", words)? {
+                "latency|latest" => Reply::Array(Vec::new()),
+                "latency|histogram" => Reply::Map(Vec::new()),
+                _ => help("latency"),
+            },
+            "wait" => self.wait(place, words)?,
+            "waitaof" => self.wait_for_sync(place, words)?,
             "script" => self.about_scripts(words)?,
             "info" => self.info(words.rest(), None, now),
             "raft.metrics" => Reply::text(self.metrics(now)),
             _ => return Err(Mistake::Other("this command isn't there yet")),
-        })
+        };
+        self.log_quick_command(place, name.as_bytes(), arguments);
+        Ok(reply)
     }
 
     /// Carries out `HELLO [version [AUTH user token] [SETNAME name]]`.
@@ -147,6 +172,12 @@ impl Gate {
             "client|kill" => return self.kill_clients(place, words),
             "client|list" => return self.list_clients(place, words),
             "client|unblock" => return self.unblock_client(place, words),
+            "client|caching" => client.make_exception(words)?,
+            "client|getredir" => return Ok(Reply::Integer(client.redirect_number())),
+            "client|trackinginfo" => return Ok(client.tracking_info()),
+            "client|reply" | "client|tracking" => {
+                return Err(Mistake::Text(format!("{subcommand} can't be used in a transaction")));
+            }
             "client|help" => return Ok(help("client")),
             "client|setname" => client.name = plain_name(words, "Client names")?,
             "client|setinfo" => set_library(client, words)?,
@@ -278,29 +309,15 @@ fn type_filter(kind: &[u8]) -> Result<fn(&Client) -> bool, Mistake> {
     }
 }
 
-/// The settings that clients ask for, with the values of a Redis that keeps data as a cluster does.
-const SETTINGS: [(&str, &str); 6] = [
-    ("appendfsync", "always"),
-    ("appendonly", "yes"),
-    ("databases", "16"),
-    ("maxmemory", "0"),
-    ("maxmemory-policy", "noeviction"),
-    ("save", ""),
-];
-
-/// Carries out `CONFIG GET pattern ...` or `CONFIG HELP`.
-fn about_settings(words: &mut Words<'_>) -> Answered {
-    if subcommand("config", words)? == "config|help" {
-        return Ok(help("config"));
-    }
-    if words.rest().iter().any(|pattern| pattern.len() > MAX_KEY_BYTES as usize) {
-        return Err(Mistake::Other("the pattern is longer than any key"));
-    }
-    let patterns: Vec<_> = words.rest().iter().map(|word| word.to_ascii_lowercase()).collect();
-    let is_wanted =
-        |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
-    let found = SETTINGS.into_iter().filter(|(name, _)| is_wanted(name));
-    Ok(Reply::map(found.map(|(name, value)| (name, Reply::bulk(value)))))
+/// Carries out `CLIENT REPLY ON|OFF|SKIP`.
+fn set_reply_mode(client: &mut Client, words: &mut Words<'_>) -> Answered {
+    client.reply_mode = match &words.next()?.to_ascii_lowercase()[..] {
+        b"on" => ReplyMode::On,
+        b"skip" if client.reply_mode != ReplyMode::Off => ReplyMode::SkipTwo,
+        b"skip" | b"off" => ReplyMode::Off,
+        _ => return Err(Mistake::Syntax),
+    };
+    Ok(Reply::OK)
 }
 
 /// Takes a name that can be part of a line of `CLIENT LIST`: printable ASCII without spaces. The error
@@ -345,7 +362,7 @@ impl Client {
         }
         Reply::map([
             ("server", Reply::bulk("redis")),
-            ("version", Reply::bulk(VERSION)),
+            ("version", Reply::bulk(HELLO_VERSION)),
             ("proto", Reply::Integer(self.version as i64)),
             ("id", Reply::Integer(self.id.number.cast_signed())),
             ("mode", Reply::bulk("standalone")),

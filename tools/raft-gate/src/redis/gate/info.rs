@@ -44,8 +44,11 @@ impl Gate {
             return error.into();
         }
         let client = &self.clients[place];
+        // The count of expired keys comes with any answer.
+        let needs_nodes =
+            is_wanted(wanted, "Keyspace") || (self.nodes_report && is_wanted(wanted, "Stats"));
         // While the rest of a failed pipeline is refused, nothing of it goes to the cluster.
-        if !is_wanted(wanted, "Keyspace") || client.pipeline.refusal().is_some() {
+        if !needs_nodes || client.pipeline.refusal().is_some() {
             return self.info(wanted, None, now).into();
         }
         let job =
@@ -62,6 +65,7 @@ impl Gate {
         let Counters { connections, commands, errors, input_bytes, output_bytes, .. } =
             self.counters;
         let seconds = now.time.since(self.started).as_secs();
+        let tracking = self.clients.iter().filter(|(_, client)| client.tracker.is_some()).count();
         let sections = [
             (
                 "Server",
@@ -79,7 +83,10 @@ impl Gate {
             ),
             (
                 "Clients",
-                format!("connected_clients:{}\r\n{}", self.clients.len(), self.about_waiting()),
+                format!(
+                    "connected_clients:{}\r\ntracking_clients:{tracking}\r\n",
+                    self.clients.len()
+                ) + &self.about_waiting(),
             ),
             ("Memory", memory() + &dataset + "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n"),
             (
@@ -92,9 +99,13 @@ impl Gate {
                     "total_connections_received:{connections}\r\n\
                      total_commands_processed:{commands}\r\ntotal_error_replies:{errors}\r\n\
                      total_net_input_bytes:{input_bytes}\r\ntotal_net_output_bytes:{output_bytes}\r\n"
-                ) + &self.about_subscriptions(),
+                ) + &self.statistics.about_keys()
+                    + &self.about_subscriptions()
+                    + &self.about_tracking(),
             ),
             ("Replication", self.about_replication()),
+            ("Commandstats", self.statistics.about_commands()),
+            ("Errorstats", self.statistics.about_errors()),
             ("Cluster", "cluster_enabled:0\r\n".to_owned()),
             ("Etcd", self.settings.etcd.as_ref().map_or_else(String::new, |etcd| etcd.lines())),
         ];
@@ -139,7 +150,9 @@ impl Gate {
 fn is_wanted(wanted: &[Bytes], section: &str) -> bool {
     let is_named =
         |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    wanted.is_empty() || [section, "all", "default", "everything"].into_iter().any(is_named)
+    let wants_default = wanted.is_empty() || is_named("default");
+    (wants_default && section != "Commandstats")
+        || [section, "all", "everything"].into_iter().any(is_named)
 }
 
 /// The bytes of the store, and a line for each database that has keys. `counted` is the reply to
@@ -184,15 +197,19 @@ pub(super) fn client_line(client: &Client, user: &str) -> String {
     let text = String::from_utf8_lossy;
     // The number of queued commands. Redis shows -1 outside a transaction.
     let multi = client.queue.as_ref().map_or(-1, |queue| queue.len() as i64);
-    let [sub, psub, ssub] = TopicKind::ALL.map(|kind| client.subscriber.count(kind));
-    // Redis' flags: `P` subscribed, `x` inside `MULTI`, `b` blocked, and `N` for none of these.
-    let flags =
-        [(client.subscriber.is_subscribed(), 'P'), (multi >= 0, 'x'), (client.is_blocked(), 'b')];
+    let [sub, psub, ssub] = TopicKind::OF_MESSAGES.map(|kind| client.subscriber.count(kind));
+    // Redis' flags: `P` subscribed, `x` inside `MULTI`, `b` blocked, `t` tracking, and `N` for none of these.
+    let flags = [
+        (client.subscriber.is_subscribed(), 'P'),
+        (multi >= 0, 'x'),
+        (client.is_blocked(), 'b'),
+        (client.tracker.is_some(), 't'),
+    ];
     let flags: String =
         flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
     format!(
         "id={} addr={} laddr={} name={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={multi} \
-         watch={} cmd={} user={user} redir=-1 resp={} lib-name={} lib-ver={}\n",
+         watch={} cmd={} user={user} redir={} resp={} lib-name={} lib-ver={}\n",
         client.id.number,
         client.address,
         client.local_address,
@@ -201,6 +218,7 @@ pub(super) fn client_line(client: &Client, user: &str) -> String {
         client.database.number(),
         client.watched.keys.len(),
         client.last_command,
+        client.redirect_number(),
         client.version as u8,
         text(&client.library_name),
         text(&client.library_version),

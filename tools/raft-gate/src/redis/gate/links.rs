@@ -1,5 +1,5 @@
 //! The gate's interface for links. A *link* is one user's connection to the leader, over which the gate
-//! registers blocked clients and subscriptions, and receives wake-ups and published messages.
+//! registers blocked clients and subscriptions, and receives wake-ups, messages and changed keys.
 //!
 //! The event loop owns the connections (`upstream/link.rs`), and each user's *registry* has what the leader
 //! must know. The event loop calls these methods in the life of a link:
@@ -17,6 +17,7 @@ use raft_node::redis::{ErrorCode, NOT_PERMITTED, Reply};
 use raft_node::wire::Consistency;
 
 use super::clients::ClientId;
+use super::invalidations::INVALIDATION_CHANNEL;
 use super::users::UserId;
 use super::{Gate, failed};
 
@@ -24,6 +25,11 @@ impl Gate {
     /// Whether some client still acts as this user. Most methods below panic for a user without clients.
     pub(crate) fn has_user(&self, user: UserId) -> bool {
         self.users.get(user).is_some()
+    }
+
+    /// Links are read before anything else tells the gate the time of the turn.
+    pub(crate) const fn note_time(&mut self, time: Time) {
+        self.now.time = time;
     }
 
     /// Whether clients of this user wait or subscribe.
@@ -60,6 +66,7 @@ impl Gate {
     /// The open link has broken. Its clients notice nothing, and wait for the next one.
     pub(crate) fn link_lost(&mut self, user: UserId) {
         self.users[user].registry.lost();
+        self.users[user].caches.note_lost_link(self.now.time);
     }
 
     /// No leader has accepted the link. If the cluster just isn't ready, the clients keep waiting for the
@@ -87,6 +94,9 @@ impl Gate {
     /// The leader has answered the last update. Replies to the `SUBSCRIBE`s and `UNSUBSCRIBE`s that this
     /// confirms.
     pub(crate) fn updated(&mut self, user: UserId) {
+        if self.users[user].registry.has_caught_up() {
+            self.users[user].caches.flush_at = None;
+        }
         while let Some(id) = self.users[user].registry.next_confirmed() {
             self.confirm(id);
         }
@@ -94,7 +104,12 @@ impl Gate {
 
     /// Handles notices of the leader. With them, the gate has all messages up to the entry `through`.
     pub(crate) fn notified(&mut self, user: UserId, through: Index, notices: Vec<Notice>) {
-        self.users[user].registry.through = through;
+        let earlier = std::mem::replace(&mut self.users[user].registry.through, through);
+        if through < earlier {
+            // The cluster has lost its data, and has begun a new log.
+            self.flush_caches(user);
+        }
+        let mut changed_keys = Vec::new();
         for notice in notices {
             match notice {
                 Notice::Message(channel, message) => self.pass_on(user, &channel, &message),
@@ -107,9 +122,15 @@ impl Gate {
                 Notice::Gap => {
                     let reason = "the leader no longer has messages that it may have missed";
                     for topic in self.topics_of(user) {
-                        self.expel_listeners(user, &topic, reason);
+                        // Caches are flushed instead.
+                        if !topic.kind.is_of_keys() && topic.name != INVALIDATION_CHANNEL {
+                            self.expel_listeners(user, &topic, reason);
+                        }
                     }
+                    self.flush_caches(user);
                 }
+                Notice::Changed(key) => changed_keys.push(key),
+                Notice::Flushed => self.flush_caches(user),
                 Notice::TopicRefused(topic, why) => self.refuse_topic(user, &topic, &refused(why)),
                 Notice::WaitRefused(ticket, why) => {
                     if let Some(id) = self.users[user].registry.take_waiter(ticket) {
@@ -118,9 +139,14 @@ impl Gate {
                 }
             }
         }
+        self.keys_changed(user, changed_keys);
+        self.release_answers(user, through);
+        // Clients that are woken later are served earlier. So a program's cache on another connection gets its
+        // invalidation before the program has the reply to its write.
+        self.send_invalidations();
     }
 
-    /// The channels and patterns to which clients of this user subscribe, or are subscribing.
+    /// The topics to which clients of this user subscribe, or are subscribing.
     fn topics_of(&self, user: UserId) -> Vec<Topic> {
         self.users[user].registry.all_topics().collect()
     }
@@ -149,7 +175,7 @@ impl Gate {
     pub(super) fn about_subscriptions(&self) -> String {
         let count =
             |kind| self.users.iter().map(|user| user.registry.topics(kind).len()).sum::<usize>();
-        let [channels, patterns, shards] = TopicKind::ALL.map(count);
+        let [channels, patterns, shards] = TopicKind::OF_MESSAGES.map(count);
         format!(
             "pubsub_channels:{channels}\r\npubsub_patterns:{patterns}\r\npubsubshard_channels:{shards}\r\n"
         )

@@ -6,7 +6,7 @@ use raft_node::kv::{KnownUsers, MAX_KEYS, TokenHash, UserQuery};
 use raft_node::model::Time;
 use raft_node::redis::{Database, Reply, Version};
 
-use super::clients::{ClientId, Stage};
+use super::clients::{ClientId, ReplyMode, Stage};
 use super::requests::{Handled, Outcome};
 use super::users::UserId;
 use super::{Gate, Now, Work};
@@ -142,7 +142,8 @@ impl Gate {
         if user != self.clients[place].user {
             let was_subscribed = self.unsubscribe_all(place);
             if was_subscribed {
-                let reason = "it has logged in with another token while it was subscribed";
+                let reason =
+                    "it has logged in with another token while it was subscribed or tracking keys";
                 self.clients[place].expel(reason);
             }
         }
@@ -157,6 +158,7 @@ impl Gate {
         let client = &mut self.clients[place];
         client.needs_login = self.settings.requires_login;
         client.version = Version::Two;
+        client.reply_mode = ReplyMode::On;
         client.database = Database::default();
         client.name = Bytes::new();
         client.queue = None;

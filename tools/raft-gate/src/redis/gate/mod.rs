@@ -16,11 +16,15 @@
 
 mod answers;
 mod batch;
+mod caches;
 mod calls;
 mod clients;
+mod config;
 mod connection;
+mod durability;
 mod health;
 mod info;
+mod invalidations;
 mod links;
 mod login;
 mod once;
@@ -28,11 +32,15 @@ mod outbox;
 mod parts;
 mod pipeline;
 mod pubsub;
+mod read_table;
 mod registry;
 mod requests;
 mod rights;
+mod slow_log;
+mod statistics;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod transactions;
 mod turns;
 mod users;
@@ -52,12 +60,17 @@ pub(crate) use info::Counters;
 pub(crate) use login::Logins;
 use raft_node::client::{Access, Failure, Reason};
 use raft_node::model::Time;
+use raft_node::redis::report::{REPORTS_LEVEL, ReportRequest};
 use raft_node::redis::{Cursors, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply};
 use raft_node::wire::{HelloRefusal, RefusalCause};
 pub(crate) use users::{UserId, Users};
 
 use self::clients::Timer;
-use crate::cluster::Health;
+use self::config::Parameters;
+use self::slow_log::SlowLog;
+use self::statistics::Statistics;
+use self::users::User;
+use crate::cluster::{Cluster, Health};
 use crate::etcd::Metrics;
 use crate::redis::scripts::Scripts;
 
@@ -121,7 +134,14 @@ impl Work {
 #[derive(Debug)]
 pub(crate) struct Gate {
     settings: Settings,
+    parameters: Parameters,
     health: Arc<Health>,
+    /// Whether all nodes are known to have [`REPORTS_LEVEL`].
+    nodes_report: bool,
+    /// How many voters are a majority, once that is known.
+    majority: Option<usize>,
+    /// The clients whose `WAIT` needs that number.
+    deferred_waits: BTreeSet<ClientId>,
     pub(crate) clients: Slab<Client>,
     /// The number of the next connection.
     next_client: u64,
@@ -142,9 +162,13 @@ pub(crate) struct Gate {
     cursors: Cursors,
     /// The clients that have new output, or can go on. The event loop empties this list.
     pub(crate) woken: Vec<ClientId>,
+    /// The clients that may have unsent invalidations.
+    invalidated: BTreeSet<ClientId>,
     /// About how much memory all clients take: the sum of their `Client::held_bytes`.
     held_bytes: usize,
     pub(crate) counters: Counters,
+    statistics: Statistics,
+    slow_log: SlowLog,
     started: Time,
     /// The clock of the present turn.
     now: Now,
@@ -157,7 +181,11 @@ impl Gate {
         Gate {
             users: Users::new(settings.access.clone()),
             settings,
+            parameters: Parameters::default(),
             health: Arc::default(),
+            nodes_report: false,
+            majority: None,
+            deferred_waits: BTreeSet::new(),
             clients: Slab::new(),
             next_client: 1,
             logins: VecDeque::new(),
@@ -168,8 +196,11 @@ impl Gate {
             scripts: Scripts::default(),
             cursors: Cursors::default(),
             woken: Vec::new(),
+            invalidated: BTreeSet::new(),
             held_bytes: 0,
             counters: Counters::default(),
+            statistics: Statistics::default(),
+            slow_log: SlowLog::default(),
             started: now.time,
             now,
             random: StdRng::from_seed(rand::random()),
@@ -181,15 +212,23 @@ impl Gate {
         Gate { health, ..self }
     }
 
-    /// Seeds the gate's random numbers, so that a simulation can be repeated.
+    /// Takes over what the probes of the cluster have found.
+    pub(crate) fn note_cluster(&mut self, cluster: &Cluster) {
+        self.nodes_report |= cluster.has_level(REPORTS_LEVEL);
+        self.majority = cluster.majority();
+    }
+
+    /// Lets a simulation be repeated: seeds the random numbers, and keeps the nodes from timing commands.
     pub(super) fn with_seed(self, seed: u64) -> Gate {
-        Gate { random: StdRng::seed_from_u64(seed), ..self }
+        let parameters = self.parameters.without_slow_log();
+        Gate { random: StdRng::seed_from_u64(seed), parameters, ..self }
     }
 
     /// Names something that the gate keeps for clients. After the last one has gone, that is a leak.
     pub(super) fn kept_for_clients(&self) -> Option<&'static str> {
         let kept = [
             (!self.clients.is_empty(), "a connection"),
+            (self.users.iter().any(|user| user.caches.table.keys() > 0), "tracked keys"),
             (self.held_bytes > 0, "memory"),
             (self.deadline().is_some(), "a timer or a batch"),
             (self.users.iter().any(|user| !user.registry.is_empty()), "a waiter or a subscription"),
@@ -267,6 +306,8 @@ impl Gate {
         batch.calls.wall = self.now.wall;
         batch.calls.seed = self.random.random();
         batch.calls.wants_log = !batch.calls.scripts.is_empty() && answers::logs_scripts();
+        let slow_after = self.parameters.slow_after();
+        batch.calls.report = self.nodes_report.then_some(ReportRequest { slow_after });
         Work::Batch(batch)
     }
 
@@ -288,6 +329,8 @@ impl Gate {
             // This also removes the timer.
             self.fire_timer(client);
         }
+        self.maintain_caches(now.time);
+        self.woken.extend(std::mem::take(&mut self.deferred_waits));
     }
 
     /// When [`Gate::expire`] has something to do.
@@ -295,7 +338,10 @@ impl Gate {
         let users = self.users.iter().filter_map(|user| user.outbox.deadline());
         let timer = self.timers.first().map(|timer| timer.due);
         let login = self.logins.front().map(|(_, deadline)| *deadline);
-        users.chain(login).chain(timer).min()
+        let caches = self.users.iter().filter_map(User::deadline_of_caches);
+        let eviction = self.user_to_evict_from().map(|_| Time::ZERO);
+        let others = [login, timer, eviction, self.deadline_of_waits()];
+        users.chain(caches).chain(others.into_iter().flatten()).min()
     }
 
     /// The client with this id, unless it has disconnected.

@@ -43,7 +43,7 @@ impl Gate {
             batch.slots.push(Slot { client: id, source: ReplySource::Numbered(expected) });
             return Ok(Outcome::Begun);
         }
-        let job = if entry.name == "exec" {
+        let mut job = if entry.name == "exec" {
             match self.take_transaction(place)? {
                 EndedTransaction::Ready(job) => job,
                 EndedTransaction::Aborted(reply) => return Ok(reply.into()),
@@ -58,6 +58,7 @@ impl Gate {
         } else {
             return Err(UNSUPPORTED_COMMAND);
         };
+        job.call.is_tracked = self.clients[place].caches_reads_of(&job);
         let batch = self.batch_once(place, Kind::Executed, once, now);
         batch.add(id, Command::Job(job));
         Ok(Outcome::Begun)

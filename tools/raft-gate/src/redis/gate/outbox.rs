@@ -66,7 +66,8 @@ impl Outbox {
             }
             // New commands join only the last batch of their kind.
             let is_followed = self.changes.range(at + 1..).any(|next| next.kind == batch.kind);
-            let is_worth_sending = batch.is_closed || batch.is_half_full() || is_followed;
+            let is_worth_sending =
+                batch.is_closed || batch.is_private || batch.is_half_full() || is_followed;
             let has_scripts = !batch.calls.scripts.is_empty();
             let max_under_way =
                 if has_scripts { SCRIPT_BATCHES_UNDER_WAY } else { BATCHES_UNDER_WAY };
@@ -166,8 +167,16 @@ impl Gate {
         let has_more_input = client.input.buffered() > 0;
         // One denied command fails a whole direct batch, so a client that was just denied gets its own.
         let needs_own_batch = kind == Kind::Direct && client.was_denied;
+        // A change names only its entry. So for `NOLOOP`, all writes of that entry must be the client's own.
+        if client.skips_own_writes() && matches!(kind, Kind::Direct | Kind::Executed) {
+            let batch = self.new_batch(place, kind, now);
+            batch.is_private = true;
+            return Some(batch);
+        }
         let queue = self.users[user].outbox.queue(kind);
-        let last = queue.iter().rposition(|batch| batch.kind == kind && !batch.is_closed);
+        let last = queue
+            .iter()
+            .rposition(|batch| batch.kind == kind && !batch.is_closed && !batch.is_private);
         // A client with a pipeline needs room for its next commands, too.
         let is_fitting = |batch: &Batch| fits(batch) && !(has_more_input && batch.is_half_full());
         let Some(at) = last.filter(|at| !needs_own_batch && is_fitting(&queue[*at])) else {

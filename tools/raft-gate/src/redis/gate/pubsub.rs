@@ -2,7 +2,8 @@
 //! confirmations and messages in order, so a client gets exactly the messages that were published between
 //! the confirmations of its `SUBSCRIBE` and its `UNSUBSCRIBE`.
 //!
-//! A *topic* is a channel, a pattern or a shard channel. A command that changes topics takes these steps:
+//! A *topic* is a channel, a pattern, a shard channel, or the keys of `CLIENT TRACKING`. A command
+//! that changes topics takes these steps:
 //!
 //! 1. [`Gate::subscribe`] enters the client as joining or leaving in its user's *registry*, which the gate
 //!    sends to the leader. The client's next commands wait.
@@ -19,11 +20,13 @@ use raft_node::redis::{Mistake, Reply, Version};
 
 use super::Gate;
 use super::clients::{Client, ClientId, Stage};
+use super::read_table::ReadTable;
 use super::requests::{Handled, Outcome};
+use super::tracking::Options;
 use super::users::UserId;
 
 /// The commands that subscribe and unsubscribe, by kind of topic.
-const COMMANDS: [[&str; 2]; TopicKind::ALL.len()] =
+const COMMANDS: [[&str; 2]; TopicKind::OF_MESSAGES.len()] =
     [["subscribe", "unsubscribe"], ["psubscribe", "punsubscribe"], ["ssubscribe", "sunsubscribe"]];
 
 /// The subscriptions of one client.
@@ -44,9 +47,17 @@ pub(super) struct Subscriber {
 struct Request {
     /// The registry's number for that confirmation. `None` if the command changes nothing, and needs none.
     confirmation: Option<u64>,
-    kind: TopicKind,
     action: Action,
     topics: Vec<Topic>,
+    purpose: Purpose,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Purpose {
+    /// A command of pub/sub, with topics of this kind.
+    Messages(TopicKind),
+    /// `CLIENT TRACKING ON`.
+    Tracking(Options),
 }
 
 /// One of the [`COMMANDS`].
@@ -64,7 +75,8 @@ enum Action {
 
 /// The command of this name, if it changes subscriptions.
 pub(super) fn subscription_command(name: &str) -> Option<SubscriptionCommand> {
-    let kind = TopicKind::ALL.into_iter().find(|kind| COMMANDS[*kind as usize].contains(&name))?;
+    let kind =
+        TopicKind::OF_MESSAGES.into_iter().find(|kind| COMMANDS[*kind as usize].contains(&name))?;
     let [subscribe, _] = COMMANDS[kind as usize];
     let action = if name == subscribe { Action::Subscribe } else { Action::Unsubscribe };
     Some(SubscriptionCommand { kind, action })
@@ -75,8 +87,13 @@ impl Subscriber {
         self.names[kind as usize].len()
     }
 
-    pub(super) const fn is_subscribed(&self) -> bool {
-        self.bytes > 0
+    pub(super) const fn names(&self, kind: TopicKind) -> &BTreeSet<Bytes> {
+        &self.names[kind as usize]
+    }
+
+    /// Whether it listens to channels or patterns.
+    pub(super) fn is_subscribed(&self) -> bool {
+        TopicKind::OF_MESSAGES.into_iter().any(|kind| self.count(kind) > 0)
     }
 
     pub(super) fn held_bytes(&self) -> usize {
@@ -107,13 +124,13 @@ impl Subscriber {
     }
 
     /// The reply for one topic of a request: the command, the topic's `name`, and the number of subscriptions.
-    fn confirmation(&self, request: &Request, name: Reply) -> Reply {
-        let count = match request.kind {
+    fn confirmation(&self, kind: TopicKind, action: Action, name: Reply) -> Reply {
+        let count = match kind {
             TopicKind::Shard => self.count(TopicKind::Shard),
             _ => self.count(TopicKind::Channel) + self.count(TopicKind::Pattern),
         };
-        let [subscribe, unsubscribe] = COMMANDS[request.kind as usize];
-        let command = if request.action == Action::Subscribe { subscribe } else { unsubscribe };
+        let [subscribe, unsubscribe] = COMMANDS[kind as usize];
+        let command = if action == Action::Subscribe { subscribe } else { unsubscribe };
         Reply::Push(vec![Reply::bulk(command), name, Reply::count(count)])
     }
 }
@@ -161,6 +178,19 @@ impl Client {
         }
     }
 
+    fn unread_bytes(&self) -> usize {
+        self.output.len() + self.subscriber.delayed.len()
+    }
+
+    /// Disconnects it if there is no room for another message.
+    fn expel_unless_room(&mut self, max_output: usize, is_over_budget: bool) {
+        if self.unread_bytes() >= max_output {
+            self.expel("it doesn't read its messages");
+        } else if is_over_budget {
+            self.expel("all clients together take too much memory for its message");
+        }
+    }
+
     /// Disconnects a subscriber that can't get all its messages, so that it notices.
     pub(super) fn expel(&mut self, reason: &str) {
         if !self.is_killed {
@@ -179,14 +209,30 @@ impl Gate {
         names: &[Bytes],
     ) -> Handled {
         let SubscriptionCommand { kind, action } = command;
-        let subscribes = action == Action::Subscribe;
-        let Client { id, user, subscriber, stage, .. } = &mut self.clients[place];
         let topics = names.iter().map(|name| Topic::new(kind, Bytes::copy_from_slice(name)));
         let topics = match names {
             // `UNSUBSCRIBE` without names means all topics of its kind.
-            [] => subscriber.topics(kind).collect(),
+            [] => self.clients[place].subscriber.topics(kind).collect(),
             _ => topics.collect::<Result<Vec<_>, _>>().map_err(Mistake::Other)?,
         };
+        self.change_topics(place, action, topics, Purpose::Messages(kind));
+        Ok(Outcome::Begun)
+    }
+
+    /// Begins the subscriptions of `CLIENT TRACKING ON`.
+    pub(super) fn subscribe_to_keys(&mut self, place: usize, options: Options, topics: Vec<Topic>) {
+        self.change_topics(place, Action::Subscribe, topics, Purpose::Tracking(options));
+    }
+
+    fn change_topics(
+        &mut self,
+        place: usize,
+        action: Action,
+        topics: Vec<Topic>,
+        purpose: Purpose,
+    ) {
+        let subscribes = action == Action::Subscribe;
+        let Client { id, user, subscriber, stage, .. } = &mut self.clients[place];
         let id = *id;
         let registry = &mut self.users[*user].registry;
         let mut is_changed = false;
@@ -202,14 +248,13 @@ impl Gate {
             is_changed = true;
         }
         let confirmation = is_changed.then(|| registry.ask_for_confirmation(id));
-        subscriber.request = Some(Box::new(Request { confirmation, kind, action, topics }));
+        subscriber.request = Some(Box::new(Request { confirmation, action, topics, purpose }));
         *stage = Stage::Awaiting;
         if is_changed {
             self.set_timer(place, Some(self.now.time + self.settings.timeout));
         } else {
             self.confirm(id);
         }
-        Ok(Outcome::Begun)
     }
 
     /// Carries out the change of subscriptions that a client waits for.
@@ -225,15 +270,24 @@ impl Gate {
                 }
             });
             client.subscriber.apply(request.action, topic);
-            let name = Reply::Bulk(topic.name.clone());
-            let confirmation = client.subscriber.confirmation(&request, name);
-            client.reply(&confirmation);
+            if let Purpose::Messages(kind) = request.purpose {
+                let name = Reply::Bulk(topic.name.clone());
+                client.reply(&client.subscriber.confirmation(kind, request.action, name));
+            }
         }
-        // As in Redis, an `UNSUBSCRIBE` of a client without subscriptions still gets one reply.
-        if request.topics.is_empty() {
-            client.reply(&client.subscriber.confirmation(&request, Reply::Null));
+        match request.purpose {
+            // As in Redis, an `UNSUBSCRIBE` of a client without subscriptions still gets one reply.
+            Purpose::Messages(kind) if request.topics.is_empty() => {
+                client.reply(&client.subscriber.confirmation(kind, request.action, Reply::Null));
+            }
+            Purpose::Messages(_) => {}
+            Purpose::Tracking(options) => {
+                client.start_tracking(options);
+                client.reply(&Reply::OK);
+            }
         }
         client.stage = Stage::Free;
+        self.count_reply(id.place, &Reply::OK);
         self.wake(id);
     }
 
@@ -265,21 +319,55 @@ impl Gate {
         Some(request)
     }
 
-    /// Ends all subscriptions of a client without telling it. Returns whether it had any.
+    /// Ends all subscriptions of a client and its tracking, without telling it. Returns whether it had any.
     pub(super) fn unsubscribe_all(&mut self, place: usize) -> bool {
-        let id = self.clients[place].id;
         let asked = self.take_request(place).into_iter().flat_map(|request| request.topics);
-        let client = &mut self.clients[place];
-        let subscriber = std::mem::take(&mut client.subscriber);
+        let subscriber = std::mem::take(&mut self.clients[place].subscriber);
         let subscribed = TopicKind::ALL.into_iter().flat_map(|kind| subscriber.topics(kind));
-        for topic in asked.chain(subscribed) {
-            self.users[client.user].registry.edit(&topic, |members| {
+        self.leave(place, asked.chain(subscribed));
+        self.stop_tracking(place);
+        subscriber.bytes > 0
+    }
+
+    /// Carries out `CLIENT TRACKING OFF`. That needs no confirmation.
+    pub(super) fn stop_tracking(&mut self, place: usize) {
+        let client = &mut self.clients[place];
+        client.tracker = None;
+        let topics = TopicKind::OF_KEYS.into_iter().flat_map(|kind| client.subscriber.topics(kind));
+        let topics: Vec<Topic> = topics.collect();
+        self.leave(place, topics);
+        let user = &mut self.users[self.clients[place].user];
+        if !user.registry.tracks_keys() {
+            user.caches.table = ReadTable::default();
+        }
+    }
+
+    fn leave(&mut self, place: usize, topics: impl IntoIterator<Item = Topic>) {
+        let Client { id, user, subscriber, .. } = &mut self.clients[place];
+        for topic in topics {
+            subscriber.apply(Action::Unsubscribe, &topic);
+            self.users[*user].registry.edit(&topic, |members| {
                 for set in [&mut members.listening, &mut members.joining, &mut members.leaving] {
-                    set.remove(&id);
+                    set.remove(id);
                 }
             });
         }
-        subscriber.is_subscribed()
+    }
+
+    /// Sends one client a message that answers none of its requests.
+    pub(super) fn push(&mut self, id: ClientId, message: &Reply) {
+        let max_output = self.max_output();
+        let is_over_budget = self.held_bytes > self.settings.max_held_bytes;
+        let client = &mut self.clients[id.place];
+        client.expel_unless_room(max_output, is_over_budget);
+        if !client.is_killed {
+            let mut bytes = BytesMut::new();
+            message.encode(client.version, &mut bytes);
+            client.output.append(&bytes);
+            client.held_bytes += bytes.len();
+            self.held_bytes += bytes.len();
+        }
+        self.wake(id);
     }
 
     /// Gives a message to its subscribers among the clients of this user.
@@ -300,14 +388,10 @@ impl Gate {
             let mut resp3 = None;
             for id in receivers {
                 let client = &mut self.clients[id.place];
-                let unread = client.output.len() + client.subscriber.delayed.len();
-                if unread >= max_output {
-                    client.expel("it doesn't read its messages");
-                } else if self.held_bytes > self.settings.max_held_bytes {
-                    client.expel("all clients together take too much memory for its message");
-                }
+                client
+                    .expel_unless_room(max_output, self.held_bytes > self.settings.max_held_bytes);
                 // A client with unread output was woken already, or waits for its socket.
-                if unread == 0 || client.is_killed {
+                if client.unread_bytes() == 0 || client.is_killed {
                     self.woken.push(*id);
                 }
                 if client.is_killed {

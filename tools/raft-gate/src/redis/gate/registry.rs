@@ -1,6 +1,6 @@
 //! What the leader must know of one user's blocked and subscribed clients, and how much of it was sent.
 //!
-//! A *topic* is a channel, a pattern or a shard channel. A *waiter* is a client that is blocked in a command
+//! A *topic* is a channel, a pattern, a shard channel or tracked keys. A *waiter* is a client that is blocked in a command
 //! such as `BLPOP`, and its *ticket* identifies it.
 //!
 //! The gate sends the registry over a *link*, a connection to the leader, in *updates*. One update is in
@@ -92,6 +92,17 @@ impl Registry {
 
     pub(super) fn topics(&self, kind: TopicKind) -> &BTreeMap<Bytes, Members> {
         &self.topics[kind as usize]
+    }
+
+    /// Whether a client has `CLIENT TRACKING` on, or is turning it on.
+    pub(super) fn tracks_keys(&self) -> bool {
+        TopicKind::OF_KEYS.into_iter().any(|kind| !self.topics(kind).is_empty())
+    }
+
+    /// Whether the link has delivered what it had missed. Call this only after the latest update was answered.
+    pub(super) fn has_caught_up(&self) -> bool {
+        // Each link first repeats the latest confirmation, whose answer follows all missed notices.
+        self.progress.as_ref().is_some_and(|progress| progress.sent_number > 0)
     }
 
     pub(super) fn all_topics(&self) -> impl Iterator<Item = Topic> {

@@ -43,8 +43,30 @@ impl From<Reply> for Outcome {
 impl Gate {
     /// Begins a request, or gives it back if the client's earlier commands must be done first.
     pub(super) fn begin(&mut self, place: usize, request: Request, now: Now) -> Begun {
+        let words = if let Request::Words(words) = &request { &words[..] } else { &[] };
+        let entry = words.first().and_then(|name| find(name));
+        let unanswered = entry.map(|entry| self.statistics.begin(entry, words, now.time));
+        self.clients[place].unanswered.push_back(unanswered.unwrap_or_default());
+        let begun = self.try_to_begin(place, entry, request, now);
+        let client = &mut self.clients[place];
+        if begun.is_err() {
+            client.unanswered.pop_back();
+        } else if entry.is_none_or(|entry| entry.name != "client") {
+            client.end_exception();
+        }
+        begun
+    }
+
+    /// `entry` is the request's command, if it names a known one.
+    fn try_to_begin(
+        &mut self,
+        place: usize,
+        entry: Option<&Entry>,
+        request: Request,
+        now: Now,
+    ) -> Begun {
         let outcome = match &request {
-            Request::Words(words) => self.carry_out(place, words, now),
+            Request::Words(words) => self.carry_out(place, entry, words, now),
             Request::TooLarge => {
                 self.break_transaction(place);
                 // This variant also stands for each discarded request of a pipeline that is too long.
@@ -82,6 +104,7 @@ impl Gate {
         }
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
         client.reply(&reply);
+        self.count_reply(place, &reply);
         self.audit_denial(place, &reply);
         Ok(())
     }
@@ -113,8 +136,14 @@ impl Gate {
     }
 
     /// Checks whether a command may run now, and if so, begins it. `words` has its name and its arguments.
-    fn carry_out(&mut self, place: usize, words: &[Bytes], now: Now) -> Handled {
-        let Some(entry) = find(&words[0]) else {
+    fn carry_out(
+        &mut self,
+        place: usize,
+        entry: Option<&Entry>,
+        words: &[Bytes],
+        now: Now,
+    ) -> Handled {
+        let Some(entry) = entry else {
             self.break_transaction(place);
             return Ok(unknown_command(words).into());
         };
@@ -177,7 +206,11 @@ impl Gate {
         if let Some(command) = Direct::parse(entry.name, rest)?
             && self.kind_for(place, Kind::Direct) == Kind::Direct
         {
-            return self.begin_direct(place, &command, now);
+            let outcome = self.begin_direct(place, &command, now)?;
+            if matches!(outcome, Outcome::Begun) {
+                self.log_quick_command(place, &words[0], &words[1..]);
+            }
+            return Ok(outcome);
         }
         match entry.name {
             "multi" => self.multi(place),
@@ -186,6 +219,10 @@ impl Gate {
             "watch" => self.watch(place, &words[1..], now),
             // These needn't wait for the client's earlier commands. `begin` puts their replies in order.
             "ping" | "echo" | "select" => {
+                self.answer_at_once(place, entry.name, rest, now).map(Outcome::Reply)
+            }
+            // Nor does this, which rueidis puts before each read of its pipelines.
+            "client" if words[1].eq_ignore_ascii_case(b"caching") => {
                 self.answer_at_once(place, entry.name, rest, now).map(Outcome::Reply)
             }
             // `RAFT.ONCE` needs a batch of its own, so it is among the commands of the gate below.

@@ -1,6 +1,7 @@
 //! Permissions for the commands that the gate answers itself, and audit events for denied requests.
 //!
-//! `SCRIPT FLUSH` needs an admin. `CLIENT KILL`, `LIST` and `UNBLOCK` reach all connections for an admin,
+//! `SCRIPT FLUSH`, `SLOWLOG GET` and `RESET`, and `CONFIG SET` and `RESETSTAT` need an admin.
+//! `CLIENT KILL`, `LIST` and `UNBLOCK` reach all connections for an admin,
 //! and for other users only their own. Only the nodes know a user's roles, which may change at any time.
 //! So before each of these commands the gate asks them, with the internal command `RAFT.ADMIN`.
 //!
@@ -13,6 +14,7 @@ use raft_node::redis::{DENIAL_REASON, ErrorCode, NOT_PERMITTED, Reply, Words};
 use super::batch::Kind;
 use super::calls::{After, Job};
 use super::clients::{Client, ClientId};
+use super::config::names_notifications;
 use super::requests::Outcome;
 use super::users::UserId;
 use super::{Gate, NOT_OWN_SESSION, Now};
@@ -21,6 +23,9 @@ use crate::redis::command::find;
 
 /// The reply to `SCRIPT FLUSH` of a user who isn't an admin, in the words of Redis.
 const NO_FLUSH: &str = "NOPERM this user has no permissions to run the 'script|flush' command";
+
+/// The same for the other commands that need an admin.
+const NO_ADMIN: &str = "NOPERM this user has no permissions to run this command: it needs `admin`";
 
 /// The reason in the audit event for a client that should have logged in.
 const NO_LOGIN: &str = "a Redis client hasn't logged in";
@@ -34,6 +39,9 @@ pub(super) fn depends_on_admin(name: &str, words: &[Bytes]) -> bool {
     let subcommands: &[&str] = match name {
         "client" => &["kill", "list", "unblock"],
         "script" => &["flush"],
+        "slowlog" => &["get", "reset"],
+        // The nodes check the user themselves when they set their parameter.
+        "config" if !names_notifications(words) => &["set", "resetstat"],
         _ => return false,
     };
     subcommands.iter().any(|subcommand| words[1].eq_ignore_ascii_case(subcommand.as_bytes()))
@@ -65,12 +73,12 @@ impl Gate {
         let entry = find(&words[0]).expect("it was found before");
         let client = &mut self.clients[place];
         client.is_admin = admin_reply == USER_IS_ADMIN;
-        // Of the subcommands of `SCRIPT`, only `FLUSH` gets here.
-        let is_denied_flush = entry.name == "script" && !client.is_admin;
-        let outcome = if is_denied_flush {
+        let is_denied = entry.name != "client" && !client.is_admin;
+        let outcome = if is_denied {
+            let denial = if entry.name == "script" { NO_FLUSH } else { NO_ADMIN };
             // If the check itself has failed, its error tells the client more than a denial would.
             let has_check_failed = matches!(admin_reply, Reply::Error(_));
-            let error = if has_check_failed { admin_reply } else { Reply::Error(NO_FLUSH.into()) };
+            let error = if has_check_failed { admin_reply } else { Reply::Error(denial.into()) };
             Ok(Outcome::Reply(error))
         } else if client.queue.is_some() {
             self.queue(place, entry, words)
@@ -92,7 +100,11 @@ impl Gate {
     /// Whether the client at `place` may list, kill or unblock the `other` connection.
     pub(super) fn may_manage(&self, place: usize, other: &Client) -> bool {
         let own = &self.clients[place];
-        own.is_admin || self.login_of(own) == self.login_of(other)
+        own.is_admin || self.have_same_user(own, other)
+    }
+
+    pub(super) fn have_same_user(&self, one: &Client, other: &Client) -> bool {
+        self.login_of(one) == self.login_of(other)
     }
 
     /// The name of the user as which a client has logged in. `None` if it acts as the gate's own user.
@@ -109,6 +121,7 @@ impl Gate {
         let reason = match &**text {
             NOT_PERMITTED => DENIAL_REASON,
             NO_FLUSH => "SCRIPT FLUSH needs `admin`",
+            NO_ADMIN => "CONFIG and SLOWLOG need `admin`",
             NOT_OWN_SESSION => "the session belongs to another user",
             // A client that must still log in can't run scripts, so this error is the gate's own.
             _ if client.needs_login && reply.error_code() == Some(ErrorCode::NoAuth) => NO_LOGIN,

@@ -127,7 +127,16 @@ impl Gate {
         let name = entry.name;
         let is_own = matches!(
             name,
-            "acl" | "client" | "command" | "config" | "info" | "raft.metrics" | "script"
+            "acl"
+                | "client"
+                | "command"
+                | "config"
+                | "info"
+                | "raft.metrics"
+                | "script"
+                | "slowlog"
+                | "wait"
+                | "waitaof"
         );
         if !is_call && !is_own {
             return Err(Mistake::Text(format!("{name} can't be used in a transaction")));
@@ -261,7 +270,7 @@ impl Gate {
         let database = client.database;
         let watched = watched.collect();
         Ok(EndedTransaction::Ready(Job {
-            call: Call { database, is_transaction: true, is_newcomer: false, watched, commands },
+            call: Call { database, is_transaction: true, watched, commands, ..Call::default() },
             scripts: scripts.into_values().collect(),
             after: if selects || !own.is_empty() { After::Exec(own) } else { After::Reply },
         }))
@@ -292,6 +301,7 @@ impl Gate {
             let reply = self.answer_at_once(place, name, words, now).unwrap_or_else(Reply::from);
             replies.insert(at.min(replies.len()), reply);
         }
+        self.clients[place].end_exception();
     }
 }
 

@@ -70,8 +70,11 @@ impl Gate {
     pub(crate) fn serve(&mut self, place: usize, now: Now) {
         self.now = now;
         // The client may have read replies, or got some, since its last turn. So what has waited for that
-        // goes on first: its calls that were set aside, and published messages that were held back.
+        // goes on first: its calls that were set aside, and the invalidations and messages that were held back.
         self.send_unread(place, now);
+        if self.clients[place].may_be_told() {
+            self.send_invalidations_of(place);
+        }
         let client = &mut self.clients[place];
         client.release_messages();
         if client.is_free() {
@@ -134,7 +137,7 @@ impl Gate {
     }
 
     /// Whether more than half of the memory budget is used.
-    const fn is_memory_scarce(&self) -> bool {
+    pub(super) const fn is_memory_scarce(&self) -> bool {
         self.held_bytes > self.settings.max_held_bytes / 2
     }
 

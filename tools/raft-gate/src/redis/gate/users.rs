@@ -9,6 +9,7 @@ use raft_node::model::Time;
 use slab::Slab;
 
 use super::batch::Batch;
+use super::caches::Caches;
 use super::outbox::Outbox;
 use super::registry::Registry;
 
@@ -42,6 +43,7 @@ pub(crate) struct User {
     clients: usize,
     pub(super) outbox: Outbox,
     pub(super) registry: Registry,
+    pub(super) caches: Caches,
 }
 
 /// The gate's own user, and those as which clients have logged in.
@@ -64,8 +66,16 @@ impl Users {
         let entry = self.all.vacant_entry();
         let id = UserId { place: entry.key(), number: self.last };
         self.last += 1;
-        let (outbox, registry) = (Outbox::default(), Registry::default());
-        entry.insert(User { id, name, access, token, clients: 0, outbox, registry });
+        entry.insert(User {
+            id,
+            name,
+            access,
+            token,
+            clients: 0,
+            outbox: Outbox::default(),
+            registry: Registry::default(),
+            caches: Caches::default(),
+        });
         id
     }
 

@@ -66,6 +66,11 @@ impl Client {
         self.waiter().is_some()
     }
 
+    /// Whether it is blocked, and has no attempt under way.
+    pub(super) fn is_asleep(&self) -> bool {
+        self.blocked.as_ref().is_some_and(|blocked| blocked.job.is_some())
+    }
+
     fn waiter(&self) -> Option<&Waiter> {
         self.blocked.as_ref()?.waiter.as_ref()
     }

@@ -162,6 +162,7 @@ impl<T: Transport> Links<T> {
 
     /// Gives the gate what the leader has sent, and notices if the leader is lost. Closes idle links.
     pub(crate) fn read(&mut self, gate: &mut Gate, now: Time) {
+        gate.note_time(now);
         self.all.retain(|_, link| {
             if gate.needs_link(link.user) {
                 link.last_needed = now;

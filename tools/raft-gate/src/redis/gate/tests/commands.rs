@@ -148,7 +148,7 @@ fn the_settings_that_clients_look_for_are_told() {
     check(&mut store, client, &[("CONFIG GET *-policy", "*2 $16 maxmemory-policy $10 noeviction")]);
     assert_eq!(store.call(client, &["CONFIG", "GET", "dir"]), "*0\r\n");
     let refused = store.call(client, &["CONFIG", "SET", "save", "60 1"]);
-    assert_eq!(refused, "-ERR unknown subcommand 'SET'. Try CONFIG HELP.\r\n");
+    assert!(refused.ends_with("'save') - can't set immutable config\r\n"), "{refused}");
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 mod commands;
 mod limits;
+mod operators;
 mod order;
 mod pipelines;
 mod redis;
 mod scripts;
+mod tracking;
 mod transactions;
 mod users;
 mod waiting;

@@ -26,7 +26,7 @@ impl Store {
 
     /// Opens the link at a new leader, which confirms all subscriptions. Returns the tickets that the gate
     /// registers there.
-    fn tickets(&mut self) -> Vec<Ticket> {
+    pub(super) fn tickets(&mut self) -> Vec<Ticket> {
         self.gate.link_opened(USER);
         let ticket =
             |change| if let Change::Wait(waiter) = change { Some(waiter.ticket) } else { None };
@@ -49,7 +49,7 @@ impl Store {
     }
 
     #[track_caller]
-    fn expect(&mut self, client: ClientId, expected: &str) {
+    pub(super) fn expect(&mut self, client: ClientId, expected: &str) {
         assert_eq!(self.replies(client).trim_end().replace("\r\n", " "), expected);
     }
 }

@@ -1,0 +1,202 @@
+//! What a link gets of one applied entry: published messages, keyspace notifications, and the keys that
+//! have changed.
+//!
+//! All of that follows from the entry and its record of changes, which are the same on every node. So the next
+//! leader sends exactly what a gate has missed.
+
+use super::link::Link;
+use crate::kv::{Change, ChangeKind, Effect, Executed, KeyEnd, MAX_COMMAND_BYTES};
+use crate::model::{EntryKind, EntryRef, Index};
+use crate::redis::Database;
+use crate::redis::link::{Cause, FLUSH_CHANNEL, Notice};
+use crate::redis::notifications::{CHANNEL_PREFIX, Class, Notifications, SETTING_KEY};
+
+/// The notices of an entry are one reply, so they may be as long as an entry.
+const MAX_NOTICE_BYTES: usize = MAX_COMMAND_BYTES;
+
+/// If the changed keys of an entry take more, the gate's clients flush their caches instead.
+const MAX_CHANGED_KEY_BYTES: usize = 1 << 20;
+
+/// The changed keys of an entry can't be listed, so caches must be flushed.
+struct MustFlush;
+
+/// Encodes the notices of consecutive entries for one link.
+pub(super) struct NoticeWriter<'a> {
+    link: &'a Link,
+    /// The setting that holds for the next entry.
+    notifications: Notifications,
+    follows_setting: bool,
+    /// The notices of the entry that was written last.
+    pub(super) encoded: Vec<u8>,
+    /// The work so far.
+    pub(super) steps: usize,
+}
+
+impl NoticeWriter<'_> {
+    /// The settings are those before and after a batch of entries.
+    pub(super) fn new(
+        link: &Link,
+        before: Notifications,
+        after: Notifications,
+    ) -> NoticeWriter<'_> {
+        let wants_events = link.topics.may_want(CHANNEL_PREFIX);
+        NoticeWriter {
+            link,
+            notifications: if wants_events { before } else { Notifications::OFF },
+            follows_setting: wants_events && before != after,
+            encoded: Vec::new(),
+            steps: 0,
+        }
+    }
+
+    /// Notes if an entry has changed the setting. Entries that the link has got already need only this.
+    pub(super) fn follow_setting<'c>(&mut self, changes: impl Iterator<Item = Change<'c>>) {
+        if !self.follows_setting {
+            return;
+        }
+        for change in changes {
+            self.steps += 1;
+            if change.key == SETTING_KEY && change.kind != ChangeKind::ExpiryChanged {
+                let value = change.written.map(|written| written.value.bytes());
+                self.notifications = Notifications::of_value(value.unwrap_or_default());
+            }
+        }
+    }
+
+    /// Replaces [`NoticeWriter::encoded`] with the notices of the next entry.
+    pub(super) fn write<'c>(
+        &mut self,
+        entry: EntryRef<'_>,
+        changes: impl Iterator<Item = Change<'c>> + Clone,
+    ) {
+        self.encoded.clear();
+        let of_redis = Executed::of(entry).filter(|executed| !executed.is_of_etcd());
+        self.put_messages(of_redis, changes.clone());
+        if self.encoded.len() > MAX_NOTICE_BYTES {
+            self.encoded.clear();
+            Notice::Gap.encode(&mut self.encoded);
+        } else if self.link.topics.tracks_keys() {
+            let start = self.encoded.len();
+            if self.put_changed_keys(entry, of_redis, changes.clone()).is_err() {
+                self.encoded.truncate(start);
+                Notice::Flushed.encode(&mut self.encoded);
+            }
+        }
+        self.follow_setting(changes);
+    }
+
+    fn put_messages<'c>(
+        &mut self,
+        of_redis: Option<Executed<'_>>,
+        changes: impl Iterator<Item = Change<'c>> + Clone,
+    ) {
+        let Some(executed) = of_redis else { return self.put_events(changes) };
+        // The commands have published their own events. Only the expiries around them are missing.
+        self.put_events(changes.clone().filter(|change| change.kind == ChangeKind::ExpiredBefore));
+        for (channel, effect) in executed.effects() {
+            self.steps += 1;
+            if let Effect::Publish(message) = effect {
+                self.put_message(channel, message);
+            }
+        }
+        self.put_events(changes.filter(|change| change.kind == ChangeKind::ExpiredAfter));
+    }
+
+    /// Adds the keyspace notifications of changes that no executed Redis command has made.
+    fn put_events<'c>(&mut self, changes: impl Iterator<Item = Change<'c>>) {
+        if self.notifications.are_off() {
+            return;
+        }
+        for change in changes {
+            for (class, event) in events_of(&change).into_iter().flatten() {
+                for (channel, message) in self.notifications.messages(class, event, change.key) {
+                    self.steps += 1;
+                    self.put_message(&channel, message);
+                }
+            }
+            if self.encoded.len() > MAX_NOTICE_BYTES {
+                return;
+            }
+        }
+    }
+
+    fn put_message(&mut self, channel: &[u8], message: &[u8]) {
+        if self.link.topics.wants(channel, &mut self.steps) {
+            Notice::put_message(channel, message, &mut self.encoded);
+        }
+    }
+
+    /// Adds the keys that the entry has changed.
+    fn put_changed_keys<'c>(
+        &mut self,
+        entry: EntryRef<'_>,
+        of_redis: Option<Executed<'_>>,
+        changes: impl Iterator<Item = Change<'c>>,
+    ) -> Result<(), MustFlush> {
+        // A user who loses the right to a key isn't told of its changes any more.
+        if entry.kind() == EntryKind::PERMISSIONS {
+            return Err(MustFlush);
+        }
+        let index = entry.id().index;
+        let max_length = (self.encoded.len() + MAX_CHANGED_KEY_BYTES).min(MAX_NOTICE_BYTES);
+        for change in changes {
+            if change.kind.is_expiry() {
+                self.put_changed_key(index, change.key, Cause::Expiry, max_length)?;
+            } else if of_redis.is_none() {
+                self.put_changed_key(index, change.key, Cause::Command, max_length)?;
+            }
+        }
+        // The record omits a key that Redis commands have created and deleted again. But a command between
+        // the two may have read it.
+        let mut previous_key: &[u8] = &[];
+        for (key, effect) in of_redis.iter().flat_map(Executed::effects) {
+            match effect {
+                Effect::Publish(_) if key == FLUSH_CHANNEL => return Err(MustFlush),
+                Effect::Publish(_) | Effect::Expire => {}
+                _ if key == previous_key => {}
+                _ => {
+                    previous_key = key;
+                    self.put_changed_key(index, key, Cause::Command, max_length)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the notices have become longer than `max_length`.
+    fn put_changed_key(
+        &mut self,
+        index: Index,
+        key: &[u8],
+        cause: Cause,
+        max_length: usize,
+    ) -> Result<(), MustFlush> {
+        self.steps += 1;
+        // As in Redis, caches know only the names of keys, whatever their databases are.
+        if let Some((_, name)) = Database::split(key)
+            && self.link.topics.tracks(name, &mut self.steps)
+            && self.link.may_read_key(key)
+        {
+            Notice::put_changed(index, name, cause, &mut self.encoded);
+        }
+        if self.encoded.len() <= max_length { Ok(()) } else { Err(MustFlush) }
+    }
+}
+
+/// The events that Redis has for the command with the same result, in their order.
+fn events_of(change: &Change<'_>) -> [Option<(Class, &'static str)>; 3] {
+    let main = match change.kind {
+        ChangeKind::Put | ChangeKind::Replaced if change.is_increment => (Class::String, "incrby"),
+        ChangeKind::Put | ChangeKind::Replaced => (Class::String, "set"),
+        ChangeKind::ExpiryChanged => (Class::Generic, "expire"),
+        ChangeKind::Deleted | ChangeKind::DeletedWithRange => (Class::Generic, "del"),
+        ChangeKind::ExpiredBefore | ChangeKind::ExpiredAfter => (Class::Expired, "expired"),
+    };
+    let is_new = change.written.is_some_and(|written| written.version == 1);
+    let sets_expiry = change.written.is_some_and(|written| matches!(written.end, KeyEnd::At(_)));
+    [
+        is_new.then_some((Class::NewKey, "new")),
+        Some(main),
+        sets_expiry.then_some((Class::Generic, "expire")),
+    ]
+}

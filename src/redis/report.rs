@@ -1,0 +1,115 @@
+//! What a node tells a gate about a batch beside its replies: for `INFO`, `SLOWLOG` and `CLIENT TRACKING`.
+//! docs/state-machine.md has the encodings.
+//!
+//! No session remembers a report. So a batch that was repeated after an election may get none.
+
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+
+use super::batch::{put_list, put_words, read_words};
+use super::reply_codec::read_list;
+use crate::model::{ByteReader, Malformed, Term};
+
+/// The feature level from which all nodes make reports, and send keyspace notifications and changed keys.
+pub const REPORTS_LEVEL: u32 = 10;
+
+/// The first byte of a [`ReportRequest`] and of a [`Report`]. No reply begins with it.
+pub(super) const REPORT: u8 = b'R';
+
+/// In the place of a number of microseconds: no call is slow.
+const NEVER_SLOW: u32 = u32::MAX;
+
+/// Asks for the [`Report`] of a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReportRequest {
+    /// Calls that take this long are reported. With `None`, the node doesn't read its clock.
+    pub slow_after: Option<Duration>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Report {
+    /// How often commands that only read have found their key, and how often they haven't.
+    pub hits: u32,
+    pub misses: u32,
+    /// How many keys have expired since the node has loaded its state.
+    pub expired_keys: u64,
+    /// The term of the node's last entry. Counts of expired keys can be compared only within one.
+    pub term: Term,
+    /// The calls that are slow or [tracked](super::Call::is_tracked), in order.
+    pub calls: Vec<CallReport>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CallReport {
+    /// The call's position in its batch.
+    pub position: u32,
+    /// How long its execution took, if it was slow.
+    pub slow_time: Option<Duration>,
+    /// The names of the keys that it has read. `None` if it isn't tracked, or if they are too many.
+    pub read_keys: Option<Vec<Bytes>>,
+}
+
+impl ReportRequest {
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        out.put_u8(REPORT);
+        put_time(self.slow_after, out);
+    }
+
+    pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<ReportRequest, Malformed> {
+        reader.u8("flag")?;
+        Ok(ReportRequest { slow_after: read_time(reader)? })
+    }
+}
+
+impl Report {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u8(REPORT);
+        out.put_u32_le(self.hits);
+        out.put_u32_le(self.misses);
+        out.put_u64_le(self.expired_keys);
+        out.put_u64_le(self.term.0);
+        put_list(&self.calls, out, |call, out| {
+            out.put_u32_le(call.position);
+            put_time(call.slow_time, out);
+            out.put_u8(call.read_keys.is_some().into());
+            if let Some(names) = &call.read_keys {
+                put_words(names, out);
+            }
+        });
+    }
+
+    pub(super) fn decode(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Report, Malformed> {
+        reader.u8("report")?;
+        let hits = reader.u32("hits")?;
+        let misses = reader.u32("misses")?;
+        let expired_keys = reader.u64("expired keys")?;
+        let term = Term(reader.u64("term")?);
+        let calls = read_list(reader, |reader| {
+            let position = reader.u32("position")?;
+            let slow_time = read_time(reader)?;
+            let has_keys = reader.bool("has keys")?;
+            let read_keys = has_keys.then(|| read_words(reader, source)).transpose()?;
+            Ok(CallReport { position, slow_time, read_keys })
+        })?;
+        Ok(Report { hits, misses, expired_keys, term, calls })
+    }
+
+    /// What it says about the call at this position.
+    pub fn call(&self, position: usize) -> Option<&CallReport> {
+        let at = self.calls.binary_search_by_key(&position, |call| call.position as usize).ok()?;
+        Some(&self.calls[at])
+    }
+}
+
+fn put_time(time: Option<Duration>, out: &mut Vec<u8>) {
+    let microseconds = time.and_then(|time| time.as_micros().try_into().ok());
+    out.put_u32_le(microseconds.unwrap_or(NEVER_SLOW));
+}
+
+fn read_time(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, Malformed> {
+    Ok(match reader.u32("microseconds")? {
+        NEVER_SLOW => None,
+        microseconds => Some(Duration::from_micros(microseconds.into())),
+    })
+}

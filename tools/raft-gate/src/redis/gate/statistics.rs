@@ -1,0 +1,184 @@
+//! The counts of commands, errors, hits and expired keys in `INFO`.
+//!
+//! Each request gets one reply, and a client gets its replies in order. So a client has a queue of its
+//! [`Unanswered`] requests, and each reply is counted for the oldest of them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_node::model::{Term, Time};
+use raft_node::redis::report::Report;
+use raft_node::redis::table::{Entry, Mode};
+use raft_node::redis::{ErrorCode, Reply};
+
+use super::{Counters, Gate};
+use crate::redis::command::{has_subcommands, name_with_subcommand};
+
+/// Scripts can make up codes of errors. Those beyond these limits count as [`OTHER_ERRORS`].
+const MAX_ERROR_CODES: usize = 128;
+const MAX_CODE_BYTES: usize = 32;
+const OTHER_ERRORS: &str = "ERRORSTATS_OVERFLOW";
+
+#[derive(Debug, Default)]
+pub(super) struct Statistics {
+    /// The commands in the order of their first use. Programs use few, so a linear search is fastest.
+    rows: Vec<Row>,
+    errors: BTreeMap<String, u64>,
+    hits: u64,
+    misses: u64,
+    expired_keys: u64,
+    /// The latest count of expired keys that a leader has reported, with its term.
+    reported_expiries: Option<(Term, u64)>,
+}
+
+#[derive(Debug)]
+struct Row {
+    name: &'static str,
+    has_subcommands: bool,
+    counts: CommandCounts,
+}
+
+#[derive(PartialEq, Eq, Debug, Default)]
+struct CommandCounts {
+    calls: u64,
+    /// From the beginning of each call until its reply.
+    time: Duration,
+    /// The requests that weren't carried out. They aren't among the calls.
+    rejected: u64,
+    /// The calls that have answered an error.
+    failed: u64,
+}
+
+/// A request that has begun.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Unanswered {
+    /// Its position in [`Statistics::rows`]; `None` if it is no known command.
+    row: Option<u16>,
+    has_wrong_arity: bool,
+    /// `None` for a command such as `BLPOP`, whose client wants to wait.
+    timed_since: Option<Time>,
+}
+
+impl Statistics {
+    pub(super) fn begin(&mut self, entry: &Entry, words: &[Bytes], now: Time) -> Unanswered {
+        let mut row = self.row_of(entry.name);
+        if self.rows[row].has_subcommands
+            && let Some(name) = words.get(1).and_then(|word| name_with_subcommand(entry.name, word))
+        {
+            row = self.row_of(name);
+        }
+        Unanswered {
+            row: row.try_into().ok(),
+            has_wrong_arity: !entry.takes(words.len()),
+            timed_since: (entry.mode != Mode::Wait).then_some(now),
+        }
+    }
+
+    fn row_of(&mut self, name: &'static str) -> usize {
+        self.rows.iter().position(|row| row.name == name).unwrap_or_else(|| {
+            let counts = CommandCounts::default();
+            self.rows.push(Row { name, has_subcommands: has_subcommands(name), counts });
+            self.rows.len() - 1
+        })
+    }
+
+    fn count_error(&mut self, reply: &Reply) {
+        let code = reply.split_error().map_or("ERR", |(code, _)| code);
+        // The code becomes a part of a line of `INFO`.
+        let is_plain = (1..=MAX_CODE_BYTES).contains(&code.len())
+            && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        let has_room = self.errors.len() < MAX_ERROR_CODES
+            || self.errors.contains_key(code)
+            || reply.error_code().is_some();
+        let code = if is_plain && has_room { code } else { OTHER_ERRORS };
+        *self.errors.entry(code.to_owned()).or_default() += 1;
+    }
+
+    pub(super) fn add_report(&mut self, report: &Report) {
+        self.hits += u64::from(report.hits);
+        self.misses += u64::from(report.misses);
+        // Each node counts from its own start, so the first count of a new leader is only a baseline.
+        self.expired_keys += match self.reported_expiries {
+            None => report.expired_keys,
+            Some((term, count)) if term == report.term => report.expired_keys.saturating_sub(count),
+            Some(_) => 0,
+        };
+        self.reported_expiries =
+            self.reported_expiries.max(Some((report.term, report.expired_keys)));
+    }
+
+    /// The lines about keys in the section `Stats`.
+    pub(super) fn about_keys(&self) -> String {
+        let Statistics { hits, misses, expired_keys, .. } = self;
+        format!(
+            "expired_keys:{expired_keys}\r\nevicted_keys:0\r\nkeyspace_hits:{hits}\r\n\
+             keyspace_misses:{misses}\r\n"
+        )
+    }
+
+    /// The section `Commandstats`.
+    pub(super) fn about_commands(&self) -> String {
+        let mut lines = String::new();
+        for Row { name, counts, .. } in
+            self.rows.iter().filter(|row| row.counts != CommandCounts::default())
+        {
+            let CommandCounts { calls, time, rejected, failed } = *counts;
+            let microseconds = time.as_micros();
+            let average = microseconds as f64 / calls.max(1) as f64;
+            lines += &format!(
+                "cmdstat_{name}:calls={calls},usec={microseconds},usec_per_call={average:.2},\
+                 rejected_calls={rejected},failed_calls={failed}\r\n"
+            );
+        }
+        lines
+    }
+
+    /// The section `Errorstats`.
+    pub(super) fn about_errors(&self) -> String {
+        self.errors
+            .iter()
+            .map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"))
+            .collect()
+    }
+}
+
+impl Gate {
+    /// Counts the reply to the oldest unanswered request of the client at this index of `Gate::clients`.
+    pub(super) fn count_reply(&mut self, place: usize, reply: &Reply) {
+        let is_error = matches!(reply, Reply::Error(_));
+        if is_error {
+            self.statistics.count_error(reply);
+        }
+        let request = self.clients[place].unanswered.pop_front().unwrap_or_default();
+        let Some(row) = request.row else { return };
+        let counts = &mut self.statistics.rows[usize::from(row)].counts;
+        if is_error && (request.has_wrong_arity || is_rejection(reply)) {
+            counts.rejected += 1;
+            return;
+        }
+        counts.calls += 1;
+        counts.failed += u64::from(is_error);
+        if let Some(since) = request.timed_since {
+            counts.time += self.now.time.since(since);
+        }
+    }
+
+    /// Carries out `CONFIG RESETSTAT`.
+    pub(super) fn reset_statistics(&mut self) {
+        // The rows keep their positions, since unanswered requests refer to them.
+        let mut rows = std::mem::take(&mut self.statistics.rows);
+        for row in &mut rows {
+            row.counts = CommandCounts::default();
+        }
+        let reported_expiries = self.statistics.reported_expiries;
+        self.statistics = Statistics { rows, reported_expiries, ..Statistics::default() };
+        self.counters = Counters::default();
+    }
+}
+
+/// Whether an error says that its command wasn't carried out at all.
+fn is_rejection(error: &Reply) -> bool {
+    use ErrorCode::{Loading, NoAuth, NoPermission, NotReady, OutOfMemory};
+    matches!(error.error_code(), Some(Loading | NoAuth | NoPermission | NotReady | OutOfMemory))
+}

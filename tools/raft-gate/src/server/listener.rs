@@ -1,0 +1,119 @@
+//! Where Redis clients connect: a TCP port, or a Unix socket.
+
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::net::TcpListener;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use mio::unix::SourceFd;
+use mio::{Interest, Registry, Token};
+use raft_node::tls::{ServerCertificate, Session};
+use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
+
+use crate::keepalive::KEEPALIVE;
+
+/// How many connections the kernel queues until they are accepted. All clients may connect at once
+/// after a restart.
+pub(crate) const BACKLOG: i32 = 1024;
+
+/// The gate's own user and group may connect to its Unix socket.
+const SOCKET_MODE: u32 = 0o660;
+
+pub(crate) struct Listener {
+    socket: Socket,
+    /// What clients are shown if they must use TLS.
+    certificate: Option<ServerCertificate>,
+    /// The file of a Unix socket. It is removed with the listener.
+    path: Option<PathBuf>,
+}
+
+/// A connection that was just accepted.
+pub(super) struct Arrival {
+    pub(super) stream: Socket,
+    pub(super) tls: Option<Session>,
+    /// Its two ends, as `CLIENT LIST` shows them.
+    pub(super) address: String,
+    pub(super) local_address: String,
+}
+
+impl Listener {
+    pub(crate) fn tcp(listener: TcpListener, certificate: Option<ServerCertificate>) -> Listener {
+        Listener { socket: listener.into(), certificate, path: None }
+    }
+
+    /// Creates a Unix socket. It replaces one that a killed gate has left, but no other file.
+    pub(crate) fn unix(path: &Path) -> io::Result<Listener> {
+        let address = SockAddr::unix(path)?;
+        if is_abandoned_socket(path, &address)? {
+            fs::remove_file(path)?;
+        }
+        let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+        socket.bind(&address)?;
+        let listener = Listener { socket, certificate: None, path: Some(path.to_owned()) };
+        // Nobody can connect before `listen`.
+        fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
+        listener.socket.listen(BACKLOG)?;
+        Ok(listener)
+    }
+
+    pub(super) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        self.socket.set_nonblocking(true)?;
+        register(&self.socket, registry, token, Interest::READABLE)
+    }
+
+    pub(super) fn accept(&self) -> io::Result<Arrival> {
+        let (stream, peer) = self.socket.accept()?;
+        // Even the refusal of a client must not block.
+        stream.set_nonblocking(true)?;
+        if self.path.is_none() {
+            stream.set_tcp_nodelay(true)?;
+            stream.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+        }
+        let address = self.show(&peer);
+        let local_address = self.show(&stream.local_addr()?);
+        let tls = self.certificate.as_ref().map(ServerCertificate::accept);
+        Ok(Arrival { stream, tls, address, local_address })
+    }
+
+    fn show(&self, address: &SockAddr) -> String {
+        match &self.path {
+            Some(path) => format!("{}:0", path.display()),
+            None => address.as_socket().map(|address| address.to_string()).unwrap_or_default(),
+        }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        if let Some(path) = &self.path {
+            // If the file stays, the next gate replaces it.
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+impl Arrival {
+    pub(super) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        register(&self.stream, registry, token, Interest::READABLE | Interest::WRITABLE)
+    }
+}
+
+fn register(
+    socket: &Socket,
+    registry: &Registry,
+    token: Token,
+    interest: Interest,
+) -> io::Result<()> {
+    registry.register(&mut SourceFd(&socket.as_raw_fd()), token, interest)
+}
+
+/// Whether the file is a socket at which no process listens.
+fn is_abandoned_socket(path: &Path, address: &SockAddr) -> io::Result<bool> {
+    if !fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
+        return Ok(false);
+    }
+    let probe = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
+    Ok(probe.connect(address).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused))
+}
