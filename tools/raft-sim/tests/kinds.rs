@@ -161,6 +161,8 @@ fn gates_serve_clients_that_retry_wait_subscribe_and_leave_while_leaders_change(
         "gives a job to BLPOP through a gate",
         "passes a message to a subscriber",
         "changes its leader while a client subscribes",
+        "keeps a right value in a Redis client's cache",
+        "flushes a Redis client's cache",
     ];
     reaches(&[Fault::Gates, Fault::Crashes], &[Fault::Cuts, Fault::Breaks], &expected);
 }

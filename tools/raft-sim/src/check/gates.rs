@@ -179,6 +179,11 @@ impl GateHistory {
         self.last_token
     }
 
+    /// The highest value of a counter that any client was told.
+    pub(crate) const fn highest_told(&self, counter: Counter) -> u64 {
+        self.counters[counter as usize].highest_told
+    }
+
     /// Records that a client sends an operation. The client keeps the result for [`GateHistory::end`].
     pub(crate) fn begin(&mut self, operation: Operation, now: u64) -> Begun {
         if let Some(counter) = operation.incremented() {
@@ -188,7 +193,7 @@ impl GateHistory {
             self.queues[queue].waiting += 1;
         }
         self.note_write(operation, Write::Possible);
-        let known = |counter| self.counters[counter as usize].highest_told;
+        let known = |counter| self.highest_told(counter);
         Begun { operation, at: now, known_count: operation.counter().map_or(0, known) }
     }
 

@@ -11,6 +11,7 @@
 //! The clients record their replies in one [`GateHistory`]. When the world ends, [`World::check_gates`] compares
 //! that with the log and the final state.
 
+mod cache;
 mod client;
 mod resp;
 mod workload;
@@ -24,6 +25,7 @@ use raft_node::client::{Leader, Options};
 use raft_node::kv::State;
 use raft_node::model::{Term, Time};
 
+use self::cache::CachingClient;
 use self::client::{Context, RedisClient};
 use super::invariants::Broken;
 use super::line::{Alarm, dial, endpoints};
@@ -68,6 +70,8 @@ struct Gate {
     /// anew under such a number, the new socket replaces the old one here.
     sockets: BTreeMap<usize, Socket>,
     clients: Vec<RedisClient>,
+    /// Only the first gate has one, since it changes when the gate answers writes.
+    caching_client: Option<CachingClient>,
     /// The highest term of a leader that the gate has seen. It serves only to mark changes of leader.
     term: Term,
     random: Random,
@@ -100,7 +104,7 @@ impl Gates {
     pub(super) fn unfinished(&self) -> Option<String> {
         let mut clients = self.all.iter().flat_map(|gate| &gate.clients);
         let awaited = clients.find_map(|client| client.awaited(&self.history));
-        let is_busy = self.all.iter().any(|gate| gate.process.has_batch_under_way());
+        let is_busy = self.all.iter().any(Gate::is_busy);
         awaited.or_else(|| is_busy.then(|| "a gate still has a batch under way".to_owned()))
     }
 }
@@ -114,9 +118,11 @@ impl Gate {
             ..Options::new(endpoints(scenario))
         };
         let lookout = Arc::new(FedLookout::default());
-        let process = RedisGate::new(&options, &access(scenario), lookout.clone(), random.next());
+        let mut process =
+            RedisGate::new(&options, &access(scenario), lookout.clone(), random.next());
         Gate {
             party: Party::Gate(number),
+            caching_client: (number == 0).then(|| CachingClient::new(scenario, &mut process)),
             process,
             lookout,
             sockets: BTreeMap::new(),
@@ -125,6 +131,11 @@ impl Gate {
             random,
             alarm: Alarm::default(),
         }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.process.has_batch_under_way()
+            || self.caching_client.as_ref().is_some_and(CachingClient::awaits_reply)
     }
 
     /// Feeds the present leader to the gate's lookout.
@@ -159,14 +170,23 @@ impl Gate {
         for client in &mut self.clients {
             client.act(&mut self.process, context);
         }
+        if let Some(client) = &mut self.caching_client {
+            client.act(&mut self.process, context);
+        }
         for output in self.process.turn(Time::from_nanos(context.now)) {
             match output {
                 Output::Dial(asked) => self.open_socket(network, asked),
                 Output::Send(connection, bytes) => {
+                    if let Some(client) = self.caching_client_at(connection) {
+                        client.receive(&bytes, context)?;
+                    }
                     let Some(client) = self.client_at(connection) else { continue };
                     client.receive(&bytes, context)?;
                 }
                 Output::Close(connection) => {
+                    if self.caching_client_at(connection).is_some() {
+                        return Err("it disconnects a client with a cache".to_owned());
+                    }
                     let Some(client) = self.client_at(connection) else { continue };
                     client.closed_by_gate(context)?;
                 }
@@ -178,6 +198,10 @@ impl Gate {
     /// The client whose connection to the gate has this number, unless it has left.
     fn client_at(&mut self, connection: u64) -> Option<&mut RedisClient> {
         self.clients.iter_mut().find(|client| client.has_connection(connection))
+    }
+
+    fn caching_client_at(&mut self, connection: u64) -> Option<&mut CachingClient> {
+        self.caching_client.as_mut().filter(|client| client.connection == connection)
     }
 
     /// Begins to connect a socket that the gate has asked for. [`Gate::wake`] later hands it over.
@@ -196,13 +220,17 @@ impl Gate {
     /// When the gate or one of its clients has something to do.
     fn deadline(&self) -> Option<u64> {
         let clients = self.clients.iter().filter_map(RedisClient::deadline);
-        clients.chain(self.process.deadline().map(Time::as_nanos)).min()
+        let caching = self.caching_client.as_ref().and_then(|client| client.send_at);
+        clients.chain(caching).chain(self.process.deadline().map(Time::as_nanos)).min()
     }
 
     /// Lets all clients leave, and checks that the gate keeps nothing of them.
     fn check_for_leaks(&mut self, context: &mut Context<'_>) -> Result<(), Broken> {
         for client in &mut self.clients {
             client.leave(&mut self.process, context);
+        }
+        if let Some(client) = self.caching_client.take() {
+            self.process.hang_up(client.connection);
         }
         // One more turn lets the gate clean up. Its outputs are dropped, since no client is left.
         self.process.turn(Time::from_nanos(context.now));

@@ -97,6 +97,8 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("world", "a subscriber gets a message", "passes a message to a subscriber"),
     ("world", "a subscriber outlasts a leader", "changes its leader while a client subscribes"),
     ("world", "a subscriber is disconnected", "disconnects a subscriber that would miss messages"),
+    ("world", "a cached value is right", "keeps a right value in a Redis client's cache"),
+    ("world", "a cache is flushed", "flushes a Redis client's cache"),
     ("world", "a transaction is repeated", "answers a call of etcd that is sent again"),
     ("world", "an earlier revision is read", "answers a read at an earlier revision"),
     ("world", "a revision is compacted", "refuses a read at a compacted revision"),

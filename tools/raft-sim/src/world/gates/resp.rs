@@ -1,4 +1,4 @@
-//! Version 2 of the protocol of Redis, as a client speaks it. It shares no code with the gate.
+//! The protocol of Redis, as far as the simulated clients need it. It shares no code with the gate.
 
 /// A reply, or a message for a subscriber. The simulated clients use only text.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -10,6 +10,8 @@ pub(super) enum Value {
     /// An absent string or array.
     Nil,
     Array(Vec<Value>),
+    /// A message in version 3 of the protocol.
+    Push(Vec<Value>),
 }
 
 /// Why no value can be read.
@@ -39,6 +41,7 @@ pub(super) fn decode(text: &str) -> Result<(Value, &str), Unreadable> {
         "-" => Value::Error(content.to_owned()),
         ":" => Value::Integer(number()?),
         "$" | "*" if content == "-1" => Value::Nil,
+        "_" => Value::Nil,
         "$" => {
             // No string of the simulated clients has a line break.
             let (bulk, after) = rest.split_once("\r\n").ok_or(Unreadable::Incomplete)?;
@@ -48,14 +51,16 @@ pub(super) fn decode(text: &str) -> Result<(Value, &str), Unreadable> {
             rest = after;
             Value::Bulk(bulk.to_owned())
         }
-        "*" => {
+        "*" | "%" | ">" => {
+            // A map is read as an array of its names and values.
+            let count = if kind == "%" { 2 * number()? } else { number()? };
             let mut elements = Vec::new();
-            for _ in 0..number()? {
+            for _ in 0..count {
                 let (element, after) = decode(rest)?;
                 elements.push(element);
                 rest = after;
             }
-            Value::Array(elements)
+            if kind == ">" { Value::Push(elements) } else { Value::Array(elements) }
         }
         _ => return Err(Unreadable::Malformed),
     };
