@@ -9,6 +9,7 @@ mod executed;
 mod health;
 mod large_replies;
 mod leases;
+mod libraries;
 mod new_leader;
 mod pipelines;
 mod queues;
