@@ -24,13 +24,18 @@ exec "$@"
 """
 
 
+def prefix(link_ms: float, sync_ms: float, directory: Path) -> list[str]:
+    """Builds delay.c, and returns the words that give these delays to the command after them."""
+    program = str(directory / "delay")
+    subprocess.run(["cc", "-O2", Path(__file__).with_name("delay.c"), "-o", program], check=True)
+    return [program, f"{link_ms * 1000:.0f}", f"{sync_ms * 1000:.0f}"]
+
+
 def impose(link_ms: float, sync_ms: float, directory: Path) -> None:
     """Starts this script again with these delays, unless it has them. Its children inherit them."""
     if MARK in os.environ or not (link_ms or sync_ms):
         return
-    program = str(directory / "delay")
-    subprocess.run(["cc", "-O2", Path(__file__).with_name("delay.c"), "-o", program], check=True)
-    command = [program, f"{link_ms * 1000:.0f}", f"{sync_ms * 1000:.0f}", sys.executable, *sys.argv]
+    command = [*prefix(link_ms, sync_ms, directory), sys.executable, *sys.argv]
     if link_ms:
         command = ["unshare", "--map-root-user", "--net", "sh", "-ec", DETOUR, "sh", *command]
     os.execvpe(command[0], command, os.environ | {MARK: "1"})

@@ -172,12 +172,15 @@ class Raft(System):
             text += f"[Node.N{number}]\nHost = 127.0.0.1\nPort = {port}\n"
         (self.directory / "raft.ini").write_text(text + self.settings)
         for number in range(1, self.nodes + 1):
-            self.spawn([BUILT / "raft", "-c", "raft.ini", "-n", number])
+            self.spawn([self.program("raft"), "-c", "raft.ini", "-n", number])
         self.control("-t", f"{PATIENCE}s", "wait", "--leader")
+
+    def program(self, name):
+        return BUILT / name
 
     def control(self, *words):
         """Runs raft-ctl with these words."""
-        return run([BUILT / "raft-ctl", "-c", "raft.ini", *words], cwd=self.directory)
+        return run([self.program("raft-ctl"), "-c", "raft.ini", *words], cwd=self.directory)
 
     def load(self, load, seconds):
         # A warm-up would take processor time for requests that aren't counted.
@@ -187,7 +190,7 @@ class Raft(System):
 
     def start_load(self, load, seconds):
         """The same in the background, for whoever looks at the nodes meanwhile."""
-        command = [BUILT / "raft-ctl", "-c", "raft.ini", *bench(load, seconds), "--no-limits"]
+        command = [self.program("raft-ctl"), "-c", "raft.ini", *bench(load, seconds), "--no-limits"]
         words = [str(word) for word in command]
         return subprocess.Popen(words, cwd=self.directory, stdout=subprocess.DEVNULL)
 
@@ -314,7 +317,7 @@ class Gate(Raft):
         super().start()
         self.port, self.etcd_port = free_ports(2)
         flags = ["--redis", f"127.0.0.1:{self.port}", "--etcd", f"127.0.0.1:{self.etcd_port}"]
-        self.spawn([BUILT / "raft-gate", "-c", "raft.ini", *flags])
+        self.spawn([self.program("raft-gate"), "-c", "raft.ini", *flags])
         until(lambda: listens(self.port) and listens(self.etcd_port), "the start of the gate")
 
     def load(self, load, seconds):
