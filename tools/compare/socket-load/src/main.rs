@@ -1,0 +1,57 @@
+//! Puts load on a server of Redis' or ZooKeeper's protocol, and checks every reply.
+//!
+//! It reports as `measurement.py` expects: a line when the measurement begins, and one with the
+//! figures when it ends. Then it waits for the end of its input.
+
+mod clients;
+mod plan;
+mod prompts;
+mod protocol;
+mod resp;
+mod zookeeper;
+
+use std::io;
+use std::time::Duration;
+
+use clients::{Clients, Seen};
+use plan::{Plan, Server};
+use protocol::Protocol;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+const WARM_UP: Duration = Duration::from_millis(200);
+
+fn main() -> Result<()> {
+    let plan = Plan::from_arguments()?;
+    prompts::start(&plan.prompted_ports)?;
+    match plan.server {
+        Server::Redis => measure(&plan, resp::Resp::new(&plan, resp::Durability::Reply)?),
+        Server::Valkey => measure(&plan, resp::Resp::new(&plan, resp::Durability::WaitAof)?),
+        Server::ZooKeeper => measure(&plan, zookeeper::ZooKeeper),
+    }
+}
+
+fn measure(plan: &Plan, protocol: impl Protocol) -> Result<()> {
+    let mut clients = Clients::connect(plan, protocol)?;
+    if !plan.is_fill() {
+        clients.run(WARM_UP)?;
+    }
+    println!("measuring");
+    let seen = clients.run(plan.duration)?;
+    println!("{}", report(seen));
+    clients.finish()?;
+    io::copy(&mut io::stdin(), &mut io::sink())?;
+    Ok(())
+}
+
+/// The figures as JSON. The latencies are those of the reads, if there were any.
+fn report(Seen { reads, writes, elapsed }: Seen) -> String {
+    let ops = reads.len() + writes.len();
+    let rate = ops as f64 / elapsed.as_secs_f64();
+    let mut latencies = if reads.is_empty() { writes } else { reads };
+    latencies.sort_unstable();
+    let percentile = |percent: usize| latencies[(latencies.len() - 1) * percent / 100].as_micros();
+    let p50 = percentile(50);
+    let p99 = percentile(99);
+    format!(r#"{{"ops": {ops}, "ops_per_second": {rate}, "p50_us": {p50}, "p99_us": {p99}}}"#)
+}
