@@ -277,7 +277,8 @@ impl Gate {
     ) -> Option<Work> {
         let unconfirmed = self.users[user].registry.unconfirmed();
         loop {
-            let mut batch = self.users[user].outbox.next_change(&under_way, unconfirmed)?;
+            let mut batch =
+                self.users[user].outbox.next_change(&under_way, unconfirmed, self.now.time)?;
             self.withdraw_unwanted(&mut batch);
             // If all its commands were withdrawn, the next batch is tried.
             if batch.commands() > 0 {
@@ -333,14 +334,16 @@ impl Gate {
         self.woken.extend(std::mem::take(&mut self.deferred_waits));
     }
 
-    /// When [`Gate::expire`] has something to do.
+    /// When [`Gate::expire`] or [`Gate::next_change`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let users = self.users.iter().filter_map(|user| user.outbox.deadline());
         let timer = self.timers.first().map(|timer| timer.due);
         let login = self.logins.front().map(|(_, deadline)| *deadline);
         let caches = self.users.iter().filter_map(User::deadline_of_caches);
         let eviction = self.user_to_evict_from().map(|_| Time::ZERO);
-        let others = [login, timer, eviction, self.deadline_of_waits()];
+        let gathering =
+            self.users.iter().filter_map(|user| user.outbox.end_of_gathering(self.now.time)).min();
+        let others = [login, timer, gathering, eviction, self.deadline_of_waits()];
         users.chain(caches).chain(others.into_iter().flatten()).min()
     }
 

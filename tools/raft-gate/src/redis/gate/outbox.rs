@@ -2,13 +2,14 @@
 //!
 //! A client's command joins a batch with [`Gate::join_batch`]. Its further commands can only join the same
 //! batch, which keeps them in order. The batch leaves when a connection to the cluster is idle. But a small
-//! batch of *changes*, commands that need a log entry, waits while another one is in flight, so that more
-//! commands share its entry.
+//! batch of *changes*, commands that need a log entry, waits a little while another one is in flight, so that
+//! more commands share its entry.
 //!
 //! A *direct* batch is a transaction of the store, and takes only simple writes. In an *executed* batch the
 //! leader runs any commands. A client's *place* is its index in `Gate::clients`.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use raft_node::model::Time;
 
@@ -23,6 +24,11 @@ const BATCHES_UNDER_WAY: usize = 1;
 /// Replaces [`BATCHES_UNDER_WAY`] for a batch with scripts. Executing them takes about as long as a commit,
 /// so the leader executes the second batch while the first one commits.
 const SCRIPT_BATCHES_UNDER_WAY: usize = 2;
+
+/// It waits no longer than this, unless [`MAX_SMALL_BATCHES`] are in flight. Otherwise, with slow links or disks, each
+/// command would wait for two commits: that of the batch before it, and its own.
+const GATHERING_TIME: Duration = Duration::from_millis(2);
+const MAX_SMALL_BATCHES: usize = 8;
 
 /// A batch of [`Kind::Info`] gets `timeout / INFO_TIMEOUT_DIVISOR`, since its commands can do without it.
 const INFO_TIMEOUT_DIVISOR: u32 = 4;
@@ -52,6 +58,7 @@ impl Outbox {
         &mut self,
         under_way: impl Fn(Kind) -> usize,
         unconfirmed: Option<Unconfirmed>,
+        now: Time,
     ) -> Option<Batch> {
         if let Some(unconfirmed) = unconfirmed {
             self.await_confirmation(unconfirmed.last);
@@ -69,8 +76,13 @@ impl Outbox {
             let is_worth_sending =
                 batch.is_closed || batch.is_private || batch.is_half_full() || is_followed;
             let has_scripts = !batch.calls.scripts.is_empty();
-            let max_under_way =
-                if has_scripts { SCRIPT_BATCHES_UNDER_WAY } else { BATCHES_UNDER_WAY };
+            let max_under_way = if batch.gathers_until <= now {
+                MAX_SMALL_BATCHES
+            } else if has_scripts {
+                SCRIPT_BATCHES_UNDER_WAY
+            } else {
+                BATCHES_UNDER_WAY
+            };
             is_worth_sending || under_way(batch.kind) < max_under_way
         };
         let at = self.changes.iter().enumerate().position(is_due)?;
@@ -112,6 +124,11 @@ impl Outbox {
     /// The earliest deadline of the batches.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.changes.iter().chain(&self.reads).map(|batch| batch.deadline).min()
+    }
+
+    /// When the next batch stops waiting for more commands.
+    pub(super) fn end_of_gathering(&self, now: Time) -> Option<Time> {
+        self.changes.iter().map(|batch| batch.gathers_until).filter(|end| *end > now).min()
     }
 
     /// Takes a batch whose deadline has come.
@@ -199,7 +216,9 @@ impl Gate {
         let client = &mut self.clients[place];
         client.stage = Stage::InBatch(number);
         let queue = self.users[client.user].outbox.queue(kind);
-        queue.push_back(Batch::new(number, client.user, kind, now.time + timeout));
+        let mut batch = Batch::new(number, client.user, kind, now.time + timeout);
+        batch.gathers_until = now.time + GATHERING_TIME;
+        queue.push_back(batch);
         queue.back_mut().expect("it was just added")
     }
 }

@@ -67,6 +67,18 @@ struct Load {
     direct_batches: usize,
     /// How many carry changes that the leader executes.
     executed_batches: usize,
+    /// Whether more than half of the connections are busy, for any user.
+    is_high: bool,
+}
+
+impl Load {
+    /// How many batches of this kind count as under way. At a high load, one counts as too many: further small
+    /// batches would take the connections of other users, who would then have to log in again.
+    fn under_way(&self, kind: Kind) -> usize {
+        let batches =
+            if kind == Kind::Direct { self.direct_batches } else { self.executed_batches };
+        if self.is_high && batches > 0 { usize::MAX } else { batches }
+    }
 }
 
 impl Pool {
@@ -104,7 +116,7 @@ impl<T: Transport> Pool<T> {
     }
 
     /// Whether exactly one batch of changes is under way, and has many commands. Further changes of its user
-    /// then wait for its end anyway, so the event loop needn't wake up for each command that arrives.
+    /// then wait a little anyway, so the event loop needn't wake up for each command that arrives.
     pub(crate) fn carry_many(&self) -> bool {
         let for_changes = self.all.iter().filter(|upstream| upstream.traffic == Traffic::Changes);
         let mut batches = for_changes.filter_map(Upstream::batch);
@@ -158,10 +170,7 @@ impl<T: Transport> Pool<T> {
             let work = match traffic {
                 // The gate holds a small batch back while another one of its kind is under way. So a few
                 // clients share an entry, while the full batches of many clients go out at once.
-                Traffic::Changes => gate.next_change(user, |kind| match kind {
-                    Kind::Direct => load.direct_batches,
-                    _ => load.executed_batches,
-                }),
+                Traffic::Changes => gate.next_change(user, |kind| load.under_way(kind)),
                 Traffic::Reads if load.busy < MAX_READS_PER_USER => gate.next_read(user),
                 Traffic::Reads => None,
             };
@@ -192,9 +201,11 @@ impl<T: Transport> Pool<T> {
             let upstream = &self.all[*number];
             if serves_user(upstream) { None } else { Some(upstream.last_used) }
         };
-        let idle = numbers.clone().filter(|number| self.all[*number].is_idle()).min_by_key(rank);
+        let idle_numbers = numbers.clone().filter(|number| self.all[*number].is_idle());
+        let is_high = 2 * idle_numbers.clone().count() < numbers.clone().count();
+        let idle = idle_numbers.min_by_key(rank);
 
-        let mut load = Load { idle, busy: 0, direct_batches: 0, executed_batches: 0 };
+        let mut load = Load { idle, busy: 0, direct_batches: 0, executed_batches: 0, is_high };
         for upstream in numbers.map(|number| &self.all[number]) {
             if upstream.is_idle() || !serves_user(upstream) {
                 continue;

@@ -302,6 +302,18 @@ fn changes_wait_for_company_only_behind_those_of_their_kind() {
 }
 
 #[test]
+fn a_change_does_not_wait_for_the_end_of_a_slow_commit() {
+    let (mut store, client) = Store::with_client();
+    store.give(client, &requests("INCR n"));
+    let gathering = store.gate.deadline().unwrap().since(store.now.time);
+    assert!(gathering < Duration::from_millis(5));
+    store.wait(gathering);
+    assert!(store.gate.next_change(UserId::GATE, |_| 8).is_none());
+    assert!(store.gate.deadline() > Some(store.now.time), "the event loop would spin");
+    assert!(store.gate.next_change(UserId::GATE, |_| 7).is_some());
+}
+
+#[test]
 fn direct_commands_know_collections() {
     let (mut store, client) = Store::with_client();
     let wrong = format!("-{}", raft_node::redis::WRONG_TYPE);

@@ -151,8 +151,10 @@ fn nothing_waits_for_the_cluster_longer_than_the_timeout() {
         store.give(client, &requests(command));
         client
     });
-    assert_eq!(store.gate.deadline(), Some(store.now.time + Duration::from_secs(3)));
-    store.wait(Duration::from_secs(3));
+    // The first deadline only ends the wait for more commands.
+    store.wait(Duration::from_secs(1));
+    assert_eq!(store.gate.deadline(), Some(store.now.time + Duration::from_secs(2)));
+    store.wait(Duration::from_secs(2));
     for client in clients {
         let reply = store.output(client);
         assert!(reply.starts_with("-LOADING "), "{reply:?}");
