@@ -158,8 +158,9 @@ impl Gate {
     /// Invalidates the keys of a call again if their changes have overtaken its reply. A cache that listens with
     /// `BCAST` may read over any other connection.
     pub(super) fn repeat_broadcasts(&mut self, user: UserId, call: &Call, read_at: Index) {
-        let Some(User { registry, .. }) = self.users.get(user) else { return };
-        if registry.topics(TopicKind::KeyPrefix).is_empty() || registry.through <= read_at {
+        let Some(User { registry, caches, .. }) = self.users.get(user) else { return };
+        let told_through = registry.through.max(caches.table.flushed_through);
+        if registry.topics(TopicKind::KeyPrefix).is_empty() || told_through <= read_at {
             return;
         }
         for words in &call.commands {
@@ -223,7 +224,9 @@ impl Gate {
     /// Lets all clients of this user flush their caches.
     pub(super) fn flush_caches(&mut self, user: UserId) {
         let User { registry, caches, .. } = &mut self.users[user];
-        caches.table = ReadTable::flushed_through(registry.through);
+        // Held answers may now be released before their changes are known.
+        let held = caches.held.iter().map(|held| held.index);
+        caches.table.flush(held.fold(registry.through, Index::max));
         let topics = TopicKind::OF_KEYS.into_iter().flat_map(|kind| registry.topics(kind).values());
         let listeners: BTreeSet<ClientId> =
             topics.flat_map(|members| &members.listening).copied().collect();

@@ -108,6 +108,7 @@ impl Gate {
         if through < earlier {
             // The cluster has lost its data, and has begun a new log.
             self.flush_caches(user);
+            self.users[user].caches.table.flushed_through = through;
         }
         let mut changed_keys = Vec::new();
         for notice in notices {

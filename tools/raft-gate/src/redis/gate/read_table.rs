@@ -29,7 +29,7 @@ pub(super) struct ReadTable {
     /// invalidation. It is empty until the first change.
     last_changes: Vec<Index>,
     /// Up to this entry, any key may have changed.
-    flushed_through: Index,
+    pub(super) flushed_through: Index,
     /// Evictions go round the table, and continue at this name.
     last_evicted: Bytes,
 }
@@ -42,9 +42,10 @@ struct Reader {
 }
 
 impl ReadTable {
-    /// The table after all caches were flushed at this entry.
-    pub(super) fn flushed_through(index: Index) -> ReadTable {
-        ReadTable { flushed_through: index, ..ReadTable::default() }
+    /// Notes that all caches were flushed in the place of the changes up to this entry.
+    pub(super) fn flush(&mut self, through: Index) {
+        let flushed_through = self.flushed_through.max(through);
+        *self = ReadTable { flushed_through, ..ReadTable::default() };
     }
 
     pub(super) fn keys(&self) -> usize {

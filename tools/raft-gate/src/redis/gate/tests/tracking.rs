@@ -127,6 +127,22 @@ fn a_write_is_answered_together_with_its_invalidation_or_a_flush() {
 }
 
 #[test]
+fn a_read_from_before_a_write_is_not_kept_if_a_flush_has_released_that_write() {
+    for words in ["ON", "ON BCAST"] {
+        let (mut store, client, other) = Store::with_tracking(words);
+        store.give(client, &requests("GET k"));
+        let read = store.next_work().unwrap();
+        let answer = store.answer(&read);
+        check(&mut store, other, &[("SET k v", "")]);
+        store.wait(Duration::from_millis(250));
+        store.expect(other, "+OK");
+        store.expect(client, FLUSHES);
+        store.gate.answered(read, Ok(answer), store.now);
+        store.expect(client, &format!("_ {INVALIDATES_K}"));
+    }
+}
+
+#[test]
 fn a_read_is_invalidated_by_a_later_command_of_its_own_entry() {
     let (mut store, client, other) = Store::with_tracking("ON");
     store.give(client, &requests("RPUSH l a; GET k"));
