@@ -84,6 +84,11 @@ impl Gate {
         if let Some(id) = self.sole_writer(&batch) {
             self.drop_invalidations_of_entry(id, index);
         }
+        for slot in &batch.slots {
+            if let Some(client) = self.client(slot.client) {
+                client.has_unknown_outcome = false;
+            }
+        }
         let user = batch.user;
         match batch.kind {
             Kind::Direct => self.reply_to_direct_batch(batch, answer, self.now),

@@ -83,7 +83,7 @@ pub(crate) struct Client {
     pub(super) reply_mode: ReplyMode,
     /// Its requests that have begun, the oldest first.
     pub(super) unanswered: VecDeque<Unanswered>,
-    /// Whether a command has ended with `UNKNOWN` since its last `WAIT`.
+    /// Whether its last write has ended with `UNKNOWN`.
     pub(super) has_unknown_outcome: bool,
     /// Its entry in `Gate::timers`, if it has one. `Gate::set_timer` keeps the two in step.
     pub(super) timer: Option<Timer>,

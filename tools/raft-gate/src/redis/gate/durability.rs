@@ -1,4 +1,4 @@
-//! `WAIT` and `WAITAOF`. A write is acknowledged only when the leader and a majority have synced it, so there is
+//! `WAIT` and `WAITAOF`. A write is acknowledged only when a majority has synced it, so there is
 //! nothing to wait for. The reply counts the copies that are certain; more nodes usually have the write.
 //!
 //! A client's *place* is its index in `Gate::clients`.
@@ -15,16 +15,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Gate {
     /// Answers `WAIT replicas timeout`.
-    pub(super) fn wait(&mut self, place: usize, words: &mut Words<'_>) -> Result<Reply, Mistake> {
+    pub(super) fn wait(&self, place: usize, words: &mut Words<'_>) -> Result<Reply, Mistake> {
         words.integer()?;
         self.check_timeout(words)?;
-        let followers = self.synced_copies(place).saturating_sub(1);
-        Ok(Reply::count(followers))
+        let replicas = self.synced_copies(place).saturating_sub(1);
+        Ok(Reply::count(replicas))
     }
 
     /// Answers `WAITAOF local replicas timeout`.
     pub(super) fn wait_for_sync(
-        &mut self,
+        &self,
         place: usize,
         words: &mut Words<'_>,
     ) -> Result<Reply, Mistake> {
@@ -36,14 +36,14 @@ impl Gate {
         }
         self.check_timeout(words)?;
         let copies = self.synced_copies(place);
-        let on_leader = copies.min(1);
-        Ok(Reply::Array(vec![Reply::count(on_leader), Reply::count(copies - on_leader)]))
+        // One copy counts as the local one, even if the leader isn't among the first to sync.
+        let local = copies.min(1);
+        Ok(Reply::Array(vec![Reply::count(local), Reply::count(copies - local)]))
     }
 
-    /// How many nodes certainly have the client's writes since its last `WAIT`.
-    fn synced_copies(&mut self, place: usize) -> usize {
-        let has_unknown_outcome = std::mem::take(&mut self.clients[place].has_unknown_outcome);
-        if has_unknown_outcome { 0 } else { self.majority.unwrap_or(0) }
+    /// How many nodes certainly have the client's last write.
+    fn synced_copies(&self, place: usize) -> usize {
+        if self.clients[place].has_unknown_outcome { 0 } else { self.majority.unwrap_or(0) }
     }
 
     fn check_timeout(&self, words: &mut Words<'_>) -> Result<(), Mistake> {

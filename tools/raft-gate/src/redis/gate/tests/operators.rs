@@ -113,7 +113,7 @@ fn wait_counts_a_majority_but_not_for_a_write_of_unknown_outcome() {
     let write = store.next_work().unwrap();
     store.gate.answered(write, Err(unknown()), store.now);
     assert!(store.replies(client).ends_with("*2\r\n:0\r\n:0\r\n"));
-    check(&mut store, client, &[("SET k v; WAITAOF 1 1 0", "+OK *2 :1 :2")]);
+    check(&mut store, client, &[("WAIT 1 0", ":0"), ("SET k v; WAITAOF 1 1 0", "+OK *2 :1 :2")]);
 }
 
 #[test]
