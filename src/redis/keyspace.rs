@@ -558,7 +558,7 @@ impl Keyspace<'_> {
         store.apply_effect(key, effect, *index);
         let added_bytes = log.len().saturating_sub(logged);
         self.key_effects += usize::from(!matches!(effect, Effect::Publish(_)));
-        self.note_logged(effect, added_bytes);
+        self.note_logged(added_bytes);
         Ok(())
     }
 }

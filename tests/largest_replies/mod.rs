@@ -69,7 +69,8 @@ const GROWING: &str = "append long x; bitcount long; bitfield long {incrby u8 # 
 const OTHERS: &str = "blmove brpoplpush dbsize decr decrby delex echo evalsha evalsha_ro expire expireat \
     expiretime getbit hexists hget hincrby hincrbyfloat hlen hsetnx hstrlen incr incrby incrbyfloat lindex llen \
     lmove lset memory persist pexpire pexpireat pexpiretime ping psetex pttl publish raft.admin raft.compile \
-    raft.keyspace raft.token randomkey rpoplpush scard select set setex setnx sismember smove spublish strlen time ttl type \
+    raft.keyspace raft.notifications raft.token \
+    randomkey rpoplpush scard select set setex setnx sismember smove spublish strlen time ttl type \
     unwatch xlen xsetid zcard zcount zincrby zlexcount zrank zrevrank zscore";
 
 /// The words of a line, with those between braces repeated.

@@ -254,3 +254,17 @@ fn repeated_writes_of_a_long_value_fit_into_an_entry_with_their_notifications() 
     local.execute(None, &Batch { calls, ..Batch::default() });
     assert_eq!(local.published.len(), 100);
 }
+
+#[test]
+fn notifications_do_not_lower_the_number_of_keys_that_a_call_may_delete() {
+    let mut store = local();
+    let keys: Vec<String> = (0..60_000).map(|number| number.to_string()).collect();
+    for part in keys.chunks(1000) {
+        let pairs = part.iter().flat_map(|key| [key, "v"]);
+        store.call(&Vec::from_iter(["MSET"].into_iter().chain(pairs)));
+    }
+    store.call(&["RAFT.NOTIFICATIONS", "KEA"]);
+    store.environment.memory_bytes = 16 << 20;
+    assert_eq!(say(&mut store, &format!("DEL {}", keys.join(" "))), Reply::Integer(60_000));
+    assert_eq!(store.published.len(), 120_000);
+}

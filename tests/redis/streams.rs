@@ -163,6 +163,9 @@ fn long_streams_are_trimmed_and_claimed_as_in_redis() {
     Twin::start().rounds(2, 1, |twin, dice| {
         (1..=2550).for_each(|id| twin.same(&words(&format!("XADD s MAXLEN ~ 2400 {id} f {id}"))));
         twin.same(&words("XGROUP CREATE s g 0"));
+        // Before Redis 7.2, a claim of nothing doesn't create its consumer, so that event would come later.
+        twin.same(&words("XGROUP CREATECONSUMER s g c"));
+        twin.same(&words("XGROUP CREATECONSUMER s g d"));
         for _ in 0..80 {
             let template = dice.one(&templates);
             twin.alike(&dice.fill(template, &[]), level);

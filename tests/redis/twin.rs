@@ -169,6 +169,9 @@ impl Twin {
         self.our_events();
         let (ours, theirs) = (level(self.ours(words)), level(self.theirs(words)));
         assert_eq!(ours, theirs, "ours is left; {:?} after {}", self.version, self.past.join("; "));
+        if may_have_other_events(words) {
+            return;
+        }
         let ours = self.our_events();
         let theirs = self.their_events();
         assert_eq!(ours, theirs, "our events are left; after {}", self.past.join("; "));
@@ -192,7 +195,21 @@ impl Twin {
         {
             events.push(format!("{channel} {text}"));
         }
+        // Here no command publishes these: the leader derives them from its record of changes.
+        events.retain(|event| !event.contains("expired"));
         events
+    }
+}
+
+fn may_have_other_events<W: AsRef<str>>(words: &[W]) -> bool {
+    match words[0].as_ref() {
+        // Ours notifies exactly if the value has changed. Redis goes by the single operations.
+        "BITFIELD" => true,
+        // Redis 7.0 creates the consumer only if it claims something, and 7.2 always.
+        "XAUTOCLAIM" => true,
+        // After a date in the past, Redis sets the key and lets it expire. Ours deletes it.
+        "SET" => words.iter().any(|word| ["EXAT", "PXAT"].contains(&word.as_ref())),
+        _ => false,
     }
 }
 

@@ -3,12 +3,15 @@
 
 use std::mem;
 
-use super::{Keyspace, ONE_CHANGE};
+use super::Keyspace;
 use crate::kv::Effect;
 use crate::redis::expiry::Left;
 use crate::redis::link::FLUSH_CHANNEL;
 use crate::redis::notifications::{Class, Notifications};
 use crate::redis::stop::Result;
+
+/// A message isn't charged as a change, so that a call may make as many changes with notifications as without.
+const NO_CHANGE: usize = 0;
 
 impl Keyspace<'_> {
     /// Publishes an event of a key, if its class is on. The user needs no right to the channels.
@@ -18,7 +21,7 @@ impl Keyspace<'_> {
             return Ok(());
         }
         for (channel, message) in self.notifications.messages(class, event, key) {
-            self.record(&channel, Effect::Publish(message), ONE_CHANGE)?;
+            self.record(&channel, Effect::Publish(message), NO_CHANGE)?;
         }
         Ok(())
     }
@@ -112,6 +115,6 @@ impl Keyspace<'_> {
 
     /// Marks the entry as a flush, after which clients empty their caches.
     pub(in crate::redis) fn notify_flush(&mut self) -> Result<()> {
-        self.record(FLUSH_CHANNEL, Effect::Publish(b""), ONE_CHANGE)
+        self.record(FLUSH_CHANNEL, Effect::Publish(b""), NO_CHANGE)
     }
 }

@@ -6,7 +6,8 @@
 //! - What *writes* take until their entry is applied: their effects, and the copies of the pages and leaves that
 //!   they change, since the batch runs on a clone of the store.
 //!
-//! Removals are exempt: a full node must be able to get rid of its data. The limits of an entry bound them.
+//! Removals and their notifications are exempt: a full node must be able to get rid of its data. The limits of an
+//! entry bound them.
 //!
 //! All sizes are estimates from above, in bytes. A vector that grows takes three times its length for a moment.
 
@@ -18,6 +19,7 @@ use super::{Keyspace, Target};
 use crate::kv::execution::PAGE_BYTES;
 use crate::kv::{Effect, MapKind, Typed};
 use crate::redis::Halt;
+use crate::redis::notifications::CHANNEL_PREFIX;
 use crate::redis::reply::COPIES_OF_VALUE;
 use crate::redis::stop::Result;
 
@@ -69,6 +71,8 @@ pub(in crate::redis) struct Writes {
     patched_bytes: usize,
     /// The part of all this that removals have caused. It doesn't fill the room.
     exempt_bytes: usize,
+    /// Whether the last effect is a removal, or a notification that follows one.
+    is_exempt: bool,
 }
 
 impl Room {
@@ -95,7 +99,7 @@ impl Writes {
     }
 }
 
-const fn is_exempt(effect: Effect<'_>) -> bool {
+const fn is_removal(effect: Effect<'_>) -> bool {
     matches!(effect, Effect::Delete | Effect::Expire | Effect::RemoveFields { .. })
 }
 
@@ -144,7 +148,12 @@ impl Keyspace<'_> {
     pub(super) fn reserve_effect(&mut self, key: &[u8], effect: Effect<'_>) -> Result<()> {
         let bytes_before = self.room.writes.bytes();
         self.note_copies(key, effect);
-        if is_exempt(effect) {
+        let is_notification =
+            matches!(effect, Effect::Publish(_)) && key.starts_with(CHANNEL_PREFIX);
+        if !is_notification {
+            self.room.writes.is_exempt = is_removal(effect);
+        }
+        if self.room.writes.is_exempt {
             self.room.writes.exempt_bytes += self.room.writes.bytes() - bytes_before;
             return Ok(());
         }
@@ -182,10 +191,10 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Notes by how much an effect has lengthened the log.
-    pub(super) const fn note_logged(&mut self, effect: Effect<'_>, bytes: usize) {
+    /// Notes by how much the last effect has lengthened the log.
+    pub(super) const fn note_logged(&mut self, bytes: usize) {
         self.room.writes.logged_bytes += bytes;
-        if is_exempt(effect) {
+        if self.room.writes.is_exempt {
             self.room.writes.exempt_bytes += COPIES_OF_EFFECT * bytes;
         }
     }
