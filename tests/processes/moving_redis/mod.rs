@@ -86,6 +86,8 @@ fn a_dump_comes_in_and_goes_back_with_types_databases_and_times_to_live() {
     cluster.ctl(&format!("import {}.rdb", redis.address));
     assert_same(&expected, &content(&mut gate.connect()));
 
+    // This setting is a key of the store, but mustn't become one of Redis.
+    assert_eq!(ask(&mut gate.connect(), "CONFIG SET notify-keyspace-events Ex"), Ok(()));
     let commands = cluster.directory().join("commands");
     let mut export = cluster.ctl_command("export --format redis");
     run(export.stdout(File::create(&commands).unwrap())).expect(0);

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raft_node::kv::MapKind;
 use raft_node::redis::Database;
 use raft_node::redis::elements::{Element, Target};
+use raft_node::redis::notifications::SETTING_KEY;
 use raft_node::redis::typed_scan::{Collection, Content, TypedRecord};
 
 use super::resp::put_command;
@@ -25,6 +26,10 @@ pub(crate) struct Pipe {
 impl Pipe {
     /// Returns the commands for a record. The first record of a key replaces what Redis has.
     pub(crate) fn record(&mut self, record: &TypedRecord, expires_at_ms: Option<i64>) -> Vec<u8> {
+        // To a client of Redis, this is a setting.
+        if record.key == SETTING_KEY {
+            return Vec::new();
+        }
         let (database, name) = self.select_database_of(&record.key);
         match &record.content {
             Content::Value(value) => self.put(&[b"SET", &name, value]),
