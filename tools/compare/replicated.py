@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares raft with other replicated stores: Valkey with two synced replicas, and ZooKeeper.
 
-    tools/compare/replicated.py                            everything, in about 7 minutes
+    tools/compare/replicated.py                            everything, in about 9 minutes
     tools/compare/replicated.py --only set,queues --costs  one work and one row, with processor times
     tools/compare/replicated.py --programs NEW --baseline OLD --systems raft --only bullmq
 
