@@ -135,6 +135,14 @@ fn what_was_found_once_is_not_found_again() {
 }
 
 #[test]
+fn a_leader_that_is_paused_twice_in_a_row_is_not_blamed_for_leading_alone() {
+    // With further kinds of faults, the seed would lead to another world.
+    let faults = Some(Fault::all()[..32].to_vec());
+    let choices = Choices { faults, time: Some(Duration::from_secs(13)), ..Choices::default() };
+    assert_eq!(run(&Scenario::draw(910_780, &choices), false).finding, None);
+}
+
+#[test]
 fn a_seed_leads_to_the_same_course_of_events_each_time() {
     for seed in 100..106 {
         let (first, second) = (run_short(seed), run_short(seed));

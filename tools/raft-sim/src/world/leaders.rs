@@ -89,11 +89,15 @@ impl World {
         let server = host.server.as_ref()?;
         let raft = server.driver()?.raft();
         let term = raft.leads()?;
+        // After a pause, timeouts wait for the second turn, and the next pause may come before that.
+        if host.paused_until.max(host.busy_until) > self.now {
+            return None;
+        }
         if let Some(text) = leads_alone(raft, term, election) {
             self.found(text);
             return None;
         }
-        if host.paused_until.max(host.busy_until) > self.now || server.leaves_for().is_some() {
+        if server.leaves_for().is_some() {
             return None;
         }
         let successor = raft.status().transferring.map(|target| (term, target));
