@@ -172,6 +172,10 @@ impl<O: Outside> Server<O> {
 
     /// Gives up this node's bootstrap entry for another one, once the disk threads are idle.
     pub(super) fn rebootstrap(&mut self) {
+        // Its log may be closed already. It meets the rival again after its next start.
+        if self.state.is_stopping() {
+            return;
+        }
         let Phase::Serving(serving) = &mut self.phase else { return };
         let Some(rival) = serving.gives_way_to.take() else { return };
         if !serving.gives_way_to(&rival) {
