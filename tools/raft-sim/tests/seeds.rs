@@ -79,6 +79,16 @@ const WITH_FAULTS: &[(u64, u64, &[Fault])] = &[
     (70_361, 7, LEVEL_NEVER_RISES),
 ];
 
+/// Like [`REGRESSIONS`], with 32 kinds of faults.
+const LATER_REGRESSIONS: &[(u64, u64)] = &[
+    // A leader that was paused twice in a row was blamed for leading alone (by the simulator).
+    (910_780, 13),
+    // A leader gave up a stalled snapshot transfer in due time, and was blamed for it (by the simulator).
+    (911_893, 125),
+    // A node that was stopping gave up its founding entry after it had closed its log.
+    (911_920, 9),
+];
+
 /// With these faults, a founder is lost before it has told the others which levels it supports.
 const LEVEL_NEVER_RISES: &[Fault] = &[
     Fault::Delays,
@@ -127,19 +137,13 @@ fn the_same_worlds_as_ever_find_nothing() {
 #[test]
 fn what_was_found_once_is_not_found_again() {
     let earlier = REGRESSIONS.iter().map(|&(seed, seconds)| (seed, seconds, &Fault::all()[..23]));
-    for (seed, seconds, faults) in earlier.chain(WITH_FAULTS.iter().copied()) {
+    let later =
+        LATER_REGRESSIONS.iter().map(|&(seed, seconds)| (seed, seconds, &Fault::all()[..32]));
+    for (seed, seconds, faults) in earlier.chain(later).chain(WITH_FAULTS.iter().copied()) {
         let time = Some(Duration::from_secs(seconds));
         let choices = Choices { faults: Some(faults.to_vec()), time, ..Choices::default() };
         assert_eq!(run(&Scenario::draw(seed, &choices), false).finding, None, "seed {seed}");
     }
-}
-
-#[test]
-fn a_leader_that_is_paused_twice_in_a_row_is_not_blamed_for_leading_alone() {
-    // With further kinds of faults, the seed would lead to another world.
-    let faults = Some(Fault::all()[..32].to_vec());
-    let choices = Choices { faults, time: Some(Duration::from_secs(13)), ..Choices::default() };
-    assert_eq!(run(&Scenario::draw(910_780, &choices), false).finding, None);
 }
 
 #[test]

@@ -16,9 +16,9 @@ use super::{Phase, World, journal};
 /// timeouts.
 const LOOKS: u32 = 8;
 
-/// How many checks in a row may find no progress in a snapshot transfer before the leader may give
-/// it up. That is less than the ten election timeouts for which a leader keeps a snapshot.
-const STILL_LOOKS: u32 = 16;
+/// For how many of its own election timeouts a leader must keep a snapshot transfer that makes no
+/// progress. It keeps one for ten, by a clock that may be fast.
+const STILL_TIMEOUTS: u32 = 8;
 
 /// A snapshot that is being sent to a member.
 #[derive(Clone, Copy, Debug)]
@@ -152,6 +152,8 @@ impl World {
         let status = raft.status();
         let mut transfers = Vec::new();
         let mut given_up = None;
+        let look_interval = self.scenario.election_timeout / 2;
+        let patience = STILL_TIMEOUTS * self.scenario.election_timeout_of(machine);
         for peer in &status.peers {
             let Some((snapshot, has)) = peer.snapshot else { continue };
             let mut before = last.transfers.iter();
@@ -160,7 +162,7 @@ impl World {
             let looks = looks.map_or(0, |it| it.looks + 1);
             transfers.push(SnapshotTransfer { term, to: peer.member, snapshot, has, looks });
             given_up = given_up.or(before.copied().filter(|before| {
-                let was_moving = before.has > 0 && before.looks < STILL_LOOKS;
+                let was_moving = before.has > 0 && before.looks * look_interval < patience;
                 snapshot.last.index > before.snapshot.last.index
                     && was_moving
                     && before.has < before.snapshot.bytes
