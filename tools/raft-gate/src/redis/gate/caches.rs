@@ -23,9 +23,8 @@ use super::batch::{Batch, Kind};
 use super::clients::ClientId;
 use super::invalidations::Invalidation;
 use super::read_table::ReadTable;
-use super::tracking::{Selection, may_read};
+use super::tracking::{Selection, find_cacheable};
 use super::users::{User, UserId};
-use crate::redis::command::find;
 
 /// If the link hasn't reached the entry of a held answer in this time, the caches are flushed instead.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(250);
@@ -164,7 +163,7 @@ impl Gate {
             return;
         }
         for words in &call.commands {
-            let Some(entry) = find(&words[0]).filter(|_| may_read(&words[0])) else { continue };
+            let Some(entry) = find_cacheable(&words[0]) else { continue };
             for name in entry.keys_of(words) {
                 if self.users[user].caches.table.may_have_changed(&name, read_at) {
                     self.broadcast(user, &Invalidation::of(Bytes::copy_from_slice(&name)));

@@ -10,6 +10,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use raft_node::redis::link::{Topic, TopicKind};
+use raft_node::redis::table::Entry;
 use raft_node::redis::{Mistake, Reply, Words, quoted};
 
 use super::batch::Kind;
@@ -192,7 +193,7 @@ impl Client {
     pub(super) fn caches_reads_of(&self, job: &Job) -> bool {
         let Some(tracker) = &self.tracker else { return false };
         // If a write is repeated after an election, its missing report would cost the client its whole cache.
-        if !job.call.commands.iter().any(|words| may_read(&words[0])) {
+        if !job.call.commands.iter().any(|words| find_cacheable(&words[0]).is_some()) {
             return false;
         }
         // A `CLIENT CACHING` within a transaction would run too late, so the gate assumes that it says yes.
@@ -315,9 +316,9 @@ impl Client {
     }
 }
 
-/// Whether a client can cache what this command returns.
-pub(super) fn may_read(name: &[u8]) -> bool {
-    find(name).is_some_and(|entry| !entry.writes() || matches!(entry.name, "evalsha" | "xread"))
+/// The command with this name, if a client can cache what it returns.
+pub(super) fn find_cacheable(name: &[u8]) -> Option<&'static Entry> {
+    find(name).filter(|entry| !entry.writes() || matches!(entry.name, "evalsha" | "xread"))
 }
 
 /// One of `prefixes` that begins with `name`, or with which `name` begins. They don't overlap each other, so
