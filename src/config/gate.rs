@@ -7,7 +7,9 @@ use std::time::Duration;
 use super::ini::folded;
 use super::keys::{Fallback, Key, Kind};
 use super::names::Names;
+use super::settings::Address;
 use super::table::{HOUR, millis, with_defaults};
+use super::values::parse_listen;
 
 /// `[Gate]`: settings of `raft-gate`, which serves Redis and etcd clients from a cluster. The default has the
 /// default of each key.
@@ -18,6 +20,10 @@ pub struct Gate {
     pub redis: Option<SocketAddr>,
     /// The Unix socket at which it also listens for them, if it has one.
     pub redis_socket: Option<PathBuf>,
+    /// The names of the masters that it lists for clients of Redis Sentinel.
+    pub sentinel_names: Vec<String>,
+    /// Where it sends these clients, if not to the address at which they have reached it.
+    pub sentinel_address: Option<Address>,
     /// Where it listens for clients of etcd, if anywhere.
     pub etcd: Option<SocketAddr>,
     /// The URLs of all gates, as these clients are told; empty if they aren't known.
@@ -62,6 +68,30 @@ pub(super) const GATE: &[Key<Gate>] = &[
         kind: Kind::File(|gate| &mut gate.redis_socket),
         doc: "A Unix socket at which the gate also listens for Redis clients, without TLS. The \
               gate's own user and group may connect.",
+    },
+    Key {
+        name: "SentinelNames",
+        default: Fallback::Text("mymaster"),
+        kind: Kind::Text {
+            allowed: "names, with commas between them",
+            store: |gate, text| parse_master_names(text).map(|names| gate.sentinel_names = names),
+            show: |gate| Some(gate.sentinel_names.join(",")),
+        },
+        doc: "The masters that `SENTINEL MASTERS` lists. redis-py and Celery look for their \
+              master's name there. Clients that ask for a master by its name may use any.",
+    },
+    Key {
+        name: "SentinelAddress",
+        default: Fallback::Absent("the address at which the client has reached the gate"),
+        kind: Kind::Text {
+            allowed: "a host with a port",
+            store: |gate, text| {
+                parse_address(text).map(|address| gate.sentinel_address = Some(address))
+            },
+            show: |gate| gate.sentinel_address.as_ref().map(Address::to_string),
+        },
+        doc: "The master's address that the gate tells clients of Redis Sentinel. Set it if they \
+              reach the gate through NAT or a published port.",
     },
     Key {
         name: "Etcd",
@@ -192,6 +222,8 @@ impl Default for Gate {
         let blank = Gate {
             redis: None,
             redis_socket: None,
+            sentinel_names: Vec::new(),
+            sentinel_address: None,
             etcd: None,
             etcd_urls: Vec::new(),
             certificate: None,
@@ -216,6 +248,21 @@ fn parse_listener(text: &str) -> Result<Option<SocketAddr>, String> {
     text.parse().map(Some).map_err(|_| {
         "must be an IP address with a port, such as 127.0.0.1:6379 or [::1]:6379, or off".to_owned()
     })
+}
+
+fn parse_master_names(text: &str) -> Result<Vec<String>, String> {
+    let names: Vec<String> = text.split(',').map(|name| name.trim().to_owned()).collect();
+    if names.iter().any(|name| name.is_empty() || name.contains(char::is_whitespace)) {
+        return Err("must be names with commas between them, such as mymaster,jobs".to_owned());
+    }
+    Ok(names)
+}
+
+/// Parses an address that clients connect to.
+fn parse_address(text: &str) -> Result<Address, String> {
+    let mistake = "must be a host with a port, such as 10.0.0.1:6379 or [::1]:6379";
+    let parsed = parse_listen(text).map_err(|_| mistake)?;
+    Ok(Address { host: parsed.host, port: parsed.port.ok_or(mistake)? })
 }
 
 /// Parses a list of URLs without paths.

@@ -86,6 +86,15 @@ impl Session {
         self.is_established
     }
 
+    /// The host name that the caller has asked for (SNI), if the other side has made the connection.
+    #[must_use]
+    pub fn server_name(&self) -> Option<&str> {
+        match &self.tls {
+            Connection::Server(server) => server.server_name(),
+            Connection::Client(_) => None,
+        }
+    }
+
     /// The certificate of the other side, once the handshake is complete. A client may have none. It
     /// comes from a trusted CA, but its names say whether it is one for this cluster, and that of a
     /// caller may have expired since its session began.

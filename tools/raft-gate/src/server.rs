@@ -425,7 +425,12 @@ impl Server {
         else {
             return Ok(());
         };
-        match self.gate.receive(place, socket, &mut self.scratch, now) {
+        let was_in_handshake = socket.is_in_handshake();
+        let filled = self.gate.receive(place, socket, &mut self.scratch, now);
+        if was_in_handshake {
+            self.gate.clients[place].server_name = socket.server_name().map(str::to_owned);
+        }
+        match filled {
             Ok(Filled::Some) => {}
             // No further event follows the end of a socket, so it must be read until it reports that end.
             Ok(Filled::Blocked) => socket.is_readable = socket.has_ended,
@@ -464,6 +469,7 @@ impl Server {
                 now.time + self.stopping.map_or(CHECK_INTERVAL, |_| SHUTDOWN_CHECK_INTERVAL);
             self.has_arrivals = true;
             self.check_clients(now.time);
+            self.gate.dismiss_sentinel_clients();
             self.upstreams.close_idle(now.time);
         }
         for number in 0..UPSTREAMS {

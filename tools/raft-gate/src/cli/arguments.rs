@@ -67,6 +67,24 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "FILE", value_parser = value_of("RedisSocket"), env = "RAFT_GATE_REDISSOCKET")]
     redis_socket: Option<String>,
 
+    /// List masters of these names for clients of Redis Sentinel [default: mymaster]
+    #[arg(
+        long,
+        value_name = "NAME,...",
+        value_parser = value_of("SentinelNames"),
+        env = "RAFT_GATE_SENTINELNAMES"
+    )]
+    sentinel_names: Option<String>,
+
+    /// Send clients of Redis Sentinel to this address [default: the address that a client uses]
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_parser = value_of("SentinelAddress"),
+        env = "RAFT_GATE_SENTINELADDRESS"
+    )]
+    sentinel_address: Option<String>,
+
     /// Listen for etcd clients at this address, or nowhere (off) [default:
     /// 127.0.0.1:2379]
     #[arg(
@@ -181,6 +199,8 @@ impl Arguments {
         let options = [
             ("Redis", &self.redis),
             ("RedisSocket", &self.redis_socket),
+            ("SentinelNames", &self.sentinel_names),
+            ("SentinelAddress", &self.sentinel_address),
             ("Etcd", &self.etcd),
             ("EtcdUrls", &self.etcd_urls),
             ("Certificate", &self.server_cert),
@@ -224,7 +244,7 @@ mod tests {
         let help = help.split_whitespace().collect::<Vec<&str>>().join(" ");
         let values = section.lines().filter_map(|line| Some(line.split_once(" = ")?.1));
         let values: Vec<&str> = values.filter(|value| *value != "False").collect();
-        assert_eq!(values.len(), 5, "{section}");
+        assert_eq!(values.len(), 6, "{section}");
         for value in values {
             assert!(help.contains(&format!("[default: {value}]")), "{value} isn't in\n{help}");
         }

@@ -168,6 +168,8 @@ fn serve(
         requires_login: gate.require_login,
         access: access.clone(),
         port: redis_address.map_or(0, |address| address.port()),
+        sentinel_names: gate.sentinel_names.clone(),
+        sentinel_address: gate.sentinel_address.clone(),
         etcd: etcd.as_ref().map(Etcd::metrics),
     };
     let max_clients = usize::try_from(gate.max_clients).unwrap_or(usize::MAX);

@@ -25,12 +25,19 @@ pub(crate) enum Obstacle {
     LeaderUnreachable(String),
     #[error("the leader's disk is full")]
     DiskFull,
+    #[error("on the leader, {0}")]
+    LeaderStalled(String),
     /// In the words of a node, or of the client library.
     #[error("{0}")]
     Other(String),
 }
 
 impl Obstacle {
+    /// Whether the leader itself has reported it, so that no other gate can write either.
+    pub(crate) const fn affects_all_gates(&self) -> bool {
+        matches!(self, Obstacle::DiskFull | Obstacle::LeaderStalled(_))
+    }
+
     /// Finds out why a request to the leader has failed.
     pub(super) fn of_failure(failure: &Failure, client: &mut Client) -> Obstacle {
         let Failure::Refused(refused) = failure else {
@@ -55,7 +62,7 @@ impl Obstacle {
         let obstacle = |reason: &HealthReason| match reason.code.as_str() {
             "disk_full" => Some(Obstacle::DiskFull),
             "disk_still" | "commit_stalled" | "writes_blocked" => {
-                Some(Obstacle::Other(format!("on the leader, {}", reason.message)))
+                Some(Obstacle::LeaderStalled(reason.message.clone()))
             }
             _ => None,
         };

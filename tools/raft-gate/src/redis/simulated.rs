@@ -115,6 +115,8 @@ impl<S: Read + Write + Debug> RedisGate<S> {
             requires_login: false,
             access: access.clone(),
             port: 0,
+            sentinel_names: Vec::new(),
+            sentinel_address: None,
             etcd: None,
         };
         let gate = Gate::new(settings, clocks_at(Time::ZERO)).with_seed(random.random());

@@ -49,6 +49,11 @@ impl Socket {
         self.tls.as_ref().is_some_and(|session| !session.is_established())
     }
 
+    /// The host name that the client has asked for in its TLS handshake.
+    pub(crate) fn server_name(&self) -> Option<&str> {
+        self.tls.as_ref()?.server_name()
+    }
+
     /// The most memory that it takes besides what the system has for it.
     pub(crate) fn held_bytes(&self) -> usize {
         self.tls.as_ref().map_or(0, |session| session.held_bytes())

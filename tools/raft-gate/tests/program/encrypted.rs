@@ -73,6 +73,18 @@ fn redis_clients_use_tls_if_there_is_a_certificate_and_need_no_restart_when_it_c
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
+fn sentinel_names_the_host_that_the_client_has_asked_for_in_its_handshake() {
+    let (mut gate, _, directory) = gate_for_redis();
+    let port = gate.address().port().to_string();
+    let mut client = Command::new("redis-cli");
+    client.args(["--tls", "--cacert", "ca.pem", "--sni", NAME, "-p", &port]);
+    client.args(["sentinel", "get-master-addr-by-name", "any"]);
+    let output = client.current_dir(&directory).output().expect("this test needs redis-cli");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{NAME}\n{port}\n"));
+}
+
+#[test]
 fn a_connection_with_tls_ends_when_its_client_or_an_error_ends_it() {
     let (mut gate, credentials, _directory) = gate_for_redis();
     // More than a session decrypts at a time.

@@ -19,6 +19,8 @@ mod long_ranges;
 #[cfg(test)]
 mod running;
 #[cfg(test)]
+mod sentinel;
+#[cfg(test)]
 mod sessions;
 #[cfg(test)]
 mod support;

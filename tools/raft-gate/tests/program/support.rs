@@ -96,7 +96,8 @@ impl Gate {
         self
     }
 
-    fn run(shell: &str, file: &str, arguments: &[&str]) -> Gate {
+    /// Starts the gate with only these arguments, from a shell that has run this command.
+    pub(crate) fn run(shell: &str, file: &str, arguments: &[&str]) -> Gate {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("raft.ini"), file).unwrap();
         let mut command = Command::new("/bin/sh");
@@ -118,9 +119,7 @@ impl Gate {
     }
 
     pub(crate) fn connect(&mut self) -> Client {
-        let stream = TcpStream::connect(self.address()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        Client(BufReader::new(stream))
+        Client::connect(self.address())
     }
 }
 
@@ -142,6 +141,23 @@ impl DerefMut for Gate {
 pub(crate) struct Client(BufReader<TcpStream>);
 
 impl Client {
+    pub(crate) fn connect(gate: SocketAddr) -> Client {
+        Client::over(TcpStream::connect(gate).unwrap())
+    }
+
+    /// Connects from another address of the loopback interface.
+    pub(crate) fn connect_from(host: [u8; 4], gate: SocketAddr) -> Client {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&SocketAddr::from((host, 0)).into()).unwrap();
+        socket.connect(&gate.into()).unwrap();
+        Client::over(socket.into())
+    }
+
+    fn over(stream: TcpStream) -> Client {
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        Client(BufReader::new(stream))
+    }
+
     /// The same connection once more.
     pub(crate) fn another(&self) -> Client {
         Client(BufReader::new(self.0.get_ref().try_clone().unwrap()))

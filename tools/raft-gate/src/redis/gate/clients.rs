@@ -49,6 +49,10 @@ pub(crate) struct Client {
     pub(crate) address: String,
     /// The address to which it has connected.
     pub(crate) local_address: String,
+    /// The host name that it has asked for in its TLS handshake.
+    pub(crate) server_name: Option<String>,
+    /// Whether one of its commands has needed the cluster.
+    pub(super) uses_cluster: bool,
     /// The user as which it acts.
     pub(super) user: UserId,
     /// Whether that user was an admin at the last command that depends on it.

@@ -85,6 +85,7 @@ impl Gate {
         let reply = match name {
             "ping" => self.ping(place, words)?,
             "role" => self.role(),
+            "sentinel" => self.about_sentinel(place, words)?,
             "echo" => Reply::Bulk(words.next()?),
             "time" => {
                 let seconds = now.wall / 1000;

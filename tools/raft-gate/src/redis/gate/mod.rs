@@ -36,6 +36,7 @@ mod read_table;
 mod registry;
 mod requests;
 mod rights;
+mod sentinel;
 mod slow_log;
 mod statistics;
 #[cfg(test)]
@@ -47,9 +48,11 @@ mod users;
 mod waiting;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lru::LruCache;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use slab::Slab;
@@ -59,6 +62,7 @@ pub(crate) use clients::{Client, ClientId};
 pub(crate) use info::Counters;
 pub(crate) use login::Logins;
 use raft_node::client::{Access, Failure, Reason};
+use raft_node::config::Address;
 use raft_node::model::Time;
 use raft_node::redis::report::{REPORTS_LEVEL, ReportRequest};
 use raft_node::redis::{Cursors, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply};
@@ -91,6 +95,10 @@ pub(crate) struct Settings {
     pub(crate) access: Access,
     /// Where clients connect.
     pub(crate) port: u16,
+    /// The masters that `SENTINEL MASTERS` lists.
+    pub(crate) sentinel_names: Vec<String>,
+    /// Their address, unless it is the one at which a client has reached the gate.
+    pub(crate) sentinel_address: Option<Address>,
     /// The metrics of the etcd side, if the gate serves etcd clients.
     pub(crate) etcd: Option<Arc<Metrics>>,
 }
@@ -136,6 +144,8 @@ pub(crate) struct Gate {
     settings: Settings,
     parameters: Parameters,
     health: Arc<Health>,
+    /// The hosts that have most recently asked `SENTINEL` for a master.
+    sentinel_hosts: LruCache<IpAddr, ()>,
     /// Whether all nodes are known to have [`REPORTS_LEVEL`].
     nodes_report: bool,
     /// How many voters are a majority, once that is known.
@@ -183,6 +193,7 @@ impl Gate {
             settings,
             parameters: Parameters::default(),
             health: Arc::default(),
+            sentinel_hosts: LruCache::sparse(sentinel::MAX_HOSTS),
             nodes_report: false,
             majority: None,
             deferred_waits: BTreeSet::new(),

@@ -22,6 +22,7 @@ use super::Gate;
 use super::clients::{Client, ClientId, Stage};
 use super::read_table::ReadTable;
 use super::requests::{Handled, Outcome};
+use super::sentinel::is_sentinel_channel;
 use super::tracking::Options;
 use super::users::UserId;
 
@@ -237,7 +238,8 @@ impl Gate {
         let registry = &mut self.users[*user].registry;
         let mut is_changed = false;
         // Only the topics that the client doesn't have yet, or still has, concern the leader.
-        for topic in topics.iter().filter(|topic| subscriber.has(topic) != subscribes) {
+        let changed = topics.iter().filter(|topic| subscriber.has(topic) != subscribes);
+        for topic in changed.filter(|topic| !is_sentinel_channel(topic)) {
             registry.edit(topic, |members| {
                 if subscribes {
                     members.joining.insert(id);

@@ -124,7 +124,9 @@ impl Gate {
 
     /// Counts the memory of a request that is now under way. It always returns `Ok`.
     fn count_under_way(&mut self, place: usize, request: &Request) -> Begun {
-        self.clients[place].begun_bytes += request.held_bytes();
+        let client = &mut self.clients[place];
+        client.uses_cluster = true;
+        client.begun_bytes += request.held_bytes();
         Ok(())
     }
 

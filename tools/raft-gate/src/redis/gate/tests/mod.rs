@@ -64,6 +64,8 @@ impl Store {
             requires_login: false,
             access: Access::new(),
             port: 6379,
+            sentinel_names: Vec::new(),
+            sentinel_address: None,
             etcd: None,
         };
         let gate = Gate::new(settings, now);
