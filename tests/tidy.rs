@@ -101,7 +101,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "tools/raft-gate/src/",
-        "exit keepalive metrics files audit cluster etcd redis server cli fuzzing lib main",
+        "exit restart keepalive metrics files audit cluster etcd redis server cli fuzzing lib main",
     ),
 ];
 

@@ -275,7 +275,8 @@ fn the_settings_of_the_gate_are_overridden_like_all_others() {
     let gate = loaded.gate();
     assert_eq!((gate.redis, gate.max_clients), (None, 6));
     assert_eq!(gate.timeout, Duration::from_secs(3));
-    let shown = "\n[Gate]\n; raft.ini:2\nRedis = off\nEtcd = 127.0.0.1:2379\n; --set Gate.Timeout=3s\nTimeout = 3s\n; \
+    let shown = "\n[Gate]\n; raft.ini:2\nRedis = off\nSentinelNames = mymaster\n\
+                 Etcd = 127.0.0.1:2379\n; --set Gate.Timeout=3s\nTimeout = 3s\n; \
                  environment RAFT_GATE_MAXCLIENTS\nMaxClients = 6\nMaxTxnOps = 128\n\
                  AllowFlush = False\nRequireLogin = False\n";
     assert!(loaded.effective().contains(shown), "{}", loaded.effective());

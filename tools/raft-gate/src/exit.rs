@@ -39,6 +39,8 @@ pub(crate) enum Exit {
          memory, threads or file descriptors, then start raft-gate again"
     )]
     System { what: &'static str, error: io::Error },
+    #[error("can't restart: {0}; what was acknowledged is in the cluster: start raft-gate again")]
+    Restart(io::Error),
 }
 
 impl Exit {
@@ -47,7 +49,10 @@ impl Exit {
             Exit::Clean => CLEAN,
             Exit::AtOnce { signal } => stopped_by(*signal),
             Exit::Configuration(_) => CONFIGURATION,
-            Exit::Listen { .. } | Exit::ListenAtSocket { .. } | Exit::System { .. } => UNAVAILABLE,
+            Exit::Listen { .. }
+            | Exit::ListenAtSocket { .. }
+            | Exit::System { .. }
+            | Exit::Restart(_) => UNAVAILABLE,
         }
     }
 }

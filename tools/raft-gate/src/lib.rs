@@ -17,6 +17,7 @@ pub mod fuzzing;
 mod keepalive;
 mod metrics;
 mod redis;
+mod restart;
 mod server;
 
 pub use cli::run;

@@ -3,18 +3,18 @@
 mod farewell;
 mod listener;
 mod polls;
+mod stopping;
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mio::event::Event;
 use mio::{Events, Interest, Token, Waker};
 use raft_node::client::rules::Greeting;
 use raft_node::client::{Access, Options};
-use raft_node::daemon::{ONE_REQUEST, ServiceManager};
+use raft_node::daemon::ServiceManager;
 use raft_node::model::{StartNumber, Time};
 use raft_node::wire::ReplyBody;
 use rustix::time::{ClockId, clock_gettime};
@@ -23,13 +23,15 @@ use signal_hook_mio::v1_0::Signals;
 use self::listener::Arrival;
 pub(crate) use self::listener::{BACKLOG, Listener};
 use self::polls::Polls;
-use crate::cluster::{self, Cluster};
+use self::stopping::SHUTDOWN_CHECK_INTERVAL;
+use crate::cluster::Cluster;
 use crate::etcd::Etcd;
 use crate::exit::Exit;
 use crate::redis::gate::{Gate, Now, Settings};
 use crate::redis::resp::{Filled, Reader};
 use crate::redis::socket::Socket;
 use crate::redis::upstream::{Dialer, Ended, FIRST_LINK, Io, Links, Pool, UPSTREAMS, Upstream};
+use crate::restart::Restart;
 
 const SIGNALS: Token = Token(0);
 const WAKER: Token = Token(1);
@@ -60,9 +62,6 @@ const DEADLOCK: Duration = Duration::from_secs(1);
 
 /// The same failure to accept connections is logged once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How often the gate checks its clients during shutdown, and signals while it closes its sessions.
-const SHUTDOWN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 const TOO_HEAVY: &str = "all clients together take too much memory, and this one the most";
 
@@ -95,7 +94,13 @@ pub(crate) struct Server {
     scratch: Vec<u8>,
     /// The side for etcd clients, if there is one.
     etcd: Option<Etcd>,
-    /// When the gate was told to stop.
+    /// `None` once a signal has said to stop.
+    restart: Option<Restart>,
+    /// When that signal came.
+    signalled: Option<Time>,
+    /// Since when new connections are left to the next program.
+    restarting: Option<Time>,
+    /// Since when the gate ends its connections, for a shutdown or a restart.
     stopping: Option<Time>,
     /// The connections that have ended during shutdown. [`farewell`] closes them.
     finished: Vec<socket2::Socket>,
@@ -105,7 +110,7 @@ impl Server {
     pub(crate) fn new(
         listeners: Vec<Listener>,
         etcd: Option<Etcd>,
-        mut signals: Signals,
+        (mut signals, restart): (Signals, Restart),
         (options, access): (&Options, &Access),
         settings: Settings,
         max_clients: usize,
@@ -141,13 +146,16 @@ impl Server {
             served: Vec::new(),
             scratch: vec![0; READ_BYTES],
             etcd,
+            restart: Some(restart),
+            signalled: None,
+            restarting: None,
             stopping: None,
             finished: Vec::new(),
         })
     }
 
-    /// Serves clients until a signal says to stop, and then answers what they have sent.
-    pub(crate) fn run(mut self) -> Result<(), Exit> {
+    /// Serves clients until a signal says to stop or to restart, and then answers what they have sent.
+    pub(crate) fn run(mut self) -> Result<Option<Restart>, Exit> {
         let mut events = [Events::with_capacity(1024), Events::with_capacity(1024)];
         self.manager.ready();
         while !self.has_stopped() {
@@ -160,6 +168,7 @@ impl Server {
             for event in events.iter().flatten() {
                 self.handle_event(event, now)?;
             }
+            self.advance_restart(now);
             self.accept();
             self.links.read(&mut self.gate, now.time);
             self.let_time_pass(now);
@@ -170,8 +179,7 @@ impl Server {
             let io = Io { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
             self.links.write(&mut self.gate, &io);
         }
-        farewell::hear_out(std::mem::take(&mut self.finished));
-        self.close_sessions()
+        self.finish()
     }
 
     /// How long to wait for events.
@@ -217,70 +225,6 @@ impl Server {
                     self.mark_busy(place);
                 }
             }
-        }
-        Ok(())
-    }
-
-    /// The first signal begins an orderly shutdown. A later one ends the process at once.
-    fn take_signals(&mut self, now: Now) -> Result<(), Exit> {
-        let signals: Vec<i32> = self.signals.pending().collect();
-        for signal in signals {
-            match self.stopping {
-                None => self.begin_to_stop(now),
-                // Signals in quick succession count as one request to stop.
-                Some(since) if now.time.since(since) < ONE_REQUEST => {}
-                Some(_) => return Err(Exit::AtOnce { signal }),
-            }
-        }
-        Ok(())
-    }
-
-    /// Accepts no more connections. Those that there are end once nothing more arrives from them and
-    /// everything is answered.
-    fn begin_to_stop(&mut self, now: Now) {
-        log::info!(clients = self.gate.clients.len(); "stopping");
-        self.manager.stopping();
-        // The system has accepted some connections already, and they may have sent something.
-        self.has_arrivals = true;
-        while self.has_arrivals {
-            self.accept();
-        }
-        self.listeners.clear();
-        self.gate.stop_waiting();
-        self.etcd.iter().for_each(Etcd::begin_to_stop);
-        self.stopping = Some(now.time);
-        self.next_check = now.time;
-        for place in 0..self.sockets.len() {
-            if let Some(socket) = &mut self.sockets[place] {
-                socket.is_readable = true;
-                self.mark_busy(place);
-            }
-        }
-    }
-
-    /// When the gate stops even if something isn't answered. For half of this time it reads what
-    /// clients send, and a command that was read takes no longer than the other half.
-    fn stops_by(&self) -> Option<Time> {
-        self.stopping.map(|since| since + self.gate.timeout() * 2)
-    }
-
-    /// Whether the gate was told to stop, and everything is answered or took too long.
-    fn has_stopped(&self) -> bool {
-        let is_done = || {
-            self.gate.clients.is_empty()
-                && self.upstreams.iter().all(Upstream::is_idle)
-                && self.etcd.as_ref().is_none_or(Etcd::has_stopped)
-        };
-        self.stops_by().is_some_and(|by| is_done() || now().time >= by)
-    }
-
-    /// Closes the sessions in the cluster.
-    fn close_sessions(&mut self) -> Result<(), Exit> {
-        let sessions = self.upstreams.iter().filter_map(Upstream::open_session);
-        let sessions = sessions.chain(self.etcd.iter().flat_map(Etcd::sessions)).collect();
-        let closed = cluster::close_sessions(self.options.clone(), sessions);
-        while closed.recv_timeout(SHUTDOWN_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            self.take_signals(now())?;
         }
         Ok(())
     }
@@ -335,7 +279,7 @@ impl Server {
     }
 
     fn accept(&mut self) {
-        if std::mem::take(&mut self.has_arrivals) {
+        if std::mem::take(&mut self.has_arrivals) && self.restarting.is_none() {
             (0..self.listeners.len()).for_each(|number| self.accept_at(number));
         }
     }

@@ -163,6 +163,10 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "FORMAT", env = "RAFT_LOG_FORMAT", default_value = "text")]
     pub(crate) log_format: LogFormat,
 
+    /// Check the configuration, the certificates and the token file, and exit
+    #[arg(long)]
+    pub(crate) check_config: bool,
+
     /// Write the manual page and shell completions into this directory
     #[arg(long, value_name = "DIR", hide = true, exclusive = true)]
     pub(crate) pages: Option<PathBuf>,
@@ -174,7 +178,9 @@ fn after_help() -> String {
 
 const SETTINGS: &str = "\
 The section [Gate] of the file has the same settings. Options override the environment, which \
-overrides the file.";
+overrides the file.
+
+SIGUSR2 restarts or upgrades the gate without refusing a connection.";
 
 /// Checks the value of an option that is also a key of `[Gate]`.
 fn value_of(

@@ -1,6 +1,7 @@
 //! Runs what the command line asks for.
 
 mod arguments;
+mod listeners;
 
 use std::env;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -12,21 +13,22 @@ use clap::{CommandFactory, Parser};
 use log::{Level, LevelFilter, info, warn};
 use raft_node::client::{Access, Options};
 use raft_node::config::{self, Gate, Loaded, Overrides, Place, USUAL_FILES};
-use raft_node::daemon::exit::CONFIGURATION;
+use raft_node::daemon::exit::{CLEAN, CONFIGURATION};
 use raft_node::daemon::{self, Lines, Log, LogOptions, Speaker};
 use raft_node::tls::ServerCertificate;
 use rustix::process::{Resource, getrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
-use socket2::SockRef;
 
 use crate::cluster::{self, Cluster};
 use crate::etcd::{self, Etcd};
 use crate::exit::Exit;
 use crate::files::{ConfigFile, Files, Hangups};
 use crate::redis::gate::Settings;
-use crate::server::{BACKLOG, Listener, Server};
+use crate::restart::Restart;
+use crate::server::{Listener, Server};
 use arguments::Arguments;
+use listeners::{Inherited, Listeners};
 
 /// The descriptors that the gate needs besides those of its clients: for its connections to the
 /// cluster, for polling and for name look-ups. A generous number.
@@ -37,22 +39,40 @@ const MAX_HELD_BYTES: usize = 512 << 20;
 
 pub fn run() -> ExitCode {
     let arguments = Arguments::parse();
-    daemon::run(arguments.log_format, |lines| {
-        carry_out(&arguments, lines).unwrap_or_else(|code| code)
-    })
+    let inherited = Inherited::from_environment();
+    let mut restart = None;
+    let code =
+        daemon::run(arguments.log_format, |lines| match carry_out(&arguments, inherited, lines) {
+            Ok(due) => {
+                restart = Some(due);
+                CLEAN
+            }
+            Err(code) => code,
+        });
+    // Only now is the whole log written.
+    match restart.map(Restart::execute) {
+        Some(Err(error)) => {
+            daemon::run(arguments.log_format, |lines| report(&Exit::Restart(error), lines))
+        }
+        _ => code,
+    }
 }
 
-/// Returns the exit code: as an error if the log wasn't started.
-fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
+/// Prints an error while the log isn't running, and returns its exit code.
+fn report(why: &Exit, lines: &Lines) -> u8 {
+    lines.report(Level::Error, &format!("error: {why}\n"));
+    why.code()
+}
+
+/// Returns the restart that is due, or else the exit code.
+fn carry_out(arguments: &Arguments, inherited: Inherited, lines: &Lines) -> Result<Restart, u8> {
     if let Some(directory) = &arguments.pages {
         return Err(daemon::write_pages(Arguments::command(), directory, lines));
     }
-    let refuse = |why: Exit| {
-        lines.report(Level::Error, &format!("error: {why}\n"));
-        why.code()
-    };
+    let refuse = |why: Exit| report(&why, lines);
     // This comes first, since a signal would end a process without a handler.
-    let signals = Signals::new([SIGTERM, SIGINT]).and_then(|stops| Ok((stops, Hangups::catch()?)));
+    let signals = Signals::new([SIGTERM, SIGINT])
+        .and_then(|stops| Ok((stops, Hangups::catch()?, Restart::on_signal()?)));
     let signals = signals.map_err(|error| refuse(Exit::System { what: "signals", error }))?;
     let path = match (&arguments.config, arguments.endpoints.is_empty()) {
         // The nodes are given, so no file is needed.
@@ -61,6 +81,9 @@ fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         (None, true) => Some(config::usual_file().ok_or_else(|| refuse(no_configuration()))?),
     };
     let loaded = path.as_deref().map(|path| load(path, lines)).transpose()?;
+    if arguments.check_config {
+        return Err(check_files(arguments, loaded.as_ref()).map_or_else(refuse, |()| CLEAN));
+    }
     // SIGHUP reads the configuration again, but only from a regular file: a pipe can't be read twice.
     let file = path.filter(|path| path.is_file()).zip(loaded.clone());
     let node_names = arguments.node_names.clone();
@@ -75,9 +98,13 @@ fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
             is_calm: false,
         },
     );
-    let why = serve(arguments, (loaded.as_ref(), file), signals).err().unwrap_or(Exit::Clean);
+    let why = match serve(arguments, (loaded.as_ref(), file), inherited, signals) {
+        Ok(Some(restart)) => return Ok(restart),
+        Ok(None) => Exit::Clean,
+        Err(why) => why,
+    };
     log.end(why.code(), &why);
-    Ok(why.code())
+    Err(why.code())
 }
 
 fn no_configuration() -> Exit {
@@ -118,34 +145,54 @@ fn options(arguments: &Arguments, loaded: Option<&Loaded>, gate: &Gate) -> Optio
     Options { timeout: gate.timeout, ..options }
 }
 
-/// Serves clients until a signal says to stop.
-fn serve(
-    arguments: &Arguments,
-    (loaded, file): (Option<&Loaded>, Option<ConfigFile>),
-    (signals, hangups): (Signals, Hangups),
-) -> Result<(), Exit> {
+/// `[Gate]`, with the options that override it.
+fn settings(arguments: &Arguments, loaded: Option<&Loaded>) -> Gate {
     let mut gate = loaded.map(Loaded::gate).cloned().unwrap_or_default();
     arguments.override_settings(&mut gate);
-    daemon::raise_file_limit();
-    let certificate = certificate(&gate)?;
-    let redis = gate.redis.map(|address| listen(address, "--redis")).transpose()?;
-    let wants_etcd =
-        arguments.etcd.is_some() || loaded.is_some_and(|loaded| loaded.is_given("Gate", "Etcd"));
-    let etcd = listen_for_etcd(&gate, wants_etcd)?;
-    let redis_address = redis.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
-    let etcd_address = etcd.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
-    let mut listeners =
-        Vec::from_iter(redis.map(|redis| Listener::tcp(redis, certificate.clone())));
-    listeners.extend(gate.redis_socket.as_deref().map(listen_at_socket).transpose()?);
-    let own_descriptors = OWN_DESCRIPTORS + etcd.as_ref().map_or(0, |_| etcd::DESCRIPTORS);
-    let few_descriptors =
-        daemon::bound_clients("MaxClients", &mut gate.max_clients, own_descriptors);
-    let options = options(arguments, loaded, &gate);
+    gate
+}
+
+/// Loads the credentials with which the gate connects to the nodes.
+fn access(arguments: &Arguments, loaded: Option<&Loaded>) -> Result<Access, Exit> {
     let tls = loaded.map(Loaded::tls);
     let names = config::Names::of_program(tls, arguments.node_names.as_deref());
     let access = arguments.access_files().load_with(tls, names.map_err(Exit::Configuration)?);
     let access = access.map_err(|error| Exit::Configuration(error.to_string()))?;
-    let access = access.cluster_id(loaded.and_then(|loaded| loaded.config.cluster.cluster_id));
+    Ok(access.cluster_id(loaded.and_then(|loaded| loaded.config.cluster.cluster_id)))
+}
+
+/// Loads the files that the configuration names.
+fn check_files(arguments: &Arguments, loaded: Option<&Loaded>) -> Result<(), Exit> {
+    certificate(&settings(arguments, loaded))?;
+    access(arguments, loaded).map(drop)
+}
+
+/// Serves clients until a signal says to stop or to restart.
+fn serve(
+    arguments: &Arguments,
+    (loaded, file): (Option<&Loaded>, Option<ConfigFile>),
+    inherited: Inherited,
+    (signals, hangups, mut restart): (Signals, Hangups, Restart),
+) -> Result<Option<Restart>, Exit> {
+    let mut gate = settings(arguments, loaded);
+    daemon::raise_file_limit();
+    let certificate = certificate(&gate)?;
+    let wants_etcd =
+        arguments.etcd.is_some() || loaded.is_some_and(|loaded| loaded.is_given("Gate", "Etcd"));
+    let opened = Listeners::open(&gate, wants_etcd, inherited)?;
+    let kept = restart.keep(&opened.descriptors());
+    kept.map_err(|error| Exit::System { what: "a file descriptor", error })?;
+    let Listeners { redis, etcd, unix } = opened;
+    let redis_address = redis.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
+    let etcd_address = etcd.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
+    let mut listeners =
+        Vec::from_iter(redis.map(|redis| Listener::tcp(redis, certificate.clone())));
+    listeners.extend(unix);
+    let own_descriptors = OWN_DESCRIPTORS + etcd.as_ref().map_or(0, |_| etcd::DESCRIPTORS);
+    let few_descriptors =
+        daemon::bound_clients("MaxClients", &mut gate.max_clients, own_descriptors);
+    let options = options(arguments, loaded, &gate);
+    let access = access(arguments, loaded)?;
     if access != Access::new() || certificate.is_some() {
         daemon::keep_secrets();
     }
@@ -173,6 +220,7 @@ fn serve(
         etcd: etcd.as_ref().map(Etcd::metrics),
     };
     let max_clients = usize::try_from(gate.max_clients).unwrap_or(usize::MAX);
+    let signals = (signals, restart);
     let server =
         Server::new(listeners, etcd, signals, reach, settings, max_clients, Arc::clone(&cluster));
     let server = server.map_err(|error| Exit::System { what: "to wait for events", error })?;
@@ -205,39 +253,6 @@ fn certificate(gate: &Gate) -> Result<Option<ServerCertificate>, Exit> {
     let names = gate.client_names.clone();
     let loaded = ServerCertificate::load_with(certificate, key, ca, names);
     loaded.map(Some).map_err(|error| Exit::Configuration(error.to_string()))
-}
-
-/// Listens for clients. `option` is the one that changes the address.
-fn listen(address: SocketAddr, option: &'static str) -> Result<TcpListener, Exit> {
-    let listen = || {
-        let listener = TcpListener::bind(address)?;
-        SockRef::from(&listener).listen(BACKLOG)?;
-        Ok(listener)
-    };
-    listen().map_err(|error| Exit::Listen { address, error, option })
-}
-
-fn listen_at_socket(path: &Path) -> Result<Listener, Exit> {
-    Listener::unix(path).map_err(|error| Exit::ListenAtSocket { path: path.to_owned(), error })
-}
-
-/// Listens for etcd clients. Somebody who wants to serve only Redis clients, and hasn't thought of
-/// etcd, may have an etcd server on the same machine.
-fn listen_for_etcd(gate: &Gate, is_wanted: bool) -> Result<Option<TcpListener>, Exit> {
-    let serves_redis = gate.redis.is_some() || gate.redis_socket.is_some();
-    let Some(address) = gate.etcd else {
-        let text = "there is nothing to serve: Redis and Etcd are off. Give an address with --redis \
-                    or --etcd";
-        return if serves_redis { Ok(None) } else { Err(Exit::Configuration(text.into())) };
-    };
-    match listen(address, "--etcd") {
-        Err(Exit::Listen { error, .. }) if serves_redis && !is_wanted => {
-            let detail = "etcd clients aren't served; --etcd chooses another address, or off";
-            info!(etcd:% = address, reason:% = error, detail; "etcd_off");
-            Ok(None)
-        }
-        listener => listener.map(Some),
-    }
 }
 
 /// Logs where the gate serves whom, and warns if others can reach it.
@@ -285,20 +300,6 @@ fn is_open(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Whoever starts the gate for Redis clients may have an etcd server, too.
-    #[test]
-    fn a_port_in_use_is_a_mistake_only_if_etcd_clients_are_wanted() {
-        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut gate = Gate::default();
-        gate.etcd = taken.local_addr().ok();
-        assert!(matches!(listen_for_etcd(&gate, false), Ok(None)));
-        assert!(matches!(listen_for_etcd(&gate, true), Err(Exit::Listen { .. })));
-        gate.redis = None;
-        assert!(matches!(listen_for_etcd(&gate, false), Err(Exit::Listen { .. })));
-        gate.etcd = None;
-        assert!(matches!(listen_for_etcd(&gate, false), Err(Exit::Configuration(_))));
-    }
 
     #[test]
     fn only_a_loopback_address_is_closed_to_others() {

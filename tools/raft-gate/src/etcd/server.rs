@@ -28,6 +28,7 @@ use raft_node::tls::ServerCertificate;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use super::api::{Api, Protocol};
 use super::metrics::Metrics;
@@ -78,7 +79,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const MAX_THREADS: usize = 8;
 
 /// The server for clients of etcd.
-pub(crate) struct Etcd(Arc<Shared>);
+pub(crate) struct Etcd {
+    shared: Arc<Shared>,
+    /// The task that owns the listener.
+    acceptor: JoinHandle<()>,
+}
 
 /// What all connections share.
 struct Shared {
@@ -134,27 +139,32 @@ impl Etcd {
             handshake_failed: Seldom::new(),
             connection_failed: Seldom::new(),
         });
-        tokio::spawn(Arc::clone(&shared).accept(listener, threads.clone()));
-        Ok(Etcd(shared))
+        let acceptor = tokio::spawn(Arc::clone(&shared).accept(listener, threads.clone()));
+        Ok(Etcd { shared, acceptor })
     }
 
     pub(crate) fn metrics(&self) -> Arc<Metrics> {
-        Arc::clone(&self.0.metrics)
+        Arc::clone(&self.shared.metrics)
+    }
+
+    pub(crate) fn stop_accepting(&self) {
+        self.acceptor.abort();
     }
 
     /// Accepts no more connections and calls, and ends the streams.
     pub(crate) fn begin_to_stop(&self) {
-        self.0.is_stopping.send_replace(true);
+        self.stop_accepting();
+        self.shared.is_stopping.send_replace(true);
     }
 
     /// Whether every call is answered, and those that waited for a lock have given up their keys.
     pub(crate) fn has_stopped(&self) -> bool {
-        self.0.metrics.connections.taken() == 0 && self.0.api.candidates.taken() == 0
+        self.shared.metrics.connections.taken() == 0 && self.shared.api.candidates.taken() == 0
     }
 
     /// The sessions that the gate has opened for the changes of clients.
     pub(crate) fn sessions(&self) -> Vec<(Access, Vec<u8>)> {
-        self.0.api.sessions()
+        self.shared.api.sessions()
     }
 }
 
@@ -179,11 +189,7 @@ impl Shared {
     /// Gives the connections to the threads in turn.
     async fn accept(self: Arc<Shared>, listener: TcpListener, threads: Vec<Handle>) {
         for thread in threads.iter().cycle() {
-            let accepted = tokio::select! {
-                biased;
-                () = self.stopping() => return,
-                accepted = listener.accept() => accepted,
-            };
+            let accepted = listener.accept().await;
             match accepted.and_then(|(stream, address)| self.admit(stream, address, thread)) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}

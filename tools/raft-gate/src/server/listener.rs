@@ -3,8 +3,9 @@
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::net::TcpListener;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use mio::unix::SourceFd;
@@ -58,6 +59,16 @@ impl Listener {
         Ok(listener)
     }
 
+    /// Takes over the Unix socket at this path after a restart.
+    pub(crate) fn inherited(listener: UnixListener, path: &Path) -> Listener {
+        Listener { socket: listener.into(), certificate: None, path: Some(path.to_owned()) }
+    }
+
+    /// Leaves the file of a Unix socket to the next program.
+    pub(super) fn keep_file(&mut self) {
+        self.path = None;
+    }
+
     pub(super) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
         self.socket.set_nonblocking(true)?;
         register(&self.socket, registry, token, Interest::READABLE)
@@ -82,6 +93,12 @@ impl Listener {
             Some(path) => format!("{}:0", path.display()),
             None => address.as_socket().map(|address| address.to_string()).unwrap_or_default(),
         }
+    }
+}
+
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 }
 

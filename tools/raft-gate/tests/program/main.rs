@@ -17,6 +17,8 @@ mod locks;
 #[cfg(test)]
 mod long_ranges;
 #[cfg(test)]
+mod restart;
+#[cfg(test)]
 mod running;
 #[cfg(test)]
 mod sentinel;

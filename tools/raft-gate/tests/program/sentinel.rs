@@ -53,7 +53,7 @@ fn a_gate_without_a_leader_names_nobody_and_dismisses_only_hosts_that_have_asked
 
     let mut asker = gate.connect();
     assert_eq!(asker.ask(WHO_IS_MASTER), "*-1");
-    assert_eq!(worker.rest(), b"*-1\r\n");
+    assert_eq!(worker.rest(), b"");
     gate.wait_for_output("clients_dismissed clients=1 ");
     assert_eq!(asker.ask("SENTINEL MASTERS"), "*0");
     assert_eq!(asker.ask("SENTINEL MASTER any"), "-ERR No such master with that name");

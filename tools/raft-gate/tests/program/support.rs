@@ -104,6 +104,12 @@ impl Gate {
         command.args(["-c", &format!("{shell}; exec \"$0\" \"$@\"")]);
         command.arg(env!("CARGO_BIN_EXE_raft-gate"));
         command.args(arguments).env_clear().current_dir(directory.path());
+        Gate::spawn(command, directory)
+    }
+
+    /// Starts this command, with its output in this directory.
+    pub(crate) fn spawn(command: Command, directory: TempDir) -> Gate {
+        deadline::start();
         let process = Process::start(command, "raft-gate", directory.path().join("output"));
         Gate { process, _directory: directory }
     }

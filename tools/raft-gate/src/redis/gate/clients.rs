@@ -114,6 +114,8 @@ pub(crate) struct Client {
     /// Whether the connection ends when everything is answered: the client has said so, or has
     /// stopped sending.
     pub(crate) is_ending: bool,
+    /// Whether the gate ends the connection so that the client goes on with a new one.
+    pub(crate) must_reconnect: bool,
     /// Whether it ends at once, because of `CLIENT KILL` or since it would miss messages.
     pub(crate) is_killed: bool,
 }

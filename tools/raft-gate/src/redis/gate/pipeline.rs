@@ -81,6 +81,11 @@ impl Pipeline {
         self.has_change |= may_change;
     }
 
+    /// Whether at most one command went to the cluster.
+    pub(super) const fn is_single(&self) -> bool {
+        self.commands <= 1
+    }
+
     /// The reply to commands that need the cluster, while the rest of the pipeline is refused.
     pub(super) fn refusal(&self) -> Option<Reply> {
         self.refusal.as_ref().map(|refusal| refusal.reply.clone())
@@ -186,7 +191,7 @@ impl Gate {
     fn has_whole_pipeline(&self, place: usize) -> bool {
         let client = &self.clients[place];
         let is_single =
-            client.pipeline.commands <= 1 && client.deferred.is_none() && client.input.is_empty();
+            client.pipeline.is_single() && client.deferred.is_none() && client.input.is_empty();
         let is_silent =
             self.now.time.since(client.pipeline.arrived) >= self.settings.timeout / SILENCE_DIVISOR;
         // Silence proves nothing if the gate itself has stopped reading from the client.

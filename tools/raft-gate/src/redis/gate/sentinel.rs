@@ -127,6 +127,7 @@ impl Gate {
     fn dismiss(&mut self, id: ClientId) {
         let client = &mut self.clients[id.place];
         client.is_ending = true;
+        client.must_reconnect = true;
         // redis-rb tries the next sentinel after a lost connection, but not after an error of `AUTH`.
         client.is_killed |= matches!(client.stage, Stage::Login(_));
         self.hang_up(id.place);

@@ -27,7 +27,7 @@ use raft_node::redis::{ErrorCode, Mistake, Reply, Wait, Words};
 use super::Gate;
 use super::batch::{Batch, Command};
 use super::calls::Job;
-use super::clients::{Client, ClientId, Stage, Timer};
+use super::clients::{Client, ClientId, ReplyMode, Stage, Timer};
 use crate::redis::resp::Reader;
 
 /// The pause before the next attempt, if the cluster has refused one.
@@ -78,6 +78,18 @@ impl Client {
     /// The reply that ends its wait, if no further attempt is to be made.
     pub(super) fn take_final_reply(&mut self) -> Option<Reply> {
         self.blocked.as_mut()?.final_reply.take()
+    }
+
+    /// Programs don't expect nil from a command without a timeout, so its connection ends without a reply.
+    /// A pipeline still gets one, because the client would repeat its earlier commands.
+    fn withhold_nil(&mut self) {
+        let has_timeout = self.blocked.as_ref().is_some_and(|blocked| blocked.deadline.is_some());
+        if !has_timeout && self.pipeline.is_single() {
+            self.reply_mode = ReplyMode::Off;
+            self.deferred = None;
+            self.input = Reader::default();
+            self.is_ending = true;
+        }
     }
 
     /// If the client has hung up during its blocking command, discards the requests after that command.
@@ -166,6 +178,7 @@ impl Gate {
         let has_timed_out = deadline.is_some_and(|deadline| deadline <= self.now.time);
         let is_over = has_timed_out || client.has_hung_up || self.is_stopping;
         let blocked = client.blocked.get_or_insert_default();
+        blocked.deadline = deadline;
         if let Some(reply) = blocked.final_reply.take() {
             self.end_wait(id, &reply);
             return false;
@@ -176,7 +189,6 @@ impl Gate {
             return false;
         }
         blocked.job = Some(job);
-        blocked.deadline = deadline;
         client.stage = Stage::Awaiting;
         let earliest = deadline.into_iter().chain(retry_at).min();
         self.set_timer(id.place, earliest);
@@ -214,6 +226,9 @@ impl Gate {
     /// Ends a client's blocking command with this reply.
     pub(super) fn end_wait(&mut self, id: ClientId, reply: &Reply) {
         let client = &mut self.clients[id.place];
+        if client.must_reconnect && matches!(reply, Reply::NullArray) {
+            client.withhold_nil();
+        }
         if client.blocked.is_some() {
             client.drop_rest_if_gone();
         }
