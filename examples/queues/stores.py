@@ -62,15 +62,12 @@ def wait_for_port(port: int) -> None:
     wait_for(f"a server on port {port}", lambda: is_served(port))
 
 
-class Raft(Cluster):
-    """Three nodes and two gates, with default settings."""
+class Nodes(Cluster):
+    """Three nodes, with default settings."""
 
     def __init__(self, host: Host, binaries: Path) -> None:
         self.host = host
         super().__init__(binaries, host.directory, host.stack)
-        self.ports = free_ports(2)
-        for port in self.ports:
-            self.gate("redis", port)
 
     def start(self, name: str, program: str, *arguments: str) -> Program:
         """Starts a node or a gate on the host, so that its output is in the common log."""
@@ -80,6 +77,16 @@ class Raft(Cluster):
         """Waits until all nodes are up, and returns the one that leads."""
         self.wait("--applied", "1")
         return super().leader()
+
+
+class Raft(Nodes):
+    """Three nodes and two gates, with default settings."""
+
+    def __init__(self, host: Host, binaries: Path) -> None:
+        super().__init__(host, binaries)
+        self.ports = free_ports(2)
+        for port in self.ports:
+            self.gate("redis", port)
 
     def fail_over(self) -> None:
         """The nodes do that by themselves."""

@@ -41,7 +41,7 @@ impl Gate {
     }
 
     /// What each check says that doesn't wait for the cluster.
-    fn verdicts(&self) -> [(&'static str, bool); 8] {
+    fn verdicts(&self) -> [(&'static str, bool); 9] {
         let mut client = self.connect();
         let mut text = |line| ask::<String>(&mut client, line).unwrap_or_default();
         let ping = text("PING");
@@ -51,6 +51,7 @@ impl Gate {
         let exported = text("INFO server");
         let role: Vec<Value> = ask(&mut client, "ROLE").expect("it always answers");
         let hello: Vec<Value> = ask(&mut client, "HELLO").expect("it always answers");
+        let masters: Vec<Value> = ask(&mut client, "SENTINEL MASTERS").expect("it always answers");
         let master = Value::BulkString(b"master".into());
         let writable = "\nraft_gate_writable 1\n";
         [
@@ -58,6 +59,7 @@ impl Gate {
             ("INFO", info.contains("role:master\r\n")),
             ("INFO for redis_exporter", !exported.is_empty()),
             ("ROLE", role[0] == master),
+            ("SENTINEL", !masters.is_empty()),
             ("HELLO", hello.contains(&master)),
             ("RAFT.METRICS", metrics.contains(writable)),
             ("/metrics", self.page("/metrics").1.contains(writable)),
@@ -140,6 +142,8 @@ fn all_checks_of_gate_and_node_fail_with_a_full_disk_and_reads_go_on() {
     let gate = Gate::start_with(&cluster, &HASTY);
     gate.wait_until_writable();
     assert_eq!(get(http, "/health").0, 200);
+    let mut reader = gate.connect();
+    wait_until("a read", || ask::<String>(&mut reader, "GET greeting").is_ok());
 
     cluster.fill(&disk);
     gate.assert_unwritable("disk is full");
@@ -151,6 +155,7 @@ fn all_checks_of_gate_and_node_fail_with_a_full_disk_and_reads_go_on() {
 
     disk.make_room();
     gate.wait_until_writable();
+    assert_eq!(ask(&mut reader, "ECHO here"), Ok("here".to_owned()), "it wasn't dismissed");
     cluster.node(1).kill();
 }
 

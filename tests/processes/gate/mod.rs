@@ -16,6 +16,7 @@ mod queues;
 mod real_etcd;
 mod resuming;
 mod scans;
+mod several;
 mod users;
 mod volume;
 mod waiting;

@@ -124,18 +124,20 @@ def is_served(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def configuration(name: str, ports: dict[int, int]) -> str:
-    """Returns the raft.ini of a cluster on loopback. `ports` has the port of each node's number."""
+def configuration(name: str, ports: dict[int, int], host: str = "127.0.0.1") -> str:
+    """Returns the raft.ini of a cluster on one host. `ports` has the port of each node's number."""
     text = f"[Cluster]\nName = {name}\nDataDirectory = data\n[Nodes]\n"
     text += "".join(f"Node{number} = N{number}\n" for number in ports)
     text += "".join(
-        f"[Node.N{number}]\nHost = 127.0.0.1\nPort = {port}\n" for number, port in ports.items()
+        f"[Node.N{number}]\nHost = {host}\nPort = {port}\n" for number, port in ports.items()
     )
     return text
 
 
 class Cluster:
     """Three nodes with their raft.ini in a directory, and gates for them."""
+
+    address = "127.0.0.1"
 
     def __init__(
         self, binaries: Path, directory: Path, stack: ExitStack, settings: str = ""
@@ -145,7 +147,7 @@ class Cluster:
         self.directory = directory
         self.stack = stack
         ports = dict(enumerate(free_ports(3), 1))
-        (directory / "raft.ini").write_text(configuration("test", ports) + settings)
+        (directory / "raft.ini").write_text(configuration("test", ports, self.address) + settings)
         self.nodes = {
             number: self.start(f"raft-{number}", "raft", "-n", str(number)) for number in ports
         }

@@ -1,0 +1,195 @@
+"""Sends jobs through Redis clients while their gates fail. It needs root.
+
+The exit code is 1 if a client hangs, exits, or keeps reconnecting. README.md explains the set-up.
+"""
+
+import argparse
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import network
+from network import Gate
+from record import Record
+from redis import RedisError
+from stores import Host, ProcessGroup
+
+HERE = Path(__file__).resolve().parent
+LIBRARIES = {
+    "redis-py": [sys.executable, str(HERE / "with_redis_py.py")],
+    "ioredis": ["node", str(HERE / "with_ioredis.js")],
+    "sidekiq": ["ruby", str(HERE / "with_sidekiq.rb")],
+    "celery": [sys.executable, str(HERE / "with_celery.py")],
+    "go-redis": ["with_go_redis"],
+}
+FAULTS: dict[str, Callable[[Gate], None]] = {
+    "kill": Gate.kill,
+    "cut": lambda gate: gate.cut_off(network.NODES),
+    "vanish": lambda gate: gate.cut_off(network.NODES, network.CLIENTS),
+    "upgrade": lambda gate: gate.send(signal.SIGUSR2),
+}
+STEP_SECONDS = 0.1
+# A client works if so many new jobs run. That takes longer than a gate's checks of its clients.
+PROOF_JOBS = 20
+PATIENCE_SECONDS = 120
+
+
+class Library:
+    """A producer and a worker. Their database tells their connections from those of others."""
+
+    def __init__(self, name: str, database: int, urls: list[str], parent: Host) -> None:
+        self.name = name
+        self.database = database
+        (parent.directory / name).mkdir()
+        host = Host(parent.directory / name, parent.stack)
+        self.record = Record(host.directory)
+        url = ";".join(f"{url}/{database}" for url in urls)
+        self.worker = ProcessGroup(host, "work", *LIBRARIES[name], "work", url)
+        self.producer = ProcessGroup(host, "produce", *LIBRARIES[name], "produce", url)
+        self.sent = 0
+        self.begin_round()
+
+    def begin_round(self) -> None:
+        self.first = self.sent
+        self.moved_at = time.monotonic()
+        self.longest_pause = 0.0
+
+    def jobs(self, event: str) -> set[int]:
+        """Returns the jobs of this round that have had this event."""
+        return {job for job in self.record.jobs[event] if job >= self.first}
+
+    def step(self) -> None:
+        """Gives the producer another job once the last one is acknowledged or has failed."""
+        if not (self.worker.runs() and self.producer.runs()):
+            raise ChildProcessError(f"{self.name} has exited")
+        seen = self.record.jobs
+        ran_before = len(seen["ran"])
+        self.record.read()
+        self.longest_pause = max(self.longest_pause, time.monotonic() - self.moved_at)
+        if len(seen["ran"]) > ran_before:
+            self.moved_at = time.monotonic()
+        if len(seen["acknowledged"]) + len(seen["error"]) == self.sent:
+            assert self.producer.process.stdin
+            self.producer.process.stdin.write(b"%d\n" % self.sent)
+            self.sent += 1
+
+
+class Trial:
+    """Three nodes, three gates, and the libraries."""
+
+    def __init__(self, host: Host, binaries: Path, way: str, names: list[str]) -> None:
+        nodes = network.RemoteNodes(host, binaries)
+        self.gates = [Gate(nodes, address) for address in network.GATES]
+        self.libraries: list[Library] = []
+        self.heal()
+        # All clients begin at the first gate, so that the first fault hits them.
+        for gate in self.gates[1:]:
+            gate.kill()
+        urls = network.open_way(way, host)
+        for database, name in enumerate(names, 1):
+            self.libraries.append(Library(name, database, urls, host))
+        if hung := self.find_hung():
+            raise TimeoutError(f"{hung} run no jobs even before the first fault")
+        self.heal()
+
+    def flow_until(self, condition: Callable[[], bool]) -> bool:
+        end = time.monotonic() + PATIENCE_SECONDS
+        while not condition():
+            if time.monotonic() > end:
+                return False
+            time.sleep(STEP_SECONDS)
+            for library in self.libraries:
+                library.step()
+        return True
+
+    def find_hung(self) -> list[str]:
+        """Waits until all libraries run new jobs, and names those that don't."""
+        goals = {library: library.sent + PROOF_JOBS for library in self.libraries}
+
+        def lagging() -> list[str]:
+            return [
+                library.name
+                for library, goal in goals.items()
+                if max(library.jobs("ran"), default=0) < goal
+            ]
+
+        self.flow_until(lambda: not lagging())
+        return lagging()
+
+    def heal(self) -> None:
+        for gate in self.gates:
+            gate.heal()
+        if not self.flow_until(lambda: all(gate.is_healthy() for gate in self.gates)):
+            raise TimeoutError("a gate doesn't become healthy")
+
+    def connections(self) -> set[tuple[int, str]]:
+        return {connection for gate in self.gates for connection in gate.connections()}
+
+    def survives(self, fault: str) -> bool:
+        """Lets the first and the last gate fail, and prints how each library fares."""
+        for library in self.libraries:
+            library.begin_round()
+        used, spared, other = self.gates
+        earlier = self.connections()
+        for gate in self.gates if fault == "upgrade" else (other, used):
+            FAULTS[fault](gate)
+        if fault == "upgrade" and not self.flow_until(lambda: self.has_none_of(earlier)):
+            raise TimeoutError("a gate doesn't restart")
+        hung = self.find_hung()
+        # A client flaps if it gives up a working connection when the other gates return.
+        settled = spared.connections()
+        self.heal()
+        hung = hung or self.find_hung()
+        flapping = {database for database, _ in settled - spared.connections()}
+        self.gates = [spared, other, used]
+        is_fine = True
+        for library in self.libraries:
+            verdict = "flaps" if library.database in flapping else "ok"
+            verdict = "hangs" if library.name in hung else verdict
+            is_fine &= verdict == "ok"
+            figures = f"pause {library.longest_pause:.1f} s, errors {len(library.jobs('error'))}"
+            print(f"{fault} {library.name}: {verdict}, {figures}", flush=True)
+        return is_fine
+
+    def has_none_of(self, connections: set[tuple[int, str]]) -> bool:
+        # The question itself may be cut off by a restart.
+        with suppress(RedisError):
+            return connections.isdisjoint(self.connections())
+        return False
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("way", choices=["sentinel", "haproxy", "name"], help="how clients find a gate")
+    add("--faults", nargs="+", choices=list(FAULTS), default=["kill", "cut", "upgrade"])
+    add("--libraries", nargs="+", choices=list(LIBRARIES), default=list(LIBRARIES))
+    add("--timeouts", action="store_true", help="give ioredis and Celery socket timeouts")
+    add("--binaries", type=Path, default=HERE.parents[1] / "target/release", help="where raft is")
+    return parser.parse_args()
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    network.enter()
+    if arguments.timeouts:
+        os.environ["WITH_TIMEOUTS"] = "1"
+    directory = Path(tempfile.mkdtemp(prefix="gates-"))
+    print(f"After a failure, the logs stay in {directory}", file=sys.stderr)
+    with ExitStack() as stack:
+        host = Host(directory, stack)
+        trial = Trial(host, arguments.binaries.resolve(), arguments.way, arguments.libraries)
+        if not all(trial.survives(fault) for fault in arguments.faults):
+            return 1
+    shutil.rmtree(directory)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
