@@ -11,13 +11,12 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import network
 from network import Gate
 from record import Record
-from redis import RedisError
 from stores import Host, ProcessGroup
 
 HERE = Path(__file__).resolve().parent
@@ -32,7 +31,6 @@ FAULTS: dict[str, Callable[[Gate], None]] = {
     "kill": Gate.kill,
     "cut": lambda gate: gate.cut_off(network.NODES),
     "vanish": lambda gate: gate.cut_off(network.NODES, network.CLIENTS),
-    "upgrade": lambda gate: gate.send(signal.SIGUSR2),
 }
 STEP_SECONDS = 0.1
 # A client works if so many new jobs run. That takes longer than a gate's checks of its clients.
@@ -84,6 +82,7 @@ class Trial:
     """Three nodes, three gates, and the libraries."""
 
     def __init__(self, host: Host, binaries: Path, way: str, names: list[str]) -> None:
+        self.log = host.directory / "log"
         nodes = network.RemoteNodes(host, binaries)
         self.gates = [Gate(nodes, address) for address in network.GATES]
         self.libraries: list[Library] = []
@@ -128,19 +127,28 @@ class Trial:
         if not self.flow_until(lambda: all(gate.is_healthy() for gate in self.gates)):
             raise TimeoutError("a gate doesn't become healthy")
 
-    def connections(self) -> set[tuple[int, str]]:
-        return {connection for gate in self.gates for connection in gate.connections()}
+    def upgrade(self) -> None:
+        """Restarts all gates at once, so that no client has another one to go to."""
+
+        def starts() -> int:
+            return self.log.read_bytes().count(b" serving redis=")
+
+        goal = starts() + len(self.gates)
+        for gate in self.gates:
+            gate.send(signal.SIGUSR2)
+        if not self.flow_until(lambda: starts() == goal):
+            raise TimeoutError("a gate doesn't restart")
 
     def survives(self, fault: str) -> bool:
-        """Lets the first and the last gate fail, and prints how each library fares."""
+        """Lets the gate in use and another one fail, and prints how each library fares."""
         for library in self.libraries:
             library.begin_round()
         used, spared, other = self.gates
-        earlier = self.connections()
-        for gate in self.gates if fault == "upgrade" else (other, used):
-            FAULTS[fault](gate)
-        if fault == "upgrade" and not self.flow_until(lambda: self.has_none_of(earlier)):
-            raise TimeoutError("a gate doesn't restart")
+        if fault == "upgrade":
+            self.upgrade()
+        else:
+            FAULTS[fault](other)
+            FAULTS[fault](used)
         hung = self.find_hung()
         # A client flaps if it gives up a working connection when the other gates return.
         settled = spared.connections()
@@ -157,18 +165,12 @@ class Trial:
             print(f"{fault} {library.name}: {verdict}, {figures}", flush=True)
         return is_fine
 
-    def has_none_of(self, connections: set[tuple[int, str]]) -> bool:
-        # The question itself may be cut off by a restart.
-        with suppress(RedisError):
-            return connections.isdisjoint(self.connections())
-        return False
-
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
     add("way", choices=["sentinel", "haproxy", "name"], help="how clients find a gate")
-    add("--faults", nargs="+", choices=list(FAULTS), default=["kill", "cut", "upgrade"])
+    add("--faults", nargs="+", choices=[*FAULTS, "upgrade"], default=["kill", "cut", "upgrade"])
     add("--libraries", nargs="+", choices=list(LIBRARIES), default=list(LIBRARIES))
     add("--timeouts", action="store_true", help="give ioredis and Celery socket timeouts")
     add("--binaries", type=Path, default=HERE.parents[1] / "target/release", help="where raft is")
