@@ -6,13 +6,18 @@ use super::gate::GATE;
 use super::keys::Key;
 use super::load::Loaded;
 use super::report::Origin;
-use super::table::{self, ClientDraft, NodeDraft, StorageDraft};
+use super::table::{self, ClientDraft, ClusterDraft, NodeDraft, StorageDraft};
 use super::tls::TLS;
 
 pub(super) fn write(loaded: &Loaded) -> String {
     let Loaded { config, max_memory, max_script_time, tls, gate, .. } = loaded;
     let mut writer = Writer { text: String::new(), loaded };
-    writer.section("Cluster", table::CLUSTER, &config.cluster);
+    let cluster = ClusterDraft {
+        cluster: config.cluster.clone(),
+        auto_join: loaded.auto_join,
+        max_feature_level: loaded.max_feature_level,
+    };
+    writer.section("Cluster", table::CLUSTER, &cluster);
     let storage = StorageDraft { log: config.storage.clone(), max_memory: *max_memory };
     writer.section("Storage", table::STORAGE, &storage);
     writer.section("Snapshot", table::SNAPSHOT, &config.snapshot);

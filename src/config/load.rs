@@ -15,9 +15,9 @@ use super::keys::{Fallback, Key, Kind};
 use super::literal::{self, Literal};
 use super::overrides::{Environment, Flags, Given, Overrides, node_flags, variable_part};
 use super::report::{Origin, Origins, Report};
-use super::settings::{Address, Client, Cluster, Config, Node, Snapshot};
+use super::settings::{Address, Client, Config, Node, Snapshot};
 use super::suggest::nearest;
-use super::table::{self, ClientDraft, NodeDraft, StorageDraft};
+use super::table::{self, ClientDraft, ClusterDraft, NodeDraft, StorageDraft};
 use super::tls::{TLS, Tls};
 use super::unknown;
 use super::{effective, values};
@@ -44,6 +44,8 @@ pub struct Loaded {
     pub warnings: Vec<Diagnostic>,
     /// Paths and names that were probably not meant as they are written.
     pub(super) literals: Vec<Literal>,
+    pub(crate) auto_join: bool,
+    pub(crate) max_feature_level: Option<u32>,
     pub(super) max_memory: Option<u64>,
     pub(super) max_script_time: Duration,
     pub(super) tls: Tls,
@@ -199,15 +201,17 @@ struct Listed {
 
 impl Loader<'_> {
     fn run(mut self, overrides: &Overrides) -> Result<Loaded, Diagnostics> {
+        let mut cluster = ClusterDraft::default();
+        self.fill("Cluster", table::CLUSTER, &mut cluster);
+        let ClusterDraft { cluster, auto_join, max_feature_level } = cluster;
         let mut storage = StorageDraft::default();
         let mut config = Config {
-            cluster: Cluster::default(),
+            cluster,
             storage: storage.log.clone(),
             snapshot: Snapshot::default(),
             client: Client::default(),
             nodes: Vec::new(),
         };
-        self.fill("Cluster", table::CLUSTER, &mut config.cluster);
         self.fill("Storage", table::STORAGE, &mut storage);
         let StorageDraft { log, max_memory } = storage;
         config.storage = log;
@@ -239,6 +243,8 @@ impl Loader<'_> {
             config,
             warnings,
             literals,
+            auto_join,
+            max_feature_level,
             max_memory,
             max_script_time: client.max_script_time,
             tls,

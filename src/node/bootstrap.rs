@@ -245,6 +245,11 @@ impl Forming {
         self.plan.joins
     }
 
+    /// Whether it waits for a cluster that exists: it was told to, or has met one.
+    pub(crate) fn waits_to_join(&self) -> bool {
+        self.plan.joins || !self.refusals.is_empty()
+    }
+
     fn may_found(&self, now: Time) -> bool {
         let nobody_has_formed = self.present.values().all(|present| !present.has_formed);
         if self.plan.joins || !nobody_has_formed || !self.is_lowest() {

@@ -37,6 +37,21 @@ const MACHINE: u16 = 3;
 /// The tag of the field with the sender's priority as a leader.
 const PRIORITY: u16 = 4;
 
+/// The tag of the field with the feature level at which the sender holds the cluster.
+const MAX_FEATURE_LEVEL: u16 = 5;
+
+/// The tag of the field with which the sender asks to become a member.
+const APPLICATION: u16 = 6;
+
+/// A node with an empty directory asks to become a member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Application {
+    /// Whether its raft.ini makes it a voter.
+    pub(crate) votes: bool,
+    /// The only cluster that it would join, if its raft.ini names one.
+    pub(crate) cluster: Option<ClusterId>,
+}
+
 /// The tagged fields that [`Party`] lacks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tags {
@@ -46,6 +61,9 @@ pub(crate) struct Tags {
     pub(crate) machine: Option<String>,
     /// The sender's priority as a leader.
     pub(crate) priority: u16,
+    /// The feature level at which the sender holds the cluster.
+    pub(crate) max_feature_level: Option<u32>,
+    pub(crate) application: Option<Application>,
 }
 
 const PEER: u8 = 1;
@@ -363,7 +381,7 @@ fn put_party(party: &Party, to: Addressed, purpose: Purpose, out: &mut BytesMut)
         out.put_u32_le(range.lowest);
         out.put_u32_le(range.highest);
     }
-    out.put_u128_le(party.cluster.map_or(0, |cluster| cluster.0));
+    put_optional_cluster(party.cluster, out);
     out.put_u64_le(party.epoch.0);
     put_optional_member(
         party.member.map(|member| member.id),
@@ -407,6 +425,17 @@ fn put_tagged(party: &Party, tags: &Tags, out: &mut BytesMut) {
         out.put_u16_le(2);
         out.put_u16_le(tags.priority);
     }
+    if let Some(level) = tags.max_feature_level {
+        out.put_u16_le(MAX_FEATURE_LEVEL);
+        out.put_u16_le(4);
+        out.put_u32_le(level);
+    }
+    if let Some(Application { votes, cluster }) = tags.application {
+        out.put_u16_le(APPLICATION);
+        out.put_u16_le(1 + 16);
+        out.put_u8(votes.into());
+        put_optional_cluster(cluster, out);
+    }
 }
 
 /// Reads the tagged fields.
@@ -419,11 +448,26 @@ fn take_tagged(party: &mut Party, reader: &mut ByteReader<'_>) -> Result<Tags, M
             MAX_MEMORY => tags.max_memory = Some(value.u64("memory")?),
             MACHINE => tags.machine = Some(fields::short_text(&mut value, "state machine")?),
             PRIORITY => tags.priority = value.u16("priority")?,
+            MAX_FEATURE_LEVEL => tags.max_feature_level = Some(value.u32("feature level")?),
+            APPLICATION => {
+                let votes = value.bool("voter")?;
+                let cluster = read_optional_cluster(&mut value)?;
+                tags.application = Some(Application { votes, cluster });
+            }
             _ => return Ok(()),
         }
         value.finish()
     })?;
     Ok(tags)
+}
+
+fn put_optional_cluster(cluster: Option<ClusterId>, out: &mut BytesMut) {
+    out.put_u128_le(cluster.map_or(0, |cluster| cluster.0));
+}
+
+fn read_optional_cluster(reader: &mut ByteReader<'_>) -> Result<Option<ClusterId>, Malformed> {
+    let number = reader.u128("cluster id")?;
+    Ok((number != 0).then_some(ClusterId(number)))
 }
 
 fn put_optional_member(id: Option<NodeId>, incarnation: Option<Incarnation>, out: &mut BytesMut) {
@@ -434,7 +478,7 @@ fn put_optional_member(id: Option<NodeId>, incarnation: Option<Incarnation>, out
 fn read_party(reader: &mut ByteReader<'_>) -> Result<(Party, Addressed, Purpose), Malformed> {
     let protocol = read_range(reader, ["lowest protocol version", "highest protocol version"])?;
     let features = read_range(reader, ["lowest feature level", "highest feature level"])?;
-    let cluster = Some(ClusterId(reader.u128("cluster id")?)).filter(|cluster| cluster.0 != 0);
+    let cluster = read_optional_cluster(reader)?;
     let epoch = Epoch(fields::counter(reader, "epoch")?);
     let sender = read_optional_member(reader, ["sender", "sender incarnation"])?;
     let member = sender.id.zip(sender.incarnation);

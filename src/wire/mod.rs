@@ -43,9 +43,9 @@ pub use frame::{Kind, Traffic};
 /// The earlier name of [`HelloVerdict`].
 #[doc(hidden)]
 pub use hello::HelloVerdict as Verdict;
-#[cfg(feature = "server")]
-pub(crate) use hello::Tags;
 pub use hello::{Addressed, Hello, HelloAnswer, HelloVerdict, Party, Purpose, VersionRange};
+#[cfg(feature = "server")]
+pub(crate) use hello::{Application, Tags};
 pub use log_part::{LogPart, LogQuestion, MAX_PLACES};
 pub use node_question::{Intent, MAX_REPORTED, NodeQuestion};
 pub use reader::FillEnd;

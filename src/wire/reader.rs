@@ -198,6 +198,18 @@ impl FrameReader {
         self.tags.priority
     }
 
+    /// The feature level at which the other side holds the cluster, if it does.
+    #[cfg(feature = "server")]
+    pub(crate) const fn max_feature_level(&self) -> Option<u32> {
+        self.tags.max_feature_level
+    }
+
+    /// The other side's request to become a member, if it has made one.
+    #[cfg(feature = "server")]
+    pub(crate) const fn application(&self) -> Option<super::Application> {
+        self.tags.application
+    }
+
     /// The name of the other side's state machine, if it is a node that doesn't run the key-value store.
     #[must_use]
     pub fn machine(&self) -> Option<&str> {

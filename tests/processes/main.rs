@@ -1,6 +1,7 @@
 //! Tests with real processes, which are started, killed, paused and sent invalid input.
 
 mod asynchronous;
+mod auto_join;
 mod bench;
 mod changing;
 mod collections;

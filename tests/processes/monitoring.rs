@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use crate::auto_join::{AUTOMATIC, lose_directory};
 use crate::bench::{Cluster, PATIENCE, Shape, in_project, label, wait_for, wait_until};
 
 /// A cluster whose nodes answer HTTP.
@@ -16,7 +17,11 @@ struct Monitored {
 impl Monitored {
     fn start(nodes: u16) -> Monitored {
         // What a node has counted is compared with what it did as the leader.
-        let cluster = Cluster::new(&Shape { nodes, ..Shape::STEADY });
+        Monitored::start_shaped(&Shape { nodes, ..Shape::STEADY })
+    }
+
+    fn start_shaped(shape: &Shape) -> Monitored {
+        let cluster = Cluster::new(shape);
         let ports: Vec<u16> = cluster.ids().map(|_| cluster.another_port()).collect();
         let mut monitored = Monitored { ports, cluster };
         monitored.cluster.ids().for_each(|id| monitored.start_node(id));
@@ -206,4 +211,25 @@ fn the_rules_and_the_dashboard_use_only_metrics_that_a_node_has() {
         let unknown: Vec<&&str> = unknown.collect();
         assert!(unknown.is_empty(), "{file}: {unknown:?}");
     }
+}
+
+#[test]
+fn a_node_that_has_joined_by_itself_says_so_and_is_ready_only_once_it_votes() {
+    const SAMPLE: &str = "raft_auto_join_timestamp_seconds{kind=";
+    let mut nodes = Monitored::start_shaped(&AUTOMATIC);
+    nodes.cluster.ids().for_each(|id| nodes.wait_until_ready(id));
+    assert!(nodes.page(3, "/metrics").contains(&format!("{SAMPLE}\"formed\"")));
+
+    lose_directory(&mut nodes.cluster, 3);
+    nodes.start_node(3);
+    nodes.wait_until_ready(3);
+    // A rollout may now stop the next node.
+    nodes.cluster.node(1).kill();
+    nodes.cluster.client().put_until_done("with", "node 3");
+    assert!(nodes.page(3, "/metrics").contains(&format!("{SAMPLE}\"joined\"")));
+
+    nodes.cluster.node(3).kill();
+    nodes.start_node(3);
+    nodes.wait_until_ready(3);
+    assert!(!nodes.page(3, "/metrics").contains(SAMPLE));
 }

@@ -254,3 +254,18 @@ tests:
             exp_annotations:
               summary: 'Writes through the gate a fail.'
               description: 'Its page /readyz says why, and so does its answer to PING.'
+
+  - name: a node rejoins with an empty directory, and is restarted soon after
+    interval: 1m
+    input_series:
+      - {series: 'raft_auto_join_timestamp_seconds{job="raft", node="3", kind="joined"}', values: '_x10 600x2 stale'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftNodeStartedEmpty}
+      - eval_time: 40m
+        alertname: RaftNodeStartedEmpty
+        exp_alerts:
+          - exp_labels: {job: raft, node: '3', kind: joined, severity: warning}
+            exp_annotations:
+              summary: 'Node 3 has joined raft with an empty data directory.'
+              description: 'Unless the node or its disk is new, check that its volume is mounted.'
+      - {eval_time: 71m, alertname: RaftNodeStartedEmpty}

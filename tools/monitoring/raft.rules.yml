@@ -104,6 +104,13 @@ groups:
         annotations:
           summary: 'The {{ $labels.kind }} of {{ $labels.job }} were changed.'
           description: '"raft-ctl events --since 10m" shows by whom, as {{ $labels.kind }}_changed.'
+      - alert: RaftNodeStartedEmpty
+        # The node forgets this at its next start.
+        expr: time() - max by (job, node, kind) (max_over_time(raft_auto_join_timestamp_seconds[1h])) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.node }} has {{ $labels.kind }} {{ $labels.job }} with an empty data directory.'
+          description: 'Unless the node or its disk is new, check that its volume is mounted.'
       - alert: RaftCertificateEnds
         # The node knows the lifetime: a short-lived certificate always ends within two weeks.
         expr: >

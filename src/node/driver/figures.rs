@@ -106,6 +106,9 @@ impl Driver {
         if let Some(at) = reasons.iter().position(|one| UNREADY.contains(&one.code.as_str())) {
             return Some(reasons.swap_remove(at).message);
         }
+        if self.is_still_joining() {
+            return Some("the node is still joining the cluster".to_owned());
+        }
         let (entries, time) = self.behind();
         let has_state = self.state().log_time().0 > 0;
         let is_far_behind = entries > LAGGING_ENTRIES && (time > LAGGING_TIME || !has_state);

@@ -2,19 +2,26 @@
 //!
 //! Each version of the program supports the levels up to some number. The leader raises the
 //! cluster's level, with an entry, once all members support the new one. So a cluster can be
-//! upgraded node by node.
+//! upgraded node by node. With `MaxFeatureLevel`, a member holds the level back as if it weren't upgraded.
 
 use bytes::BytesMut;
 
 use super::Driver;
 use crate::machine::checkpoint::{FeatureLevel, version_of_level};
-use crate::model::{EntryKind, MemberInfo};
+use crate::model::{EntryKind, MemberInfo, NodeId};
 
 impl Driver {
     /// Records that all initial members support this level, as this node has seen in their
     /// handshakes. If some are of a version before 0.5, the bootstrap entry doesn't say so.
     pub(crate) fn initial_members_support(&mut self, level: u32) {
         self.initial_level = self.initial_level.max(level);
+    }
+
+    pub(super) fn note_max_level(&mut self, node: NodeId, level: Option<u32>) {
+        match level {
+            Some(level) => self.max_levels.insert(node, level),
+            None => self.max_levels.remove(&node),
+        };
     }
 
     /// The level that another node must support: the cluster's, or the one that it is about to begin
@@ -43,12 +50,14 @@ impl Driver {
         self.peers.lowest_level().is_some_and(|lowest| lowest < level)
     }
 
-    /// The highest feature level that all members are known to support. Learners count too, because a
-    /// node that doesn't know the level stops at the entry that raises it.
+    /// The highest feature level that all members are known to support and allow. Learners count too,
+    /// because a node that doesn't know the level stops at the entry that raises it.
     pub(super) fn common_level(&self) -> u32 {
         let (_, configuration) = self.raft.configuration();
-        let levels = configuration.members().iter().map(|member| self.level_of(member));
-        levels.min().unwrap_or(0).min(self.about.feature_level)
+        let members = configuration.members();
+        let supported = members.iter().map(|member| self.level_of(member));
+        let allowed = members.iter().filter_map(|member| self.max_levels.get(&member.id).copied());
+        supported.chain(allowed).min().unwrap_or(0).min(self.about.feature_level)
     }
 
     /// The level that a member is known to support; 0 if nothing is known.

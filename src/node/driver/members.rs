@@ -4,8 +4,8 @@
 use super::asked::OWN;
 use super::proposals::Waiter;
 use super::{Asked, Driver};
-use crate::model::{Index, Member, MemberInfo};
-use crate::raft::{Input, Refusal};
+use crate::model::{Index, Member, MemberInfo, MemberRole};
+use crate::raft::{Input, PeerStatus, Refusal};
 use crate::wire::{Reply, ReplyBody, StorageKind};
 
 impl Driver {
@@ -55,6 +55,9 @@ impl Driver {
             self.core(input);
             // There may be others.
             self.peers.check_arrivals_later(self.now);
+        } else if self.running_nodes().any(|(member, at)| self.has_successor_at(member, at)) {
+            // It may turn out to have returned.
+            self.peers.check_arrivals_later(self.now);
         }
     }
 
@@ -71,23 +74,63 @@ impl Driver {
 
     fn change_for_arrivals(&self) -> Option<Input> {
         let (expected, configuration) = self.raft.configuration();
-        // If a change is under way, this one keeps its goal.
-        let before = configuration.goal();
-        let mut members = before.clone();
-        let me = (self.about.me, self.about.address.as_str());
-        for (member, address) in self.peers.connected().chain([me]) {
-            if let Some(info) = members.iter_mut().find(|info| info.identity() == Some(member)) {
-                address.clone_into(&mut info.address);
-            } else if self.about.storage == StorageKind::Memory {
+        let mut members = self.goal_with_present_addresses();
+        for (member, address) in self.running_nodes() {
+            if members.iter().any(|info| info.identity() == Some(member)) {
+                continue;
+            }
+            if self.about.storage == StorageKind::Memory || self.has_returned(member, address) {
                 self.replace_incarnation(&mut members, member, address);
             }
         }
         let token = Asked::Change(OWN).token();
-        (members != before).then_some(Input::ChangeMembers { token, expected, members })
+        let differs = members != configuration.goal();
+        differs.then_some(Input::ChangeMembers { token, expected, members })
     }
 
-    /// A node that keeps its data in memory has restarted. The votes and entries of its old
-    /// incarnation are lost for good, so the new one replaces it.
+    /// The members after the change that is under way, if any, with the addresses from their hellos.
+    pub(super) fn goal_with_present_addresses(&self) -> Vec<MemberInfo> {
+        let (_, configuration) = self.raft.configuration();
+        let mut members = configuration.goal();
+        for (member, address) in self.running_nodes() {
+            if let Some(info) = members.iter_mut().find(|info| info.identity() == Some(member)) {
+                address.clone_into(&mut info.address);
+            }
+        }
+        members
+    }
+
+    /// This node and those that are connected to it, with their addresses.
+    fn running_nodes(&self) -> impl Iterator<Item = (Member, &str)> {
+        let me = (self.about.me, self.about.address.as_str());
+        self.peers.connected().chain([me])
+    }
+
+    /// Whether a member that is being replaced has its directory again, so that its successor will never
+    /// catch up.
+    fn has_returned(&self, member: Member, address: &str) -> bool {
+        if !self.has_successor_at(member, address) {
+            return false;
+        }
+        // Its connection may be left over from before the loss, unless it has stored the replacement.
+        let status = self.raft.status();
+        let (index, _) = status.configuration;
+        let has_stored = |peer: &PeerStatus| peer.member == member && peer.matched >= index;
+        member == self.about.me || status.peers.iter().any(has_stored)
+    }
+
+    /// Whether a member is being replaced by a node with its number at this address.
+    fn has_successor_at(&self, member: Member, address: &str) -> bool {
+        let (_, configuration) = self.raft.configuration();
+        let is_leaving = |info: &MemberInfo| info.standing == MemberRole::Leaving;
+        let is_successor = |info: &MemberInfo| {
+            info.standing == MemberRole::Joining && info.id == member.id && info.address == address
+        };
+        configuration.member(member).is_some_and(is_leaving)
+            && configuration.members().iter().any(is_successor)
+    }
+
+    /// Puts a running node in the place of the incarnation with its number, if that one is gone.
     fn replace_incarnation(&self, members: &mut [MemberInfo], member: Member, address: &str) {
         let is_gone = |info: &MemberInfo| {
             info.identity().is_some_and(|old| old != self.about.me && !self.peers.is_connected(old))

@@ -15,6 +15,7 @@ mod age;
 mod asked;
 mod audit;
 mod authorize;
+mod auto_join;
 mod backlog;
 mod checkpoints;
 mod clients;
@@ -35,6 +36,7 @@ mod lease_renewal;
 mod levels;
 mod log;
 mod long_answers;
+mod lost_members;
 mod members;
 mod memory;
 mod notice;
@@ -65,7 +67,7 @@ mod turn;
 mod volume;
 
 use std::any::Any;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -112,6 +114,7 @@ pub use self::authorize::Identity;
 #[cfg(test)]
 pub(crate) use self::authorize::authorize;
 pub(crate) use self::authorize::{AuthorizeError, Requester};
+pub(crate) use self::auto_join::Applicant;
 pub(crate) use self::backlog::entries_to_replay;
 pub use self::clients::ClientId;
 pub(crate) use self::clients::{ClientRead, Clients};
@@ -159,6 +162,8 @@ pub enum DriverInput {
     PortClosed(NodeId),
     /// The priority of this node, or the one in another node's latest hello.
     Priority { node: NodeId, priority: u16 },
+    /// The `MaxFeatureLevel` of this node, or the one in another node's latest hello.
+    MaxFeatureLevel { node: NodeId, level: Option<u32> },
     /// A client has connected.
     ClientConnected(ClientId),
     /// A client that has connected can read the answers up to this feature level. Without this
@@ -239,6 +244,8 @@ pub struct Driver {
     bootstrap: BootstrapEntry,
     /// The feature level that all initial members support; 0 if it isn't known.
     initial_level: u32,
+    /// The `MaxFeatureLevel` of the nodes that have one.
+    max_levels: BTreeMap<NodeId, u32>,
     now: Time,
     pause: Option<Pause>,
     raft: Raft,
@@ -247,6 +254,10 @@ pub struct Driver {
     lease_renewal: LeaseRenewal,
     preference: Preference,
     peers: Peers,
+    /// The members whose nodes were last seen with an empty directory.
+    lost_members: BTreeSet<Member>,
+    /// When this node has last added a node by `AutoJoin`.
+    applicant_added_at: Time,
     /// The end of the log.
     recent: Recent,
     log: Log,
@@ -309,6 +320,7 @@ impl Driver {
         let mut driver = Driver {
             machine_name: replica.machine.machine_type().name,
             initial_level: first.ok().and_then(|(_, level)| level).unwrap_or(0),
+            max_levels: BTreeMap::new(),
             bootstrap: parts.bootstrap,
             now,
             pause: None,
@@ -319,6 +331,8 @@ impl Driver {
             lease_renewal: LeaseRenewal::default(),
             preference: Preference::default(),
             peers: Peers::default(),
+            lost_members: BTreeSet::new(),
+            applicant_added_at: Time::ZERO,
             recent: Recent::default(),
             log: Log::new(parts.max_batch_bytes),
             files: Files::default(),
@@ -355,6 +369,7 @@ impl Driver {
             DriverInput::CheckpointReport { from, report } => self.hear_report(from, report),
             DriverInput::PeerConnected { peer, boot, address, supports, max_memory } => {
                 self.note_limit(peer, max_memory);
+                self.lost_members.remove(&peer);
                 self.peers.connect(peer, address, supports);
                 self.announce_leader(Some(peer));
                 self.peers.check_arrivals();
@@ -373,6 +388,7 @@ impl Driver {
             }
             DriverInput::PortClosed(node) => self.core(Input::PortClosed(node)),
             DriverInput::Priority { node, priority } => self.note_priority(node, priority),
+            DriverInput::MaxFeatureLevel { node, level } => self.note_max_level(node, level),
             DriverInput::ClientConnected(client) => self.clients.connect(client),
             DriverInput::ClientSupports { client, level } => self.clients.supports(client, level),
             DriverInput::ClientIs { client, identity, address } => {

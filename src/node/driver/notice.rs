@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{AuditedChange, Download};
 use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Actor, Incident, Index, LogId, SnapshotId};
+use crate::model::{Actor, Incident, Index, LogId, NodeId, SnapshotId};
 use crate::raft::Event;
 
 /// Something that an operator may want to know.
@@ -42,6 +42,8 @@ pub enum Notice {
     Refused(Incident),
     /// The leader has written a client's change of users, roles or members as this entry.
     Changed(Index, AuditedChange),
+    /// The leader has begun to add an empty node by `AutoJoin`. It `replaces` a member, or is a further one.
+    ApplicantAdded { node: NodeId, address: String, replaces: bool },
     /// A client fetches something that may reveal all data.
     Downloaded(Actor, Download),
     /// The replicated settings have changed.

@@ -60,7 +60,7 @@ pub(crate) enum RequestRefusal {
     /// `is_temporary` if the level is expected to rise in a moment.
     #[error(
         "the command needs feature level {needed}, and the cluster's is {present}: some member runs \
-         an older version or isn't connected; nothing was written"
+         an older version, isn't connected, or has a lower MaxFeatureLevel; nothing was written"
     )]
     FeatureLevelTooLow { needed: u32, present: u32, is_temporary: bool },
     #[error("a newer program made the request, and this one can't read the answer")]

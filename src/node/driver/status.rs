@@ -60,7 +60,7 @@ pub struct Waiting {
 pub(super) struct Facts {
     started: Time,
     role: RoleKind,
-    role_since: Time,
+    pub(super) role_since: Time,
     /// How many bytes the log takes on disk.
     pub(super) log_bytes: u64,
     segments: u32,
@@ -286,6 +286,7 @@ impl Driver {
             // Every node that is up says the same.
             reasons.push(HealthReason { code: "votes_missing".to_owned(), node: None, message });
         }
+        reasons.extend(self.lost_member_reasons());
         reasons
     }
 

@@ -163,6 +163,10 @@ impl Journal {
             }
             Notice::Refused(incident) => self.refusal(incident),
             Notice::Changed(index, change) => self.change(*index, change),
+            Notice::ApplicantAdded { node, address, replaces } => {
+                event!(self, NODE, Warn, peer = node.number(), address = address, replaces = replaces;
+                    "auto_join_begun")
+            }
             Notice::Downloaded(actor, download) => self.download(now, actor, *download),
             Notice::Settings => self.info("settings_changed", "an entry has changed them"),
             Notice::FeatureLevel(level) => event!(self, NODE, Info, level = level; "feature_level"),

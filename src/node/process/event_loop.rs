@@ -290,6 +290,8 @@ impl EventLoop {
             self.server.note_descriptors(few_descriptors.as_deref());
             self.server.set_max_memory(max_memory);
             self.server.set_max_script_time(max_script_time);
+            self.server.set_auto_join(loaded.auto_join);
+            self.server.set_max_feature_level(loaded.max_feature_level);
             self.server.set_priority(priority);
             self.server.set_tls(watched.settings.mode, credentials);
             self.server.note_unloaded_certificates(None);

@@ -46,6 +46,10 @@ pub struct Start {
     pub max_memory: Option<u64>,
     /// How long Lua may compute for the scripts of a call.
     pub max_script_time: Duration,
+    /// Whether empty nodes become members without an operator.
+    pub auto_join: bool,
+    /// The feature level at which it holds the cluster, if it does.
+    pub max_feature_level: Option<u32>,
     /// Its priority as a leader.
     pub priority: u16,
     /// How many nodes, with this one, share the memory of the machine if no limit is given.
@@ -87,6 +91,8 @@ impl Start {
             http: loaded.http(me).cloned(),
             max_memory: loaded.max_memory(),
             max_script_time: loaded.max_script_time(),
+            auto_join: loaded.auto_join,
+            max_feature_level: loaded.max_feature_level,
             priority: loaded.priority(me),
             config: loaded.config,
             me,
@@ -118,6 +124,11 @@ pub(crate) fn find_node<'a>(config: &'a Config, name: &str) -> Result<&'a Node, 
 const FORM_AND_ID: &str = "--form doesn't work with a fixed ClusterId: nothing was started. \
                            Remove ClusterId from raft.ini, or start without --form and let the \
                            cluster form when all nodes are up";
+
+/// With `AutoJoin`, the same command line runs after each loss of a directory.
+const FORM_AND_AUTO_JOIN: &str = "--form doesn't work with AutoJoin, because a majority that has lost \
+                                  its data would form a second cluster: nothing was started. Start \
+                                  without --form, and let the cluster form when all nodes are up";
 
 /// Runs the node until it stops, and returns the reason.
 ///
@@ -259,6 +270,8 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     server.note_descriptors(few_descriptors.as_deref());
     server.set_max_memory(memory::limit(start.max_memory, start.nodes_here));
     server.set_max_script_time(start.max_script_time);
+    server.set_auto_join(start.auto_join);
+    server.set_max_feature_level(start.max_feature_level);
     server.set_priority(start.priority);
     if start.ignore_permissions {
         server.ignore_permissions();
@@ -397,6 +410,9 @@ fn open_directory(start: &Start, node: &Node) -> Result<Opening, Exit> {
     match opening.store {
         Store::Unformed(_) if start.begin == Begin::Quorum && is_fixed => {
             Err(Exit::Configuration(FORM_AND_ID.to_owned()))
+        }
+        Store::Unformed(_) if start.begin == Begin::Quorum && start.auto_join => {
+            Err(Exit::Configuration(FORM_AND_AUTO_JOIN.to_owned()))
         }
         Store::Formed(formed) if new_epoch::has_just_begun(&formed.restored) => {
             let skipped = new_epoch::skip_lost_indexes(*formed, event_loop::wall_time())?;

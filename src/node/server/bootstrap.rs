@@ -24,8 +24,7 @@ impl<O: Outside> Server<O> {
         let Phase::Forming(node) = &self.phase else { return Ok(()) };
         let (wall, random) = (self.outside.wall_time(), self.outside.random());
         let Some(offer) = node.forming.found(self.now, wall, random) else {
-            let (waits, joins) = (node.forming.waits_for(), node.forming.joins());
-            self.journal.waits(self.now, waits, joins);
+            self.journal.waits(self.now, node.forming.waits_for(), node.forming.waits_to_join());
             return Ok(());
         };
         let text = format!("cluster {}", offer.bootstrap().cluster);
@@ -54,6 +53,10 @@ impl<O: Outside> Server<O> {
         epoch: Epoch,
         is_founder: bool,
     ) -> Result<(), Exit> {
+        // Before the entry is stored, so that no crash can hide it.
+        if self.is_applying() {
+            self.report_auto_join(offer.bootstrap());
+        }
         let Phase::Forming(node) = mem::replace(&mut self.phase, Phase::Between) else {
             unreachable!("only a node without a log stores a bootstrap")
         };

@@ -58,7 +58,8 @@ impl<O: Outside> Server<O> {
         });
         let checked =
             identity.and_then(|identity| Ok((self.handshake.check(hello, &local)?, identity)));
-        let checked = checked.and_then(|admitted| {
+        let mut checked = checked.and_then(|admitted| {
+            self.check_addition_is_committed(id, &hello.party)?;
             let is_client = hello.purpose == Purpose::Client;
             if is_client && !self.takes_clients() {
                 let most = self.config.client.max_connections;
@@ -71,6 +72,10 @@ impl<O: Outside> Server<O> {
             }
             Ok(admitted)
         });
+        if let Err(rejection) = &mut checked {
+            self.consider_empty_node(id, &hello.party, rejection);
+        }
+        let local = self.phase.local_state(self.state.is_stopping());
         let mut answer = self.handshake.answer(hello, &local, checked.as_ref().err());
         // Nothing that an unidentified sender says is believed, and it learns nothing.
         let is_unidentified =
@@ -96,10 +101,17 @@ impl<O: Outside> Server<O> {
 
     /// What this node says in a hello or an answer beside its [`Party`].
     fn tags(&self, purpose: Purpose) -> Tags {
-        let is_for_node = purpose == Purpose::Peer;
-        let max_memory = self.memory.told().filter(|_| is_for_node);
-        let priority = if is_for_node { self.priority.told } else { 0 };
-        Tags { max_memory, machine: self.machine.name.map(str::to_owned), priority }
+        let machine = self.machine.name.map(str::to_owned);
+        if purpose != Purpose::Peer {
+            return Tags { machine, ..Tags::default() };
+        }
+        Tags {
+            machine,
+            max_memory: self.memory.told(),
+            priority: self.priority.told,
+            max_feature_level: self.max_feature_level,
+            application: self.own_application(),
+        }
     }
 
     /// Refuses a node that runs another state machine.
@@ -205,6 +217,7 @@ impl<O: Outside> Server<O> {
         let local = self.phase.local_state(self.state.is_stopping());
         let checked =
             self.identify_called(id, answer.party.member).and_then(|()| self.check_machine(id));
+        let checked = checked.and_then(|()| self.check_addition_is_committed(id, &answer.party));
         match checked.and_then(|()| self.handshake.check_answer(to.node(), answer, &local)) {
             Ok((member, relation)) => {
                 self.state.deadlines.clear(Due::Hello(id));
@@ -219,7 +232,9 @@ impl<O: Outside> Server<O> {
                     self.close_at(Level::Debug, earlier, REPLACED);
                 }
             }
-            Err(Rejection { code, text, .. }) => {
+            Err(mut rejection) => {
+                self.consider_empty_node(id, &answer.party, &mut rejection);
+                let Rejection { code, text, .. } = rejection;
                 let name = code.name().unwrap_or("refused");
                 let reason = format!("this node refuses the other one, {name}: {text}");
                 self.close_at(refusal_level(code), id, &reason);
@@ -268,9 +283,10 @@ impl<O: Outside> Server<O> {
             return Ok(());
         }
         self.state.refusals.refused(by, text);
+        let is_applying = self.is_applying();
         let is_enough = match &mut self.phase {
             // It waits until the cluster adds it.
-            Phase::Forming(node) if node.forming.joins() => {
+            Phase::Forming(node) if node.forming.joins() || is_applying => {
                 node.forming.refused(by, code, text);
                 false
             }
@@ -338,8 +354,10 @@ impl<O: Outside> Server<O> {
         connection.supports = party.features.highest;
         let max_memory = connection.reader.max_memory();
         let priority = connection.reader.priority();
+        let max_feature_level = connection.reader.max_feature_level();
         self.journal.connected(member, connection.remote, is_called);
         self.encrypt_later(id);
+        self.note_levels(member, party.features.highest, max_feature_level);
         if relation == Relation::Bootstrapping {
             self.phase.connected(member, party, self.now);
             return self.offer_bootstrap(id);

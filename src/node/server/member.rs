@@ -107,6 +107,7 @@ impl<O: Outside> Server<O> {
         self.tell_certificate_warnings();
         self.tell_descriptors();
         self.tell_own_priority();
+        self.note_own_levels();
         self.state.called_as_of = None;
         self.call_members();
         self.campaign_if_founder();

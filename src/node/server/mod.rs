@@ -9,12 +9,14 @@
 //! 3. [`Server::end_turn`], which reads the streams, each within a budget, tells the driver the
 //!    time, carries out its outputs, and writes to the streams.
 
+mod auto_join;
 mod bootstrap;
 mod clocks;
 mod dialer;
 mod flush;
 mod hellos;
 mod inbound;
+mod levels;
 mod listener;
 mod member;
 mod monitoring;
@@ -52,6 +54,7 @@ use super::data::restore::Restores;
 use super::driver::{Driver, DriverInput, MachineType};
 use super::exit::Exit;
 use super::memory::MemoryLimit;
+use super::monitoring::http::AutoJoined;
 use super::monitoring::journal::Journal;
 use super::outside::{Outside, Readiness, Report};
 use crate::config::{Config, Node, Role, StorageClass, default_max_script_time};
@@ -104,6 +107,12 @@ pub struct Server<O: Outside> {
     pub(super) me: NodeId,
     pub(super) plan: Plan,
     begin: Begin,
+    /// Whether empty nodes become members without an operator.
+    auto_join: bool,
+    /// How this process has entered its cluster that way, if it has.
+    auto_joined: Option<AutoJoined>,
+    /// The feature level at which this node holds the cluster, if it does.
+    max_feature_level: Option<u32>,
     machine: MachineType,
     pub(super) handshake: Handshake,
     pub(super) calls: Calls,
@@ -221,6 +230,9 @@ impl<O: Outside> Server<O> {
             now: Time::ZERO,
             plan,
             begin: begin.clone(),
+            auto_join: false,
+            auto_joined: None,
+            max_feature_level: None,
             machine,
             me,
             handshake,
@@ -260,9 +272,13 @@ impl<O: Outside> Server<O> {
             Store::Formed(formed) => self.serve(*formed, false),
             Store::Unformed(blank) => {
                 let member = self.handshake.me().member;
-                let mut forming = Forming::new(member, self.plan.clone(), self.now);
-                forming.supports(member, self.handshake.me().feature_level);
+                if self.auto_join {
+                    // An empty quorum may be the majority of a cluster that has lost its data.
+                    self.plan.quorum_is_enough = false;
+                }
+                let forming = Forming::new(member, self.plan.clone(), self.now);
                 self.phase = Phase::Forming(Box::new(FormingNode { forming, blank }));
+                self.note_own_levels();
                 Ok(())
             }
         }

@@ -34,6 +34,7 @@ impl<O: Outside> Server<O> {
             pending_writes: driver.map_or(0, |driver| driver.waiting().proposals),
             figures: driver.map(|driver| driver.figures()),
             certificate_end: own.map(|own| own.end()),
+            auto_joined: self.auto_joined,
         }
     }
 

@@ -107,7 +107,6 @@ impl Phase {
     pub(super) fn connected(&mut self, member: Member, party: &Party, now: Time) {
         if let Phase::Forming(node) = self {
             node.forming.connected(member, party.cluster.is_some(), now);
-            node.forming.supports(member, party.features.highest);
         }
     }
 

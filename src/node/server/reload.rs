@@ -50,8 +50,8 @@ impl<O: Outside> Server<O> {
             }
         }
         let mut detail =
-            "the new limits for clients, MaxMemory, Priority, ShutdownTimeout and addresses \
-             are in force"
+            "the new limits for clients, AutoJoin, MaxFeatureLevel, MaxMemory, Priority, \
+             ShutdownTimeout and addresses are in force"
                 .to_owned();
         if fixed || others_changed {
             detail += "; other changes need a restart";

@@ -11,7 +11,6 @@ use super::{Due, Server};
 use crate::config::TlsMode;
 use crate::machine::users::TokenHash;
 use crate::model::Member;
-use crate::node::bootstrap::Forming;
 use crate::node::connections::connection::{Callee, Connection, ConnectionId, Stage};
 use crate::node::connections::handshake::{Rejection, reject};
 use crate::node::connections::transport::Transport;
@@ -43,7 +42,7 @@ const MAX_CLIENT_WARNINGS: usize = 64;
 /// The node's TLS settings, and what follows from them for its connections.
 pub(super) struct Tls {
     mode: TlsMode,
-    /// Present unless the mode is `off`.
+    /// Present unless the mode is `off`. The simulator has the mode `allow` without them.
     credentials: Option<Credentials>,
     /// Addresses at which no TLS answered. The next call there uses none.
     plain: BTreeSet<SocketAddr>,
@@ -145,13 +144,14 @@ impl<O: Outside> Server<O> {
         ))
     }
 
-    /// Uses these settings from now on. `credentials` are needed unless the mode is `off`.
+    /// Uses these settings from now on. Without `credentials`, no connection uses TLS.
     ///
     /// Connections go on with the certificates that they began with, if those are still accepted.
     /// Connections that this node has made to others are replaced where the new mode wants another
     /// kind.
     pub fn set_tls(&mut self, mode: TlsMode, credentials: Option<Credentials>) {
-        let mode = if credentials.is_some() { mode } else { TlsMode::Off };
+        let is_possible = credentials.is_some() || mode == TlsMode::Allow;
+        let mode = if is_possible { mode } else { TlsMode::Off };
         if mode != self.state.tls.mode {
             self.journal.info("tls_mode", mode.name());
         }
@@ -336,8 +336,14 @@ impl<O: Outside> Server<O> {
     /// Whether the node waits for `raft-ctl members` to add it. That command must ask it for its
     /// incarnation, and the node knows no users yet, so any token is enough for its status. It has no data.
     fn waits_to_be_added(&self) -> bool {
-        let waits = |forming: &Forming| forming.joins() || forming.has_lost_data();
-        matches!(&self.phase, Phase::Forming(node) if waits(&node.forming))
+        matches!(&self.phase, Phase::Forming(node) if node.forming.waits_to_join())
+    }
+
+    /// Whether this node uses TLS, and the other side of a connection has shown no certificate.
+    pub(super) fn lacks_certificate(&self, id: ConnectionId) -> bool {
+        let connection = self.state.connections.get(&id);
+        let has_one = connection.is_some_and(|connection| connection.transport.has_certificate());
+        self.state.tls.mode != TlsMode::Off && !has_one
     }
 
     /// Whether this client has only shown a token that the node couldn't check.
@@ -469,7 +475,7 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    fn system_time(&self) -> SystemTime {
+    pub(super) fn system_time(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_nanos(self.outside.wall_time().0)
     }
 

@@ -1,6 +1,7 @@
 //! A cluster of each release is upgraded node by node, while clients of both versions use it.
 //! `gate/earlier.rs` does that with gates and users.
 
+mod held_level;
 pub(crate) mod interfaces;
 
 use raft_node::client::{Failure, Reason};

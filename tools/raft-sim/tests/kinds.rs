@@ -185,3 +185,9 @@ fn a_world_with_gates_and_dispatchers_is_the_same_each_time() {
         assert_eq!((first.hash, first.steps), (second.hash, second.steps), "{scenario}");
     }
 }
+
+#[test]
+fn empty_nodes_join_by_themselves() {
+    let expected = ["adds an empty node by itself", "ends with an empty majority"];
+    reaches(&[Fault::AutoJoins], &[Fault::Crashes], &expected);
+}

@@ -41,6 +41,10 @@ const ADMIN_CHANGES: Metric = Metric::new(
     "raft_admin_changes_total",
     "Changes of users and roles, or of members, that the node has written for clients.",
 );
+const AUTO_JOIN: Metric = Metric::new(
+    "raft_auto_join_timestamp_seconds",
+    "When the node has formed or joined its cluster by AutoJoin, if it started with an empty directory.",
+);
 pub(super) const UNSENT: Metric = Metric::new(
     "raft_unsent_messages_total",
     "Messages to another node that weren't sent, because it wasn't connected.",
@@ -77,6 +81,15 @@ pub(crate) struct View<'a> {
     pub(crate) figures: Option<&'a Figures>,
     /// When its certificate or one of its CAs ends, if it has one.
     pub(crate) certificate_end: Option<SystemTime>,
+    pub(crate) auto_joined: Option<AutoJoined>,
+}
+
+/// How a node that started with an empty directory has entered its cluster by `AutoJoin`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AutoJoined {
+    /// `formed` or `joined`.
+    pub(crate) kind: &'static str,
+    pub(crate) at: SystemTime,
 }
 
 /// Answers a request before the node has an event loop. `progress` says what the node does.
@@ -131,9 +144,10 @@ fn own(view: &View<'_>) -> String {
         let value = (family.value)(&observed);
         put(&mut page, family.metric, value.map(|value| family.metric.sample(node.clone(), value)));
     }
-    let end = view.certificate_end.and_then(|end| end.duration_since(UNIX_EPOCH).ok());
-    let end = end.map(|end| CERTIFICATE_END.sample(node.clone(), Value::Whole(end.as_secs())));
+    let end = view.certificate_end.map(|end| CERTIFICATE_END.sample(node.clone(), timestamp(end)));
     put(&mut page, CERTIFICATE_END, end);
+    let sample = |AutoJoined { kind, at }| AUTO_JOIN.sample(node.and("kind", kind), timestamp(at));
+    put(&mut page, AUTO_JOIN, view.auto_joined.map(sample));
     let version = node.and("version", &status.version);
     put(&mut page, VERSION, [VERSION.sample(version, Value::Whole(1))]);
     let reasons = status.reasons.iter().map(|reason| (reason.code.clone(), reason.node));
@@ -150,6 +164,11 @@ fn own(view: &View<'_>) -> String {
         put_figures(&mut page, figures, &node);
     }
     page
+}
+
+/// The seconds since 1970.
+fn timestamp(time: SystemTime) -> Value {
+    Value::Whole(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
 
 /// What the node has counted and measured.

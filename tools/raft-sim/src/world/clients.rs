@@ -187,7 +187,7 @@ impl Client {
             transfers_leadership: index == 0 && scenario.has(Fault::Stops),
             nodes: (1..=machines).filter_map(|number| NodeId::new(number as u16)).collect(),
             // There are two, so that they get in each other's way.
-            operator: (index < 2 && scenario.has(Fault::Changes)).then(|| Operator::new(scenario)),
+            operator: (index < 2 && scenario.has_operators()).then(|| Operator::new(scenario)),
             workload: None,
             worker: (index >= scenario.clients).then(|| Worker::new(scenario, index)),
             waiting: None,

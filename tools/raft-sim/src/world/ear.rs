@@ -28,6 +28,8 @@ pub(crate) enum Heard {
     Receives,
     /// The node bootstraps a cluster.
     Bootstraps,
+    /// The node logs that it adds an empty node by `AutoJoin`.
+    AddsApplicant,
     /// Another configuration is now in force at the node.
     Changes,
     /// The node transfers leadership.

@@ -112,7 +112,8 @@ impl World {
         match self.phase {
             Phase::Healed => {
                 self.has_led |= has_leader;
-                let is_mended = has_leader && !self.is_to_be_mended();
+                let is_mended =
+                    has_leader && !self.is_to_be_mended() && !self.has_waiting_applicant();
                 let are_served = self.clients.iter().all(|it| it.answered_at > self.healed_at)
                     && self.gates.are_served_after(self.healed_at);
                 if is_mended && are_served {

@@ -11,6 +11,7 @@ use raft_node::node::{Begin, Job, Readiness, Report, Server, Store};
 use raft_node::raft::Raft;
 
 use super::admission::Admission;
+use super::auto_joins::LeaderView;
 use super::bootstraps::initial_begin;
 use super::clock::Clock;
 use super::disks::DATA;
@@ -87,6 +88,8 @@ pub(crate) struct Process {
     pub(crate) log_since: Option<u64>,
     /// What it must know of the other nodes.
     pub(crate) admission: Admission,
+    /// What it knew after its last turn, if it leads and no operator changes the members.
+    pub(crate) leader_view: Option<LeaderView>,
     /// What it has read from its disk and doesn't use yet.
     pub(crate) store: Option<Store>,
     /// Whether it is a member of a cluster.

@@ -98,6 +98,7 @@ impl Log for Writer {
                     page.heard.extend([Heard::Prefers, Heard::TransfersLeadership]);
                 }
                 ("transfer", _) => page.heard.push(Heard::TransfersLeadership),
+                ("auto_join_begun", _) => page.heard.push(Heard::AddsApplicant),
                 ("configuration", _) => page.heard.push(Heard::Changes),
                 ("snapshot_receiving", Some("begins")) => page.heard.push(Heard::Receives),
                 _ => {}

@@ -110,6 +110,8 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("world", "a stream is told its progress", "tells a stream of watches its progress"),
     ("world", "a watch of etcd resumes", "resumes a watch of etcd"),
     ("world", "a watch of etcd is compacted", "ends a watch of etcd as compacted"),
+    ("auto_join_begun", "", "adds an empty node by itself"),
+    ("world", "majority emptied", "ends with an empty majority"),
     ("world", "upgraded", "is upgraded"),
     ("world", "too old for an entry", "ends at an entry that its version can't read"),
     ("world", "newer answer refused", "refuses an answer that an older client can't read"),

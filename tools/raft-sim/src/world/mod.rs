@@ -2,6 +2,7 @@
 //! decides everything.
 
 mod admission;
+mod auto_joins;
 mod bootstraps;
 mod clients;
 mod clock;
@@ -102,6 +103,7 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> Outcome {
     journal::begin(is_verbose);
     let mut world = World::new(scenario, is_verbose);
     world.live();
+    world.empty_the_majority();
     world.outcome()
 }
 

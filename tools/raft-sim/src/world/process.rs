@@ -3,12 +3,14 @@
 use std::mem;
 use std::time::Duration;
 
-use raft_node::node::{Exit, Readiness, Report, Server, Store, open_on};
+use raft_node::config::TlsMode;
+use raft_node::node::{Begin, Exit, Readiness, Report, Server, Store, open_on};
 use raft_node::raft::Raft;
 use raft_node::storage::{
     ErrorClass, FileReport, FileWork, LogDone, LogWork, RecoveryReport, Rotated,
 };
 
+use super::auto_joins::Attendance;
 use super::clock::Clock;
 use super::ear::Heard;
 use super::host::{Host, Process, State};
@@ -73,8 +75,13 @@ impl World {
             files: None,
             job: None,
         };
-        let mut server =
-            Server::new(surroundings, host.config.clone(), host.id, &store, &host.begin);
+        let attendance = self.scenario.attendance();
+        let begin = if attendance.is_some() { &Begin::Together } else { &host.begin };
+        let mut server = Server::new(surroundings, host.config.clone(), host.id, &store, begin);
+        server.set_auto_join(attendance.is_some());
+        if attendance == Some(Attendance::WithoutCertificates) {
+            server.set_tls(TlsMode::Allow, None);
+        }
         server.set_priority(self.scenario.priority_of(host.number()));
         host.server = Some(Box::new(server));
         host.process.store = Some(store);
@@ -115,6 +122,7 @@ impl World {
         self.hosts[machine].busy_until = self.now;
         self.plan_turn(machine, self.now);
         self.is_seen(machine);
+        self.trouble_an_applicant(machine);
     }
 
     /// An event requires a turn of a process.
@@ -394,6 +402,7 @@ impl World {
         let result = result.and_then(|()| self.check_admissions(machine, &heard));
         let result = result.and_then(|()| self.check_queues(machine));
         let result = result.and_then(|()| self.check_voters(machine));
+        let result = result.and_then(|()| self.check_auto_join(machine, &heard));
         self.report(machine, result);
         self.look_for_latecomer();
         self.find_removed_members();

@@ -90,6 +90,9 @@ pub enum Fault {
     /// Nodes that start take long to apply their logs. In some of these worlds only crashes and stops
     /// happen besides, and it is checked how long clients wait.
     SlowReplays,
+    /// Nodes join and take their places again by themselves, usually without any operator. Such a
+    /// world always has `changes` and `wipes`.
+    AutoJoins,
 }
 
 /// The kinds that a calm world may have. It always has the first two, so that nodes replay their logs.
@@ -125,6 +128,7 @@ impl Fault {
             // Here too, and nodes that bootstrap a cluster by quorum can't have disks that lose
             // data.
             Fault::Bootstraps => 100,
+            Fault::AutoJoins => 120,
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
             Fault::Drills => 40,
@@ -220,7 +224,7 @@ impl Scenario {
         let is_quiet = random.permille(50);
         let election_ms = random.spread(100, 800);
         let seconds = if is_quiet { random.between(60, 300) } else { random.between(3, 20) };
-        let seconds = if faults == [Fault::Drills] { seconds.max(60) } else { seconds };
+        let seconds = seconds.max(least_seconds(&faults));
         let delays = faults.contains(&Fault::Delays);
         let weather = draw_weather(&mut random, election_ms, delays);
         let segment_bytes = random.spread(8 << 10, 256 << 10) & !4095;
@@ -444,11 +448,29 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
             Fault::Dispatchers,
             Fault::Gates,
             Fault::SlowReplays,
+            Fault::AutoJoins,
         ];
         faults.retain(|fault| staying.contains(fault) || lags.permille(500));
     }
     faults.retain(allowed);
+    if faults.contains(&Fault::AutoJoins) {
+        // `AutoJoin` rules out `--form`.
+        faults.retain(|fault| *fault != Fault::Bootstraps);
+        faults.extend([Fault::Changes, Fault::Wipes]);
+        faults.sort();
+        faults.dedup();
+    }
     (faults, is_short)
+}
+
+/// How long these faults must last at least to have their effects.
+fn least_seconds(faults: &[Fault]) -> u64 {
+    match faults {
+        [Fault::Drills] => 60,
+        // A member is replaced only after some seconds of silence.
+        _ if faults.contains(&Fault::AutoJoins) => 20,
+        _ => 0,
+    }
 }
 
 fn draw_snapshots(random: &mut Random) -> SnapshotSettings {

@@ -1,0 +1,229 @@
+//! The keys of `[Cluster]`.
+
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::{GIB, HOUR, KIB, MIB, MINUTE, millis, with_defaults};
+use crate::config::keys::Fallback::{Absent, Text as Given};
+use crate::config::keys::{Key, Kind};
+use crate::config::settings::{Cluster, StorageClass};
+use crate::config::values;
+use crate::model::MAX_ENTRY_BYTES;
+
+/// The values of `[Cluster]`: those of the released type, which gets no new fields, and the others.
+#[derive(Clone, Debug)]
+pub(in crate::config) struct ClusterDraft {
+    pub(in crate::config) cluster: Cluster,
+    pub(in crate::config) auto_join: bool,
+    pub(in crate::config) max_feature_level: Option<u32>,
+}
+
+pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
+    Key {
+        name: "Debug",
+        default: Given("False"),
+        kind: Kind::Switch(|draft| &mut draft.cluster.debug),
+        doc: "Log at level debug.",
+    },
+    Key {
+        name: "Name",
+        default: Given("raft"),
+        kind: Kind::Text {
+            allowed: "1..64 bytes of text",
+            store: |draft, text| {
+                values::parse_cluster_name(text).map(|name| draft.cluster.name = name)
+            },
+            show: |draft| Some(draft.cluster.name.clone()),
+        },
+        doc: "The name of the cluster. A node refuses to talk to nodes of a cluster with \
+              another name, so two clusters stay apart when their addresses are mixed up.",
+    },
+    Key {
+        name: "ClusterId",
+        default: Absent("random, when the cluster forms"),
+        kind: Kind::Text {
+            allowed: "32 hexadecimal digits, not all 0",
+            store: |draft, text| {
+                values::parse_cluster_id(text).map(|id| draft.cluster.cluster_id = Some(id))
+            },
+            show: |draft| draft.cluster.cluster_id.map(|id| id.to_string()),
+        },
+        doc: "The id that the cluster must have. A node whose directory belongs to another \
+              cluster doesn't start, and `raft-gate` and `raft-ctl` use no other cluster. With this \
+              key, a cluster forms only when all nodes are up.",
+    },
+    Key {
+        name: "AutoJoin",
+        default: Given("False"),
+        kind: Kind::Switch(|draft| &mut draft.auto_join),
+        doc: "A node with an empty directory [joins the cluster without a \
+              command](membership.md#nodes-that-join-by-themselves): as a new member, or in place of \
+              the one whose directory was lost. Set it on all nodes.",
+    },
+    Key {
+        name: "MaxFeatureLevel",
+        default: Absent("the level rises once all members support it"),
+        kind: Kind::Text {
+            allowed: "a whole number from 1",
+            store: |draft, text| {
+                let level: NonZeroU32 =
+                    text.parse().map_err(|_| "must be a whole number from 1")?;
+                draft.max_feature_level = Some(level.get());
+                Ok(())
+            },
+            show: |draft| draft.max_feature_level.map(|level| level.to_string()),
+        },
+        doc: "The cluster's feature level doesn't rise above this, so that you can [go back to an \
+              earlier version](compatibility.md#go-back). The lowest value of all members counts. A \
+              reload can change it. It never lowers the level.",
+    },
+    Key {
+        name: "ElectionTimeout",
+        default: Given("500ms"),
+        kind: Kind::Duration(|draft| &mut draft.cluster.election_timeout, millis(10)..=HOUR),
+        doc: "A follower starts an election when it hears no leader for this long. So a silent \
+              leader is replaced after about that time, and one whose process has ended at once. \
+              After a failed election, a node waits a random time of up to twice this timeout. Must \
+              be at least 3 times HeartbeatInterval; 10 times is good. Set it well above the \
+              round-trip time between the hosts and the longest sync of their disks.",
+    },
+    Key {
+        name: "HeartbeatInterval",
+        default: Given("50ms"),
+        kind: Kind::Duration(|draft| &mut draft.cluster.heartbeat_interval, millis(1)..=MINUTE),
+        doc: "The leader sends each follower a heartbeat at least this often.",
+    },
+    Key {
+        name: "PreVote",
+        default: Given("True"),
+        kind: Kind::Switch(|draft| &mut draft.cluster.pre_vote),
+        doc: "A node asks the others whether it could win an election before it starts one. So \
+              a node that was cut off doesn't disrupt the cluster when it returns. Without this, \
+              every failed leader is replaced only after 1 to 2 times ElectionTimeout.",
+    },
+    Key {
+        name: "CheckQuorum",
+        default: Given("True"),
+        kind: Kind::Switch(|draft| &mut draft.cluster.check_quorum),
+        doc: "A leader that hears from no majority for an election timeout steps down.",
+    },
+    Key {
+        name: "LeaseReads",
+        default: Given("False"),
+        kind: Kind::Switch(|draft| &mut draft.cluster.lease_reads),
+        doc: "While the leader holds a lease, it answers `--consistency lease` reads and those of \
+              `raft-gate` without asking a majority. This relies on clocks: their speeds may \
+              differ by at most 10 % between nodes, and none may stop, as in a paused or migrated \
+              virtual machine. Set it on all nodes. After a start, a node then waits one election \
+              timeout before it votes, and a leader whose process has ended is replaced only after \
+              that time. Needs CheckQuorum.",
+    },
+    Key {
+        name: "ShutdownTimeout",
+        default: Given("5s"),
+        kind: Kind::Duration(|draft| &mut draft.cluster.shutdown_timeout, millis(100)..=HOUR),
+        doc: "How long a node that is told to stop may take to transfer leadership and to \
+              answer open requests.",
+    },
+    Key {
+        name: "StorageClass",
+        default: Given("FileStorage"),
+        kind: Kind::Choice {
+            words: &["FileStorage", "InMemoryStorage"],
+            store: |draft, word| {
+                draft.cluster.storage_class = [StorageClass::File, StorageClass::Memory][word];
+            },
+            show: |draft| usize::from(draft.cluster.storage_class == StorageClass::Memory),
+        },
+        doc: "`FileStorage` is the durable log. `InMemoryStorage` keeps nothing across a restart: \
+              a restarted node joins as a new member.",
+    },
+    Key {
+        name: "DataDirectory",
+        default: Given("./datasets/raft"),
+        kind: Kind::Directory(|draft| &mut draft.cluster.data_directory),
+        doc: "Node N keeps its files in the subdirectory N. A relative path is relative to the \
+              working directory.",
+    },
+    Key {
+        name: "MaxInflightBytes",
+        default: Given("16MiB"),
+        kind: Kind::Size(|draft| &mut draft.cluster.max_inflight_bytes, 64 * KIB..=GIB),
+        doc: "The most bytes of entries that are sent to one follower and not yet acknowledged. To \
+              use a link fully, set at least its bandwidth times its round-trip time: 16MiB are \
+              enough for 10 Gbit/s over 13 ms.",
+    },
+    Key {
+        name: "MaxBatchBytes",
+        default: Given("4MiB"),
+        kind: Kind::Size(|draft| &mut draft.cluster.max_batch_bytes, 64 * KIB..=256 * MIB),
+        doc: "The most bytes of entries that are written and synced together. SegmentSize must be \
+              at least 9MiB larger.",
+    },
+    Key {
+        name: "MaxUnpersistedBytes",
+        default: Given("64MiB"),
+        kind: Kind::Size(
+            |draft| &mut draft.cluster.max_unpersisted_bytes,
+            MAX_ENTRY_BYTES as u64..=16 * GIB,
+        ),
+        doc: "Bytes of entries that may wait for the disk. Above this, a leader answers `busy`. \
+              Must be at least MaxBatchBytes.",
+    },
+    Key {
+        name: "RecentBytes",
+        default: Given("64MiB"),
+        kind: Kind::Size(|draft| &mut draft.cluster.recent_bytes, MIB..=64 * GIB),
+        doc: "The size of the cache of recent entries, including some overhead for each. A \
+              follower that needs older entries is served from disk, and a watch can't start at \
+              them. The cache takes at most an eighth of MaxMemory. The history of what etcd \
+              clients change may take as much again.",
+    },
+    Key {
+        name: "NodeCount",
+        default: Absent("the number of nodes isn't checked"),
+        kind: Kind::Text {
+            allowed: "the number of nodes in [Nodes]",
+            store: |draft, text| {
+                let count =
+                    values::parse_count(text).ok_or("must be the number of nodes in [Nodes]")?;
+                draft.cluster.node_count = Some(count);
+                Ok(())
+            },
+            show: |draft| draft.cluster.node_count.map(|count| count.to_string()),
+        },
+        doc: "The number of nodes. It only guards against a forgotten node: a wrong number is \
+              an error.",
+    },
+];
+
+impl Default for Cluster {
+    fn default() -> Cluster {
+        ClusterDraft::default().cluster
+    }
+}
+
+impl Default for ClusterDraft {
+    fn default() -> ClusterDraft {
+        let cluster = Cluster {
+            debug: false,
+            name: String::new(),
+            cluster_id: None,
+            election_timeout: Duration::ZERO,
+            heartbeat_interval: Duration::ZERO,
+            pre_vote: false,
+            check_quorum: false,
+            lease_reads: false,
+            shutdown_timeout: Duration::ZERO,
+            storage_class: StorageClass::File,
+            data_directory: PathBuf::new(),
+            max_inflight_bytes: 0,
+            max_batch_bytes: 0,
+            max_unpersisted_bytes: 0,
+            recent_bytes: 0,
+            node_count: None,
+        };
+        with_defaults(ClusterDraft { cluster, auto_join: false, max_feature_level: None }, CLUSTER)
+    }
+}

@@ -1,0 +1,148 @@
+//! The rules by which a leader makes an empty node a member without an operator (`AutoJoin`).
+//!
+//! The change itself is an ordinary one, so safety doesn't depend on these rules. They keep the leader
+//! from beginning a change that can't end, and from replacing a member that still works.
+
+use std::time::Duration;
+
+use super::asked::OWN;
+use super::{Asked, Driver, Notice};
+use crate::model::{Member, MemberInfo, MemberRole, NodeId, Time};
+use crate::raft::{Input, Status};
+
+/// How long a member must have been silent before another directory may take its place. A running node
+/// calls the leader at least every 2 s.
+const MIN_SILENCE: Duration = Duration::from_secs(3);
+
+/// A node with an empty directory that asks to become a member.
+#[derive(Debug)]
+pub(crate) struct Applicant<'a> {
+    pub(crate) member: Member,
+    pub(crate) address: &'a str,
+    /// Whether its raft.ini makes it a voter. A node that replaces a member gets that member's role instead.
+    pub(crate) votes: bool,
+}
+
+/// Why an applicant isn't added now. It asks again with its next hello.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum JoinRefusal {
+    #[error("the leader decides that, and this node doesn't lead")]
+    NotLeader,
+    #[error("nodes join one at a time, and the change for node {0} isn't complete")]
+    OtherChange(NodeId),
+    #[error("only {live} of the {voters} other voters are up, and a majority is needed")]
+    NoMajority { live: usize, voters: usize },
+    #[error("the member with its number may still be running")]
+    MemberMayRun,
+    #[error("node {0} has the same address")]
+    AddressTaken(NodeId),
+    #[error("the leader can't change the members at the moment")]
+    NotNow,
+}
+
+impl Driver {
+    /// Begins the change that makes the applicant a member, in place of the one with its number.
+    pub(crate) fn add_applicant(
+        &mut self,
+        now: Time,
+        applicant: &Applicant<'_>,
+    ) -> Result<(), JoinRefusal> {
+        self.advance_to(now);
+        if self.raft.leads().is_none() {
+            return Err(JoinRefusal::NotLeader);
+        }
+        // The core measures silences up to the time of its last input.
+        self.core(Input::Clock);
+        let status = self.raft.status();
+        let node = applicant.member.id;
+        check_no_other_change(&status, node)?;
+        self.check_majority_without(&status, node)?;
+        self.check_silence_of(&status, node)?;
+
+        let (expected, configuration) = status.configuration;
+        let members = self.goal_with(applicant)?;
+        let token = Asked::Change(OWN).token();
+        self.core(Input::ChangeMembers { token, expected, members });
+        let (index, _) = self.raft.configuration();
+        if index == expected {
+            return Err(JoinRefusal::NotNow);
+        }
+        self.applicant_added_at = now;
+        let address = applicant.address.to_owned();
+        let replaces = configuration.members().iter().any(|info| info.id == node);
+        self.notice(Notice::ApplicantAdded { node, address, replaces });
+        Ok(())
+    }
+
+    /// Checks that a majority of the voters other than `node` is up.
+    fn check_majority_without(&self, status: &Status, node: NodeId) -> Result<(), JoinRefusal> {
+        let is_live = |member: Member| {
+            let is_recent = |ago| ago < self.about.election_timeout;
+            let is_heard = heard_ago(status, member).is_some_and(is_recent);
+            member == self.about.me || is_heard && self.peers.is_connected(member)
+        };
+        let (_, configuration) = &status.configuration;
+        let members = configuration.members().iter();
+        let others = members.filter(|info| info.id != node && info.standing.votes());
+        let voters = others.clone().count();
+        let live = others.filter(|info| info.identity().is_some_and(is_live)).count();
+        if live <= voters / 2 {
+            return Err(JoinRefusal::NoMajority { live, voters });
+        }
+        Ok(())
+    }
+
+    /// Checks that no member with the number `node` is running, as far as this leader can tell.
+    fn check_silence_of(&self, status: &Status, node: NodeId) -> Result<(), JoinRefusal> {
+        // A member can't have been heard before this node led, or before it was added.
+        let listening_since = self.facts.role_since.max(self.applicant_added_at);
+        let may_run = |member: Member| {
+            let silence = heard_ago(status, member).unwrap_or(self.now.since(listening_since));
+            self.peers.is_connected(member) || silence < MIN_SILENCE
+        };
+        let (_, configuration) = &status.configuration;
+        let with_number = configuration.members().iter().filter(|info| info.id == node);
+        if with_number.filter_map(MemberInfo::identity).any(may_run) {
+            return Err(JoinRefusal::MemberMayRun);
+        }
+        Ok(())
+    }
+
+    /// The members once the applicant is one of them.
+    fn goal_with(&self, applicant: &Applicant<'_>) -> Result<Vec<MemberInfo>, JoinRefusal> {
+        let Member { id, incarnation } = applicant.member;
+        // The applicant may have the former address of a member that has moved.
+        let all = self.goal_with_present_addresses().into_iter();
+        let (replaced, mut members): (Vec<_>, Vec<_>) = all.partition(|info| info.id == id);
+        if let Some(other) = members.iter().find(|info| info.address == applicant.address) {
+            return Err(JoinRefusal::AddressTaken(other.id));
+        }
+        let votes = match replaced.is_empty() {
+            true => applicant.votes,
+            false => replaced.iter().any(|info| info.standing.votes()),
+        };
+        members.push(MemberInfo {
+            id,
+            incarnation: Some(incarnation),
+            standing: if votes { MemberRole::Voter } else { MemberRole::Learner },
+            address: applicant.address.to_owned(),
+        });
+        Ok(members)
+    }
+}
+
+/// Checks that no change concerns another node. One that concerns `node` itself can't end any more: the
+/// node has lost its directory again.
+fn check_no_other_change(status: &Status, node: NodeId) -> Result<(), JoinRefusal> {
+    let is_changing = |info: &MemberInfo| info.standing.goal() != Some(info.standing);
+    let (_, configuration) = &status.configuration;
+    match configuration.members().iter().find(|info| info.id != node && is_changing(info)) {
+        Some(other) => Err(JoinRefusal::OtherChange(other.id)),
+        None => Ok(()),
+    }
+}
+
+/// How long ago the leader has heard a member, if it has in its term.
+fn heard_ago(status: &Status, member: Member) -> Option<Duration> {
+    status.peers.iter().find(|peer| peer.member == member)?.heard_ago
+}
