@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
 
     /// Run every node of the file whose host is this machine, each in its own process; Ctrl-C stops
     /// all
-    #[arg(long, conflicts_with_all = ["node", "data", "host", "port", "check_config"])]
+    #[arg(long, conflicts_with_all = ["node", "data", "host", "port", "listen", "http", "check_config"])]
     pub(crate) all: bool,
 
     /// Print the resulting configuration, check the TLS files, and start nothing
@@ -44,6 +44,14 @@ pub(crate) struct Arguments {
     /// Tell others to reach the node at this port, instead of the file's
     #[arg(long, value_name = "PORT", requires = "node")]
     pub(crate) port: Option<String>,
+
+    /// Bind this address, if it isn't the one at which others reach the node, for example 0.0.0.0
+    #[arg(long, value_name = "HOST[:PORT]", requires = "node")]
+    pub(crate) listen: Option<String>,
+
+    /// Serve the node's metrics and health over HTTP at this address
+    #[arg(long, value_name = "HOST:PORT", requires = "node")]
+    pub(crate) http: Option<String>,
 
     /// Override a key of the file, for example Cluster.ElectionTimeout=2s; can be repeated
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
@@ -106,7 +114,8 @@ fn after_help() -> String {
 
 const ENVIRONMENT: &str = "\
 Any key of the file can also be set in the environment: RAFT_CLUSTER_ELECTIONTIMEOUT=2s. Flags \
-override the environment, which overrides the file.";
+override the environment, which overrides the file. RAFT_NODES=A=HOST:PORT,B=HOST:PORT,... lists \
+the nodes, so that no file is needed.";
 
 impl Arguments {
     /// The configuration file to read.
@@ -152,8 +161,11 @@ impl Arguments {
 
     /// The values that the command line overrides.
     pub(crate) fn overrides(&self) -> Overrides {
+        let mut set = self.set.clone();
+        set.extend(self.listen.iter().map(|address| format!("Node.Listen={address}")));
+        set.extend(self.http.iter().map(|address| format!("Node.Http={address}")));
         Overrides {
-            set: self.set.clone(),
+            set,
             node: self.node.clone(),
             host: self.host.clone(),
             port: self.port.clone(),

@@ -1,6 +1,9 @@
 //! Combines the file, the environment and the flags into one configuration.
 
+mod nodes;
+
 use std::collections::{BTreeMap, HashMap};
+use std::env;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
@@ -10,14 +13,13 @@ use std::time::Duration;
 use super::check;
 use super::diagnostics::{Diagnostic, Diagnostics, printable};
 use super::gate::{GATE, Gate};
-use super::ini::{self, Document, Entry, Position, Section, SectionState, folded};
-use super::keys::{Fallback, Key, Kind};
+use super::ini::{self, Document, Section, SectionState, folded};
+use super::keys::{Key, Kind};
 use super::literal::{self, Literal};
-use super::overrides::{Environment, Flags, Given, Overrides, node_flags, variable_part};
+use super::overrides::{Environment, Flags, Given, NODES_VARIABLE, Overrides};
 use super::report::{Origin, Origins, Report};
-use super::settings::{Address, Client, Config, Node, Snapshot};
-use super::suggest::nearest;
-use super::table::{self, ClientDraft, ClusterDraft, NodeDraft, StorageDraft};
+use super::settings::{Address, Client, Config, Snapshot};
+use super::table::{self, ClientDraft, ClusterDraft, StorageDraft};
 use super::tls::{TLS, Tls};
 use super::unknown;
 use super::{effective, values};
@@ -29,10 +31,16 @@ const LARGEST_FILE: u64 = 256 << 10;
 /// Where programs look for the configuration if none is named.
 pub const USUAL_FILES: [&str; 2] = ["raft.ini", "/etc/raft/raft.ini"];
 
-/// The first of the [`USUAL_FILES`] that exists.
+/// Stands for the file if the environment and the flags are the whole configuration.
+pub(crate) const NO_FILE: &str = "/dev/null";
+
+/// The first of the [`USUAL_FILES`] that exists. If none does and `RAFT_NODES` lists the nodes, no
+/// file is needed, and this is `/dev/null`.
 #[must_use]
 pub fn usual_file() -> Option<PathBuf> {
-    USUAL_FILES.iter().map(PathBuf::from).find(|path| path.exists())
+    let found = USUAL_FILES.iter().map(PathBuf::from).find(|path| path.exists());
+    let has_list = env::var_os(NODES_VARIABLE).is_some_and(|list| !list.is_empty());
+    found.or_else(|| has_list.then(|| PathBuf::from(NO_FILE)))
 }
 
 /// A configuration with its warnings.
@@ -121,6 +129,9 @@ pub fn load<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     overrides: &Overrides,
     environment: impl IntoIterator<Item = (K, V)>,
 ) -> Result<Loaded, Diagnostics> {
+    if path == Path::new(NO_FILE) {
+        return parse("environment", &[], overrides, environment);
+    }
     let file = path.display().to_string();
     let read = || -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
@@ -188,15 +199,8 @@ struct Loader<'a> {
     literals: Vec<Literal>,
     http: BTreeMap<NodeId, Address>,
     priorities: BTreeMap<NodeId, u16>,
-    /// The number of nodes that `[Nodes]` lists, including those with mistakes.
+    /// The number of nodes that are listed, including those with mistakes.
     named: usize,
-}
-
-/// A line of `[Nodes]`.
-struct Listed {
-    id: NodeId,
-    label: String,
-    at: Position,
 }
 
 impl Loader<'_> {
@@ -223,13 +227,11 @@ impl Loader<'_> {
         self.fill("Tls", TLS, &mut tls);
         let mut gate = Gate::default();
         self.fill("Gate", GATE, &mut gate);
-        let listed = self.listed();
-        self.add_node_flags(overrides, &listed);
-        for entry in &listed {
-            config.nodes.extend(self.node(entry));
-        }
-        self.unlisted_nodes(&listed);
-        let labels = listed.iter().map(|node| node.label.as_str());
+        let labels = match self.environment.node_list.take() {
+            Some(list) => self.nodes_of_environment(&list, overrides, &mut config.nodes),
+            None => self.nodes_of_file(overrides, &mut config.nodes),
+        };
+        let labels = labels.iter().map(String::as_str);
         let labels: Vec<&str> = labels.take(check::MAX_NODES).collect();
         unknown::sections(self.document, &labels, &mut self.report);
         unknown::flags(&self.flags, &labels, &mut self.report);
@@ -259,6 +261,11 @@ impl Loader<'_> {
     /// Stores the values that the file, the environment and the flags have for the keys of a
     /// section. Each of the three overrides those before it.
     fn fill<T: Clone>(&mut self, name: &str, keys: &[Key<T>], target: &mut T) {
+        self.fill_from_file(name, keys, target);
+        self.fill_from_overrides(name, keys, target);
+    }
+
+    fn fill_from_file<T: Clone>(&mut self, name: &str, keys: &[Key<T>], target: &mut T) {
         let document = self.document;
         for index in self.sections.get(name).into_iter().flatten() {
             let section = &document.sections[*index];
@@ -270,6 +277,9 @@ impl Loader<'_> {
                 SectionState::Broken => {}
             }
         }
+    }
+
+    fn fill_from_overrides<T: Clone>(&mut self, name: &str, keys: &[Key<T>], target: &mut T) {
         for key in keys {
             let mut given: Vec<Given> = self.environment.take(name, key.name).into_iter().collect();
             given.extend(self.flags.take(name, key.name));
@@ -344,184 +354,6 @@ impl Loader<'_> {
                 shown: format!("{} = {}", key.name, printable(text)),
                 remedy,
             });
-        }
-    }
-
-    /// The lines of `[Nodes]`, ordered by number.
-    fn listed(&mut self) -> Vec<Listed> {
-        let mut listed: Vec<Listed> = Vec::new();
-        for section in self.document.sections.iter().filter(|section| section.name == "Nodes") {
-            let entries: Vec<Listed> =
-                section.entries.iter().filter_map(|entry| self.listed_node(entry)).collect();
-            if section.state == SectionState::Good {
-                self.named = section.entries.len();
-                listed.extend(entries);
-            }
-        }
-        listed.sort_by_key(|entry| entry.id);
-        let mut seen: BTreeMap<String, (String, Position)> = BTreeMap::new();
-        listed.retain(|Listed { id, label, at }| {
-            // Labels that differ only in case or punctuation would share their environment
-            // variables.
-            let (first, first_at) =
-                seen.entry(variable_part(label)).or_insert((label.clone(), *at));
-            if first_at == at {
-                return true;
-            }
-            let message = if first == label {
-                format!("Node{id} = {label}: line {} has this label already", first_at.line)
-            } else {
-                format!(
-                    "Node{id} = {label}: differs only in case or punctuation from {first} on \
-                     line {}",
-                    first_at.line
-                )
-            };
-            self.report.error_at(*at, message);
-            false
-        });
-        listed
-    }
-
-    fn listed_node(&mut self, entry: &Entry) -> Option<Listed> {
-        let key = printable(&entry.key);
-        let digits = folded(&entry.key).strip_prefix("node").map(str::to_owned).unwrap_or_default();
-        if digits.is_empty() || digits.starts_with('0') {
-            let message = format!("unknown key \"{key}\" in [Nodes]; nodes are Node1, Node2, ...");
-            self.report.error_at(entry.key_at, message);
-            return None;
-        }
-        let value = entry.value.as_deref()?;
-        let id = match values::parse_node_id(&digits) {
-            Ok(id) => id,
-            Err(reason) => {
-                let message = format!("\"{key}\" in [Nodes]: the number after Node {reason}");
-                self.report.error_at(entry.key_at, message);
-                return None;
-            }
-        };
-        match values::parse_label(value) {
-            Ok(label) => Some(Listed { id, label, at: entry.key_at }),
-            Err(reason) => {
-                let hint = literal::hint(value, &Origin::File(entry.value_at));
-                let message = format!("Node{id} = {}: {reason}{hint}", printable(value));
-                self.report.error_at(entry.value_at, message);
-                None
-            }
-        }
-    }
-
-    /// The node of a line in `[Nodes]`, if it has all required keys.
-    fn node(&mut self, listed: &Listed) -> Option<Node> {
-        let Listed { id, label, at } = listed;
-        let name = format!("Node.{label}");
-        let document = self.document;
-        let Some(first) = self.sections.get(name.as_str()).and_then(|found| found.first()) else {
-            let message = format!("Node{id} = {label}, but there is no section [{name}]");
-            self.report.error_at(*at, message);
-            // Flags and variables for this node aren't unknown names, so they are marked as used.
-            self.fill(&name, table::NODE, &mut NodeDraft::blank(label));
-            return None;
-        };
-        let section = &document.sections[*first];
-        let mut draft = NodeDraft::blank(label);
-        self.fill(&name, table::NODE, &mut draft);
-        if let Some(found) = draft.id
-            && found != *id
-        {
-            let origin = self.origin(&name, "Id");
-            let message = format!("Id = {found}: must be {id}, as in Node{id} = {label}");
-            self.report.error(&origin, message);
-        }
-        for key in table::NODE.iter().filter(|key| matches!(key.default, Fallback::Required)) {
-            if key.show(&draft).is_none() && !self.report.is_broken(&name, key.name) {
-                let message = format!("[{name}] has no {}", key.name);
-                self.report.error_at(section.at, message);
-            }
-        }
-        let http = draft.http.take();
-        self.priorities.insert(*id, u16::try_from(draft.priority).expect("its range is checked"));
-        let node = Node {
-            id: *id,
-            label: label.clone(),
-            host: draft.host?,
-            port: draft.port?,
-            role: draft.role,
-            data_directory: draft.data_directory,
-            listen: draft.listen,
-        };
-        if let Some(http) = http {
-            self.check_http(&name, &http, &node.listen_address());
-            self.http.insert(*id, http);
-        }
-        Some(node)
-    }
-
-    /// Reports a node whose HTTP address is also the one that it binds for nodes and clients.
-    fn check_http(&mut self, section: &str, http: &Address, bound: &Address) {
-        let is_any = |host: &str| ["0.0.0.0", "::"].contains(&host);
-        let is_same = http.host == bound.host || is_any(&http.host) || is_any(&bound.host);
-        if is_same && http.port == bound.port {
-            let message = format!("Http = {http}: nodes and clients use this port; give another");
-            self.report.error(&self.origin(section, "Http"), message);
-        }
-    }
-
-    fn origin(&self, section: &str, key: &'static str) -> Origin {
-        self.origins.get(&(section.to_owned(), key)).cloned().unwrap_or(Origin::Default)
-    }
-
-    fn add_node_flags(&mut self, overrides: &Overrides, listed: &[Listed]) {
-        let Some((flag, _, value)) = node_flags(overrides).next() else { return };
-        let origin = Origin::Flag(format!("{flag} {value}"));
-        let Some(name) = &overrides.node else {
-            self.report.error(&origin, "is about one node; name that node with -n".to_owned());
-            return;
-        };
-        let number = values::parse_node_id(name).ok();
-        match listed.iter().find(|node| Some(node.id) == number || node.label == *name) {
-            Some(node) => self.flags.add_node(overrides, &node.label),
-            None => {
-                let message = format!("there is no node {} in [Nodes]", printable(name));
-                self.report.error(&origin, message);
-            }
-        }
-    }
-
-    /// Reports sections of nodes that `[Nodes]` doesn't list, and any mistakes in them.
-    fn unlisted_nodes(&mut self, listed: &[Listed]) {
-        let document = self.document;
-        let next = listed.last().map_or(1, |node| node.id.number().saturating_add(1));
-        // A label that was mistyped in its section leaves a listed node without one.
-        let has_no_section =
-            |label: &&str| !self.sections.contains_key(format!("Node.{label}").as_str());
-        let missing: Vec<&str> =
-            listed.iter().map(|node| node.label.as_str()).filter(has_no_section).collect();
-        let mut unlisted: Vec<&str> = Vec::new();
-        for section in &document.sections {
-            let Some(label) = section.name.strip_prefix("Node.") else { continue };
-            let known = listed.iter().any(|node| node.label == label);
-            if known || section.state != SectionState::Good {
-                continue;
-            }
-            let shown = printable(label);
-            let message = match values::parse_label(label) {
-                Ok(label) => {
-                    let hint = match nearest(&label, missing.iter().copied()) {
-                        Some(meant) => format!("did you mean [Node.{meant}]?"),
-                        None => {
-                            format!("add \"Node{next} = {label}\" there, or remove the section")
-                        }
-                    };
-                    format!("[Node.{label}] isn't listed in [Nodes]; {hint}")
-                }
-                Err(reason) => format!("[Node.{shown}]: the label \"{shown}\" {reason}"),
-            };
-            self.report.error_at(section.at, message);
-            unlisted.push(label);
-        }
-        for label in unlisted {
-            self.fill(&format!("Node.{label}"), table::NODE, &mut NodeDraft::blank(label));
         }
     }
 }

@@ -18,6 +18,7 @@ mod links;
 mod literal;
 mod load;
 mod names;
+mod node_list;
 mod overrides;
 mod reference;
 mod report;

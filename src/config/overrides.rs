@@ -24,6 +24,12 @@ pub struct Overrides {
     pub data: Option<String>,
 }
 
+/// The variable that lists the nodes.
+pub(crate) const NODES_VARIABLE: &str = "RAFT_NODES";
+
+/// In `--set`, this section stands for that of the node to start.
+const OWN_SECTION: &str = "Node";
+
 /// Prefixes of variables that may name keys. Other variables that begin with `RAFT_` are flags of
 /// programs.
 const PREFIXES: &[&str] = &[
@@ -65,6 +71,8 @@ pub(super) struct Environment {
     variables: BTreeMap<String, OsString>,
     unused: BTreeSet<String>,
     services: Vec<Service>,
+    /// The value of `RAFT_NODES`, unless it is empty.
+    pub(super) node_list: Option<OsString>,
 }
 
 impl Environment {
@@ -74,8 +82,12 @@ impl Environment {
         V: AsRef<OsStr>,
     {
         let mut ours = BTreeMap::new();
+        let mut node_list = None;
         for (name, value) in variables {
             let Some(name) = name.as_ref().to_str() else { continue };
+            if name == NODES_VARIABLE && !value.as_ref().is_empty() {
+                node_list = Some(value.as_ref().to_owned());
+            }
             let is_ours = PREFIXES.iter().any(|prefix| name.starts_with(prefix));
             if is_ours && !NOT_KEYS.contains(&name) {
                 ours.insert(name.to_owned(), value.as_ref().to_owned());
@@ -83,7 +95,7 @@ impl Environment {
         }
         let services = links::take_services(&mut ours);
         let unused = ours.keys().cloned().collect();
-        Environment { variables: ours, unused, services }
+        Environment { variables: ours, unused, services, node_list }
     }
 
     pub(super) fn take(&mut self, section: &str, key: &str) -> Option<Given> {
@@ -138,14 +150,24 @@ impl Flags {
                 }
             }
         }
+        for (flag, key, value) in node_flags(overrides) {
+            flags.push(OWN_SECTION, key, value, Origin::Flag(format!("{flag} {value}")));
+        }
         flags
     }
 
-    /// Adds the flags that are about the node to start, whose label is `label`.
-    pub(super) fn add_node(&mut self, overrides: &Overrides, label: &str) {
-        for (flag, key, value) in node_flags(overrides) {
-            let origin = Origin::Flag(format!("{flag} {value}"));
-            self.push(&format!("Node.{label}"), key, value, origin);
+    /// Moves the flags that are about the node to start to the section of its `label`. If there is
+    /// no such node, it drops them, and reports the reason once.
+    pub(super) fn assign_node(&mut self, label: Result<&str, String>, report: &mut Report<'_>) {
+        let mut own = self.0.iter_mut().filter(|flag| flag.section == OWN_SECTION);
+        match label {
+            Ok(label) => own.for_each(|flag| flag.section = format!("Node.{label}")),
+            Err(reason) => {
+                if let Some(first) = own.next() {
+                    report.error(&first.given.origin, reason);
+                }
+                self.0.retain(|flag| flag.section != OWN_SECTION);
+            }
         }
     }
 
@@ -178,9 +200,7 @@ impl Flags {
 }
 
 /// The flags that are about the node to start: each with its key and its value.
-pub(super) fn node_flags(
-    overrides: &Overrides,
-) -> impl Iterator<Item = (&'static str, &'static str, &str)> {
+fn node_flags(overrides: &Overrides) -> impl Iterator<Item = (&'static str, &'static str, &str)> {
     [
         ("--host", "Host", &overrides.host),
         ("--port", "Port", &overrides.port),

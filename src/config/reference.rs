@@ -79,8 +79,9 @@ Values:
 Flags override the environment, which overrides the file, which overrides the defaults.
 
 - Flags: `--set Section.Key=Value`, for example `--set Cluster.ElectionTimeout=2s` or
-  `--set Node.A.Port=4000`. For the node that is started there are also `--host`, `--port` and
-  `--data` (its `DataDirectory`). If a key is given several times, the last one counts.
+  `--set Node.A.Port=4000`. For the node that is started there are also `--host`, `--port`,
+  `--listen`, `--http`, `--data` (its `DataDirectory`), and `--set Node.Key=Value` without a label.
+  If a key is given several times, the last one counts.
 - Environment: `RAFT_`, then section and key in capitals, with `_` for each character that isn't a
   letter or digit: `RAFT_CLUSTER_ELECTIONTIMEOUT`, `RAFT_NODE_A_PORT`. A variable of this form that
   names no key has no effect and causes a warning. `RAFT_CLIENT_ID` and `RAFT_NODE_NAMES` are no keys, but options.
@@ -88,7 +89,22 @@ Flags override the environment, which overrides the file, which overrides the de
   look like keys of node A, such as `RAFT_NODE_A_PORT=tcp://10.96.0.7:3111`. Such variables are
   ignored, with one warning for each service.
 
-Only the file can list nodes.
+## Nodes in the environment
+
+`RAFT_NODES` lists the nodes as `LABEL=HOST:PORT`, with commas between them. With it, `raft`,
+`raft-ctl` and `raft-gate` need no file:
+
+```sh
+export RAFT_NODES=A=10.0.0.1:3111,B=10.0.0.2:3111,C=10.0.0.3:3111
+raft -n B --data /var/lib/raft --listen 0.0.0.0
+```
+
+- A node's position in the list is its number, so never reorder the list. Add nodes at the end. In
+  the place of a removed node, leave an empty entry: `A=10.0.0.1:3111,,C=10.0.0.3:3111`.
+- Without `LABEL=`, node 2 has the label `node2`.
+- If there is a file, it is still read; `-c /dev/null` prevents that. The list replaces its `[Nodes]`,
+  and each node's `Host` and `Port`. The other keys of a listed node's section still apply.
+- A changed list takes effect at a restart, since SIGHUP can't change the environment.
 ";
 
 const NODES: &str = "

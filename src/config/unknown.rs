@@ -28,7 +28,7 @@ pub(super) fn sections(document: &Document, labels: &[&str], report: &mut Report
 pub(super) fn flags(flags: &Flags, labels: &[&str], report: &mut Report<'_>) {
     for (section, name, origin) in flags.unused() {
         let message = match keys_of(section, labels) {
-            _ if section == "Nodes" => "only the file can list nodes".to_owned(),
+            _ if section == "Nodes" => "only the file and RAFT_NODES can list nodes".to_owned(),
             Some(names) => key(name, section, &names),
             None => unknown_section(section, labels),
         };

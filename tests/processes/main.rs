@@ -11,6 +11,7 @@ mod damage;
 mod disks;
 mod doors;
 mod earlier_values;
+mod environment;
 mod events;
 mod exits;
 mod expired_keys;

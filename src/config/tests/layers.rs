@@ -209,7 +209,7 @@ fn a_mistake_from_above_names_its_source() {
          --set Cluster.Nmae=x: error: unknown key \"Nmae\" in [Cluster]; did you mean \"Name\"?\n\
          --set Clutser.Name=x: error: unknown section [Clutser]; did you mean [Cluster]?\n\
          --set Node.Z.Port=1: error: unknown section [Node.Z]; did you mean [Node.A]?\n\
-         --set Nodes.Node4=D: error: only the file can list nodes\n\
+         --set Nodes.Node4=D: error: only the file and RAFT_NODES can list nodes\n\
          10 errors; nothing was started"
     );
 }

@@ -4,6 +4,7 @@ mod dialect;
 mod layers;
 mod loading;
 mod mistakes;
+mod node_list;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,0 +1,69 @@
+//! `RAFT_NODES`: the list of nodes in the environment, which replaces `[Nodes]`.
+
+use std::ffi::OsStr;
+
+use super::check::MAX_NODES;
+use super::diagnostics::printable;
+use super::overrides::{NODES_VARIABLE, variable_part};
+use super::report::{Origin, Report};
+use super::settings::Address;
+use super::values;
+use crate::model::NodeId;
+
+/// One entry of the list.
+pub(super) struct ListedNode {
+    pub(super) id: NodeId,
+    pub(super) label: String,
+    pub(super) address: Address,
+}
+
+/// The parsed list.
+pub(super) struct NodeList {
+    pub(super) nodes: Vec<ListedNode>,
+    /// The number of entries, including those with mistakes.
+    pub(super) named: usize,
+}
+
+pub(super) fn origin() -> Origin {
+    Origin::Environment(NODES_VARIABLE.to_owned())
+}
+
+/// Parses `LABEL=HOST:PORT,...`, and reports its mistakes. A node's position is its number. An
+/// empty entry skips a number, so that removing a node doesn't renumber the following ones.
+pub(super) fn parse(list: &OsStr, report: &mut Report<'_>) -> NodeList {
+    let list = list.to_string_lossy();
+    let numbered = (1..).zip(list.split(',').map(str::trim));
+    let entries = numbered.filter(|(_, entry)| !entry.is_empty());
+    let named = entries.clone().count();
+    let mut nodes = Vec::new();
+    // A later check reports a list that is too long.
+    for (position, entry) in entries.take(MAX_NODES) {
+        match parse_entry(position, entry, &nodes) {
+            Ok(node) => nodes.push(node),
+            Err(reason) => {
+                let message = format!("node {position}, \"{}\": {reason}", printable(entry));
+                report.error(&origin(), message);
+            }
+        }
+    }
+    NodeList { nodes, named }
+}
+
+fn parse_entry(position: usize, entry: &str, earlier: &[ListedNode]) -> Result<ListedNode, String> {
+    let id = values::parse_node_id(&position.to_string());
+    let id = id.map_err(|reason| format!("the number {reason}"))?;
+    let default_label = format!("node{id}");
+    let (label, address) = entry.split_once('=').unwrap_or((&default_label, entry));
+    let label = values::parse_label(label.trim());
+    let label = label.map_err(|reason| format!("wrong label: {reason}"))?;
+    let address = address.trim().parse().map_err(|reason| format!("the address {reason}"))?;
+    // Such labels would share their environment variables.
+    let is_alike = |other: &&ListedNode| variable_part(&other.label) == variable_part(&label);
+    if let Some(other) = earlier.iter().find(is_alike) {
+        return Err(format!(
+            "node {} has the label {}; labels must differ in more than case and punctuation",
+            other.id, other.label
+        ));
+    }
+    Ok(ListedNode { id, label, address })
+}
