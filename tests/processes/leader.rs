@@ -146,3 +146,11 @@ fn a_page_that_the_disk_cannot_back_ends_a_node_as_a_disk_error_does() {
     cluster.node(leader).signal(Signal::BUS);
     assert_eq!(cluster.node(leader).wait(), 74);
 }
+
+#[test]
+fn a_lone_leader_refuses_a_transfer_without_waiting_for_the_timeout() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    cluster.start_ctl("transfer-leader --timeout 1h --json").ends_with(4, &["no_target"]);
+    cluster.start_ctl("transfer-leader 2 --timeout 1h").ends_with(2, &["isn't a member"]);
+    cluster.ctl("transfer-leader 1");
+}

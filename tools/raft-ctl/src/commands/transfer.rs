@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Instant;
 
-use raft_node::client::Failure;
+use raft_node::client::{Client, Failure, Options};
 use raft_node::model::{MemberRole, NodeId, Term};
 use raft_node::wire::{Intent, StatusReply};
 use serde::Serialize;
@@ -59,7 +59,14 @@ fn transfer(to: Option<NodeId>, context: &Context) -> Result<(NodeId, Term), Cli
     let deadline = Instant::now() + context.timeout();
     let nodes = Nodes::ask(context);
     let before = nodes.leader().map(|leader| leader.node.id);
-    match context.client().transfer_leadership(to) {
+    // Retries give a follower time to catch up. A leader without other members needs none.
+    let is_alone = before.is_some() && nodes.members().len() == 1;
+    let mut options = Options { patient: !is_alone, ..context.options() };
+    if is_alone {
+        let leader = nodes.nodes.iter().filter(|node| node.id() == before);
+        options.endpoints = leader.map(|node| node.endpoint.clone()).collect();
+    }
+    match Client::with(options.with(&context.access)).transfer_leadership(to) {
         Ok(leads) => Ok(leads),
         // The requested node leads already.
         Err(_) if to.is_some() && to == before => {
