@@ -1,8 +1,10 @@
 //! The command line of `raft`.
 
+use std::env;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::config::{self, Address, Config, Overrides, USUAL_FILES};
+use crate::config::{self, Address, Config, NO_FILE, NODES_VARIABLE, Overrides, USUAL_FILES};
 use crate::daemon::exit::listing;
 use crate::daemon::{Filter, LogFormat, LogOptions, Speaker};
 use crate::node::{Begin, MachineType};
@@ -11,10 +13,17 @@ use log::LevelFilter;
 
 use super::exit;
 
+/// The node of `--single`, as an entry of `RAFT_NODES`.
+const SINGLE_NODE: &str = "A=127.0.0.1:3111";
+
+/// Its default directory isn't the usual one, which may hold node 1 of a larger cluster.
+const SINGLE_DIRECTORY: (&str, &str) = ("RAFT_CLUSTER_DATADIRECTORY", "./datasets/single");
+
 /// Run a node of a replicated key-value store that never loses an acknowledged write
 #[derive(Parser, Clone, Debug)]
 #[command(name = "raft", version, max_term_width = 80, after_help = after_help())]
-#[command(group = ArgGroup::new("what").args(["node", "all", "check_config", "pages"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("what").args(["node", "all", "single", "check_config", "pages"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("one").args(["node", "single"]))]
 pub(crate) struct Arguments {
     /// Read this configuration [default: ./raft.ini, else /etc/raft/raft.ini]
     #[arg(short, long, value_name = "FILE", env = "RAFT_CONFIG")]
@@ -29,28 +38,36 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with_all = ["node", "data", "host", "port", "listen", "http", "check_config"])]
     pub(crate) all: bool,
 
+    /// Run a cluster of one node at 127.0.0.1:3111 and its gate, without any file
+    #[arg(long, conflicts_with_all = ["all", "config", "join"])]
+    pub(crate) single: bool,
+
+    /// Also run raft-gate for Redis and etcd clients, with the settings of the section Gate
+    #[arg(long)]
+    pub(crate) gate: bool,
+
     /// Print the resulting configuration, check the TLS files, and start nothing
     #[arg(long)]
     pub(crate) check_config: bool,
 
     /// Keep the node's files in this directory
-    #[arg(long, value_name = "DIR", requires = "node")]
+    #[arg(long, value_name = "DIR", requires = "one")]
     pub(crate) data: Option<String>,
 
     /// Tell others to reach the node at this host, instead of the file's
-    #[arg(long, value_name = "HOST", requires = "node")]
+    #[arg(long, value_name = "HOST", requires = "one")]
     pub(crate) host: Option<String>,
 
     /// Tell others to reach the node at this port, instead of the file's
-    #[arg(long, value_name = "PORT", requires = "node")]
+    #[arg(long, value_name = "PORT", requires = "one")]
     pub(crate) port: Option<String>,
 
     /// Bind this address, if it isn't the one at which others reach the node, for example 0.0.0.0
-    #[arg(long, value_name = "HOST[:PORT]", requires = "node")]
+    #[arg(long, value_name = "HOST[:PORT]", requires = "one")]
     pub(crate) listen: Option<String>,
 
     /// Serve the node's metrics and health over HTTP at this address
-    #[arg(long, value_name = "HOST:PORT", requires = "node")]
+    #[arg(long, value_name = "HOST:PORT", requires = "one")]
     pub(crate) http: Option<String>,
 
     /// Override a key of the file, for example Cluster.ElectionTimeout=2s; can be repeated
@@ -100,9 +117,9 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "DIR", hide = true, exclusive = true)]
     pub(crate) pages: Option<PathBuf>,
 
-    /// The process that runs all nodes; this one stops when that one ends
-    #[arg(long, value_name = "PID", hide = true, requires = "node")]
-    pub(crate) supervisor: Option<i32>,
+    /// This node is one of those that --all runs
+    #[arg(long, hide = true, requires = "node")]
+    pub(crate) one_of_all: bool,
 
     #[arg(skip)]
     pub(crate) machine: Option<MachineType>,
@@ -118,6 +135,30 @@ override the environment, which overrides the file. RAFT_NODES=A=HOST:PORT,B=HOS
 the nodes, so that no file is needed.";
 
 impl Arguments {
+    /// Sets the flags that `--single` stands for.
+    pub(crate) fn expand_single(&mut self) {
+        if self.single {
+            self.config = Some(PathBuf::from(NO_FILE));
+            self.node = Some("1".to_owned());
+            self.gate = true;
+        }
+    }
+
+    /// The variables that `--single` adds to the environment.
+    pub(crate) fn variables(&self) -> Vec<(OsString, OsString)> {
+        if !self.single {
+            return Vec::new();
+        }
+        let (directory_variable, default) = SINGLE_DIRECTORY;
+        let directory = env::var_os(directory_variable).unwrap_or_else(|| default.into());
+        vec![(NODES_VARIABLE.into(), SINGLE_NODE.into()), (directory_variable.into(), directory)]
+    }
+
+    /// Whether this command stands for a cluster, and not for one node of it.
+    pub(crate) const fn runs_cluster(&self) -> bool {
+        self.all || self.single
+    }
+
     /// The configuration file to read.
     pub(crate) fn config_path(&self) -> PathBuf {
         let path = self.config.clone().or_else(config::usual_file);
@@ -141,8 +182,11 @@ impl Arguments {
         }
     }
 
-    /// The flag that another program needs to find the same configuration, if any.
-    pub(crate) fn config_flag(&self) -> String {
+    /// The flag that another program needs to find the same nodes, if any.
+    pub(crate) fn config_flag(&self, config: &Config) -> String {
+        if self.single {
+            return format!(" -e {}", config.nodes[0].address());
+        }
         let usual = Arguments { config: None, ..self.clone() }.config_path();
         match self.config_path() {
             path if path == usual => String::new(),
@@ -192,6 +236,10 @@ mod tests {
             &["raft", "--all", "-n", "1"],
             &["raft", "--check-config", "--data", "elsewhere"],
             &["raft", "-c", "raft.ini"],
+            &["raft", "--gate"],
+            &["raft", "--single", "-n", "1"],
+            &["raft", "--single", "-c", "raft.ini"],
+            &["raft", "--single", "--all"],
             &["raft", "-n", "1", "--log", "loud"],
             &["raft", "-n", "1", "--restore", "raft.snap", "--form"],
         ] {

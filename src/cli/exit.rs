@@ -3,8 +3,8 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use crate::daemon::exit::{BUG, USAGE};
-pub(crate) use crate::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE};
+use crate::daemon::exit::BUG;
+pub(crate) use crate::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE, USAGE};
 
 pub(crate) const MEANINGS: [(u8, &str); 13] = [
     (CLEAN, "shut down cleanly"),

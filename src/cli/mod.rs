@@ -9,21 +9,22 @@ mod supervisor;
 use std::env;
 use std::ffi::OsString;
 use std::io::{Write, stdout};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::slice;
 use std::thread;
 
-use crate::client::{Access, AccessFiles};
 use crate::config::{self, Config, Loaded, Node};
 use crate::daemon::{self, Lines, Log, Speaker};
 use crate::machine::StateMachine;
 use crate::node::{self, MachineType, Signals, Start};
 use clap::{CommandFactory, FromArgMatches};
 use log::Level;
-use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
 use arguments::Arguments;
-use supervisor::Events;
+use supervisor::{Events, Plan};
+
+const GATE_PROGRAM: &str = "raft-gate";
 
 /// Makes this program a node with the state machine `M`, and with the command line of `raft`: `-c
 /// raft.ini -n 3`, `--all` and the rest. It takes over signals, the logger and panics, and returns the
@@ -41,7 +42,9 @@ pub fn run_as(machine: MachineType, words: impl IntoIterator<Item = OsString>) -
         command = command.name(name).about(format!("Run a node of the replicated {name}"));
     }
     let parsed = Arguments::from_arg_matches(&command.get_matches_from(words));
-    let arguments = Arguments { machine: Some(machine), ..parsed.unwrap_or_else(|it| it.exit()) };
+    let mut arguments = parsed.unwrap_or_else(|error| error.exit());
+    arguments.machine = Some(machine);
+    arguments.expand_single();
     daemon::run(arguments.log_format, |lines| {
         carry_out(&arguments, lines).unwrap_or_else(|code| code)
     })
@@ -54,7 +57,7 @@ fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
             Err(daemon::write_pages(Arguments::command(), directory, lines))
         }
         Arguments { check_config: true, .. } => check_config(arguments, lines),
-        Arguments { all: true, .. } => run_all(arguments, lines),
+        Arguments { all: true, .. } | Arguments { gate: true, .. } => supervise(arguments, lines),
         _ => run_node(arguments, lines),
     }
 }
@@ -62,10 +65,11 @@ fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
 /// Reads the configuration, and prints its mistakes.
 fn load(arguments: &Arguments, lines: &Lines) -> Result<Loaded, u8> {
     let path = arguments.config_path();
-    let loaded = config::load(&path, &arguments.overrides(), env::vars_os());
-    let loaded = loaded.and_then(|loaded| match arguments.supervisor {
-        Some(_) => Ok(loaded),
-        None => loaded.check_start(
+    let loaded =
+        config::load(&path, &arguments.overrides(), env::vars_os().chain(arguments.variables()));
+    let loaded = loaded.and_then(|loaded| match daemon::is_supervised() {
+        true => Ok(loaded),
+        false => loaded.check_start(
             arguments.node.as_deref(),
             // The cluster may have its name for long: on other hosts.
             arguments.join.is_some() || arguments.check_config,
@@ -77,7 +81,7 @@ fn load(arguments: &Arguments, lines: &Lines) -> Result<Loaded, u8> {
         exit::CONFIGURATION
     })?;
     // The supervisor has printed them already, once for all nodes.
-    for warning in loaded.warnings.iter().filter(|_| arguments.supervisor.is_none()) {
+    for warning in loaded.warnings.iter().filter(|_| !daemon::is_supervised()) {
         lines.report(Level::Warn, &format!("{warning}\n"));
     }
     Ok(loaded)
@@ -96,14 +100,6 @@ fn named_node(arguments: &Arguments, config: &Config, lines: &Lines) -> Result<O
     found.cloned().map(Some)
 }
 
-/// Makes the kernel send this process a signal to stop when the supervisor ends, however that
-/// happens. Returns whether the supervisor is still running.
-fn ends_with(supervisor: i32) -> bool {
-    let tied = set_parent_process_death_signal(Some(Signal::TERM));
-    let parent = getppid().map(|parent| parent.as_raw_pid());
-    tied.is_ok() && parent == Some(supervisor)
-}
-
 fn check_config(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
     let loaded = load(arguments, lines)?;
     let node = named_node(arguments, &loaded.config, lines)?;
@@ -117,7 +113,7 @@ fn check_config(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
     }
 }
 
-fn run_all(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
+fn supervise(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
     let events = Events::begin().map_err(|error| {
         lines.report(
             Level::Error,
@@ -126,18 +122,32 @@ fn run_all(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         exit::UNAVAILABLE
     })?;
     let loaded = load(arguments, lines)?;
-    let access = AccessFiles::default().load(Some(loaded.tls())).unwrap_or_else(|error| {
-        // The nodes don't need the files of clients.
-        lines.report(
-            Level::Warn,
-            &format!("warning: {error}; nobody will say when the cluster serves\n"),
-        );
-        Access::new()
-    });
-    let config = loaded.config;
-    let access = access.cluster_id(config.cluster.cluster_id);
-    let log = Log::start(lines, arguments.log_options(&config, Speaker::Process));
-    Ok(supervisor::run(arguments, &config, access, &log, events))
+    let node = named_node(arguments, &loaded.config, lines)?;
+    let gate = arguments.gate.then(|| find_gate(arguments, lines)).transpose()?;
+    let mut options = arguments.log_options(&loaded.config, Speaker::Process);
+    // With --gate, a node logs as much as without.
+    options.is_calm &= arguments.runs_cluster();
+    let plan = Plan { arguments, loaded: &loaded, node, gate, is_calm: options.is_calm };
+    let log = Log::start(lines, options);
+    Ok(supervisor::run(&plan, &log, events))
+}
+
+/// Finds `raft-gate`: beside this program, so that both have the same version, or else on the `PATH`.
+fn find_gate(arguments: &Arguments, lines: &Lines) -> Result<PathBuf, u8> {
+    let refuse = |code, why: &str| {
+        lines.report(Level::Error, &format!("error: {why}; nothing was started\n"));
+        code
+    };
+    if arguments.machine.is_some_and(|machine| machine.name.is_some()) {
+        return Err(refuse(exit::USAGE, "--gate and --single work only with the key-value store"));
+    }
+    let beside = env::current_exe().map(|own| own.with_file_name(GATE_PROGRAM));
+    let path = env::var_os("PATH").unwrap_or_default();
+    let directories = env::split_paths(&path).filter(|directory| directory.is_absolute());
+    let on_path = directories.map(|directory| directory.join(GATE_PROGRAM));
+    let found = beside.into_iter().chain(on_path).find(|program| program.is_file());
+    let why = "raft-gate is missing: install it beside this program or on the PATH";
+    found.ok_or_else(|| refuse(exit::CONFIGURATION, why))
 }
 
 fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
@@ -146,11 +156,6 @@ fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         lines.report(Level::Error, &format!("error: {exit}\n"));
         exit.code()
     })?;
-    if let Some(supervisor) = arguments.supervisor
-        && !ends_with(supervisor)
-    {
-        return Err(exit::CLEAN);
-    }
     let loaded = load(arguments, lines)?;
     let Some(node) = named_node(arguments, &loaded.config, lines)? else {
         unreachable!("the command line names a node, unless it asks for all or for a check")
@@ -158,7 +163,7 @@ fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
     let config = &loaded.config;
     let speaker = Speaker::Node { id: node.id, label: node.label.clone() };
     let log = Log::start(lines, arguments.log_options(config, speaker));
-    if arguments.supervisor.is_none() {
+    if !arguments.one_of_all {
         let (path, config, node) = (arguments.config_path(), config.clone(), node.clone());
         let lines = lines.clone();
         // If no thread can be started for this, the node itself will report the problem.
@@ -167,10 +172,9 @@ fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
             .spawn(move || local::warn_of_cut_off(&path, &config, [&node], &lines));
     }
     // The nodes of `--all` have one limit together.
-    let is_here =
-        |other: &&Node| arguments.supervisor.is_some() && local::share_machine(&node, other);
+    let is_here = |other: &&Node| arguments.one_of_all && local::share_machine(&node, other);
     let nodes_here = config.nodes.iter().filter(is_here).count().max(1) as u64;
-    let is_brief = arguments.supervisor.is_some() && !log::log_enabled!(Level::Info);
+    let is_brief = daemon::is_supervised() && !log::log_enabled!(Level::Info);
     let (machine, banner_log) = (arguments.machine.expect("the program has set it"), log.clone());
     let start = Start {
         nodes_here,

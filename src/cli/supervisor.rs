@@ -1,385 +1,346 @@
-//! `--all`: runs every node of this host in its own process, with one log for all.
+//! `--all`, `--gate` and `--single`: runs nodes and a gate, each in its own process, with one log for all.
+//!
+//! The supervisor ends with its last node, and with that node's exit code. So a service manager or a
+//! container engine can treat a node with a gate like a node alone.
 
+mod announcements;
 mod child;
+mod events;
+mod gate;
+mod plan;
 mod readiness;
+mod search;
 
-use std::io;
 use std::os::unix::process::ExitStatusExt;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread;
+use std::process::ExitStatus;
+use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
+use std::{slice, thread};
 
-use crate::client::Access;
-use crate::config::{Config, Node, StorageClass};
-use crate::daemon::{self, Log, LogFormat, ONE_REQUEST};
-use log::{Level, error, info, warn};
-use rustix::process::Signal;
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use crate::config::Node;
+use crate::daemon::{self, Log, ONE_REQUEST, ServiceManager};
+use crate::model::NodeId;
+use log::{Level, error, info, log, warn};
+use rustix::process::{Pid, Signal, WaitOptions, wait};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR2};
 
-use super::arguments::Arguments;
 use super::{exit, local};
-use child::Child;
+use child::{Child, Stage};
+use events::Event;
+pub(crate) use events::Events;
+use gate::Gate;
+pub(crate) use plan::Plan;
 use readiness::{Readiness, Watch};
+use search::LocalNodes;
 
-/// How much longer than `ShutdownTimeout` to wait before the nodes are killed.
+/// How much longer than its own timeouts a child may take to stop, before it is killed.
 const STOP_RESERVE: Duration = Duration::from_secs(5);
 
-enum Event {
-    /// A signal arrived.
-    Signal(i32),
-    /// The search for the nodes of this host is finished.
-    Found(LocalNodes),
-    /// The process of the child at this index has ended, and all of its output is written to the
-    /// log.
-    Ended(usize),
-    /// The watch with this number has found out whether the cluster serves.
-    Looked(u64, Readiness),
-}
-
-/// The nodes whose host is this machine.
-struct LocalNodes {
-    nodes: Vec<Node>,
-    /// Those of `nodes` that can't listen, and why.
-    busy: Vec<(Node, String)>,
-}
-
-/// The supervisor's events. Signals are kept from the moment when this is created.
-pub(crate) struct Events {
-    sender: Sender<Event>,
-    receiver: Receiver<Event>,
-}
-
-impl Events {
-    /// Starts to keep signals, which would otherwise end the process.
-    pub(crate) fn begin() -> io::Result<Events> {
-        let (sender, receiver) = channel();
-        forward_signals(sender.clone())?;
-        Ok(Events { sender, receiver })
+/// Runs the processes of the plan until all of them have ended. Returns the exit code.
+pub(crate) fn run(plan: &Plan<'_>, log: &Log, events: Events) -> u8 {
+    if plan.is_calm {
+        for warning in crate::node::warnings(&plan.loaded.config) {
+            log.lines().report(Level::Warn, &format!("WARNING {warning}\n"));
+        }
     }
-}
-
-/// Runs the nodes of `config` whose host is this machine until all of them have ended, and asks them
-/// with this access whether they serve. Returns the exit code.
-pub(crate) fn run(
-    arguments: &Arguments,
-    config: &Config,
-    access: Access,
-    log: &Log,
-    events: Events,
-) -> u8 {
-    let is_calm = arguments.is_calm(config);
-    if is_calm {
-        crate::node::warnings(config)
-            .iter()
-            .for_each(|warning| log.lines().report(Level::Warn, &format!("WARNING {warning}\n")));
-    }
-    let Events { sender, receiver } = events;
+    let mut manager = ServiceManager::find();
+    let watchdog = if plan.node.is_some() { manager.take_watchdog() } else { None };
     let mut supervisor = Supervisor {
-        arguments,
-        config,
+        plan,
         log,
-        sender,
-        is_calm,
-        is_looking_for_nodes: true,
-        children: Vec::new(),
-        readiness: Watch::new(access),
+        sender: events.sender,
+        manager,
+        watchdog,
+        is_looking_for_nodes: false,
+        nodes: Vec::new(),
+        gate: Gate::default(),
+        readiness: plan.arguments.runs_cluster().then(|| Watch::new(plan.loaded, &log.lines())),
+        unannounced: None,
         last_ended: None,
-        kill_after: config.cluster.shutdown_timeout + STOP_RESERVE,
         has_terminal: daemon::is_attached(),
-        stopping: None,
+        signalled_at: None,
+        kill_at: None,
         exit: exit::CLEAN,
     };
-    if let Err(error) = supervisor.look_for_nodes() {
-        error!(reason = "no thread can be started", error:%; "not_started");
-        return exit::UNAVAILABLE;
+    match &plan.node {
+        Some(node) => supervisor.start(slice::from_ref(node)),
+        None => supervisor.look_for_nodes(),
     }
-    supervisor.watch(&receiver);
+    supervisor.watch(&events.receiver);
     supervisor.exit
 }
 
-/// Finds the nodes of this host, and logs that the others aren't started.
-fn local_nodes(config: &Config) -> LocalNodes {
-    let mut nodes = Vec::new();
-    for node in &config.nodes {
-        let Node { id, label, host, .. } = node;
-        match local::is_local(node) {
-            Ok(true) => nodes.push(node.clone()),
-            Ok(false) => {
-                let reason = "its host is another machine";
-                info!(node:% = id, label, host, reason; "not_started");
-            }
-            Err(error) => {
-                let reason = "its host can't be looked up";
-                warn!(node:% = id, label, host, reason, error:%; "not_started");
-            }
-        }
-    }
-    let busy = nodes.iter().filter_map(|node| Some((node.clone(), local::why_busy(node)?)));
-    LocalNodes { busy: busy.collect(), nodes }
-}
-
-fn forward_signals(sender: Sender<Event>) -> io::Result<()> {
-    // If the parent process ignores SIGCHLD, this one inherits that, and the kernel keeps no exit
-    // codes of the nodes. Any handler undoes it.
-    signal_hook::flag::register(SIGCHLD, Arc::default())?;
-    let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
-    thread::Builder::new().name("signals".to_owned()).spawn(move || {
-        for signal in signals.forever() {
-            if sender.send(Event::Signal(signal)).is_err() {
-                return;
-            }
-        }
-    })?;
-    Ok(())
-}
-
-#[derive(Clone, Copy)]
-struct Stopping {
-    /// When the nodes were asked to stop.
-    since: Instant,
-    /// When the nodes that are still running are killed.
-    kill_at: Instant,
-}
-
 struct Supervisor<'a> {
-    arguments: &'a Arguments,
-    config: &'a Config,
+    plan: &'a Plan<'a>,
     log: &'a Log,
     /// Where all events are sent.
     sender: Sender<Event>,
-    /// Whether people read the log, and haven't asked for every event.
-    is_calm: bool,
+    manager: ServiceManager,
+    /// The timeout of systemd's watchdog, if the only node feeds it. The gate has the same timeout.
+    watchdog: Option<Duration>,
     /// True until the nodes of this host are known.
     is_looking_for_nodes: bool,
-    /// The processes of the nodes, including those that have ended.
-    children: Vec<Child>,
-    /// Finds out whether the cluster serves.
-    readiness: Watch,
+    /// The nodes that haven't ended.
+    nodes: Vec<(Node, Child)>,
+    gate: Gate,
+    /// Finds out whether the cluster serves. One node of a cluster says that itself.
+    readiness: Option<Watch>,
+    /// What the watch has found while the gate was starting.
+    unannounced: Option<Readiness>,
     /// The last node that has ended while others continued.
-    last_ended: Option<String>,
-    /// How long the nodes may take to stop.
-    kill_after: Duration,
+    last_ended: Option<NodeId>,
     /// Whether standard error was a terminal at the start.
     has_terminal: bool,
-    /// Set once the nodes were asked to stop.
-    stopping: Option<Stopping>,
+    /// When the first signal to stop arrived.
+    signalled_at: Option<Instant>,
+    /// During the shutdown: when the children that were asked to stop are killed.
+    kill_at: Option<Instant>,
     exit: u8,
 }
 
 impl Supervisor<'_> {
     /// Looks up the hosts on another thread, so that the supervisor can handle signals meanwhile.
-    fn look_for_nodes(&self) -> io::Result<()> {
-        let (config, to, lines) = (self.config.clone(), self.sender.clone(), self.log.lines());
-        let path = self.arguments.config_path();
+    fn look_for_nodes(&mut self) {
+        let config = self.plan.loaded.config.clone();
+        let path = self.plan.arguments.config_path();
+        let (to, lines) = (self.sender.clone(), self.log.lines());
         let look = move || {
-            let found = local_nodes(&config);
+            let found = search::local_nodes(&config);
             local::warn_of_cut_off(&path, &config, &found.nodes, &lines);
             // This fails only if the supervisor has ended.
             let _ = to.send(Event::Found(found));
         };
-        thread::Builder::new().name("host names".to_owned()).spawn(look).map(drop)
+        match thread::Builder::new().name("host names".to_owned()).spawn(look) {
+            Ok(_) => self.is_looking_for_nodes = true,
+            Err(error) => {
+                error!(reason = "no thread can be started", error:%; "not_started");
+                self.set_exit(exit::UNAVAILABLE);
+            }
+        }
     }
 
     fn found(&mut self, found: &LocalNodes) {
         self.is_looking_for_nodes = false;
-        if self.stopping.is_some() {
-            return;
+        match found.check(&self.plan.loaded.config, &self.log.lines()) {
+            Ok(()) => self.start(&found.nodes),
+            Err(code) => self.set_exit(code),
         }
-        if found.nodes.is_empty() {
-            let reason = "no node of the file is of this host";
-            error!(reason, hint = "start a node with -n"; "not_started");
-            self.exit = exit::CONFIGURATION;
-            return;
-        }
-        let all_run = found.busy.len() == found.nodes.len();
-        if all_run || !found.busy.is_empty() && self.would_be_new(&found.nodes) {
-            for (Node { id, label, .. }, reason) in &found.busy {
-                error!(node:% = id, label, reason; "not_started");
-            }
-            let hint = match all_run {
-                true => {
-                    "nothing was started or changed: the nodes run already, or another program uses \
-                     their ports"
-                }
-                false => {
-                    "nothing was started or changed, since a new cluster needs all of its nodes: stop \
-                     the process that uses these ports (another raft --all?), or change the ports in \
-                     raft.ini"
-                }
-            };
-            self.log.lines().report(Level::Error, &format!("error: {hint}\n"));
-            self.exit = exit::UNAVAILABLE;
-            return;
-        }
-        self.start(&found.nodes);
-        self.look_whether_it_serves();
-    }
-
-    /// Whether none of these nodes has a directory yet, so that a start would create all of them.
-    fn would_be_new(&self, nodes: &[Node]) -> bool {
-        let exists = |node| self.config.data_directory(node).exists();
-        self.config.cluster.storage_class == StorageClass::File && !nodes.iter().any(exists)
     }
 
     fn start(&mut self, nodes: &[Node]) {
         for (place, node) in nodes.iter().enumerate() {
-            let to = self.sender.clone();
             let lines = self.log.lines_of(place, &node.label);
-            // This fails only if the supervisor has ended.
-            let when_ended = move || drop(to.send(Event::Ended(place)));
-            match Child::start(self.arguments, self.is_calm, node, lines, when_ended) {
+            let command = self.plan.node_command(node);
+            match command.and_then(|command| Child::start(command, lines, &self.sender)) {
                 Ok(child) => {
-                    let process = child.pid().as_raw_pid();
+                    let process = child.pid.as_raw_pid();
                     info!(node:% = node.id, label = node.label, process; "started");
-                    self.children.push(child);
+                    self.nodes.push((node.clone(), child));
                 }
                 Err(error) => {
                     error!(node:% = node.id, label = node.label, error:%; "not_started");
-                    self.exit = exit::UNAVAILABLE;
-                    self.stop(Signal::TERM);
+                    self.set_exit(exit::UNAVAILABLE);
+                    self.stop();
                     return;
                 }
             }
         }
-    }
-
-    /// Starts to ask the running nodes whether the cluster serves. The result arrives as
-    /// [`Event::Looked`].
-    fn look_whether_it_serves(&mut self) {
-        let running = self.children.iter().filter(|child| child.runs());
-        let running: Vec<&str> = running.map(|child| child.id.as_str()).collect();
-        let nodes =
-            self.config.nodes.iter().filter(|node| running.contains(&&*node.id.to_string()));
-        let to = self.sender.clone();
-        self.readiness.begin(self.config, nodes.cloned().collect(), move |number, found| {
-            to.send(Event::Looked(number, found)).is_ok()
-        });
-    }
-
-    fn looked(&self, number: u64, found: &Readiness) {
-        if self.stopping.is_some() || !self.readiness.is_latest(number) {
-            return;
+        match self.readiness {
+            Some(_) => self.look_whether_it_serves(),
+            // The gate can use the other nodes while this one reads its data.
+            None => self.start_gate(),
         }
-        let text = match found {
-            Readiness::Serves { nodes, leader } => {
-                if self.log.format() == LogFormat::Json {
-                    return info!(nodes, leader; "cluster_serves");
-                }
-                let own = self.arguments.machine.and_then(|machine| machine.name);
-                let example = if own.is_some() { "status" } else { "put greeting hello" };
-                let next = match &self.last_ended {
-                    None => format!("try: raft-ctl{} {example}", self.arguments.config_flag()),
-                    Some(id) => {
-                        let path = self.arguments.config_path();
-                        let program = own.unwrap_or("raft");
-                        format!("to start node {id} again: {program} -c {} -n {id}", path.display())
-                    }
-                };
-                let is_or_are = if *nodes == 1 { "node is" } else { "nodes are" };
-                format!("{nodes} {is_or_are} up, {leader} leads; {next}\n")
-            }
-            Readiness::Waits(reason) => {
-                if self.log.format() == LogFormat::Json {
-                    return warn!(reason; "cluster_waits");
-                }
-                format!("no leader yet: {reason}\n")
-            }
-        };
-        self.log.say(&text);
     }
 
-    /// Handles events until all nodes have ended.
+    /// Handles events until all children have ended.
     fn watch(&mut self, events: &Receiver<Event>) {
-        while self.is_looking_for_nodes && self.stopping.is_none()
-            || self.children.iter().any(Child::runs)
-        {
-            let event = match self.stopping {
-                None => events.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                Some(Stopping { kill_at, .. }) => {
-                    events.recv_timeout(kill_at.saturating_duration_since(Instant::now()))
-                }
-            };
-            match event {
+        while self.is_looking_for_nodes || self.children().next().is_some() {
+            match events.recv_timeout(self.patience()) {
+                Ok(Event::Signal(SIGCHLD)) => self.reap(),
+                Ok(Event::Signal(SIGUSR2)) => self.upgrade_gate(),
                 Ok(Event::Signal(signal)) => self.signalled(signal),
                 Ok(Event::Found(found)) => self.found(&found),
-                Ok(Event::Ended(place)) => self.ended(place),
-                Ok(Event::Looked(number, found)) => self.looked(number, &found),
-                Err(RecvTimeoutError::Timeout) => self.kill("they didn't stop in time"),
-                // This can't happen, since the supervisor itself holds a sender.
-                Err(RecvTimeoutError::Disconnected) => return,
+                Ok(Event::Reported(pid, report)) => self.reported(pid, &report),
+                Ok(Event::LogEnded(pid)) => {
+                    if let Some(child) = self.child(pid) {
+                        child.has_log_ended = true;
+                    }
+                }
+                Ok(Event::Looked(number, found)) => self.looked(number, found),
+                // It can't be disconnected, since the supervisor itself holds a sender.
+                Err(_) => self.timed_out(),
             }
+            self.remove_ended();
+            self.manager.feed();
+        }
+    }
+
+    /// How long to wait for the next event.
+    fn patience(&self) -> Duration {
+        let due = self.kill_at.or(self.gate.due);
+        let left = due.map(|due| due.saturating_duration_since(Instant::now()));
+        left.into_iter().chain(self.manager.patience()).min().unwrap_or(Duration::MAX)
+    }
+
+    fn timed_out(&mut self) {
+        let now = Instant::now();
+        match (self.kill_at, self.gate.due) {
+            (Some(kill_at), _) if kill_at <= now => {
+                // A process that survives this is waiting for a disk. It is killed again later.
+                self.kill_at = Some(now + STOP_RESERVE);
+                match self.gate.child {
+                    Some(_) => self.kill_gate("it didn't stop in time"),
+                    None => self.kill_nodes("they didn't stop in time"),
+                }
+            }
+            (None, Some(due)) if due <= now => self.gate_timed_out(),
+            _ => {}
+        }
+    }
+
+    fn children(&mut self) -> impl Iterator<Item = &mut Child> {
+        self.nodes.iter_mut().map(|(_, child)| child).chain(&mut self.gate.child)
+    }
+
+    fn child(&mut self, pid: Pid) -> Option<&mut Child> {
+        self.children().find(|child| child.pid == pid)
+    }
+
+    /// Reaps all processes that have ended. As process 1 of a container, the supervisor also inherits
+    /// orphans, which would otherwise stay zombies.
+    fn reap(&mut self) {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            if let Some(child) = self.child(pid) {
+                child.status.get_or_insert(ExitStatus::from_raw(status.as_raw()));
+            }
+        }
+    }
+
+    fn reported(&mut self, pid: Pid, report: &str) {
+        let Some(child) = self.child(pid) else { return };
+        let is_ready = child.note(report);
+        match &self.gate.child {
+            Some(gate) if gate.pid == pid => self.gate_reported(gate.stage),
+            _ if self.plan.node.is_some() => self.manager.pass_on(report),
+            _ => {}
+        }
+        if is_ready {
+            self.report_if_ready();
+            self.announce();
+        }
+    }
+
+    /// Tells systemd if all children have started.
+    fn report_if_ready(&mut self) {
+        let are_nodes_ready = self.nodes.iter().all(|(_, child)| child.stage == Stage::Ready);
+        if are_nodes_ready && !self.waits_for_gate() && !self.is_stopping() {
+            self.manager.ready();
         }
     }
 
     fn signalled(&mut self, signal: i32) {
-        // SIGHUP also arrives when the terminal is closed. Then it stops the nodes, because Ctrl-C
+        // SIGHUP also arrives when the terminal is closed. Then it stops the children, because Ctrl-C
         // can't stop them any more.
         let hung_up = self.has_terminal && !daemon::is_attached();
-        match (signal, self.stopping) {
-            (SIGHUP, _) if !hung_up => {
+        match self.signalled_at {
+            _ if signal == SIGHUP && !hung_up => {
                 info!("reload");
-                self.signal_all(Signal::HUP);
+                self.children().for_each(Child::reload);
             }
-            (SIGINT, None) => self.stop(Signal::INT),
-            (_, None) => self.stop(Signal::TERM),
-            (_, Some(stopping)) if stopping.since.elapsed() < ONE_REQUEST => {}
-            (_, Some(_)) => self.kill("a second signal arrived"),
-        }
-    }
-
-    fn stop(&mut self, signal: Signal) {
-        if self.has_terminal {
-            self.log.say("SHUTTING DOWN, PLEASE WAIT FOR FULL STOP\n");
-        }
-        let since = Instant::now();
-        self.stopping = Some(Stopping { since, kill_at: since + self.kill_after });
-        self.signal_all(signal);
-    }
-
-    /// Kills all nodes. Those that keep their data in files lose nothing that they have
-    /// acknowledged.
-    fn kill(&mut self, reason: &str) {
-        let left = self.children.iter().filter(|child| child.runs()).count();
-        warn!(nodes = left, reason; "killed");
-        if let Some(stopping) = &mut self.stopping {
-            // A process that survives this is waiting for a disk. It is killed again later.
-            stopping.kill_at = Instant::now() + self.kill_after;
-        }
-        self.signal_all(Signal::KILL);
-    }
-
-    fn signal_all(&self, signal: Signal) {
-        for child in &self.children {
-            child.signal(signal);
-        }
-    }
-
-    fn ended(&mut self, place: usize) {
-        let child = &mut self.children[place];
-        let asked = [SIGINT, SIGTERM].map(Some);
-        let (code, how) = match child.end() {
-            Ok(status) if self.stopping.is_some() && asked.contains(&status.signal()) => {
-                (exit::CLEAN, "stopped before it had started".to_owned())
+            None => {
+                self.signalled_at = Some(Instant::now());
+                if self.has_terminal {
+                    self.log.say("SHUTTING DOWN, PLEASE WAIT FOR FULL STOP\n");
+                }
+                self.stop();
             }
-            Ok(status) => (exit::code(status), exit::describe(status)),
-            Err(error) => (exit::UNAVAILABLE, format!("unknown: {error}")),
-        };
-        let (node, label) = (child.id.clone(), child.label.clone());
-        let left = self.children.iter().filter(|child| child.runs()).count();
-        if self.stopping.is_some() && code == exit::CLEAN {
-            info!(node, label, how, left; "ended");
+            Some(first) if first.elapsed() < ONE_REQUEST => {}
+            Some(_) => {
+                let reason = "a second signal arrived";
+                self.kill_gate(reason);
+                self.kill_nodes(reason);
+            }
+        }
+    }
+
+    const fn is_stopping(&self) -> bool {
+        self.kill_at.is_some()
+    }
+
+    /// Begins the shutdown, unless it has begun.
+    fn stop(&mut self) {
+        if !self.is_stopping() {
+            self.is_looking_for_nodes = false;
+            self.manager.stopping();
+            self.stop_next();
+        }
+    }
+
+    /// Asks the gate to stop or, once it is gone, the nodes: it needs them for its last answers.
+    fn stop_next(&mut self) {
+        let loaded = self.plan.loaded;
+        let timeout = if let Some(gate) = &self.gate.child {
+            gate.stop();
+            // It waits for the rest of a pipeline, and then for the answers.
+            loaded.gate().timeout * 2
         } else {
-            warn!(node, label, how, left; "ended");
+            self.nodes.iter().for_each(|(_, child)| child.stop());
+            loaded.config.cluster.shutdown_timeout
+        };
+        self.kill_at = Some(Instant::now() + timeout + STOP_RESERVE);
+    }
+
+    /// Nodes that keep their data in files lose nothing by this that they have acknowledged.
+    fn kill_nodes(&self, reason: &str) {
+        warn!(nodes = self.nodes.len(), reason; "killed");
+        self.nodes.iter().for_each(|(_, child)| child.signal(Signal::KILL));
+    }
+
+    fn remove_ended(&mut self) {
+        for place in (0..self.nodes.len()).rev() {
+            let (_, child) = &self.nodes[place];
+            if let Some(status) = child.end() {
+                let (node, _) = self.nodes.remove(place);
+                self.node_ended(&node, status);
+            }
         }
-        if self.stopping.is_none() && left > 0 {
-            self.last_ended = Some(self.children[place].id.clone());
+        if let Some(status) = self.gate.child.as_ref().and_then(Child::end) {
+            self.gate_ended(status);
+        }
+    }
+
+    fn node_ended(&mut self, node: &Node, status: ExitStatus) {
+        let (code, how) = self.judge(status);
+        let left = self.nodes.len();
+        log!(self.level_of_end(code), node:% = node.id, label = node.label, how, left; "ended");
+        if self.is_stopping() || left == 0 {
+            self.set_exit(code);
+            self.stop();
+        } else {
+            // The others continue, so this node doesn't affect the exit code.
+            self.last_ended = Some(node.id);
+            self.report_if_ready();
             self.look_whether_it_serves();
         }
-        // A node that ended while the others continued has been reported already, and doesn't
-        // affect the exit code.
-        if self.exit == exit::CLEAN && (self.stopping.is_some() || left == 0) {
+    }
+
+    /// The exit code of a child, and how it has ended in words.
+    fn judge(&self, status: ExitStatus) -> (u8, String) {
+        match status.signal() {
+            Some(SIGINT | SIGTERM) if self.is_stopping() => {
+                (exit::CLEAN, "stopped before it had started".to_owned())
+            }
+            _ => (exit::code(status), exit::describe(status)),
+        }
+    }
+
+    const fn level_of_end(&self, code: u8) -> Level {
+        if self.is_stopping() && code == exit::CLEAN { Level::Info } else { Level::Warn }
+    }
+
+    /// The first failure decides the exit code.
+    const fn set_exit(&mut self, code: u8) {
+        if self.exit == exit::CLEAN {
             self.exit = code;
         }
     }

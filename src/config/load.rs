@@ -64,6 +64,9 @@ pub struct Loaded {
     /// The name of the file that was read.
     pub(super) file: String,
     pub(super) origins: Origins,
+    /// The flags as environment variables, for a program that doesn't have these flags.
+    #[cfg(feature = "server")]
+    pub(crate) flag_variables: BTreeMap<String, String>,
 }
 
 impl Loaded {
@@ -255,6 +258,8 @@ impl Loader<'_> {
             priorities,
             file,
             origins,
+            #[cfg(feature = "server")]
+            flag_variables: self.flags.as_variables(),
         })
     }
 

@@ -34,8 +34,12 @@ pub use diagnostics::{Diagnostic, Diagnostics, Place, Severity};
 pub(crate) use disk_need::disk_need;
 #[cfg(feature = "tls")]
 pub(crate) use ini::without_byte_order_mark;
+#[cfg(feature = "server")]
+pub(crate) use load::NO_FILE;
 pub use load::{Loaded, load, parse, usual_file};
 pub use names::Names;
+#[cfg(feature = "server")]
+pub(crate) use overrides::NODES_VARIABLE;
 pub use overrides::Overrides;
 #[cfg(feature = "server")]
 pub(crate) use settings::AUTO_LOG_RATIO;

@@ -183,6 +183,14 @@ impl Flags {
             .collect()
     }
 
+    /// The variables that would have the same effect as the flags.
+    #[cfg(feature = "server")]
+    pub(super) fn as_variables(&self) -> BTreeMap<String, String> {
+        let as_variable =
+            |flag: &Flag| Some((variable(&flag.section, &flag.key), flag.given.value.clone()?));
+        self.0.iter().filter_map(as_variable).collect()
+    }
+
     /// Section, key and origin of the flags that no key has used.
     pub(super) fn unused(&self) -> impl Iterator<Item = (&str, &str, &Origin)> {
         self.0

@@ -1,19 +1,43 @@
 //! The priorities of lines, which systemd's journal takes from their beginning (see sd-daemon(3)).
 
 use std::env;
+use std::io::stderr;
 use std::os::fd::AsFd;
+use std::process::Command;
 
 use log::Level;
 use rustix::fs::fstat;
 
+/// The variable that names the stream which the journal reads.
+const STREAM_VARIABLE: &str = "JOURNAL_STREAM";
+
 /// Whether the journal reads what is written to `output`.
 pub(super) fn reads(output: &impl AsFd) -> bool {
-    env::var("JOURNAL_STREAM").is_ok_and(|stream| is_stream(output, &stream))
+    env::var(STREAM_VARIABLE).is_ok_and(|stream| is_stream(output, &stream))
 }
 
-/// Whether `output` is the file with this device and inode: `8:131072`.
+/// If the journal reads this process's log, makes a child that logs into `pipe` write priorities, too.
+pub(crate) fn pass_on(child: &mut Command, pipe: &impl AsFd) {
+    if reads(&stderr())
+        && let Some(stream) = stream_of(pipe)
+    {
+        child.env(STREAM_VARIABLE, stream);
+    }
+}
+
 fn is_stream(output: &impl AsFd, stream: &str) -> bool {
-    fstat(output).is_ok_and(|found| format!("{}:{}", found.st_dev, found.st_ino) == stream)
+    stream_of(output).is_some_and(|found| found == stream)
+}
+
+/// The device and inode of `output`: `8:131072`.
+fn stream_of(output: &impl AsFd) -> Option<String> {
+    fstat(output).ok().map(|found| format!("{}:{}", found.st_dev, found.st_ino))
+}
+
+/// Splits a line into its priority, which may be empty, and the rest.
+pub(super) fn split_priority(line: &[u8]) -> (&[u8], &[u8]) {
+    let found = Level::iter().map(priority).find(|priority| line.starts_with(priority.as_bytes()));
+    line.split_at(found.map_or(0, str::len))
 }
 
 /// The beginning of a line that has this level.

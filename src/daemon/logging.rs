@@ -14,7 +14,7 @@ use super::filter::Filter;
 use super::line::{self, LogFormat, Speaker};
 use super::queue::Lines;
 use super::recorder::Recorder;
-use super::{TO_RECORD, TO_TERMINAL, exit, levels, terminal};
+use super::{TO_RECORD, TO_TERMINAL, exit, journald, levels, terminal};
 
 /// The colours of the nodes' labels.
 const COLOURS: [&str; 6] = ["\x1b[36m", "\x1b[33m", "\x1b[32m", "\x1b[35m", "\x1b[34m", "\x1b[91m"];
@@ -162,7 +162,8 @@ struct Prefixed {
 
 impl Write for Prefixed {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.lines.write_all(&[self.prefix.as_bytes(), line].concat())?;
+        let (priority, text) = journald::split_priority(line);
+        self.lines.write_all(&[priority, self.prefix.as_bytes(), text].concat())?;
         Ok(line.len())
     }
 

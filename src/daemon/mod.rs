@@ -16,6 +16,7 @@ mod panics;
 mod queue;
 mod recorder;
 mod secrets;
+mod supervised;
 mod systemd;
 mod terminal;
 
@@ -27,6 +28,7 @@ pub(crate) use audit::log_action;
 pub use audit::{Throttle, log_incident};
 pub use descriptors::{bound_clients, raise_file_limit};
 pub use filter::Filter;
+pub(crate) use journald::pass_on as pass_on_journal;
 pub use levels::log_levels;
 pub use line::{DETAIL_PREFIX, LogFormat, Speaker, write_event};
 pub use logging::{Log, LogOptions};
@@ -36,6 +38,7 @@ pub(crate) use panics::{applying, panicked_at};
 pub use queue::Lines;
 pub use recorder::Recorder;
 pub use secrets::keep_secrets;
+pub(crate) use supervised::{SUPERVISOR_VARIABLE, is_supervised};
 pub use systemd::ServiceManager;
 pub use terminal::{has_colour, is_attached};
 
@@ -53,6 +56,9 @@ pub const ONE_REQUEST: Duration = Duration::from_millis(200);
 /// Runs a program that returns its exit code. Everything that it writes for people goes through the
 /// queue that it is given, so that a blocked reader can't block it.
 pub fn run(format: LogFormat, program: impl FnOnce(&Lines) -> u8) -> ExitCode {
+    if is_supervised() && !supervised::end_with_supervisor() {
+        return ExitCode::from(exit::CLEAN);
+    }
     let lines = match Lines::start(io::stderr(), move |count| line::gap(format, count)) {
         Ok(lines) => lines,
         Err(error) => {

@@ -13,12 +13,15 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use super::supervised;
+
 /// How long to wait before sending again what systemd had no room for.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// The service manager that has started this process. If there is none, its methods do nothing.
 pub struct ServiceManager {
-    socket: Option<(UnixDatagram, SocketAddr)>,
+    /// Without an address, the socket is connected to the supervisor.
+    socket: Option<(UnixDatagram, Option<SocketAddr>)>,
     /// The variables that are still to be sent, each with its latest value.
     unsent: Vec<(&'static str, String)>,
     /// The service is restarted if the watchdog isn't fed for this time.
@@ -32,15 +35,43 @@ impl ServiceManager {
     #[must_use]
     pub fn find() -> ServiceManager {
         let watchdog = watchdog(env::var("WATCHDOG_USEC").ok(), env::var("WATCHDOG_PID").ok());
+        if supervised::is_supervised() {
+            let socket = supervised::socket().ok().map(|socket| (socket, None));
+            return ServiceManager::with(socket, watchdog);
+        }
         ServiceManager::at(env::var_os("NOTIFY_SOCKET").as_deref(), watchdog)
     }
 
     pub(crate) fn at(socket: Option<&OsStr>, watchdog: Option<Duration>) -> ServiceManager {
         // Whoever sets an address that can't be used sees that the service doesn't get ready.
         let socket = socket.and_then(|name| open(name).ok());
+        ServiceManager::with(socket.map(|(socket, address)| (socket, Some(address))), watchdog)
+    }
+
+    fn with(
+        socket: Option<(UnixDatagram, Option<SocketAddr>)>,
+        watchdog: Option<Duration>,
+    ) -> ServiceManager {
         let watchdog = watchdog.filter(|_| socket.is_some());
         let (unsent, fed) = (Vec::new(), Instant::now());
         ServiceManager { socket, unsent, watchdog, is_watching: true, fed }
+    }
+
+    /// Returns the timeout of the watchdog, and leaves it to a child to feed it.
+    pub(crate) const fn take_watchdog(&mut self) -> Option<Duration> {
+        self.watchdog.take()
+    }
+
+    /// Passes on a child's report, except that it is ready or stops: that depends on all children.
+    pub(crate) fn pass_on(&mut self, report: &str) {
+        const PASSED: [&str; 5] =
+            ["STATUS", "WATCHDOG", "WATCHDOG_USEC", "RELOADING", "MONOTONIC_USEC"];
+        for (name, value) in report.lines().filter_map(|line| line.split_once('=')) {
+            if let Some(name) = PASSED.into_iter().find(|passed| *passed == name) {
+                self.set(name, value);
+            }
+        }
+        self.send();
     }
 
     /// Reports that the program has started, or has finished a reload.
@@ -118,10 +149,11 @@ impl ServiceManager {
         for (name, value) in &self.unsent {
             writeln!(text, "{name}={value}").expect("a string takes any text");
         }
-        let is_sent = self
-            .socket
-            .as_ref()
-            .is_none_or(|(socket, to)| socket.send_to_addr(text.as_bytes(), to).is_ok());
+        let is_sent = match &self.socket {
+            Some((socket, Some(address))) => socket.send_to_addr(text.as_bytes(), address).is_ok(),
+            Some((socket, None)) => socket.send(text.as_bytes()).is_ok(),
+            None => true,
+        };
         if is_sent {
             self.unsent.clear();
         }

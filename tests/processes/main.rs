@@ -55,3 +55,4 @@ mod ui;
 mod upgrade;
 mod versions;
 mod watching;
+mod with_gate;

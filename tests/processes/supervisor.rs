@@ -19,10 +19,15 @@ fn start_all(cluster: &Cluster, flags: &[&str]) -> Process {
 }
 
 /// The process id of a node, from the supervisor's output.
-fn process_of(supervisor: &Process, id: u16) -> Pid {
-    let line = wait_for("the record of the node's start", || {
+pub(crate) fn process_of(supervisor: &Process, id: u16) -> Pid {
+    last_started(supervisor, &format!("started node={id} "))
+}
+
+/// The process id in the last line of the supervisor's output that has this text.
+pub(crate) fn last_started(supervisor: &Process, event: &str) -> Pid {
+    let line = wait_for("the record of the start", || {
         let output = supervisor.output();
-        let (_, rest) = output.split_once(&format!("started node={id} "))?;
+        let (_, rest) = output.rsplit_once(event)?;
         Some(rest.split_once('\n')?.0.to_owned())
     });
     Pid::from_raw(number_after(&line, "process=") as i32).expect("a process id")
@@ -35,11 +40,11 @@ fn is_gone(pid: Pid) -> bool {
 }
 
 #[track_caller]
-fn wait_until_gone(processes: &[Pid]) {
+pub(crate) fn wait_until_gone(processes: &[Pid]) {
     wait_until("all nodes to be gone", || processes.iter().all(|pid| is_gone(*pid)));
 }
 
-fn kill(pid: Pid, signal: Signal) {
+pub(crate) fn kill(pid: Pid, signal: Signal) {
     kill_process(pid, signal).expect("the process takes signals");
 }
 

@@ -1,6 +1,7 @@
 //! A node as a service of systemd: what it reports, and the priorities of its log.
 
 use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -9,13 +10,13 @@ use crate::bench::{Cluster, PATIENCE, Shape};
 use crate::damage::damage_first_segment;
 
 /// The socket on which systemd would listen.
-struct Manager {
+pub(crate) struct Manager {
     socket: UnixDatagram,
     directory: TempDir,
 }
 
 impl Manager {
-    fn new() -> Manager {
+    pub(crate) fn new() -> Manager {
         let directory = tempfile::tempdir().expect("a directory can be made");
         let socket = UnixDatagram::bind(directory.path().join("notify")).expect("a socket");
         socket.set_read_timeout(Some(PATIENCE)).expect("a time");
@@ -23,15 +24,23 @@ impl Manager {
     }
 
     /// The command that starts a program as systemd would, with a watchdog of 100 ms.
-    fn start(&self) -> [String; 3] {
+    pub(crate) fn start(&self) -> [String; 3] {
         let socket = self.directory.path().join("notify");
         let socket = format!("NOTIFY_SOCKET={}", socket.display());
         ["env".to_owned(), socket, "WATCHDOG_USEC=100000".to_owned()]
     }
 
+    /// Whether nothing is reported for this long.
+    pub(crate) fn is_silent_for(&self, time: Duration) -> bool {
+        self.socket.set_read_timeout(Some(time)).expect("a time");
+        let is_silent = self.socket.recv(&mut [0; 4096]).is_err();
+        self.socket.set_read_timeout(Some(PATIENCE)).expect("a time");
+        is_silent
+    }
+
     /// Takes the reports up to the first one that contains `text`, and returns all of them.
     #[track_caller]
-    fn wait_for(&self, text: &str) -> String {
+    pub(crate) fn wait_for(&self, text: &str) -> String {
         let (mut heard, mut buffer) = (String::new(), [0; 4096]);
         loop {
             let length = self.socket.recv(&mut buffer);
@@ -90,7 +99,8 @@ fn a_damaged_node_is_ready_and_unwatched_while_it_waits_for_the_others() {
 }
 
 /// Tells a program that its standard error is the journal, and becomes that program.
-const JOURNAL: &str = "export JOURNAL_STREAM=$(stat -L -c %d:%i /dev/stderr); exec \"$0\" \"$@\"";
+pub(crate) const JOURNAL: &str =
+    "export JOURNAL_STREAM=$(stat -L -c %d:%i /dev/stderr); exec \"$0\" \"$@\"";
 
 #[test]
 fn each_line_for_the_journal_begins_with_its_priority() {

@@ -1,129 +1,131 @@
-//! A node in its own process.
+//! A node or a gate in its own process.
 
-use std::env;
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write, pipe};
+use std::mem;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
-use std::process::{self, Command, ExitStatus, Stdio};
+use std::process::{self, Command, ExitStatus};
+use std::sync::mpsc::Sender;
 use std::thread;
 
-use crate::config::Node;
-use crate::daemon::{self, LogFormat};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use rustix::process::{Pid, Signal, kill_process};
+use socket2::{Domain, Socket, Type};
 
-use crate::cli::arguments::Arguments;
+use super::events::Event;
+use crate::daemon::{self, SUPERVISOR_VARIABLE};
 
 /// Longer lines of a child's log are split into lines of this many bytes.
 const MAX_LINE_BYTES: u64 = 64 << 10;
 
-/// The process of a node.
+/// The longest report of a child.
+const MAX_REPORT_BYTES: usize = 4096;
+
+/// What a child has last reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Also during a reload, for which a gate may execute its program again.
+    Starting,
+    Ready,
+    Stopping,
+}
+
+/// The process of a node or a gate.
 pub(super) struct Child {
-    process: process::Child,
-    /// The node's number and label.
-    pub(super) id: String,
-    pub(super) label: String,
-    /// Whether its exit code was read. Until then, no other process gets its id.
-    has_ended: bool,
+    pub(super) pid: Pid,
+    pub(super) stage: Stage,
+    /// Set when the process is reaped. From then on, its id may belong to another process.
+    pub(super) status: Option<ExitStatus>,
+    pub(super) has_log_ended: bool,
+    /// Whether it gets SIGHUP once it is ready.
+    is_reload_due: bool,
 }
 
 impl Child {
-    /// Starts the node in its own process group, so that Ctrl-C on a terminal reaches it only
-    /// through the supervisor. Its output goes to `lines`; when it has ended, `when_ended` is
-    /// called.
+    /// Starts the program in its own process group, so that Ctrl-C on a terminal reaches it only
+    /// through the supervisor. Its output goes to `lines`. The caller must reap it.
     pub(super) fn start(
-        arguments: &Arguments,
-        is_calm: bool,
-        node: &Node,
+        mut command: Command,
         lines: impl Write + Send + 'static,
-        when_ended: impl FnOnce() + Send + 'static,
+        events: &Sender<Event>,
     ) -> io::Result<Child> {
         let (output, input) = pipe()?;
-        let mut command = command(arguments, is_calm, node)?;
-        command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).process_group(0);
-        let process = command.spawn()?;
-        // The command holds the write end of the pipe, and the pipe ends only when that is closed.
-        drop(command);
-        let (id, label) = (node.id.to_string(), node.label.clone());
-        let mut child = Child { process, id, label, has_ended: false };
-        let pid = child.pid();
-        let follower = thread::Builder::new().name(format!("log of {}", child.label));
-        let followed = follower.spawn(move || {
+        let (reports, reporter) = Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
+        command.env(SUPERVISOR_VARIABLE, process::id().to_string());
+        // The service is this process, and not one of its children.
+        command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_PID");
+        daemon::pass_on_journal(&mut command, &input);
+        command.stdin(OwnedFd::from(reporter)).stdout(input.try_clone()?).stderr(input);
+        let pid = Pid::from_child(&command.process_group(0).spawn()?);
+        let child = Child {
+            pid,
+            stage: Stage::Starting,
+            status: None,
+            has_log_ended: false,
+            is_reload_due: false,
+        };
+
+        let sender = events.clone();
+        let copy_log = move || {
             follow(output, lines);
-            wait_for_end(pid);
-            when_ended();
-        });
-        if let Err(error) = followed {
-            child.signal(Signal::KILL);
-            child.end()?;
-            return Err(error);
-        }
+            // This fails only if the supervisor has ended.
+            let _ = sender.send(Event::LogEnded(pid));
+        };
+        let sender = events.clone();
+        let hear_reports = move || forward_reports(reports, pid, &sender);
+        let named = |name: &str| thread::Builder::new().name(name.to_owned());
+        let followed = named("child's log").spawn(copy_log);
+        let followed = followed.and_then(|_| named("child's reports").spawn(hear_reports));
+        followed.inspect_err(|_| child.signal(Signal::KILL))?;
         Ok(child)
     }
 
-    pub(super) fn pid(&self) -> Pid {
-        Pid::from_child(&self.process)
+    /// How it has ended, once all of its output is in the log, too.
+    pub(super) fn end(&self) -> Option<ExitStatus> {
+        self.status.filter(|_| self.has_log_ended)
     }
 
-    /// Whether it may still be running.
-    pub(super) fn runs(&self) -> bool {
-        !self.has_ended
+    /// Takes note of a report. Returns whether it says that a start or a reload is finished.
+    pub(super) fn note(&mut self, report: &str) -> bool {
+        let says = |wanted| report.lines().any(|line| line == wanted);
+        if says("STOPPING=1") {
+            self.stage = Stage::Stopping;
+        } else if says("RELOADING=1") && self.stage == Stage::Ready {
+            self.stage = Stage::Starting;
+        }
+        let is_ready = says("READY=1") && self.stage != Stage::Stopping;
+        if is_ready {
+            self.stage = Stage::Ready;
+            if mem::take(&mut self.is_reload_due) {
+                self.reload();
+            }
+        }
+        is_ready
+    }
+
+    pub(super) fn reload(&mut self) {
+        match self.stage {
+            // The signal would kill a process that has no handler yet.
+            Stage::Starting => self.is_reload_due = true,
+            Stage::Ready => self.signal(Signal::HUP),
+            Stage::Stopping => {}
+        }
+    }
+
+    /// Asks it to stop, unless it does already: a service manager may have signalled all processes,
+    /// and a second signal would cut the shutdown short.
+    pub(super) fn stop(&self) {
+        if self.stage != Stage::Stopping {
+            self.signal(Signal::TERM);
+        }
     }
 
     /// Sends a signal, unless the process has ended.
     pub(super) fn signal(&self, signal: Signal) {
-        if self.runs() {
+        if self.status.is_none() {
             // The process may have ended a moment ago. Then it needs no signal.
-            let _ = kill_process(self.pid(), signal);
+            let _ = kill_process(self.pid, signal);
         }
     }
-
-    /// Waits for the process to end, and returns its exit status.
-    pub(super) fn end(&mut self) -> io::Result<ExitStatus> {
-        let status = self.process.wait();
-        // This is true even if the status can't be read.
-        self.has_ended = true;
-        status
-    }
-}
-
-fn command(arguments: &Arguments, is_calm: bool, node: &Node) -> io::Result<Command> {
-    let Arguments {
-        set,
-        log,
-        verbose,
-        log_format,
-        form,
-        restore,
-        no_repair,
-        ignore_permissions,
-        ..
-    } = arguments;
-    let mut command = Command::new(env::current_exe()?);
-    command.arg("--config").arg(arguments.config_path());
-    command.arg("--node").arg(node.id.to_string());
-    command.arg("--supervisor").arg(process::id().to_string());
-    command.args(set.iter().flat_map(|value| ["--set", value]));
-    command.args(log.iter().flat_map(|filter| ["--log", filter.text()]));
-    command.args(verbose.then_some("--verbose"));
-    if is_calm {
-        // The supervisor reports everything else once for all nodes.
-        command.args(["--log", "error"]);
-    }
-    command.args(match log_format {
-        LogFormat::Text => ["--log-format", "text"],
-        LogFormat::Json => ["--log-format", "json"],
-    });
-    command.args(form.then_some("--form"));
-    if let Some(file) = restore {
-        command.arg("--restore").arg(file);
-    }
-    command.args(no_repair.then_some("--no-repair"));
-    command.args(ignore_permissions.then_some("--ignore-permissions"));
-    if daemon::has_colour() {
-        command.env("CLICOLOR_FORCE", "1");
-    }
-    // The service is this process, and not one of its nodes.
-    command.env_remove("NOTIFY_SOCKET");
-    Ok(command)
 }
 
 /// Copies the output of a child line by line, until it has ended.
@@ -144,9 +146,13 @@ fn follow(output: PipeReader, mut lines: impl Write) {
     }
 }
 
-/// Waits until the process has ended, but leaves its exit status for [`Child::end`]. Until then,
-/// its id isn't given to another process, which a signal could hit.
-fn wait_for_end(pid: Pid) {
-    let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-    while let Err(rustix::io::Errno::INTR) = waitid(WaitId::Pid(pid), options) {}
+/// Turns each report of a child into an event, until the child has ended.
+fn forward_reports(mut reports: Socket, pid: Pid, events: &Sender<Event>) {
+    let mut buffer = [0; MAX_REPORT_BYTES];
+    while let Ok(length @ 1..) = reports.read(&mut buffer) {
+        let report = String::from_utf8_lossy(&buffer[..length]).into_owned();
+        if events.send(Event::Reported(pid, report)).is_err() {
+            return;
+        }
+    }
 }

@@ -5,8 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::client::{Access, Client, Endpoint, Options, Setup};
-use crate::config::{Config, Node};
+use log::Level;
+
+use crate::client::{Access, AccessFiles, Client, Endpoint, Options, Setup};
+use crate::config::{Config, Loaded, Node};
+use crate::daemon::Lines;
 use crate::model::NodeId;
 use crate::wire::StatusReply;
 
@@ -40,8 +43,15 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Makes a watch that connects to the nodes with this access.
-    pub(super) fn new(access: Access) -> Watch {
+    /// Makes a watch that connects to the nodes as `raft-ctl` would.
+    pub(super) fn new(loaded: &Loaded, lines: &Lines) -> Watch {
+        let access = AccessFiles::default().load(Some(loaded.tls())).unwrap_or_else(|error| {
+            // The nodes don't need the files of clients.
+            let warning = format!("warning: {error}; nobody will say when the cluster serves\n");
+            lines.report(Level::Warn, &warning);
+            Access::new()
+        });
+        let access = access.cluster_id(loaded.config.cluster.cluster_id);
         Watch { latest: Arc::default(), access }
     }
 

@@ -1,0 +1,54 @@
+//! What the supervisor waits for.
+
+use std::io;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread;
+
+use rustix::process::Pid;
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR2};
+use signal_hook::iterator::Signals;
+
+use super::readiness::Readiness;
+use super::search::LocalNodes;
+
+pub(super) enum Event {
+    /// A signal arrived.
+    Signal(i32),
+    /// The search for the nodes of this host is finished.
+    Found(LocalNodes),
+    /// A child has sent these lines of sd_notify(3).
+    Reported(Pid, String),
+    /// All output of a child is written to the log.
+    LogEnded(Pid),
+    /// The watch with this number has found out whether the cluster serves.
+    Looked(u64, Readiness),
+}
+
+/// The supervisor's events. Signals are kept from the moment when this is created.
+pub(crate) struct Events {
+    pub(super) sender: Sender<Event>,
+    pub(super) receiver: Receiver<Event>,
+}
+
+impl Events {
+    /// Starts to keep signals, which would otherwise end the process.
+    pub(crate) fn begin() -> io::Result<Events> {
+        let (sender, receiver) = channel();
+        forward_signals(sender.clone())?;
+        Ok(Events { sender, receiver })
+    }
+}
+
+fn forward_signals(sender: Sender<Event>) -> io::Result<()> {
+    // If the parent process ignores SIGCHLD, this one inherits that, and the kernel keeps no exit
+    // codes of the nodes. Any handler undoes it.
+    let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGUSR2, SIGCHLD])?;
+    thread::Builder::new().name("signals".to_owned()).spawn(move || {
+        for signal in signals.forever() {
+            if sender.send(Event::Signal(signal)).is_err() {
+                return;
+            }
+        }
+    })?;
+    Ok(())
+}

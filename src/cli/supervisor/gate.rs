@@ -1,0 +1,109 @@
+//! Starts the gate, and restarts it. A gate keeps no data, so its end needn't cost the cluster a node.
+
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
+
+use log::{error, info, log, warn};
+use rustix::process::Signal;
+
+use super::Supervisor;
+use super::child::{Child, Stage};
+use crate::cli::exit;
+
+/// What its lines in the log begin with.
+const LABEL: &str = "gate";
+
+/// The pause before a gate is started again.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+
+/// The state of the gate.
+#[derive(Default)]
+pub(super) struct Gate {
+    pub(super) child: Option<Child>,
+    /// Whether it has ever listened for clients.
+    pub(super) has_served: bool,
+    /// When to start it again or, while it runs, by when it must feed the watchdog.
+    pub(super) due: Option<Instant>,
+}
+
+impl Supervisor<'_> {
+    /// Whether a gate is wanted, and hasn't listened yet.
+    pub(super) const fn waits_for_gate(&self) -> bool {
+        self.plan.gate.is_some() && !self.gate.has_served
+    }
+
+    /// Starts the gate, if one is wanted and none runs.
+    pub(super) fn start_gate(&mut self) {
+        let Some(program) = &self.plan.gate else { return };
+        if self.gate.child.is_some() || self.is_stopping() {
+            return;
+        }
+        self.gate.due = None;
+        let lines = self.log.lines_of(self.plan.loaded.config.nodes.len(), LABEL);
+        match Child::start(self.plan.gate_command(program), lines, &self.sender) {
+            Ok(child) => {
+                info!(process = child.pid.as_raw_pid(); "gate_started");
+                self.gate.child = Some(child);
+            }
+            Err(error) => {
+                error!(program:% = program.display(), error:%; "gate_not_started");
+                self.gate_failed(exit::UNAVAILABLE);
+            }
+        }
+    }
+
+    /// Any report of a gate that listens shows that its event loop turns.
+    pub(super) fn gate_reported(&mut self, stage: Stage) {
+        self.gate.has_served |= stage != Stage::Starting;
+        let timeout = self.watchdog.filter(|_| stage == Stage::Ready);
+        self.gate.due = timeout.map(|timeout| Instant::now() + timeout);
+    }
+
+    /// Does what is due at [`Gate::due`].
+    pub(super) fn gate_timed_out(&mut self) {
+        self.gate.due = None;
+        match self.gate.child {
+            Some(_) => self.kill_gate("it didn't feed the watchdog"),
+            None => self.start_gate(),
+        }
+    }
+
+    /// Lets the gate execute its program again. One that is starting has just done so.
+    pub(super) fn upgrade_gate(&self) {
+        if let Some(child) = self.gate.child.as_ref().filter(|child| child.stage == Stage::Ready) {
+            child.signal(Signal::USR2);
+        }
+    }
+
+    pub(super) fn kill_gate(&self, reason: &str) {
+        if let Some(child) = &self.gate.child {
+            warn!(reason; "gate_killed");
+            child.signal(Signal::KILL);
+        }
+    }
+
+    pub(super) fn gate_ended(&mut self, status: ExitStatus) {
+        self.gate.child = None;
+        let (code, how) = self.judge(status);
+        log!(self.level_of_end(code), how; "gate_ended");
+        if self.is_stopping() {
+            self.set_exit(code);
+            self.stop_next();
+        } else {
+            self.gate_failed(code);
+        }
+    }
+
+    /// A gate that has never served is probably set up wrongly, so the whole start fails.
+    fn gate_failed(&mut self, code: u8) {
+        if self.gate.has_served {
+            self.gate.due = Some(Instant::now() + RESTART_PAUSE);
+            return;
+        }
+        let hint =
+            "the gate takes its options from [Gate], for example --set Gate.Redis=127.0.0.1:6390";
+        error!(reason = "the gate has failed", hint; "not_started");
+        self.set_exit(code);
+        self.stop();
+    }
+}

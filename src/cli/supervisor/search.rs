@@ -1,0 +1,72 @@
+//! Finds the nodes that `--all` starts.
+
+use log::{Level, error, info, warn};
+
+use crate::cli::{exit, local};
+use crate::config::{Config, Node, StorageClass};
+use crate::daemon::Lines;
+
+/// The nodes whose host is this machine.
+pub(super) struct LocalNodes {
+    pub(super) nodes: Vec<Node>,
+    /// Those of `nodes` that can't listen, and why.
+    busy: Vec<(Node, String)>,
+}
+
+/// Finds the nodes of this host, and logs that the others aren't started.
+pub(super) fn local_nodes(config: &Config) -> LocalNodes {
+    let mut nodes = Vec::new();
+    for node in &config.nodes {
+        let Node { id, label, host, .. } = node;
+        match local::is_local(node) {
+            Ok(true) => nodes.push(node.clone()),
+            Ok(false) => {
+                let reason = "its host is another machine";
+                info!(node:% = id, label, host, reason; "not_started");
+            }
+            Err(error) => {
+                let reason = "its host can't be looked up";
+                warn!(node:% = id, label, host, reason, error:%; "not_started");
+            }
+        }
+    }
+    let busy = nodes.iter().filter_map(|node| Some((node.clone(), local::why_busy(node)?)));
+    LocalNodes { busy: busy.collect(), nodes }
+}
+
+impl LocalNodes {
+    /// Checks that starting the nodes makes sense. If not, it logs why, and returns the exit code.
+    pub(super) fn check(&self, config: &Config, lines: &Lines) -> Result<(), u8> {
+        if self.nodes.is_empty() {
+            let reason = "no node of the file is of this host";
+            error!(reason, hint = "start a node with -n"; "not_started");
+            return Err(exit::CONFIGURATION);
+        }
+        let all_run = self.busy.len() == self.nodes.len();
+        if all_run || !self.busy.is_empty() && self.would_be_new(config) {
+            for (Node { id, label, .. }, reason) in &self.busy {
+                error!(node:% = id, label, reason; "not_started");
+            }
+            let hint = match all_run {
+                true => {
+                    "nothing was started or changed: the nodes run already, or another program uses \
+                     their ports"
+                }
+                false => {
+                    "nothing was started or changed, since a new cluster needs all of its nodes: stop \
+                     the process that uses these ports (another raft --all?), or change the ports in \
+                     raft.ini"
+                }
+            };
+            lines.report(Level::Error, &format!("error: {hint}\n"));
+            return Err(exit::UNAVAILABLE);
+        }
+        Ok(())
+    }
+
+    /// Whether none of the nodes has a directory yet, so that a start would create all of them.
+    fn would_be_new(&self, config: &Config) -> bool {
+        let exists = |node| config.data_directory(node).exists();
+        config.cluster.storage_class == StorageClass::File && !self.nodes.iter().any(exists)
+    }
+}
