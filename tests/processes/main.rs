@@ -39,6 +39,7 @@ mod permissions;
 mod reads;
 mod recovery;
 mod reload;
+mod report;
 mod restore;
 mod revisions;
 mod rights;

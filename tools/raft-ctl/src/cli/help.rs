@@ -8,7 +8,7 @@ const GROUPS: &[(&str, &str)] = &[
     (
         "Cluster",
         "status health events explain top ui members user role transfer-leader wait ping metrics \
-         log-level bench check tls",
+         log-level report bench check tls",
     ),
     ("Backup", "snapshot export import"),
     ("Repair", "hash log meta repair recover"),

@@ -19,6 +19,7 @@ mod parse;
 mod permissions;
 mod recover;
 mod repair;
+mod report;
 mod session;
 mod snapshot;
 mod tls;
@@ -50,6 +51,7 @@ pub(crate) use parse::time;
 pub(crate) use permissions::{RoleCommand, RoleSetArgs, UserCommand};
 pub(crate) use recover::{ApplyArgs, PlanArgs, RecoverCommand};
 pub(crate) use repair::RepairCommand;
+pub(crate) use report::ReportArgs;
 pub(crate) use session::SessionCommand;
 pub(crate) use snapshot::{SaveArgs, SnapshotCommand, SnapshotFileArgs};
 pub(crate) use tls::TlsCommand;
@@ -205,6 +207,12 @@ pub(crate) enum Command {
     /// wrong with the old one, who stood and why, who voted, and for how long writes stopped. For
     /// nodes that are down, add their data directories. Exit code 1 if no event tells of a change.
     Explain(ExplainArgs),
+    /// Print what a bug report needs, without data or secrets
+    ///
+    /// Packs status, settings, metrics, events and the sentences of `explain` into one text:
+    /// `raft-ctl report > report.txt`. It needs no leader, and says which nodes don't answer. It has no
+    /// keys, values, tokens or private keys, but it has host names, addresses and paths.
+    Report(ReportArgs),
     /// Show the load of the nodes and their busiest clients
     ///
     /// The screen is drawn again each second; q or Ctrl-C ends it. Without a terminal, or with

@@ -39,27 +39,37 @@ fn as_number<S: Serializer>(value: &Value, serializer: S) -> Result<S::Ok, S::Er
 /// Prints something even if no node answers, since that is what an alert waits for.
 pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let nodes = Nodes::ask(context);
-    let up = |node: &Node| Value::Whole(u64::from(node.status().is_some()));
-    show(UP, nodes.nodes.iter().map(|node| UP.sample(labels(&nodes, node), up(node))), out)?;
+    for (metric, samples) in collect(&nodes, context) {
+        show(metric, samples, out)?;
+    }
+    nodes.require_any()?;
+    Ok(Exit::Done)
+}
+
+/// All metrics that have samples.
+pub(super) fn collect(nodes: &Nodes, context: &Context) -> Vec<(Metric, Vec<Sample>)> {
+    let is_up = |node: &Node| Value::Whole(u64::from(node.status().is_some()));
+    let up = nodes.nodes.iter().map(|node| UP.sample(labels(nodes, node), is_up(node)));
+    let mut metrics = vec![(UP, Vec::from_iter(up))];
     for family in OF_A_NODE {
         let told = nodes.nodes.iter().filter_map(|node| {
             let status = node.status()?;
             let round_trip = nodes.peer(Some(status.node.id)).and_then(|peer| peer.round_trip);
             let observed = Observed { status, behind: nodes.behind(status), round_trip };
-            Some(family.metric.sample(labels(&nodes, node), (family.value)(&observed)?))
+            Some(family.metric.sample(labels(nodes, node), (family.value)(&observed)?))
         });
-        show(family.metric, told, out)?;
+        metrics.push((family.metric, told.collect()));
     }
-    show(CERTIFICATE_END, certificate_ends(&nodes), out)?;
+    metrics.push((CERTIFICATE_END, certificate_ends(nodes).collect()));
     let own = context.access.validity().as_ref().and_then(end);
     let own = own.map(|end| CLIENT_CERTIFICATE_END.sample(Labels::default(), end));
-    show(CLIENT_CERTIFICATE_END, own.into_iter(), out)?;
-    show(VERSION, versions(&nodes), out)?;
-    let reasons = health::all_reasons(&nodes, context).into_iter();
+    metrics.push((CLIENT_CERTIFICATE_END, Vec::from_iter(own)));
+    metrics.push((VERSION, versions(nodes).collect()));
+    let reasons = health::all_reasons(nodes, context).into_iter();
     let reasons = reasons.map(|reason| (reason.code, reason.node.and_then(NodeId::new)));
-    show(PROBLEM, problems(reasons), out)?;
-    nodes.require_any()?;
-    Ok(Exit::Done)
+    metrics.push((PROBLEM, problems(reasons).collect()));
+    metrics.retain(|(_, samples)| !samples.is_empty());
+    metrics
 }
 
 fn labels(nodes: &Nodes, node: &Node) -> Labels {
@@ -99,14 +109,9 @@ fn versions(nodes: &Nodes) -> impl Iterator<Item = Sample> {
     })
 }
 
-/// Prints a metric: its description and type, then its samples. Without samples, prints nothing.
-fn show(
-    metric: Metric,
-    samples: impl Iterator<Item = Sample>,
-    out: &mut Output,
-) -> Result<(), CliError> {
-    let mut samples = samples.peekable();
-    if samples.peek().is_some() && !out.is_json() {
+/// Prints a metric: its description and type, then its samples.
+fn show(metric: Metric, samples: Vec<Sample>, out: &mut Output) -> Result<(), CliError> {
+    if !out.is_json() {
         out.line(metric)?;
     }
     for Sample { name, labels, value } in samples {

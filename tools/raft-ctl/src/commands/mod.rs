@@ -30,6 +30,7 @@ mod reading;
 mod recover;
 mod repair;
 mod replies;
+mod report;
 mod scan;
 mod session;
 mod shell;
@@ -103,6 +104,7 @@ pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliEr
         Command::Check(command) => check::run(command, out),
         Command::Events(args) => events::run(args, cli.global, out),
         Command::Explain(args) => explain::run(args, cli.global, out),
+        Command::Report(args) => report::run(args, cli.global, out),
         Command::Tls(command) => tls::run(command, &cli.global, out),
         Command::Shell(args) => shell::run(args, &cli.global),
         Command::Completions(args) => pages::completions(args, out),

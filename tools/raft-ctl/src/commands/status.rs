@@ -122,15 +122,26 @@ fn show(
         return out.json(&object(nodes, reasons.is_empty()));
     }
     let rate = rate.or_else(|| measured_rate(nodes, context));
-    let (table, version) = table(nodes, out.width());
-    for line in heading(nodes, rate, version, reasons.is_empty(), out.width()) {
+    for line in overview(nodes, rate, reasons.is_empty(), out.width()) {
         out.line(line)?;
     }
-    out.table(&table)?;
     for reason in &reasons {
         out.words(&format!("{} {}", styled(WARN, "!"), health::line(reason)), 17)?;
     }
     health::show_missing_tls(nodes, out)
+}
+
+/// The lines of the heading and of the table of nodes.
+pub(super) fn overview(
+    nodes: &Nodes,
+    rate: Option<f64>,
+    healthy: bool,
+    width: usize,
+) -> Vec<String> {
+    let (table, version) = table(nodes, width);
+    let mut lines = heading(nodes, rate, version, healthy, width);
+    lines.extend(table.lines());
+    lines
 }
 
 /// The present number of commits per second.

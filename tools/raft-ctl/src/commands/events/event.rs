@@ -9,6 +9,7 @@ use raft_node::daemon::{DETAIL_PREFIX, Speaker, write_event};
 use raft_node::model::NodeId;
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
+use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::Value;
 
 use crate::output::{BAD, BOLD, GOOD, WARN, styled};
@@ -77,6 +78,29 @@ impl<'de> Visitor<'de> for InOrder {
     }
 }
 
+/// Writes the fields in the format of the log. Unlike [`Event::line`], this shows changed details.
+impl Serialize for Event {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("v", &FORMAT_VERSION)?;
+        map.serialize_entry("time", &humantime::format_rfc3339_millis(self.time).to_string())?;
+        map.serialize_entry("level", &self.level.as_str().to_lowercase())?;
+        map.serialize_entry("node", &self.node.number())?;
+        map.serialize_entry("label", &self.label)?;
+        if let Some(term) = self.term {
+            map.serialize_entry("term", &term)?;
+        }
+        if let Some(role) = &self.role {
+            map.serialize_entry("role", role)?;
+        }
+        map.serialize_entry("event", &self.name)?;
+        for (name, value) in &self.details {
+            map.serialize_entry(name, value)?;
+        }
+        map.end()
+    }
+}
+
 impl Event {
     /// Reads a line. `None` if it isn't an event: a crash may have torn it.
     pub(crate) fn parse(line: &str) -> Option<Event> {
@@ -116,7 +140,7 @@ impl Event {
     }
 
     /// The event in the text format of the log, with colours, and without empty details.
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let line = self.plain_text();
         let level_style = match self.level {
             Level::Error => BAD,
@@ -205,6 +229,7 @@ mod tests {
     fn an_event_is_shown_as_the_log_shows_it() {
         let event = Event::parse(LINE).unwrap();
         assert_eq!((event.node.number(), event.term, &event.name[..]), (3, Some(7), "voted"));
+        assert_eq!(serde_json::to_string(&event).unwrap(), LINE);
         let text = anstream::adapter::strip_str(&event.text()).to_string();
         let expected = "2026-11-23T13:05:17.204Z info  C 7 follower  voted candidate=2 a=\"b c\" \
                         seconds=0.25";

@@ -94,6 +94,37 @@ pub(crate) fn read(
     global: Global,
     directories: &[PathBuf],
 ) -> Result<(Recorded, Vec<Source>), CliError> {
+    let context = context_for(global, directories)?;
+    let cluster = context.as_ref().map(|context| (context, Nodes::ask(context)));
+    if let (Some((_, nodes)), []) = (&cluster, directories) {
+        nodes.require_any()?;
+    }
+    let (recorded, sources) = gather(cluster, directories)?;
+    if recorded.events.is_empty()
+        && let Some(context) = &context
+        && let Some(error) = source::refusal(&sources, context)
+    {
+        return Err(error);
+    }
+    Ok((recorded, sources))
+}
+
+/// Evaluates the options. With `directories`, they needn't name any nodes.
+pub(super) fn context_for(
+    global: Global,
+    directories: &[PathBuf],
+) -> Result<Option<Context>, CliError> {
+    match directories {
+        [] => Context::new(global).map(Some),
+        _ => Context::find(global),
+    }
+}
+
+/// Like [`read`], but it is no error if all nodes are down or refuse.
+pub(super) fn gather(
+    cluster: Option<(&Context, Nodes)>,
+    directories: &[PathBuf],
+) -> Result<(Recorded, Vec<Source>), CliError> {
     let mut events: Vec<Event> = Vec::new();
     let mut missing = Vec::new();
     for directory in directories {
@@ -105,23 +136,10 @@ pub(crate) fn read(
     let in_directories: HashSet<u16> = events.iter().map(|event| event.node.number()).collect();
 
     let mut sources = Vec::new();
-    let context = match directories {
-        [] => Some(Context::new(global)?),
-        _ => Context::find(global)?,
-    };
-    if let Some(context) = &context {
-        let nodes = Nodes::ask(context);
-        if directories.is_empty() {
-            nodes.require_any()?;
-        }
+    if let Some((context, nodes)) = cluster {
         sources.extend(nodes.nodes.into_iter().map(|node| Source::of(node, context)));
         let answering = sources.iter_mut().filter(|source| source.answers());
         events.extend(in_parallel(answering, Source::read_new_events).into_iter().flatten());
-        if events.is_empty()
-            && let Some(error) = source::refusal(&sources, context)
-        {
-            return Err(error);
-        }
         missing.extend(sources.iter().filter_map(Source::missing));
         missing.retain(|missing| missing.node.is_none_or(|node| !in_directories.contains(&node)));
     }

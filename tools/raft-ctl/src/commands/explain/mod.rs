@@ -175,6 +175,14 @@ pub(super) fn run(args: &ExplainArgs, global: Global, out: &mut Output) -> Resul
     Ok(if incidents.is_empty() { Exit::Negative } else { Exit::Done })
 }
 
+/// The paragraphs about all incidents, the most important first. Each remark follows as one more.
+pub(super) fn paragraphs(recorded: &Recorded) -> Vec<Vec<String>> {
+    let Explanation { incidents, remarks } = explain(&Timeline::new(recorded), Scope::ALL);
+    let mut paragraphs = ranked(&incidents);
+    paragraphs.extend(remarks.into_iter().map(|remark| vec![remark]));
+    paragraphs
+}
+
 /// An incident as the page of `raft-ctl ui` draws it on its time axis.
 #[derive(Serialize)]
 pub(super) struct Outage {
@@ -285,7 +293,7 @@ fn ranked(incidents: &[Incident]) -> Vec<Vec<String>> {
 }
 
 /// The lines of the text. The first sentence of a paragraph names the cause, and is bold.
-fn lines(paragraphs: &[Vec<String>], remarks: &[String]) -> Vec<String> {
+pub(super) fn lines(paragraphs: &[Vec<String>], remarks: &[String]) -> Vec<String> {
     let mut lines = Vec::new();
     for paragraph in paragraphs {
         let Some((headline, details)) = paragraph.split_first() else { continue };

@@ -1,0 +1,141 @@
+//! `raft-ctl report`: it works in any state of the cluster, and reveals no data and no secret.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+
+use raft_node::storage::EVENT_FILES;
+use rustix::process::Signal;
+
+use crate::bench::{Cluster, Shape, assert_contains, field, run, wait_until};
+use crate::gate::{Gate, ask};
+
+/// Part of every key, value, script and wrong password of these tests.
+const PLANTED: &str = "planted";
+
+const SLOW_SCRIPT: &str = "redis.log(redis.LOG_WARNING, 'planted', KEYS[1]) while true do end";
+
+/// Checks both formats of a report.
+#[track_caller]
+fn check_report(cluster: &Cluster, line: &str, wanted: &[&str], secrets: &[String]) {
+    for format in ["text", "json"] {
+        let mut command = cluster.ctl_command(line);
+        command.args(["--output", format]).env("RAFT_GATE_KEY", "planted-in-place-of-a-path");
+        let report = run(&mut command).expect(0);
+        assert_contains(&report, wanted);
+        for secret in secrets.iter().map(String::as_str).chain([PLANTED]) {
+            assert!(!report.contains(secret), "{secret} is in {report}");
+        }
+    }
+}
+
+/// The lines of all private keys of the cluster.
+fn private_keys(cluster: &Cluster) -> Vec<String> {
+    let read = |name| fs::read_to_string(cluster.directory().join(format!("tls/{name}.key")));
+    let keys = ["ca", "node-1", "client"].map(|name| read(name).expect("`tls init` has made it"));
+    keys.concat().lines().filter(|line| line.len() > 20).map(str::to_owned).collect()
+}
+
+#[test]
+fn no_key_value_token_or_private_key_reaches_the_report() {
+    let mut cluster = Cluster::secured(&Shape::LONE, "require");
+    let mut secrets = private_keys(&cluster);
+    cluster.start_all();
+    cluster.ctl("put planted/key planted-value --client-id planted-session --seq 1");
+    cluster.ctl("role set root --admin");
+    cluster.ctl("user add admin --role root");
+    cluster.ctl("role set narrow --read planted/own/");
+    cluster.ctl("user add bot --role narrow");
+    let token = cluster.ctl("user token bot").trim_end().to_owned();
+    fs::write(cluster.directory().join("bot.token"), &token).unwrap();
+    cluster.ctl("user enable admin");
+    cluster.try_ctl("put planted/denied planted-value --token-file bot.token").expect(6);
+    cluster.ctl("export");
+
+    let gate = Gate::start(&cluster);
+    for login in [format!("AUTH {token} bot"), "AUTH planted-name planted-password".to_owned()] {
+        ask::<()>(&mut gate.connect(), &login).expect_err("it is wrong");
+    }
+    let mut client = gate.connect();
+    let digest: String =
+        redis::cmd("SCRIPT").arg("LOAD").arg(SLOW_SCRIPT).query(&mut client).unwrap();
+    wait_until("`explain` to name the script", || {
+        for _ in 0..3 {
+            let call = format!("EVALSHA {digest} 1 planted/key planted-value");
+            ask::<()>(&mut client, &call).expect_err("it never returns");
+        }
+        cluster.try_ctl("explain --all").out.contains(&digest)
+    });
+
+    // A private key and a token were pasted into raft.ini.
+    let config = cluster.config();
+    cluster.configure(&format!("{}\nToken = {token}", secrets[1]));
+    cluster.node(1).signal(Signal::HUP);
+    cluster.node(1).wait_for_output("not_reloaded");
+    cluster.write_config(&config);
+
+    wait_until("the gate to report the logins", || cluster.ctl("events").contains("login_failed"));
+    assert_contains(&cluster.ctl("events"), &[PLANTED, &token, &secrets[1], &digest]);
+    secrets.extend([token, digest]);
+    let wanted = [
+        "permissions_changed",
+        "request_denied",
+        "login_failed",
+        "all_keys_read",
+        "slow_execution",
+        "not_reloaded",
+        "was running the script (withheld)",
+    ];
+    check_report(&cluster, "report", &wanted, &secrets);
+    check_report(&cluster, "report --token-file bot.token", &["the events of node 1: "], &secrets);
+    cluster.node(1).shut_down();
+    check_report(&cluster, "report data/1", &wanted, &secrets);
+}
+
+#[test]
+fn a_report_needs_neither_a_leader_nor_any_node() {
+    let mut cluster = Cluster::new(&Shape::USUAL);
+    let (host, port) = cluster.address(3);
+    cluster.configure(&format!("Http = {host}:{}", cluster.another_port()));
+    cluster.start_all();
+    cluster.ctl("put planted/key planted-value");
+    let always = ["ElectionTimeout = 500ms", "raft_up{", "\"cluster_name\":"];
+    let of_nodes = ["won the vote", "process_resident_memory_bytes"];
+    check_report(&cluster, "report", &[&always[..], &of_nodes].concat(), &[]);
+
+    cluster.node(1).kill();
+    cluster.node(2).kill();
+    wait_until("the leader to be lost", || cluster.try_ctl("health").out.contains("no_leader"));
+    let wanted = ["no_leader", "the events of node 2: connection refused", "node_started"];
+    check_report(&cluster, &format!("report -e {host}:{port}"), &wanted, &[]);
+
+    cluster.node(3).freeze();
+    let wanted = [&always[..], &["the events of node 3: "]].concat();
+    check_report(&cluster, "report --timeout 500ms", &wanted, &[]);
+}
+
+#[test]
+fn the_explanation_has_the_place_of_a_panic_but_not_its_message() {
+    let mut cluster = Cluster::elected(&Shape::LONE);
+    cluster.ctl("put greeting hello");
+    let events = cluster.data_directory(1).join(EVENT_FILES[1]);
+    let stored = || fs::read_to_string(&events).unwrap_or_default();
+    wait_until("the events to be stored", || stored().contains("leader_ready"));
+    cluster.node(1).kill();
+    // No request is known to cause a panic, so this adds the event that the node would record.
+    let lines = stored();
+    let time = lines.lines().rev().find_map(|line| field(line, "time")).expect("an event");
+    let frame = format!(r#""v":1,"time":"{time}","level":"error","node":1,"label":"A""#);
+    let reason = r"thread 'main' panicked at src/kv/store.rs:7:9:\nno key planted/key";
+    let mut file = OpenOptions::new().append(true).open(&events).unwrap();
+    writeln!(file, r#"{{{frame},"event":"stopped","code":134,"reason":"{reason}"}}"#).unwrap();
+    cluster.start_all();
+    cluster.ctl("put greeting again");
+
+    assert_contains(&cluster.ctl("explain --all --since 1h"), &["no key planted/key"]);
+    check_report(
+        &cluster,
+        "report",
+        &[": thread 'main' panicked at src/kv/store.rs:7:9: (withheld)"],
+        &[],
+    );
+}

@@ -1,0 +1,140 @@
+//! Removes the texts that may quote a key, a value or a secret.
+//!
+//! A text of an event stays only if it is listed here. So the events of other versions, and those of a
+//! program that embeds a node, can't reveal anything either.
+
+use raft_node::daemon::exit::BUG;
+use serde_json::Value;
+
+use crate::commands::events::Event;
+
+/// Takes the place of a text.
+const WITHHELD: &str = "(withheld)";
+
+/// Details, and the events in which they quote neither a client nor the content of a file.
+///
+/// These are absent on purpose: `user` and `reason` of refusals (a client may send its token as its
+/// name), `change` of permissions (roles name keys), `script` (its digest confirms a guess of its
+/// text), and `detail` of `not_reloaded` (it quotes lines of the file).
+const HARMLESS: &[(&str, &str)] = &[
+    (
+        "detail",
+        "bad_read certificate_ends certificates_loaded certificates_not_loaded data_elsewhere \
+         disk_full disk_has_room few_descriptors founders_absent founding founding_accepted \
+         founding_given_up_for founding_stored indexes_reused log_damaged log_levels log_repaired \
+         memory_full memory_has_room permissions_ignored reloaded repair_waits serving \
+         settings_changed stopping tls_mode volume_full volume_has_room votes_missing \
+         waiting_to_form waiting_to_join auto_joined events_not_stored http_off",
+    ),
+    (
+        "reason",
+        "connection_dropped events_not_stored host_not_found http_off leader_silent \
+         message_dropped no_room_for_snapshot no_room_to_receive no_spare not_listening role \
+         transfer vote_refused",
+    ),
+    ("address", "auto_join_begun connected connection_dropped http_off listening not_listening"),
+    ("cause", "interpreter_ended"),
+    ("change", "members_changed"),
+    ("direction", "connected"),
+    ("host", "host_not_found"),
+    ("members", "configuration"),
+    ("own_hash", "state_disputed"),
+    ("silent", "quorum_lost"),
+    ("what", "snapshot_receiving snapshot_sending transfer"),
+    (
+        "cluster cluster_id configuration data disk incarnation listening recovery tls version \
+         warnings",
+        "node_started",
+    ),
+];
+
+/// The exit codes whose reason is harmless. The others may quote the data at which a state machine
+/// has failed.
+const HARMLESS_EXITS: [u64; 9] = [0, 6, 70, 71, 74, 75, 76, 130, 143];
+
+/// Withholds the texts of an event that aren't known to be harmless. Numbers and switches stay.
+pub(super) fn event(event: &mut Event) {
+    let is_stop = event.name == "stopped";
+    let exit_code = event.detail("code").and_then(Value::as_u64).filter(|_| is_stop);
+    for (detail, value) in &mut event.details {
+        match (&*value, exit_code) {
+            (Value::Null | Value::Bool(_) | Value::Number(_), _) => {}
+            (Value::String(_), None) if is_harmless(&event.name, detail) => {}
+            (Value::String(reason), Some(code)) if detail == "reason" => {
+                *value = reason_of_exit(code, reason).into();
+            }
+            _ => *value = WITHHELD.into(),
+        }
+    }
+    // It has the original texts.
+    event.line.clear();
+}
+
+fn is_harmless(event: &str, detail: &str) -> bool {
+    let has = |list: &str, name| list.split(' ').any(|listed| listed == name);
+    HARMLESS.iter().any(|(details, events)| has(details, detail) && has(events, event))
+}
+
+fn reason_of_exit(code: u64, reason: &str) -> String {
+    if HARMLESS_EXITS.contains(&code) {
+        return reason.to_owned();
+    }
+    // The first line of a panic is its place in the source, and the following ones are its message.
+    let place = reason.lines().next().unwrap_or_default();
+    let is_panic = code == u64::from(BUG) && place.starts_with("thread '") && place.ends_with(':');
+    if is_panic { format!("{place} {WITHHELD}") } else { WITHHELD.to_owned() }
+}
+
+/// A line of the configuration. `Key` names a file, but may have been given the private key itself.
+pub(super) fn setting(line: &str) -> String {
+    match line.split_once(" = ") {
+        Some((name, _)) if name.ends_with("Key") => format!("{name} = {WITHHELD}"),
+        _ => line.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::commands::events::{Recorded, example};
+    use crate::commands::explain;
+
+    fn redacted(rest: &str) -> String {
+        let mut found = example(1, 0, (1, "leader"), rest);
+        event(&mut found);
+        format!("{found:?}")
+    }
+
+    #[test]
+    fn texts_that_are_not_listed_are_withheld() {
+        for rest in [
+            r#""of_a_later_version","detail":"PLANTED","keys":["PLANTED"],"count":77"#,
+            r#""role","new_detail":"PLANTED","reason":{"key":"PLANTED"},"count":77"#,
+            r#""login_failed","user":"PLANTED","address":"PLANTED","reason":"PLANTED","count":77"#,
+            r#""stopped","code":134,"reason":"no key PLANTED:\n","count":77"#,
+            r#""stopped","code":65,"reason":"invalid string PLANTED","count":77"#,
+            r#""stopped","reason":"PLANTED","count":77"#,
+        ] {
+            let shown = redacted(rest);
+            assert!(!shown.contains("PLANTED") && shown.contains("Number(77)"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn recorded_elections_are_explained_as_without_redaction() {
+        let folder = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/elections")).unwrap();
+        let mut compared = 0;
+        for path in folder.map(|entry| entry.unwrap().path()) {
+            let lines = fs::read_to_string(&path).unwrap();
+            let events = lines.lines().filter_map(Event::parse).collect();
+            let mut recorded = Recorded { events, ..Recorded::default() };
+            let before = explain::paragraphs(&recorded);
+            recorded.events.iter_mut().for_each(event);
+            assert_eq!(explain::paragraphs(&recorded), before, "{}", path.display());
+            compared += before.len();
+        }
+        assert!(compared > 40, "only {compared} paragraphs");
+    }
+}
