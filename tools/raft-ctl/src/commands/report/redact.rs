@@ -52,6 +52,9 @@ const HARMLESS: &[(&str, &str)] = &[
 /// has failed.
 const HARMLESS_EXITS: [u64; 9] = [0, 6, 70, 71, 74, 75, 76, 130, 143];
 
+/// The exit code for damaged data.
+const CORRUPT: u64 = 65;
+
 /// Withholds the texts of an event that aren't known to be harmless. Numbers and switches stay.
 pub(super) fn event(event: &mut Event) {
     let is_stop = event.name == "stopped";
@@ -76,7 +79,9 @@ fn is_harmless(event: &str, detail: &str) -> bool {
 }
 
 fn reason_of_exit(code: u64, reason: &str) -> String {
-    if HARMLESS_EXITS.contains(&code) {
+    // An error about a segment comes from the log, which doesn't look into its entries.
+    let names_segment = reason.split_once(": ").is_some_and(|(file, _)| file.ends_with(".seg"));
+    if HARMLESS_EXITS.contains(&code) || code == CORRUPT && names_segment {
         return reason.to_owned();
     }
     // The first line of a panic is its place in the source, and the following ones are its message.
