@@ -150,11 +150,14 @@ class Trial:
             FAULTS[fault](other)
             FAULTS[fault](used)
         hung = self.find_hung()
-        # A client flaps if it gives up a working connection when the other gates return.
+        # A client flaps if it replaces a working connection when the other gates return.
         settled = spared.connections()
         self.heal()
         hung = hung or self.find_hung()
-        flapping = {database for database, _ in settled - spared.connections()}
+        present = {connection for gate in self.gates for connection in gate.connections()}
+        closing = {database for database, _ in settled - present}
+        opening = {database for database, _ in present - settled}
+        flapping = closing & opening
         self.gates = [spared, other, used]
         is_fine = True
         for library in self.libraries:
@@ -172,7 +175,7 @@ def parse_arguments() -> argparse.Namespace:
     add("way", choices=["sentinel", "haproxy", "name"], help="how clients find a gate")
     add("--faults", nargs="+", choices=[*FAULTS, "upgrade"], default=["kill", "cut", "upgrade"])
     add("--libraries", nargs="+", choices=list(LIBRARIES), default=list(LIBRARIES))
-    add("--timeouts", action="store_true", help="give ioredis and Celery socket timeouts")
+    add("--timeouts", action="store_true", help="set those that docs/gates.md names")
     add("--binaries", type=Path, default=HERE.parents[1] / "target/release", help="where raft is")
     return parser.parse_args()
 

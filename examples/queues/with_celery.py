@@ -8,15 +8,11 @@ from celery import Celery  # type: ignore[import-untyped]
 from record import work, write
 
 RESULT_SECONDS = 30
-SOCKET_SECONDS = 10
 
 
 def main(role: str, url: str) -> None:
     app = Celery(broker=url, backend=url)
-    options: dict[str, object] = {"master_name": "mymaster"} if url.startswith("sentinel:") else {}
-    if "WITH_TIMEOUTS" in os.environ:
-        options |= {"socket_timeout": SOCKET_SECONDS}
-        app.conf.redis_socket_timeout = SOCKET_SECONDS
+    options = {"master_name": "mymaster"} if url.startswith("sentinel:") else {}
     app.conf.broker_transport_options = options
     app.conf.result_backend_transport_options = options
     task = app.task(work)

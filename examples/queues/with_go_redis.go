@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"net"
 	"os"
 	"strings"
 	"time"
@@ -14,6 +15,8 @@ import (
 )
 
 const retryPause = 100 * time.Millisecond
+
+var hasTimeouts = os.Getenv("WITH_TIMEOUTS") != ""
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -39,12 +42,21 @@ func connect(url string) *redis.Client {
 		options.SentinelAddrs = append(options.SentinelAddrs, parsed.Addr)
 		options.DB = parsed.DB
 	}
+	if hasTimeouts {
+		// DialTimeout covers all attempts at a silent sentinel, and the search for the next one.
+		options.DialTimeout = time.Minute
+		options.Dialer = (&net.Dialer{Timeout: 200 * time.Millisecond}).DialContext
+	}
 	return redis.NewFailoverClient(&options)
 }
 
 func work(client *redis.Client) {
+	var wait time.Duration
+	if hasTimeouts {
+		wait = 5 * time.Second
+	}
 	for {
-		popped, err := client.BLPop(context.Background(), 0, "jobs").Result()
+		popped, err := client.BLPop(context.Background(), wait, "jobs").Result()
 		if err != nil {
 			log.Print(err)
 			time.Sleep(retryPause)
