@@ -23,7 +23,8 @@ impl Checkout {
         for folder in ["bin", "src", "target", "tests", "tools"] {
             fs::create_dir(checkout.path(folder)).expect("a directory can be made");
         }
-        for file in ["raft.ini", "tools/run", "tools/test", "tools/install-test-tools"] {
+        let tools = ["tools/run", "tools/test", "tools/install-test-tools", "tools/conda-install"];
+        for file in tools.into_iter().chain(["raft.ini"]) {
             let original = in_project(file);
             symlink(original, checkout.path(file)).expect("a link can be made");
         }
