@@ -1,0 +1,92 @@
+image:
+  # Where you have pushed the image. A published chart has this filled in.
+  repository: ""
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# `Name` of [Cluster]. It is part of the names in certificates, and can't be changed later.
+clusterName: raft
+clusterDomain: cluster.local
+# "[::]" for pods with IPv6 addresses.
+listenAddress: 0.0.0.0
+
+# Keys of raft.ini by section, for nodes and gates. They override what the chart sets.
+settings:
+  Cluster:
+    AutoJoin: true
+
+node:
+  # Before you lower this, remove the nodes with `raft-ctl members rm`.
+  replicas: 3
+  storage:
+    # Choose one with ext4 or XFS. If this is empty, Kubernetes uses its default class.
+    className: ""
+    size: 10Gi
+  resources:
+    requests:
+      cpu: 500m
+    limits:
+      # MaxMemory is four fifths of this.
+      memory: 2Gi
+  # required: no two pods share a value of topologyKey. preferred: they may, if there is no other place.
+  antiAffinity: required
+  topologyKey: kubernetes.io/hostname
+  # How long a node may take to read or repair its data.
+  startupSeconds: 1800
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podAnnotations: {}
+  extraArgs: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
+gate:
+  replicas: 2
+  serviceType: ClusterIP
+  resources:
+    requests:
+      cpu: 250m
+      memory: 128Mi
+    limits:
+      memory: 1Gi
+  antiAffinity: preferred
+  topologyKey: kubernetes.io/hostname
+  # How long a gate goes on serving once its pod is deleted, so that the Service stops sending it clients first.
+  drainSeconds: 5
+  # TLS between clients and gates.
+  tls:
+    enabled: false
+    # A Secret with tls.crt and tls.key. If this is empty, tls.issuerRef issues the certificate.
+    secretName: ""
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podAnnotations: {}
+  extraArgs: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
+# TLS for all connections to nodes. Set one of the two.
+tls:
+  # A Secret with the files of `raft-ctl tls init`, without ca.key.
+  secretName: ""
+  # An issuer of cert-manager that signs only for this cluster, such as {name: raft-ca}.
+  issuerRef: {}
+
+# For the Prometheus operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault

@@ -1,0 +1,164 @@
+"""Installs the chart with Helm, and runs the pods that Kubernetes makes of it."""
+
+import json
+import signal
+import socket
+import ssl
+from functools import partial
+
+from control_plane import HOSTS, ControlPlane
+from engine import CONTAINERS, ROOT, EngineTest, redis, run
+from kubelet import Kubelet
+from scenarios.apiserver import CORE
+from scenarios.load import Failed, Load, eventually, retry, wait
+from scenarios.web import Refused
+
+APPS = "/apis/apps/v1/namespaces/default"
+VALUES = "image.repository=localhost/raft,gate.drainSeconds=1"
+EXIT_REMOVED = 6
+
+
+class Chart(EngineTest):
+    def setUp(self):
+        self.plane = ControlPlane(self.directory, self.engine.stack)
+        self.api = self.plane.api
+        self.kubelet = Kubelet(self.api, self.engine)
+        self.addCleanup(self.kubelet.stop)
+
+    def apply(self, *values):
+        options = ["--install", "--reuse-values", "--set", ",".join([VALUES, *values])]
+        self.plane.helm("upgrade", "raft", str(CONTAINERS / "chart"), *options)
+
+    def nodes(self):
+        return self.kubelet.behind("raft-nodes")
+
+    def gate(self):
+        """Returns a container to which the Service would send a client."""
+        return wait("a gate", lambda: list(self.kubelet.behind("raft").values()))[0].container
+
+    def ctl(self, line):
+        return wait("node 1", lambda: self.nodes().get("raft-1")).container.ctl(line)
+
+    def is_rolled_out(self, path):
+        self.kubelet.check()
+        found = self.api.call("GET", f"{APPS}/{path}")
+        status = found["status"]
+        counts = {status.get(key) for key in ["replicas", "updatedReplicas", "readyReplicas"]}
+        is_current = status.get("observedGeneration") == found["metadata"]["generation"]
+        return is_current and counts == {found["spec"]["replicas"]}
+
+    def roles(self):
+        return [member["standing"] for member in json.loads(self.ctl("--json members ls"))["members"]]
+
+    def settle(self, voters):
+        for path in ["statefulsets/raft", "deployments/raft-gate"]:
+            wait(path, partial(self.is_rolled_out, path))
+        eventually("the members", self.roles, ["voter"] * voters)
+        retry("a healthy cluster", lambda: self.ctl("health"))
+
+    def replace_pods(self, *names):
+        old_pods = self.nodes()
+        for name in names:
+            self.api.call("DELETE", f"{CORE}/pods/{name}")
+        gone = {old_pods[name] for name in names}
+        wait("new pods", lambda: len(set(self.nodes().values()) - gone) == len(old_pods))
+
+    def may_evict(self, name):
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+        try:
+            self.api.call("POST", f"{CORE}/pods/{name}/eviction?dryRun=All", eviction)
+        except Refused as refusal:
+            self.assertIn("disruption budget", str(refusal))
+            return False
+        return True
+
+    def add_tls_secret(self):
+        """Makes the files as docs/containers.md says."""
+        nodes = ",".join(f"raft-{number}:3111" for number in range(1, HOSTS + 1))
+        variables = {"RAFT_NODES": nodes}
+        run(ROOT / "usr/bin/raft-ctl", "tls", "init", env=variables, cwd=self.directory)
+        files = {path.name: path for path in self.directory.glob("tls/*.*")}
+        del files["ca.key"]
+        self.plane.add_secret("raft-tls", files)
+
+    def test_probes_and_budget_follow_the_majority_and_all_pods_return_with_new_addresses(self):
+        self.apply()
+        self.settle(voters=3)
+        retry("a write", lambda: redis(self.gate(), "set", "greeting", "hello"))
+        self.assertRegex(self.gate().execute("raft", "--check-config"), "MaxMemory += 1638MiB")
+        master = partial(redis, self.gate(), "sentinel", "get-master-addr-by-name", "mymaster")
+        eventually("the master", master, "raft.default.svc\n6379")
+        nodes = self.nodes()
+        survivors = [nodes["raft-1"], *self.kubelet.behind("raft").values()]
+
+        wait("room in the budget", lambda: self.may_evict("raft-1"))
+        nodes["raft-2"].container.stop(signal.SIGKILL)
+        wait("an exhausted budget", lambda: not self.may_evict("raft-1"))
+        nodes["raft-3"].container.stop(signal.SIGKILL)
+        wait("no ready pod", lambda: not any(pod.passes("readinessProbe") for pod in survivors))
+        for pod in survivors:
+            self.assertTrue(pod.passes("livenessProbe"), pod.name)
+
+        self.replace_pods(*nodes)
+        self.settle(voters=3)
+        self.assertEqual(retry("a read", lambda: redis(self.gate(), "get", "greeting")), "hello")
+
+    def test_with_tls_from_a_secret_no_write_is_lost_with_a_volume_or_by_scaling(self):
+        self.add_tls_secret()
+        self.apply("tls.secretName=raft-tls")
+        self.settle(voters=3)
+        files = self.gate().execute("ls", "/etc/raft/tls").split()
+        self.assertEqual(files, ["ca.pem", "client.key", "client.pem", "revoked.pem"])
+        acknowledged = set()
+
+        def write(number):
+            redis(self.gate(), "sadd", "numbers", str(number))
+            acknowledged.add(str(number))
+
+        with Load(self.directory, write):
+            wait("a write", lambda: acknowledged)
+            self.api.call("DELETE", f"{CORE}/persistentvolumeclaims/data-raft-1")
+            self.replace_pods("raft-1")
+            self.settle(voters=3)
+            self.assertEqual(len(list(self.directory.glob("volume-*/1/identity"))), 2)
+            self.grow_and_shrink()
+        stored = retry("a read", lambda: redis(self.gate(), "smembers", "numbers"))
+        self.assertEqual(acknowledged - set(stored.split()), set())
+
+    def grow_and_shrink(self):
+        self.apply("node.replicas=5")
+        self.settle(voters=5)
+        nodes = self.nodes()
+        self.assertEqual(len({pod.spec["nodeName"] for pod in nodes.values()}), 5)
+        retry("the removal", lambda: self.ctl("--yes members rm 4 5"))
+        for name in ["raft-4", "raft-5"]:
+            eventually(f"the end of {name}", nodes[name].container.exit_code, EXIT_REMOVED)
+        self.apply("node.replicas=3")
+        self.settle(voters=3)
+
+    def test_with_issued_certificates_clients_and_monitors_reach_the_pods(self):
+        self.apply("tls.issuerRef.name=ca", "gate.tls.enabled=true", "serviceMonitor.enabled=true")
+        self.plane.issue_certificates()
+        self.settle(voters=3)
+        tls = ["--tls", "--cacert", self.directory / "ca.crt"]
+        self.assertEqual(retry("a write", lambda: redis(self.gate(), *tls, "set", "a", "b")), "OK")
+        with self.assertRaisesRegex(Failed, "accepts only TLS"):
+            self.gate().execute("sh", "-c", "RAFT_TLS_MODE=off raft-ctl get a")
+        of_gates, of_nodes = self.plane.objects("ServiceMonitor")
+        self.assertIn(b"\nraft_gate_writable", self.scrape(of_gates["spec"]))
+        self.assertIn(b"\nraft_is_leader", self.scrape(of_nodes["spec"]))
+
+    def scrape(self, monitor):
+        """Reads the page of one pod that a ServiceMonitor selects."""
+        selector = ",".join(map("=".join, monitor["selector"]["matchLabels"].items()))
+        [service] = self.api.call("GET", f"{CORE}/services?labelSelector={selector}")["items"]
+        [endpoint] = monitor["endpoints"]
+        ports = {port["name"]: port["port"] for port in service["spec"]["ports"]}
+        _, pod = wait("a pod", lambda: self.kubelet.behind(service["metadata"]["name"])).popitem()
+        connection = socket.create_connection((pod.container.address, ports[endpoint["port"]]))
+        if tls := endpoint.get("tlsConfig"):
+            context = ssl.create_default_context(cafile=self.directory / tls["ca"]["secret"]["key"])
+            connection = context.wrap_socket(connection, server_hostname=tls["serverName"])
+        with connection, connection.makefile("rb") as answer:
+            connection.sendall(f"GET {endpoint['path']} HTTP/1.0\r\n\r\n".encode())
+            return answer.read()

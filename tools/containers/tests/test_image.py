@@ -1,0 +1,60 @@
+"""The image with its own command, and the services of the compose file."""
+
+import json
+import shutil
+from functools import partial
+from pathlib import Path
+
+from engine import CONTAINERS, EngineTest, Spec, redis, run
+from scenarios.load import retry
+
+DATA = "/var/lib/raft"
+
+
+class Image(EngineTest):
+    def test_it_serves_without_root_and_keeps_its_data_in_the_volume(self):
+        spec = Spec(mounts={DATA: self.engine.volume("data", DATA)})
+        first = self.engine.start("single", spec)
+        script = "return redis.call('set', KEYS[1], 6 * 7)"
+        retry("a script", lambda: redis(first, "eval", script, "1", "answer"))
+        run("etcdctl", f"--endpoints={first.address}:2379", "put", "greeting", "hello")
+        status = Path(f"/proc/{first.pid}/status").read_text()
+        self.assertIn("Uid:\t10001\t10001\t", status)
+        self.assertIn("CapEff:\t0000000000000000", status)
+        self.assertEqual(first.stop(), 0)
+
+        second = self.engine.start("single", spec)
+        self.assertEqual(retry("a read", lambda: redis(second, "get", "answer")), "42")
+        self.assertEqual(redis(second, "get", "greeting"), "hello")
+
+
+class Compose(EngineTest):
+    def setUp(self):
+        config = run("docker-compose", "config", "--format=json", cwd=CONTAINERS)
+        self.services = json.loads(config)["services"]
+        self.containers = {}
+
+    def start(self, name):
+        service = self.services[name]
+        spec = Spec(service["command"], service["environment"])
+        for volume in service["volumes"]:
+            spec.mounts[volume["target"]] = self.engine.volume(volume["source"], volume["target"])
+        self.containers[name] = self.engine.start(name, spec)
+
+    def up(self, *names):
+        for name in names:
+            self.start(name)
+        self.engine.publish({name: found.address for name, found in self.containers.items()})
+        for name, container in self.containers.items():
+            _, *check = self.services[name]["healthcheck"]["test"]
+            retry(f"the health check of {name}", partial(container.execute, *check))
+        retry("a healthy cluster", lambda: self.containers["raft-3"].ctl("health"))
+
+    def test_the_services_form_a_cluster_and_one_returns_without_its_volume(self):
+        self.up(*self.services)
+        retry("a write", lambda: redis(self.containers["raft-1"], "set", "greeting", "hello"))
+        self.assertEqual(self.containers["raft-1"].stop(), 0)
+        shutil.rmtree(self.directory / "data-1")
+        self.up("raft-1")
+        for container in self.containers.values():
+            self.assertEqual(retry("a read", partial(redis, container, "get", "greeting")), "hello")

@@ -1,0 +1,42 @@
+"""What the chart makes of its values."""
+
+import unittest
+
+from engine import CONTAINERS, run
+from scenarios.load import Failed
+
+CHART = [CONTAINERS / "chart", "--set=image.repository=localhost/raft"]
+
+
+def render(*options):
+    """Returns the manifests as one line."""
+    return " ".join(run("helm", "template", "raft", *CHART, *options).split())
+
+
+class Values(unittest.TestCase):
+    def test_helm_finds_no_mistake(self):
+        self.assertIn("0 chart(s) failed", run("helm", "lint", "--strict", *CHART))
+
+    def test_max_memory_is_four_fifths_of_the_limit(self):
+        for limit, mebibytes in {'"2.5Gi"': 2048, '"80Mi"': 64, '"1G"': 762, "1e9": 762}.items():
+            manifests = render(f"--set-json=node.resources.limits.memory={limit}")
+            self.assertIn(f'MAXMEMORY value: "{mebibytes}MiB"', manifests)
+        self.assertNotIn("MAXMEMORY", render("--set=node.resources.limits=null"))
+
+    def test_settings_override_the_chart_and_keep_their_digits(self):
+        manifests = render("--set-json=settings.Storage.MaxMemory=1000000000")
+        self.assertIn('RAFT_STORAGE_MAXMEMORY value: "1000000000"', manifests)
+        self.assertNotIn("MiB", manifests)
+
+    def test_wrong_values_are_refused(self):
+        errors = {
+            "image.repository=": "set image.repository",
+            "node.replicas=0": "minimum",
+            "tls.secret=misspelt": "not allowed",
+            "tls.secretName=one,tls.issuerRef.name=other": "only one",
+            "gate.tls.enabled=true": "needs gate.tls.secretName",
+            "node.resources.limits.memory=512m": "at least 80Mi",
+        }
+        for values, error in errors.items():
+            with self.subTest(values), self.assertRaisesRegex(Failed, error):
+                render(f"--set={values}")
