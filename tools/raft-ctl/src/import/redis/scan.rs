@@ -92,8 +92,8 @@ fn copy_database(link: &mut Link, spool: &mut Spool) -> io::Result<()> {
 fn copy_keys(link: &mut Link, keys: &[Bytes], spool: &mut Spool) -> io::Result<()> {
     let mut requests = Vec::new();
     for key in keys {
-        put_command(&[b"PTTL", &key[..]], &mut requests);
-        put_command(&[b"DUMP", &key[..]], &mut requests);
+        put_command(&[b"PTTL".as_slice(), &key[..]], &mut requests);
+        put_command(&[b"DUMP".as_slice(), &key[..]], &mut requests);
     }
     link.write(&requests)?;
     for key in keys {
