@@ -2,9 +2,10 @@
 
 const { Queue, Worker } = require("bullmq");
 const { produce, write } = require("./record.js");
+const { sentinelOptions } = require("./sentinel.js");
 
 const [role, url] = process.argv.slice(2);
-const options = { connection: { url } };
+const options = { connection: sentinelOptions(url) ?? { url } };
 
 if (role === "work") {
   new Worker("jobs", async (job) => write("ran", job.data), options).on("error", console.error);

@@ -2,18 +2,14 @@
 
 const { Redis } = require("ioredis");
 const { produce, write } = require("./record.js");
+const { sentinelOptions } = require("./sentinel.js");
 
 const [role, url] = process.argv.slice(2);
 
 function connect() {
   const options = process.env.WITH_TIMEOUTS ? { socketTimeout: 10_000 } : {};
-  if (!url.startsWith("sentinel:")) {
-    return new Redis(url, options);
-  }
-  const parts = url.split(";").map((part) => new URL(part));
-  const sentinels = parts.map((part) => ({ host: part.hostname, port: Number(part.port) }));
-  const db = Number(parts[0].pathname.slice(1));
-  return new Redis({ sentinels, name: "mymaster", db, ...options });
+  const sentinel = sentinelOptions(url);
+  return sentinel ? new Redis({ ...sentinel, ...options }) : new Redis(url, options);
 }
 
 const client = connect().on("error", console.error);

@@ -114,6 +114,15 @@ impl Cluster {
         self.write_config(&self.config().replace(from, to));
     }
 
+    /// Gives each node another port, also in the configuration.
+    pub(crate) fn move_all(&mut self) {
+        for at in 0..self.ports.len() {
+            let port = self.another_port();
+            self.reconfigure(&format!("Port = {}\n", self.ports[at]), &format!("Port = {port}\n"));
+            self.ports[at] = port;
+        }
+    }
+
     /// A cluster with this mode of TLS and the files of `raft-ctl tls init`. No node runs yet.
     pub(crate) fn secured(shape: &Shape, mode: &str) -> Cluster {
         let cluster = Cluster::new(shape);

@@ -17,6 +17,7 @@ mod real_etcd;
 mod resuming;
 mod scans;
 mod several;
+mod unattended;
 mod users;
 mod volume;
 mod waiting;
