@@ -108,12 +108,22 @@ pub(crate) struct Forming {
     levels: BTreeMap<NodeId, (Member, u32)>,
     /// When a node last connected or disconnected.
     changed_at: Time,
+    /// Whether not even `--form` would let a quorum form the cluster.
+    needs_all_nodes: bool,
 }
 
 impl Forming {
     pub(crate) fn new(me: Member, plan: Plan, now: Time) -> Forming {
         let (present, absent, refusals) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Forming { me, plan, present, absent, refusals, levels: BTreeMap::new(), changed_at: now }
+        let needs_all_nodes = plan.restores.is_some();
+        let levels = BTreeMap::new();
+        Forming { me, plan, present, absent, refusals, levels, changed_at: now, needs_all_nodes }
+    }
+
+    /// From now on, the cluster forms only when all nodes are up.
+    pub(crate) const fn require_all_nodes(&mut self) {
+        self.plan.quorum_is_enough = false;
+        self.needs_all_nodes = true;
     }
 
     pub(crate) fn connected(&mut self, member: Member, has_formed: bool, now: Time) {
@@ -272,8 +282,7 @@ impl Forming {
                 false => Some(MAY_JOIN),
             };
         }
-        // To restore a snapshot, all nodes must be up.
-        let may_lack_leave = !joins && self.plan.restores.is_none() && self.has_quorum();
+        let may_lack_leave = !joins && !self.needs_all_nodes && self.has_quorum();
         (may_lack_leave && is_founder != self.plan.quorum_is_enough).then_some(NEEDS_FORM)
     }
 

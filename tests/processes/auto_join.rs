@@ -97,6 +97,10 @@ fn two_empty_nodes_of_three_wait_until_a_directory_is_back() {
     cluster.start_node(2);
     // That is logged later than a quorum would have formed a cluster.
     cluster.node(1).wait_for_output("waiting_to_form");
+    wait_until("node 1 to wait only for node 3, without advising --form", || {
+        let awaited = cluster.wait_for_status(1).waits_for;
+        awaited.iter().map(|node| node.id.number()).eq([3])
+    });
     cluster.start_node(3);
     wait_for_reason(&cluster, 1, "this node doesn't lead");
 

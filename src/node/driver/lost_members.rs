@@ -36,7 +36,7 @@ impl Driver {
         })
     }
 
-    /// Whether this node can't stand in for a failed member yet: it is new, or the member that it replaces
+    /// Whether this node doesn't know its addition to be committed yet, or the member that it replaces
     /// still counts towards the quorum.
     pub(super) fn is_still_joining(&self) -> bool {
         let me = self.about.me;

@@ -15,8 +15,18 @@ use crate::wire::{Application, HelloRefusal, Party};
 
 impl<O: Outside> Server<O> {
     /// Sets `AutoJoin`. Call it before [`Server::start`], and after each reload.
-    pub const fn set_auto_join(&mut self, is_on: bool) {
+    pub fn set_auto_join(&mut self, is_on: bool) {
         self.auto_join = is_on;
+        self.apply_auto_join();
+    }
+
+    /// With `AutoJoin`, an empty quorum may be the majority of a cluster that has lost its data.
+    pub(super) fn apply_auto_join(&mut self) {
+        if self.auto_join
+            && let Phase::Forming(node) = &mut self.phase
+        {
+            node.forming.require_all_nodes();
+        }
     }
 
     /// Whether this node asks the others to make it a member. One that restores a backup wants a new cluster.

@@ -272,13 +272,10 @@ impl<O: Outside> Server<O> {
             Store::Formed(formed) => self.serve(*formed, false),
             Store::Unformed(blank) => {
                 let member = self.handshake.me().member;
-                if self.auto_join {
-                    // An empty quorum may be the majority of a cluster that has lost its data.
-                    self.plan.quorum_is_enough = false;
-                }
                 let forming = Forming::new(member, self.plan.clone(), self.now);
                 self.phase = Phase::Forming(Box::new(FormingNode { forming, blank }));
                 self.note_own_levels();
+                self.apply_auto_join();
                 Ok(())
             }
         }
