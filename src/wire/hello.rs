@@ -43,6 +43,9 @@ const MAX_FEATURE_LEVEL: u16 = 5;
 /// The tag of the field with which the sender asks to become a member.
 const APPLICATION: u16 = 6;
 
+/// The tag of the field that tells an applicant where the leader is.
+const LEADER: u16 = 7;
+
 /// A node with an empty directory asks to become a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Application {
@@ -64,6 +67,8 @@ pub(crate) struct Tags {
     /// The feature level at which the sender holds the cluster.
     pub(crate) max_feature_level: Option<u32>,
     pub(crate) application: Option<Application>,
+    /// The leader that the sender follows, and its address.
+    pub(crate) leader: Option<(NodeId, String)>,
 }
 
 const PEER: u8 = 1;
@@ -436,6 +441,12 @@ fn put_tagged(party: &Party, tags: &Tags, out: &mut BytesMut) {
         out.put_u8(votes.into());
         put_optional_cluster(cluster, out);
     }
+    if let Some((leader, address)) = &tags.leader {
+        out.put_u16_le(LEADER);
+        out.put_u16_le(2 + 1 + address.len() as u16);
+        out.put_u16_le(leader.number());
+        fields::put_short_text(address, out);
+    }
 }
 
 /// Reads the tagged fields.
@@ -453,6 +464,11 @@ fn take_tagged(party: &mut Party, reader: &mut ByteReader<'_>) -> Result<Tags, M
                 let votes = value.bool("voter")?;
                 let cluster = read_optional_cluster(&mut value)?;
                 tags.application = Some(Application { votes, cluster });
+            }
+            LEADER => {
+                let leader = fields::node_or_none(&mut value, "leader")?;
+                let address = fields::short_text(&mut value, "address of the leader")?;
+                tags.leader = leader.zip(Some(address));
             }
             _ => return Ok(()),
         }

@@ -210,6 +210,12 @@ impl FrameReader {
         self.tags.application
     }
 
+    /// The other side's leader and its address, if it has answered an applicant.
+    #[cfg(feature = "server")]
+    pub(crate) const fn leader(&self) -> Option<&(crate::model::NodeId, String)> {
+        self.tags.leader.as_ref()
+    }
+
     /// The name of the other side's state machine, if it is a node that doesn't run the key-value store.
     #[must_use]
     pub fn machine(&self) -> Option<&str> {

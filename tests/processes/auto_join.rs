@@ -5,7 +5,7 @@ use std::fs;
 use raft_node::model::MemberRole;
 use raft_node::wire::StatusRole;
 
-use crate::bench::{Cluster, Load, Shape, assert_contains, assert_healthy, wait_until};
+use crate::bench::{Cluster, Load, Shape, assert_contains, assert_healthy, label, wait_until};
 use crate::members::{change, identity, member_infos, start_empty, voters};
 
 pub(crate) const AUTOMATIC: Shape = Shape { cluster: "AutoJoin = True", ..Shape::USUAL };
@@ -205,4 +205,13 @@ fn without_the_key_an_emptied_node_says_what_to_type_and_health_reports_the_loss
     start_empty(&mut cluster, 3);
     change(&cluster, &["replace", "3"]);
     assert_healthy(&cluster);
+}
+
+#[test]
+fn a_new_node_finds_a_leader_that_is_not_where_its_file_says() {
+    let mut cluster = formed(&Shape { spares: 1, cluster: AUTOMATIC.cluster, ..Shape::STEADY });
+    let leader = label(cluster.wait_for_leader());
+    let outdated = format!("Node.{leader}.Port={}", cluster.another_port());
+    cluster.start_node_with(4, &["--set", &outdated]);
+    wait_for_role(&cluster, 4, MemberRole::Voter);
 }

@@ -41,6 +41,12 @@ pub(crate) enum JoinRefusal {
 }
 
 impl Driver {
+    /// The leader that this node follows, with the address from its hello.
+    pub(crate) fn followed_leader(&self) -> Option<(NodeId, String)> {
+        let leader = self.leadership.follows?.id;
+        Some((leader, self.peers.address(leader)?.to_owned()))
+    }
+
     /// Begins the change that makes the applicant a member, in place of the one with its number.
     pub(crate) fn add_applicant(
         &mut self,

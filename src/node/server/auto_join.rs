@@ -5,8 +5,9 @@
 use super::Server;
 use super::phase::Phase;
 use crate::config::{Address, Role};
-use crate::model::{Bootstrap, Member};
-use crate::node::connections::connection::ConnectionId;
+use crate::model::{Bootstrap, Member, NodeId};
+use crate::node::connections::calls::Source;
+use crate::node::connections::connection::{Callee, ConnectionId};
 use crate::node::connections::handshake::{Rejection, reject};
 use crate::node::driver::Applicant;
 use crate::node::monitoring::http::AutoJoined;
@@ -43,6 +44,23 @@ impl<O: Outside> Server<O> {
     /// What the other side of a connection asks for.
     fn application_on(&self, id: ConnectionId) -> Option<Application> {
         self.state.connections.get(&id)?.reader.application()
+    }
+
+    /// The leader and its address, if the other side applies. Its raft.ini may lack them, or be outdated.
+    pub(super) fn leader_for_applicant(&self, id: ConnectionId) -> Option<(NodeId, String)> {
+        self.application_on(id)?;
+        self.driver()?.followed_leader()
+    }
+
+    /// Applies to the leader that a member has named in its refusal.
+    pub(super) fn call_named_leader(&mut self, id: ConnectionId) {
+        if let Some(connection) = self.state.connections.get(&id)
+            && let Some((leader, address)) = connection.reader.leader()
+            && let Ok(address) = address.parse()
+            && *leader != self.me
+        {
+            self.calls.set(Callee::Node(*leader), Source::Follower, &address, self.now);
+        }
     }
 
     /// Refuses an applicant whose addition may still be undone by another leader. A node that has the

@@ -81,6 +81,7 @@ impl<O: Outside> Server<O> {
         let is_unidentified =
             matches!(&checked, Err(refused) if refused.code == HelloRefusal::AUTHENTICATION);
         let mut tags = self.tags(hello.purpose);
+        tags.leader = self.leader_for_applicant(id);
         if is_unidentified {
             (answer.party.cluster, answer.party.member) = (None, None);
             (answer.party.epoch, answer.party.last) = (Epoch::ZERO, LogId::ORIGIN);
@@ -111,6 +112,7 @@ impl<O: Outside> Server<O> {
             priority: self.priority.told,
             max_feature_level: self.max_feature_level,
             application: self.own_application(),
+            leader: None,
         }
     }
 
@@ -203,6 +205,9 @@ impl<O: Outside> Server<O> {
         answer: &HelloAnswer,
     ) -> Result<(), Exit> {
         if let Verdict::Refused { code, index, text } = &answer.verdict {
+            if self.handshake.is_guard_refusal(to.node(), answer) {
+                self.call_named_leader(id);
+            }
             let name = code.name().unwrap_or("refused");
             let reason = format!("the other node refuses this one, {name}: {text}");
             self.close_at(refusal_level(*code), id, &reason);
