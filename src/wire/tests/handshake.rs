@@ -71,7 +71,7 @@ fn two_sides_that_both_send_a_hello_or_an_answer_are_told_so() {
 fn fields_that_a_newer_version_adds_at_the_end_are_skipped() {
     let (_, hello) = hellos().remove(0);
     let mut bytes = encoded(|out| hello.encode(out)).to_vec();
-    bytes.extend([7, 0, 3, 0, b'n', b'e', b'w', 9, 0, 0, 0]);
+    bytes.extend([70, 0, 3, 0, b'n', b'e', b'w', 90, 0, 0, 0]);
     seal_by_hand(&mut bytes);
     assert_eq!(read_hello(&bytes), Ok(Some(hello)));
 
@@ -101,8 +101,8 @@ fn tagged_fields_that_are_cut_or_out_of_order_are_refused() {
     for (tail, field) in [
         (&[1, 0, 3, 0, b'n'][..], "tagged field"),
         (&[1], "tag"),
-        (&[7, 0, 0, 0, 1, 0, 0, 0], "tag"),
-        (&[7, 0, 0, 0, 7, 0, 0, 0], "tag"),
+        (&[70, 0, 0, 0, 1, 0, 0, 0], "tag"),
+        (&[70, 0, 0, 0, 70, 0, 0, 0], "tag"),
         (&[2, 0, 4, 0, 0, 0, 0, 1], "memory"),
         (&[1, 0, 3, 0, b'n', b'e', b'w'], "snapshot term"),
     ] {
