@@ -176,6 +176,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--faults", nargs="+", choices=[*FAULTS, "upgrade"], default=["kill", "cut", "upgrade"])
     add("--libraries", nargs="+", choices=list(LIBRARIES), default=list(LIBRARIES))
     add("--timeouts", action="store_true", help="set those that docs/gates.md names")
+    add("--channel-error-retry", action="store_true", help="let Celery's worker survive UNKNOWN")
     add("--binaries", type=Path, default=HERE.parents[1] / "target/release", help="where raft is")
     return parser.parse_args()
 
@@ -185,6 +186,8 @@ def main() -> int:
     network.enter()
     if arguments.timeouts:
         os.environ["WITH_TIMEOUTS"] = "1"
+    if arguments.channel_error_retry:
+        os.environ["WITH_CHANNEL_ERROR_RETRY"] = "1"
     directory = Path(tempfile.mkdtemp(prefix="gates-"))
     print(f"After a failure, the logs stay in {directory}", file=sys.stderr)
     with ExitStack() as stack:

@@ -15,6 +15,7 @@ def main(role: str, url: str) -> None:
     options = {"master_name": "mymaster"} if url.startswith("sentinel:") else {}
     app.conf.broker_transport_options = options
     app.conf.result_backend_transport_options = options
+    app.conf.broker_channel_error_retry = "WITH_CHANNEL_ERROR_RETRY" in os.environ
     task = app.task(work)
     if role == "work":
         app.worker_main(["worker", "--concurrency=1", f"--hostname={os.environ['PROGRAM']}"])

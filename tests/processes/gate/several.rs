@@ -12,6 +12,8 @@ fn survive(way: &str, libraries: &[&str], faults: &[&str]) {
     trial.arg(in_project("examples/queues/gates.py")).arg(way);
     trial.arg("--libraries").args(libraries);
     trial.arg("--faults").args(faults);
+    // Otherwise Celery's worker exits if its gate is cut off during a write.
+    trial.arg("--channel-error-retry");
     trial.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
     let verdicts = run(&mut trial).expect(0);
     assert_eq!(verdicts.matches(": ok,").count(), libraries.len() * faults.len(), "{verdicts}");

@@ -116,11 +116,13 @@ impl Gate {
         }
     }
 
-    /// Clients ask for the master on one connection and use it on others, so only their host identifies them.
     fn can_fail_over(&self, client: &Client) -> bool {
-        client.uses_cluster
-            && !client.is_ending
-            && client.host().is_some_and(|host| self.sentinel_hosts.contains(&host))
+        client.uses_cluster && !client.is_ending && self.uses_sentinel(client)
+    }
+
+    /// Clients ask for the master on one connection and use it on others, so only their host identifies them.
+    pub(super) fn uses_sentinel(&self, client: &Client) -> bool {
+        client.host().is_some_and(|host| self.sentinel_hosts.contains(&host))
     }
 
     /// Ends a connection once the commands that were read are answered.

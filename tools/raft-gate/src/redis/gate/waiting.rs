@@ -80,11 +80,10 @@ impl Client {
         self.blocked.as_mut()?.final_reply.take()
     }
 
-    /// Programs don't expect nil from a command without a timeout, so its connection ends without a reply.
-    /// A pipeline still gets one, because the client would repeat its earlier commands.
-    fn withhold_nil(&mut self) {
-        let has_timeout = self.blocked.as_ref().is_some_and(|blocked| blocked.deadline.is_some());
-        if !has_timeout && self.pipeline.is_single() {
+    /// Ends its connection without a reply. A pipeline still gets one, because the client would repeat its
+    /// earlier commands.
+    fn withhold_reply(&mut self) {
+        if self.pipeline.is_single() {
             self.reply_mode = ReplyMode::Off;
             self.deferred = None;
             self.input = Reader::default();
@@ -225,15 +224,27 @@ impl Gate {
 
     /// Ends a client's blocking command with this reply.
     pub(super) fn end_wait(&mut self, id: ClientId, reply: &Reply) {
+        let prefers_disconnect = self.prefers_disconnect(&self.clients[id.place], reply);
         let client = &mut self.clients[id.place];
-        if client.must_reconnect && matches!(reply, Reply::NullArray) {
-            client.withhold_nil();
+        if prefers_disconnect {
+            client.withhold_reply();
         }
         if client.blocked.is_some() {
             client.drop_rest_if_gone();
         }
         self.forget_wait(id.place);
         self.finish(id, reply);
+    }
+
+    /// Whether a worker would fail at this end of its wait, whereas it survives a lost connection.
+    fn prefers_disconnect(&self, client: &Client, reply: &Reply) -> bool {
+        let has_timeout = client.blocked.as_ref().is_some_and(|blocked| blocked.deadline.is_some());
+        match reply {
+            // Programs don't expect nil from a command without a timeout.
+            Reply::NullArray => client.must_reconnect && !has_timeout,
+            // Celery exits at this error, although another gate may work.
+            _ => reply.error_code() == Some(ErrorCode::Unknown) && self.uses_sentinel(client),
+        }
     }
 
     /// Removes the client's blocked state, its waiter and its timer, without a reply.

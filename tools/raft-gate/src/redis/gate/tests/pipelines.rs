@@ -199,6 +199,28 @@ fn nothing_waits_for_the_cluster_again_after_a_lost_answer() {
 }
 
 #[test]
+fn only_a_waiting_client_of_sentinel_is_disconnected_after_a_lost_answer() {
+    let cases = [
+        ("127.0.0.1:2", "BRPOP jobs 1", ""),
+        ("127.0.0.1:2", "BLMOVE jobs taken LEFT LEFT 0", ""),
+        ("127.0.0.2:2", "BRPOP jobs 1", "-UNKNOWN"),
+        // After a lost connection, the client would repeat these writes.
+        ("127.0.0.1:2", "LPUSH jobs a", "-UNKNOWN"),
+        ("127.0.0.1:2", "LPUSH done a; BRPOP jobs 1", "-UNKNOWN -UNKNOWN"),
+    ];
+    for (address, commands, codes) in cases {
+        let mut store = Store::new();
+        let asker = store.gate.connect("127.0.0.1:1".to_owned());
+        store.send(asker, &requests("SENTINEL MASTERS"));
+        let client = store.gate.connect(address.to_owned());
+        store.give(client, &requests(commands));
+        assert!(store.fail(Fault::Lost));
+        assert_eq!(store.codes(client), codes, "{commands}");
+        assert_eq!(store.gate.clients[client.place].is_ending, codes.is_empty(), "{commands}");
+    }
+}
+
+#[test]
 fn a_transaction_does_not_run_without_the_watch_that_was_sent_with_it() {
     let mut store = Store::with_users();
     let client = store.logged_in("bot");
