@@ -80,6 +80,9 @@ pub mod redis;
 pub mod repair;
 #[cfg(feature = "server")]
 #[doc(hidden)]
+pub mod replay;
+#[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod storage;
 #[cfg(feature = "tls")]
 pub mod tls;

@@ -35,6 +35,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "client", "repair",
         ],
     ),
+    ("replay", &["model", "storage", "machine", "node"]),
     ("embedded", &["model", "machine", "config", "daemon", "node", "client"]),
     ("kv_server", &["model", "wire", "machine", "kv", "redis", "etcd", "lua", "node"]),
     (
@@ -57,13 +58,37 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     // `--all` whether they serve.
     (
         "cli",
-        &["model", "wire", "config", "tls", "daemon", "machine", "node", "kv_server", "client"],
+        &[
+            "model",
+            "wire",
+            "config",
+            "tls",
+            "daemon",
+            "machine",
+            "node",
+            "kv_server",
+            "client",
+            "replay",
+        ],
     ),
     (
         "raft-ctl",
         &[
-            "model", "wire", "storage", "machine", "kv", "config", "tls", "daemon", "metrics",
-            "client", "repair", "redis", "etcd",
+            "model",
+            "wire",
+            "storage",
+            "machine",
+            "kv",
+            "config",
+            "tls",
+            "daemon",
+            "metrics",
+            "client",
+            "repair",
+            "redis",
+            "etcd",
+            "replay",
+            "kv_server",
         ],
     ),
     // Only its tests use `lua`, in the place of a node.

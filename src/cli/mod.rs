@@ -18,6 +18,7 @@ use crate::config::{self, Config, Loaded, Node};
 use crate::daemon::{self, Lines, Log, Speaker};
 use crate::machine::StateMachine;
 use crate::node::{self, MachineType, Signals, Start};
+use crate::replay::{self, Replay};
 use clap::{CommandFactory, FromArgMatches};
 use log::Level;
 
@@ -37,6 +38,10 @@ pub fn run<M: StateMachine>() -> ExitCode {
 #[doc(hidden)]
 #[must_use]
 pub fn run_as(machine: MachineType, words: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let words: Vec<OsString> = words.into_iter().collect();
+    if matches!(&words[..], [_, only] if only == replay::OPTION) {
+        return replay_archive(machine);
+    }
     let mut command = Arguments::command();
     if let Some(name) = machine.name {
         command = command.name(name).about(format!("Run a node of the replicated {name}"));
@@ -48,6 +53,13 @@ pub fn run_as(machine: MachineType, words: impl IntoIterator<Item = OsString>) -
     daemon::run(arguments.log_format, |lines| {
         carry_out(&arguments, lines).unwrap_or_else(|code| code)
     })
+}
+
+/// Serves `raft-ctl backup`, which has started this process.
+fn replay_archive(machine: MachineType) -> ExitCode {
+    let Err(error) = Replay::new(machine).serve() else { return ExitCode::SUCCESS };
+    eprintln!("error: {} is only for `raft-ctl backup --program`: {error}", replay::OPTION);
+    ExitCode::FAILURE
 }
 
 /// Returns the exit code: as an error if nothing was started.

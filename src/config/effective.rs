@@ -16,6 +16,7 @@ pub(super) fn write(loaded: &Loaded) -> String {
         cluster: config.cluster.clone(),
         auto_join: loaded.auto_join,
         max_feature_level: loaded.max_feature_level,
+        max_archive_age: loaded.max_archive_age,
     };
     writer.section("Cluster", table::CLUSTER, &cluster);
     let storage = StorageDraft { log: config.storage.clone(), max_memory: *max_memory };

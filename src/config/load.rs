@@ -19,7 +19,7 @@ use super::literal::{self, Literal};
 use super::overrides::{Environment, Flags, Given, NODES_VARIABLE, Overrides};
 use super::report::{Origin, Origins, Report};
 use super::settings::{Address, Client, Config, Snapshot};
-use super::table::{self, ClientDraft, ClusterDraft, StorageDraft};
+use super::table::{self, ClientDraft, ClusterDraft, MaxArchiveAge, StorageDraft};
 use super::tls::{TLS, Tls};
 use super::unknown;
 use super::{effective, values};
@@ -54,6 +54,7 @@ pub struct Loaded {
     pub(super) literals: Vec<Literal>,
     pub(crate) auto_join: bool,
     pub(crate) max_feature_level: Option<u32>,
+    pub(crate) max_archive_age: MaxArchiveAge,
     pub(super) max_memory: Option<u64>,
     pub(super) max_script_time: Duration,
     pub(super) tls: Tls,
@@ -210,7 +211,7 @@ impl Loader<'_> {
     fn run(mut self, overrides: &Overrides) -> Result<Loaded, Diagnostics> {
         let mut cluster = ClusterDraft::default();
         self.fill("Cluster", table::CLUSTER, &mut cluster);
-        let ClusterDraft { cluster, auto_join, max_feature_level } = cluster;
+        let ClusterDraft { cluster, auto_join, max_feature_level, max_archive_age } = cluster;
         let mut storage = StorageDraft::default();
         let mut config = Config {
             cluster,
@@ -250,6 +251,7 @@ impl Loader<'_> {
             literals,
             auto_join,
             max_feature_level,
+            max_archive_age,
             max_memory,
             max_script_time: client.max_script_time,
             tls,

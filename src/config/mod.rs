@@ -47,6 +47,8 @@ pub use settings::{
     Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,
     SyncPolicy,
 };
+#[doc(hidden)]
+pub use table::MaxArchiveAge;
 #[cfg(feature = "server")]
 pub(crate) use table::default_max_script_time;
 pub use tls::{Tls, TlsMode};

@@ -7,6 +7,7 @@ mod cluster;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use self::cluster::MaxArchiveAge;
 pub(super) use self::cluster::{CLUSTER, ClusterDraft};
 use super::keys::Fallback::{Absent, Required, Text as Given};
 use super::keys::{Key, Kind};

@@ -84,6 +84,10 @@ impl Log for Leveled {
     }
 
     fn log(&self, record: &Record<'_>) {
+        // A dependency of raft-ctl turns on the log of rustls, whose lines are no events of ours.
+        if record.target().starts_with("rustls") {
+            return;
+        }
         self.recording.iter().for_each(|recording| recording.log(record));
         if self.enabled(record.metadata()) {
             self.log.log(record);

@@ -219,6 +219,8 @@ fn name(request: &RequestBody) -> &'static str {
                 NodeQuestion::LogLevels { .. } => "log-level SPEC",
                 NodeQuestion::Permits(_) => "--dry-run",
                 NodeQuestion::Report(_) => "a gate's report of refusals",
+                NodeQuestion::Archive { report: None } => "health",
+                NodeQuestion::Archive { .. } => "backup follow",
                 NodeQuestion::Clients => "top",
             }
         }
@@ -310,6 +312,8 @@ fn examples() -> Vec<RequestBody> {
         NodeQuestion::LogLevels { set: Some(String::new()) },
         NodeQuestion::Permits(Intent::Transfer),
         NodeQuestion::Report(Vec::new()),
+        NodeQuestion::Archive { report: None },
+        NodeQuestion::Archive { report: Some(Default::default()) },
     ];
     all.extend(about_node.map(|question| RequestBody::Read {
         consistency,
@@ -345,7 +349,7 @@ fn monitor_and_backup_permit_only_their_own_requests() {
     let machine = machine();
     for (user, expected) in [
         ("watcher", &["snapshot ls", "events", "log-level", "top"][..]),
-        ("saver", &["snapshot trigger", "snapshot ls", "snapshot save"]),
+        ("saver", &["repair", "snapshot trigger", "snapshot ls", "snapshot save", "backup follow"]),
     ] {
         let may = |user, request: &RequestBody| check(user, request, &machine).is_ok();
         let gained = examples().into_iter().filter(|it| may(user, it) && !may("nobody", it));
@@ -510,7 +514,9 @@ fn a_node_may_only_fetch_what_it_has_lost() {
     let permitted = examples().into_iter().filter(|one| authorize(&node, one, &machine).is_ok());
     let mut names: Vec<&str> = permitted.map(|request| name(&request)).collect();
     names.dedup();
-    let (fetches, of_all) =
-        (["repair", "snapshot ls", "snapshot save"], ["--dry-run", "a gate's report of refusals"]);
+    let (fetches, of_all) = (
+        ["repair", "snapshot ls", "snapshot save"],
+        ["--dry-run", "a gate's report of refusals", "health"],
+    );
     assert_eq!(names, [&["ping", "status", "user whoami"][..], &fetches, &of_all].concat());
 }

@@ -57,6 +57,12 @@ pub const CLIENT_CERTIFICATE_END: Metric = Metric::new(
     "When the certificate of raft-ctl, or one of its CAs, ends, in seconds since 1970.",
 );
 
+/// How much would be lost with the whole cluster.
+pub const ARCHIVE_AGE: Metric = Metric::new(
+    "raft_archive_age_seconds",
+    "How long ago the continuous backup had all committed entries, if there is one.",
+);
+
 /// The version of a node, as a label.
 pub const VERSION: Metric =
     Metric::new("raft_version_info", "The version of raft that the node runs.");

@@ -15,6 +15,8 @@ mod configuration;
 #[doc(hidden)]
 mod deprecated;
 mod entry;
+#[doc(hidden)]
+pub mod etcd_trailer;
 mod hash;
 mod ids;
 mod incident;

@@ -79,6 +79,7 @@ pub use report::{RecoveryReport, TornTail};
 /// The earlier name of [`PayloadError`].
 #[doc(hidden)]
 pub use snapshot::PayloadError as Refusal;
+pub(crate) use snapshot::write_snapshot;
 pub use snapshot::{
     LoadedSnapshot, PayloadError, SnapshotFault, SnapshotFile, SnapshotHead, SnapshotSink,
     SnapshotSource,

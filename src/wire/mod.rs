@@ -47,7 +47,7 @@ pub use hello::{Addressed, Hello, HelloAnswer, HelloVerdict, Party, Purpose, Ver
 #[cfg(feature = "server")]
 pub(crate) use hello::{Application, Tags};
 pub use log_part::{LogPart, LogQuestion, MAX_PLACES};
-pub use node_question::{Intent, MAX_REPORTED, NodeQuestion};
+pub use node_question::{ArchiveReport, ArchiveState, Intent, MAX_REPORTED, NodeQuestion};
 pub use reader::FillEnd;
 pub use reply::{KeptSnapshot, LeaderHint, Reply, ReplyBody};
 pub use request::{Consistency, Request, RequestBody};

@@ -1,8 +1,10 @@
 //! Questions about a node itself. They are sent as reads, since every version of the protocol has those.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
-use crate::model::{ByteReader, Incident, Malformed, PutBytes};
+use crate::model::{ByteReader, Incident, Index, Malformed, PutBytes};
 
 /// The first bytes of the questions. The queries of the state machine have lower ones.
 const EVENTS: u8 = 64;
@@ -10,6 +12,7 @@ const LOG_LEVELS: u8 = 65;
 const CLIENTS: u8 = 66;
 const PERMITS: u8 = 67;
 const REPORT: u8 = 68;
+const ARCHIVE: u8 = 69;
 
 /// The most incidents of a report.
 #[doc(hidden)]
@@ -40,6 +43,56 @@ pub enum NodeQuestion {
     /// What a gate has refused its clients, at most [`MAX_REPORTED`].
     #[doc(hidden)]
     Report(Vec<Incident>),
+    /// The node's [`ArchiveState`]. An archiver sends its report with this.
+    #[doc(hidden)]
+    Archive { report: Option<ArchiveReport> },
+}
+
+/// How far an archiver has got.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ArchiveReport {
+    /// How long ago the archive had all committed entries.
+    pub age: Duration,
+    /// Its last entry.
+    pub last: Index,
+}
+
+/// What a node knows of the continuous backup.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ArchiveState {
+    /// Whether its raft.ini has `MaxArchiveAge`.
+    pub is_configured: bool,
+    /// How long ago the archive had all committed entries; `None` if the node expects no archive.
+    pub age: Option<Duration>,
+}
+
+impl ArchiveState {
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_bool(self.is_configured);
+        put_age(self.age, &mut out);
+        out
+    }
+
+    /// Ignores what a later version may append.
+    pub fn decode(bytes: &[u8]) -> Result<ArchiveState, Malformed> {
+        let mut reader = ByteReader::new(bytes);
+        Ok(ArchiveState { is_configured: reader.bool("configured")?, age: read_age(&mut reader)? })
+    }
+}
+
+fn put_age(age: Option<Duration>, out: &mut impl PutBytes) {
+    out.put_bool(age.is_some());
+    out.put_u64_le(age.unwrap_or_default().as_nanos().try_into().unwrap_or(u64::MAX));
+}
+
+fn read_age(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, Malformed> {
+    let is_known = reader.bool("age at all")?;
+    let age = Duration::from_nanos(reader.u64("age")?);
+    Ok(is_known.then_some(age))
 }
 
 /// What a client would like to do.
@@ -96,6 +149,11 @@ impl NodeQuestion {
                 out.put_bool(set.is_some());
                 out.put_short_bytes(set.as_deref().unwrap_or_default().as_bytes());
             }
+            NodeQuestion::Archive { report } => {
+                out.put_u8(ARCHIVE);
+                put_age(report.map(|report| report.age), out);
+                out.put_u64_le(report.map_or(0, |report| report.last.0));
+            }
             NodeQuestion::Clients => out.put_u8(CLIENTS),
             NodeQuestion::Permits(intent) => {
                 out.put_u8(PERMITS);
@@ -118,6 +176,11 @@ impl NodeQuestion {
                 let is_set = reader.bool("whether to set levels")?;
                 let text = reader.short_text("log levels", MAX_FILTER_BYTES)?;
                 NodeQuestion::LogLevels { set: is_set.then(|| text.to_owned()) }
+            }
+            ARCHIVE => {
+                let age = read_age(&mut reader)?;
+                let last = Index(reader.u64("last archived entry")?);
+                NodeQuestion::Archive { report: age.map(|age| ArchiveReport { age, last }) }
             }
             CLIENTS => NodeQuestion::Clients,
             PERMITS => NodeQuestion::Permits(Intent::decode(&mut reader)?),
@@ -153,6 +216,8 @@ mod tests {
             Incident { kind: IncidentKind::Login, actor, reason: "no".to_owned(), count: 3 };
         let others = Intent::OTHERS.map(NodeQuestion::Permits).into_iter();
         let others = others.chain([NodeQuestion::Report(vec![incident; 2]), events]);
+        let reports = [None, Some(ArchiveReport { age: Duration::from_secs(3), last: Index(9) })];
+        let others = others.chain(reports.map(|report| NodeQuestion::Archive { report }));
         for question in others.chain([None, Some("info,wire=debug"), Some("")].map(levels)) {
             let mut bytes = Vec::new();
             question.encode(&mut bytes);

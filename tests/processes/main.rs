@@ -1,5 +1,6 @@
 //! Tests with real processes, which are started, killed, paused and sent invalid input.
 
+mod archive;
 mod asynchronous;
 mod auto_join;
 mod bench;

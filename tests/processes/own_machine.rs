@@ -17,6 +17,7 @@ use raft_node::node::MachineType;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
+use crate::archive::{Archive, restore_cluster};
 use crate::bench::{
     Cluster, NOTHING_STAYS, PATIENCE, Process, Shape, assert_healthy, lead, program, raft_ctl,
     wait_for,
@@ -424,4 +425,26 @@ fn a_panic_in_apply_ends_a_program_and_names_the_entry() {
     let (_, named) = output.split_once("panicked while it applied entry ").expect(&output);
     let named: u64 = named.split('@').next().unwrap().parse().unwrap();
     assert!(named > index.0 && output.contains("a bug"), "{output}");
+}
+
+#[test]
+fn its_own_program_replays_the_archive_of_a_ledger() {
+    let mut cluster = ledgers(&Shape::LONE);
+    cluster.start_all();
+    let archive = Archive::local();
+    let archiver = archive.follow(&cluster, "");
+    for account in ["in-base", "in-log"] {
+        open_with_program(&cluster, account);
+        ctl(&cluster, "snapshot trigger");
+        archive.wait_until_complete(&cluster);
+    }
+    drop(archiver);
+    let before = balances(&cluster);
+    assert!(archive.run(&cluster, "verify --json").expect(2).contains("--program"));
+    let program = format!("--program {}", example("ledger").display());
+    let verified = archive.run(&cluster, &format!("verify --json {program}")).expect(0);
+    assert!(!verified.contains("\"matched_hashes\":0"), "{verified}");
+    archive.run(&cluster, &format!("restore ledger.snap {program}")).expect(0);
+    restore_cluster(&mut cluster, "ledger.snap");
+    assert_eq!(balances(&cluster), before);
 }

@@ -269,3 +269,19 @@ tests:
               summary: 'Node 3 has joined raft with an empty data directory.'
               description: 'Unless the node or its disk is new, check that its volume is mounted.'
       - {eval_time: 71m, alertname: RaftNodeStartedEmpty}
+
+  - name: the archiver falls silent
+    interval: 1m
+    input_series:
+      - {series: 'raft_archive_age_seconds{job="raft", node="1"}', values: '1x9 0+60x20'}
+      - {series: 'raft_problem{job="raft", code="archive_old"}', values: '_x12 1x18'}
+    alert_rule_test:
+      - {eval_time: 13m, alertname: RaftArchiveOld}
+      - {eval_time: 20m, alertname: RaftProblem}
+      - eval_time: 20m
+        alertname: RaftArchiveOld
+        exp_alerts:
+          - exp_labels: {job: raft, severity: critical}
+            exp_annotations:
+              summary: 'The continuous backup of raft is 10m 0s old.'
+              description: 'Later writes would be lost with the cluster. Look at the log of "raft-ctl backup follow".'

@@ -38,12 +38,20 @@ groups:
           summary: 'Writes through the gate {{ $labels.instance }} fail.'
           description: 'Its page /readyz says why, and so does its answer to PING.'
       - alert: RaftProblem
-        expr: max by (job, code, node) (raft_problem{code!="no_leader"})
+        expr: max by (job, code, node) (raft_problem{code!="no_leader", code!="archive_old"})
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.job }} has a problem: {{ $labels.code }}{{ with $labels.node }} of node {{ . }}{{ end }}'
           description: 'Run "raft-ctl health", which describes it. docs/troubleshooting.md says what to do.'
+      - alert: RaftArchiveOld
+        # The leader knows the limit.
+        expr: max by (job) (raft_archive_age_seconds) and on (job) raft_problem{code="archive_old"}
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The continuous backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old.'
+          description: 'Later writes would be lost with the cluster. Look at the log of "raft-ctl backup follow".'
       - alert: RaftSlowDisk
         expr: histogram_quantile(0.99, sum by (job, node, le) (rate(raft_sync_duration_seconds_bucket[5m]))) > 0.1
         for: 10m

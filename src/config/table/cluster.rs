@@ -17,7 +17,24 @@ pub(in crate::config) struct ClusterDraft {
     pub(in crate::config) cluster: Cluster,
     pub(in crate::config) auto_join: bool,
     pub(in crate::config) max_feature_level: Option<u32>,
+    pub(in crate::config) max_archive_age: MaxArchiveAge,
 }
+
+/// When a node misses the continuous backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[doc(hidden)]
+pub enum MaxArchiveAge {
+    /// Only once an archiver has reported to this process.
+    #[default]
+    Unset,
+    /// From its start on.
+    Limit(Duration),
+    /// Never.
+    Off,
+}
+
+/// An archiver reports every 2 s.
+const MIN_ARCHIVE_AGE: Duration = Duration::from_secs(10);
 
 pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
     Key {
@@ -77,6 +94,28 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
         doc: "The cluster's feature level doesn't rise above this, so that you can [go back to an \
               earlier version](compatibility.md#go-back). The lowest value of all members counts. A \
               reload can change it. It never lowers the level.",
+    },
+    Key {
+        name: "MaxArchiveAge",
+        default: Absent("1m, once an archiver has reported since the node's start"),
+        kind: Kind::Text {
+            allowed: "off, or a duration from 10s",
+            store: |draft, text| {
+                draft.max_archive_age = match values::parse_duration(text) {
+                    _ if text.eq_ignore_ascii_case("off") => MaxArchiveAge::Off,
+                    Some(age) if age >= MIN_ARCHIVE_AGE => MaxArchiveAge::Limit(age),
+                    _ => return Err("must be off, or a duration from 10s".into()),
+                };
+                Ok(())
+            },
+            show: |draft| match draft.max_archive_age {
+                MaxArchiveAge::Unset => None,
+                MaxArchiveAge::Limit(age) => Some(values::show_duration(age)),
+                MaxArchiveAge::Off => Some("off".to_owned()),
+            },
+        },
+        doc: "The node reports `archive_old` if the [continuous backup](continuous-backup.md) hasn't \
+              been up to date for this long. Set it when you set one up. A reload can change it.",
     },
     Key {
         name: "ElectionTimeout",
@@ -224,6 +263,14 @@ impl Default for ClusterDraft {
             recent_bytes: 0,
             node_count: None,
         };
-        with_defaults(ClusterDraft { cluster, auto_join: false, max_feature_level: None }, CLUSTER)
+        with_defaults(
+            ClusterDraft {
+                cluster,
+                auto_join: false,
+                max_feature_level: None,
+                max_archive_age: MaxArchiveAge::Unset,
+            },
+            CLUSTER,
+        )
     }
 }

@@ -293,7 +293,7 @@ pub(super) fn authorize_intent(
         Intent::TakeSnapshot => requester.privileged(Privilege::Backup, "take snapshots"),
         Intent::ChangeMembers => requester.admin("change the members"),
         Intent::ReadLog if requester.is_node => Ok(()),
-        Intent::ReadLog => requester.admin("read logs"),
+        Intent::ReadLog => requester.privileged(Privilege::Backup, "read logs"),
         Intent::SetLogLevels => requester.admin("change what nodes log"),
     }
 }
@@ -313,6 +313,10 @@ fn authorize_query(
             NodeQuestion::LogLevels { set: None } => monitor("see what nodes log"),
             NodeQuestion::LogLevels { .. } => {
                 authorize_intent(requester, &Intent::SetLogLevels, machine)
+            }
+            NodeQuestion::Archive { report: None } => Ok(()),
+            NodeQuestion::Archive { .. } => {
+                requester.privileged(Privilege::Backup, "report a backup")
             }
             // A gate whose clients must log in needn't be a user. The events name the reporter.
             NodeQuestion::Permits(_) | NodeQuestion::Report(_) => Ok(()),

@@ -12,6 +12,7 @@
 
 mod access;
 mod age;
+mod archive;
 mod asked;
 mod audit;
 mod authorize;
@@ -74,6 +75,7 @@ use bytes::Bytes;
 
 use self::access::Access;
 use self::age::Pause;
+use self::archive::ArchiveWatch;
 use self::asked::Asked;
 use self::audit::Audit;
 use self::backlog::Backlog;
@@ -275,6 +277,7 @@ pub struct Driver {
     long_answers: LongAnswers,
     access: Access,
     audit: Audit,
+    archive: ArchiveWatch,
     stopping: Stopping,
     facts: Facts,
     figures: Figures,
@@ -348,6 +351,7 @@ impl Driver {
             long_answers: LongAnswers::default(),
             access: Access::default(),
             audit: Audit::default(),
+            archive: ArchiveWatch::default(),
             stopping: Stopping::No,
             facts: Facts::new(&parts.about, now),
             figures: Figures::default(),

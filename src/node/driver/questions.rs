@@ -37,6 +37,13 @@ impl Driver {
                 self.note_report(client, incidents);
                 self.answer_about_node(client, request, Ok(Vec::new()));
             }
+            Ok(NodeQuestion::Archive { report }) => {
+                if let Some(report) = report {
+                    self.archive.note_report(self.now, report);
+                }
+                let answer = self.archive.state(self.now).encode();
+                self.answer_about_node(client, request, Ok(answer));
+            }
             Ok(question) => {
                 self.outputs.push_back(DriverOutput::Question { client, request, question });
             }

@@ -1,4 +1,4 @@
-//! Entries for a damaged node that repairs its log.
+//! Entries for a damaged node that repairs its log, and for the continuous backup.
 
 use bytes::Bytes;
 

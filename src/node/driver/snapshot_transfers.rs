@@ -108,6 +108,8 @@ impl Driver {
         } else {
             self.snapshots.schedule.max_lag_bytes()
         };
+        // The archiver counts as a member that lags. Followers keep its entries, too, since they may soon lead.
+        let wanted = self.archive.last_archived().map_or(wanted, |last| wanted.min(last));
         self.files.remove(Removal { through, wanted, max_bytes });
     }
 

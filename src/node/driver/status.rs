@@ -287,6 +287,10 @@ impl Driver {
             reasons.push(HealthReason { code: "votes_missing".to_owned(), node: None, message });
         }
         reasons.extend(self.lost_member_reasons());
+        // The archiver needn't reach other nodes, such as a standby in another region.
+        if self.leadership.leads.is_some() {
+            reasons.extend(self.archive.reason(self.now));
+        }
         reasons
     }
 

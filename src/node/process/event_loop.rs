@@ -292,6 +292,7 @@ impl EventLoop {
             self.server.set_max_script_time(max_script_time);
             self.server.set_auto_join(loaded.auto_join);
             self.server.set_max_feature_level(loaded.max_feature_level);
+            self.server.set_max_archive_age(loaded.max_archive_age);
             self.server.set_priority(priority);
             self.server.set_tls(watched.settings.mode, credentials);
             self.server.note_unloaded_certificates(None);
@@ -378,7 +379,7 @@ impl Outside for System {
             }
             NodeQuestion::LogLevels { set } => log_levels(set.as_deref()).map(String::into_bytes),
             NodeQuestion::Clients => Ok(process_lines().into_bytes()),
-            NodeQuestion::Permits(_) | NodeQuestion::Report(_) => {
+            NodeQuestion::Permits(_) | NodeQuestion::Report(_) | NodeQuestion::Archive { .. } => {
                 unreachable!("the driver answers")
             }
         }

@@ -50,6 +50,8 @@ pub struct Start {
     pub auto_join: bool,
     /// The feature level at which it holds the cluster, if it does.
     pub max_feature_level: Option<u32>,
+    /// When it misses the continuous backup.
+    pub max_archive_age: config::MaxArchiveAge,
     /// Its priority as a leader.
     pub priority: u16,
     /// How many nodes, with this one, share the memory of the machine if no limit is given.
@@ -93,6 +95,7 @@ impl Start {
             max_script_time: loaded.max_script_time(),
             auto_join: loaded.auto_join,
             max_feature_level: loaded.max_feature_level,
+            max_archive_age: loaded.max_archive_age,
             priority: loaded.priority(me),
             config: loaded.config,
             me,
@@ -272,6 +275,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     server.set_max_script_time(start.max_script_time);
     server.set_auto_join(start.auto_join);
     server.set_max_feature_level(start.max_feature_level);
+    server.set_max_archive_age(start.max_archive_age);
     server.set_priority(start.priority);
     if start.ignore_permissions {
         server.ignore_permissions();

@@ -84,6 +84,7 @@ impl<O: Outside> Server<O> {
         self.close_unverified();
         self.close_clients_of_others(cluster);
         let mut driver = Driver::new(parts, self.now);
+        driver.set_max_archive_age(self.max_archive_age);
         if self.ignores_permissions {
             driver.ignore_permissions();
         }

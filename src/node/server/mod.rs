@@ -57,7 +57,7 @@ use super::memory::MemoryLimit;
 use super::monitoring::http::AutoJoined;
 use super::monitoring::journal::Journal;
 use super::outside::{Outside, Readiness, Report};
-use crate::config::{Config, Node, Role, StorageClass, default_max_script_time};
+use crate::config::{Config, MaxArchiveAge, Node, Role, StorageClass, default_max_script_time};
 use crate::machine::own::put_name;
 use crate::machine::settings::Settings;
 use crate::model::{Index, NodeId, StartNumber, Time};
@@ -124,6 +124,7 @@ pub struct Server<O: Outside> {
     has_few_descriptors: bool,
     memory: MemoryLimit,
     max_script_time: Duration,
+    max_archive_age: MaxArchiveAge,
     priority: Priority,
     pub(super) state: LoopState<O::Stream>,
 }
@@ -242,6 +243,7 @@ impl<O: Outside> Server<O> {
             ignores_permissions: false,
             has_few_descriptors: false,
             max_script_time: default_max_script_time(),
+            max_archive_age: MaxArchiveAge::Unset,
             memory: MemoryLimit::default(),
             priority: Priority::default(),
             state: LoopState::new(),

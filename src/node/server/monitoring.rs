@@ -35,6 +35,7 @@ impl<O: Outside> Server<O> {
             figures: driver.map(|driver| driver.figures()),
             certificate_end: own.map(|own| own.end()),
             auto_joined: self.auto_joined,
+            archive_age: driver.and_then(|driver| driver.archive_age()),
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Server;
 use super::phase::Phase;
-use crate::config::Config;
+use crate::config::{Config, MaxArchiveAge};
 use crate::node::driver::DriverInput;
 use crate::node::outside::Outside;
 
@@ -15,6 +15,13 @@ impl<O: Outside> Server<O> {
         let limits = self.limits();
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.set_limits(limits);
+        }
+    }
+
+    pub(in crate::node) fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
+        self.max_archive_age = max_age;
+        if let Phase::Serving(serving) = &mut self.phase {
+            serving.driver.set_max_archive_age(max_age);
         }
     }
 
@@ -50,8 +57,8 @@ impl<O: Outside> Server<O> {
             }
         }
         let mut detail =
-            "the new limits for clients, AutoJoin, MaxFeatureLevel, MaxMemory, Priority, \
-             ShutdownTimeout and addresses are in force"
+            "the new limits for clients, AutoJoin, MaxArchiveAge, MaxFeatureLevel, MaxMemory, \
+             Priority, ShutdownTimeout and addresses are in force"
                 .to_owned();
         if fixed || others_changed {
             detail += "; other changes need a restart";

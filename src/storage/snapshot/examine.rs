@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use crate::model::Hash128;
-use crate::storage::{Access, Disk, DiskFile, StorageError};
+use crate::storage::{Access, Disk, StorageError};
 
 use super::format::{Foot, Part, Shape, read_chunk};
-use super::read::{SnapshotFile, read, read_head};
+use super::read::{SnapshotFile, read, read_head, snapshot_length};
 use super::{PayloadError, SnapshotFault};
 
 impl<D: Disk> SnapshotFile<D> {
@@ -23,7 +23,7 @@ impl<D: Disk> SnapshotFile<D> {
         each: &mut dyn FnMut(&[u8]) -> Result<(), PayloadError>,
     ) -> Result<Vec<SnapshotFault>, StorageError> {
         let file = disk.open(path, Access::Read).map_err(StorageError::disk("open", path))?;
-        let bytes = file.length().map_err(StorageError::disk("read the length of", path))?;
+        let bytes = snapshot_length(&file, path)?;
         let head_bytes = match read_head(&file, path, bytes)? {
             Ok((_, head_bytes)) => head_bytes,
             Err(fault) => return Ok(vec![fault]),

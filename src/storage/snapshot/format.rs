@@ -48,6 +48,12 @@ pub struct SnapshotHead {
 }
 
 impl SnapshotHead {
+    /// Reads the head from the first bytes of a file. `None` if it is damaged or incomplete.
+    #[must_use]
+    pub fn at_start_of(bytes: &[u8]) -> Option<SnapshotHead> {
+        SnapshotHead::decode(bytes.get(..head_length(bytes)?)?).ok()
+    }
+
     /// Whether the snapshot belongs to this cluster and was taken in this epoch or an earlier one.
     /// An epoch begins with the state that the previous ones have left.
     pub(in crate::storage) fn is_of(&self, cluster: Option<(ClusterId, Epoch)>) -> bool {

@@ -2,6 +2,7 @@
 //!
 //! - `format`: the head, the chunks and the foot of the file;
 //! - `build`: writes a snapshot from a [`SnapshotSource`] in short steps and reads it back;
+//! - `export`: writes one to any file;
 //! - `receipt`: receives a snapshot from a peer, chunk by chunk;
 //! - `read`: reads a file forward into a [`SnapshotSink`];
 //! - `examine`: finds everything that is wrong with a file;
@@ -12,6 +13,7 @@
 mod aside;
 mod build;
 mod examine;
+mod export;
 mod format;
 mod kept;
 mod read;
@@ -28,6 +30,7 @@ use super::StorageError;
 
 pub(super) use aside::set_aside;
 pub(super) use build::build;
+pub(crate) use export::write_snapshot;
 pub use format::SnapshotHead;
 pub(super) use kept::SnapshotWorker;
 pub use read::SnapshotFile;

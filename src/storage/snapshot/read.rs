@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use byteorder::{ByteOrder, LittleEndian};
 
-use crate::model::{Hash128, SnapshotId};
+use crate::model::{Hash128, SnapshotId, etcd_trailer};
 use crate::storage::page::{PAGE_BYTES, PageFault};
 use crate::storage::{Access, Disk, DiskFile, StorageError};
 
@@ -47,7 +47,7 @@ impl<D: Disk> SnapshotFile<D> {
 
     pub(in crate::storage) fn open_with(disk: &D, path: &Path, access: Access) -> Judged<Self> {
         let file = disk.open(path, access).map_err(StorageError::disk("open", path))?;
-        let bytes = file.length().map_err(StorageError::disk("read the length of", path))?;
+        let bytes = snapshot_length(&file, path)?;
         let (head, head_bytes) = match read_head(&file, path, bytes)? {
             Ok(found) => found,
             Err(fault) => return Ok(Err(fault)),
@@ -270,4 +270,14 @@ impl<D: Disk> SnapshotReader<D> {
         }
         Ok(())
     }
+}
+
+/// The length of a file, without the trailer that it has if `etcdctl` has saved it.
+pub(super) fn snapshot_length(file: &impl DiskFile, path: &Path) -> Result<u64, StorageError> {
+    let bytes = file.length().map_err(StorageError::disk("read the length of", path))?;
+    let Some(offset) = etcd_trailer::mark_offset(bytes) else { return Ok(bytes) };
+    let mut mark = [0; etcd_trailer::MARK_BYTES];
+    // A fault shows again when the foot is read.
+    let marked = read(file, path, offset, &mut mark)?.ok().and(etcd_trailer::marked_length(&mark));
+    Ok(marked.filter(|length| *length <= offset).unwrap_or(bytes))
 }

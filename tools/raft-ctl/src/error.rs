@@ -117,6 +117,14 @@ impl CliError {
         &self.message
     }
 
+    /// The message and its details, as one line.
+    pub(crate) fn summary(&self) -> String {
+        match self.details.is_empty() {
+            true => self.message.clone(),
+            false => format!("{} ({})", self.message, self.details.join("; ")),
+        }
+    }
+
     /// Prints it on standard error for people and, with `json`, as one object on standard output
     /// for programs.
     pub(crate) fn report(&self, json: bool) {

@@ -5,6 +5,7 @@
 #![doc(hidden)]
 
 mod age;
+mod archive;
 mod bench;
 mod cli;
 mod codes;

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::request::{Page, Response, StatusCode};
 use super::{etcd, process};
 use crate::metrics::{
-    CERTIFICATE_END, Histogram, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample, UP, VERSION,
-    Value, problems,
+    ARCHIVE_AGE, CERTIFICATE_END, Histogram, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample,
+    UP, VERSION, Value, problems,
 };
 use crate::node::driver::{Figures, PeerFigures};
 use crate::wire::StatusReply;
@@ -82,6 +82,7 @@ pub(crate) struct View<'a> {
     /// When its certificate or one of its CAs ends, if it has one.
     pub(crate) certificate_end: Option<SystemTime>,
     pub(crate) auto_joined: Option<AutoJoined>,
+    pub(crate) archive_age: Option<Duration>,
 }
 
 /// How a node that started with an empty directory has entered its cluster by `AutoJoin`.
@@ -148,6 +149,8 @@ fn own(view: &View<'_>) -> String {
     put(&mut page, CERTIFICATE_END, end);
     let sample = |AutoJoined { kind, at }| AUTO_JOIN.sample(node.and("kind", kind), timestamp(at));
     put(&mut page, AUTO_JOIN, view.auto_joined.map(sample));
+    let age = view.archive_age.map(|age| ARCHIVE_AGE.sample(node.clone(), Value::Time(age)));
+    put(&mut page, ARCHIVE_AGE, age);
     let version = node.and("version", &status.version);
     put(&mut page, VERSION, [VERSION.sample(version, Value::Whole(1))]);
     let reasons = status.reasons.iter().map(|reason| (reason.code.clone(), reason.node));

@@ -5,7 +5,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 
-use super::{Cli, Command, ExportArgs, RoleCommand, ScanArgs};
+use super::{ArchivedKeysArgs, BackupCommand, Cli, Command, ExportArgs, RoleCommand, ScanArgs};
 use crate::output;
 
 /// Replaces the escapes in the keys of a command, or warns of escapes that will be taken literally.
@@ -60,7 +60,9 @@ fn keys_of(command: &mut Command) -> Vec<&mut OsString> {
         Command::Lock(args) => vec![&mut args.name],
         Command::Elect(args) => vec![&mut args.name],
         Command::Du(args) => vec![&mut args.prefix],
-        Command::Scan(ScanArgs { keys, .. }) | Command::Export(ExportArgs { keys, .. }) => {
+        Command::Scan(ScanArgs { keys, .. })
+        | Command::Export(ExportArgs { keys, .. })
+        | Command::Backup(BackupCommand::Export(ArchivedKeysArgs { keys, .. })) => {
             vec![&mut keys.prefix, &mut keys.from, &mut keys.to]
         }
         Command::Watch(args) => {
@@ -95,6 +97,7 @@ mod tests {
             "du K",
             "scan K --from K --to K",
             "export K --from K --to K",
+            "backup export target K --from K --to K",
             "watch K",
             "watch --key K",
             "watch --from K --to K",

@@ -10,7 +10,7 @@ const GROUPS: &[(&str, &str)] = &[
         "status health events explain top ui members user role transfer-leader wait ping metrics \
          log-level report bench check tls",
     ),
-    ("Backup", "snapshot export import"),
+    ("Backup", "snapshot backup export import"),
     ("Repair", "hash log meta repair recover"),
     ("Shell", "shell completions man"),
 ];

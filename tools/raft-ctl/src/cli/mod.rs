@@ -1,6 +1,7 @@
 //! The command line. The comments of these types are the text of `--help`.
 
 mod arguments;
+mod backup;
 mod bench;
 mod check;
 mod cluster;
@@ -28,6 +29,10 @@ mod usage;
 mod watch;
 
 pub(crate) use arguments::{as_variables, read};
+pub(crate) use backup::{
+    ArchivedKeysArgs, ArchivedLogArgs, BackupCommand, FollowArgs, Point, ReadArgs, RestoreArgs,
+    TargetArgs, VerifyArchiveArgs,
+};
 pub(crate) use bench::{BenchArgs, Operation};
 pub(crate) use check::CheckCommand;
 pub(crate) use cluster::{
@@ -273,6 +278,9 @@ pub(crate) enum Command {
     /// Take, list and save snapshots, and read their files
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Back up continuously, and restore any moment
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Read a log on disk, also of a running node; changes nothing
     #[command(subcommand)]
     Log(LogCommand),

@@ -9,12 +9,13 @@ use std::time::{Duration, SystemTime};
 use raft_node::wire::StatusRole;
 use serde::Serialize;
 
+use super::backup::archive_age;
 use super::nodes::Nodes;
 use crate::cli::HealthArgs;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, DIM, GOOD, Output, VERSION, styled};
+use crate::output::{self, BAD, DIM, GOOD, Output, Seconds, VERSION, styled};
 
 /// Slower syncs delay every write, and come close to an election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(250);
@@ -51,6 +52,8 @@ struct HealthObject<'a> {
     healthy: bool,
     reasons: &'a [Reason],
     tls: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archive_age_seconds: Option<Seconds>,
 }
 
 /// What people should know about nodes that accept connections without TLS. It is no reason for an
@@ -66,9 +69,17 @@ pub(crate) fn run(
     let mut reasons = all_reasons(&nodes, context);
     reasons.extend(args.backups.as_deref().and_then(missing_backup));
     let healthy = reasons.is_empty();
+    let archive_age = archive_age(&nodes, context);
     if out.is_json() {
+        let archive_age_seconds = archive_age.map(Seconds);
         let tls = uses_tls(&nodes);
-        out.json(&HealthObject { v: VERSION, healthy, reasons: &reasons, tls })?;
+        out.json(&HealthObject {
+            v: VERSION,
+            healthy,
+            reasons: &reasons,
+            tls,
+            archive_age_seconds,
+        })?;
     } else if healthy {
         let (voters, _up) = nodes.voters();
         let voters = voters.len();
@@ -78,6 +89,9 @@ pub(crate) fn run(
         for reason in &reasons {
             out.words(&format!("  {}", line(reason)), MESSAGE_COLUMN)?;
         }
+    }
+    if let Some(age) = archive_age.filter(|_| !out.is_json()) {
+        out.line(format!("age of the continuous backup: {}", output::duration(age)))?;
     }
     show_missing_tls(&nodes, out)?;
     Ok(if healthy { Exit::Done } else { Exit::Negative })

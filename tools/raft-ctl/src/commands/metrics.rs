@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use raft_node::metrics::{
-    CERTIFICATE_END, CLIENT_CERTIFICATE_END, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample,
-    UP, VERSION, Value, problems,
+    ARCHIVE_AGE, CERTIFICATE_END, CLIENT_CERTIFICATE_END, Labels, Metric, OF_A_NODE, Observed,
+    PROBLEM, Sample, UP, VERSION, Value, problems,
 };
 use raft_node::model::NodeId;
 use raft_node::tls::Validity;
 use serde::{Serialize, Serializer};
 
+use super::backup::archive_age;
 use super::health;
 use super::nodes::{Node, Nodes};
 use crate::context::Context;
@@ -64,6 +65,9 @@ pub(super) fn collect(nodes: &Nodes, context: &Context) -> Vec<(Metric, Vec<Samp
     let own = context.access.validity().as_ref().and_then(end);
     let own = own.map(|end| CLIENT_CERTIFICATE_END.sample(Labels::default(), end));
     metrics.push((CLIENT_CERTIFICATE_END, Vec::from_iter(own)));
+    let age = archive_age(nodes, context);
+    let age = age.map(|age| ARCHIVE_AGE.sample(Labels::default(), Value::Time(age)));
+    metrics.push((ARCHIVE_AGE, Vec::from_iter(age)));
     metrics.push((VERSION, versions(nodes).collect()));
     let reasons = health::all_reasons(nodes, context).into_iter();
     let reasons = reasons.map(|reason| (reason.code, reason.node.and_then(NodeId::new)));

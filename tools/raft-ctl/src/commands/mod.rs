@@ -1,6 +1,7 @@
 //! The commands.
 
 mod answers;
+mod backup;
 mod change;
 mod check;
 mod child;
@@ -97,6 +98,7 @@ pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliEr
         Command::Snapshot(SnapshotCommand::Show(args)) => snapshot::show(args, out),
         Command::Snapshot(SnapshotCommand::Verify(args)) => snapshot::verify(args, out),
         Command::Snapshot(command) => snapshot::run(command, &context()?, out),
+        Command::Backup(command) => backup::run(command, cli.global, out),
         Command::Bench(args) => bench::run(args, &context()?, out),
         Command::Log(command) => log::run(command, out),
         Command::Meta(command) => meta::run(command, out),

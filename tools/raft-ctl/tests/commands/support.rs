@@ -367,6 +367,8 @@ impl State {
                                       bytes_in=5000\nbytes_out=6000\n"
                     .to_owned()
             }
+            // It knows of no archive. The tests with real nodes have one.
+            NodeQuestion::Archive { .. } => String::new(),
             other => panic!("nothing asks {other:?}"),
         }
     }

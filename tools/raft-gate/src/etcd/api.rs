@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::header::Terms;
 use super::members::{Members, Reached};
 use super::quota::Quota;
+use super::snapshot::MAX_DOWNLOADS;
 use super::upstream::Upstreams;
 use super::watch::Watches;
 use crate::cluster::Cluster;
@@ -51,6 +52,8 @@ pub(super) struct Api {
     pub(super) members: Members,
     /// The calls that wait for a lock or an election, or still give up their key.
     pub(super) candidates: Arc<Quota>,
+    /// The snapshots that are being sent.
+    pub(super) downloads: Arc<Quota>,
     /// Whether only clients are served that have logged in.
     pub(super) requires_login: bool,
     pub(super) txn_limit: TxnLimit,
@@ -84,6 +87,7 @@ impl Api {
             terms: Terms::default(),
             members: Members::new(own_url, &settings.etcd_urls),
             candidates: Quota::unlimited(),
+            downloads: Quota::new(MAX_DOWNLOADS),
             requires_login: settings.require_login,
             txn_limit: TxnLimit::new(settings.max_txn_ops),
         })

@@ -24,6 +24,12 @@ declare! {
         1 header: Option<ResponseHeader> [message, optional],
     }
 
+    SnapshotResponse {
+        2 remaining_bytes: u64 [uint64],
+        3 blob: Bytes [bytes = "bytes"],
+        4 version: String [string],
+    }
+
     /// One of its fields is there.
     WatchRequest {
         1 create_request: Option<WatchCreateRequest> [message, optional],

@@ -17,6 +17,7 @@ mod range;
 mod retries;
 mod seldom;
 mod server;
+mod snapshot;
 mod upstream;
 pub mod watch;
 

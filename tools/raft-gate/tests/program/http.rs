@@ -52,7 +52,7 @@ fn a_connection_outlives_refusals() {
         (post("kv/put", "", "{"), 400, "can't be read"),
         (post("kv/put", "Authorization: nobody\r\n", PUT), 401, "invalid auth token"),
         (post("kv/nothing", "", PUT), 501, "docs/etcd.md"),
-        (post("maintenance/snapshot", "", ""), 501, "raft-ctl snapshot save"),
+        (post("maintenance/hash", "", ""), 501, "raft-ctl hash"),
         (post("watch", "", "{}"), 501, "begins with a create_request"),
         (post("kv/range?a", "", PUT).replace("/v3/", "/v3beta/"), 200, r#""value":"YQ==""#),
         (post("kv/range", "", PUT).replace("/v3/", "/v3alpha/"), 200, r#""value":"YQ==""#),

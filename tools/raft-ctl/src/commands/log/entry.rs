@@ -141,7 +141,7 @@ fn place(entry: &StoredEntry) -> String {
     format!("...{tail}:{:#09x}", entry.offset)
 }
 
-fn shortened(text: &str, room: usize) -> String {
+pub(in crate::commands) fn shortened(text: &str, room: usize) -> String {
     if output::columns(text) <= room {
         return text.to_owned();
     }
@@ -157,18 +157,25 @@ fn shortened(text: &str, room: usize) -> String {
 }
 
 /// The decoded content of an entry.
-pub(super) struct Content {
+pub(in crate::commands) struct Content {
     /// The name of the command, or else of the kind of entry.
-    pub(super) kind: String,
-    pub(super) text: String,
-    pub(super) fields: Map<String, Value>,
+    pub(in crate::commands) kind: String,
+    pub(in crate::commands) text: String,
+    pub(in crate::commands) fields: Map<String, Value>,
 }
 
 impl Content {
     /// With `room`, keys and values are cut so that the text takes about so many columns.
     pub(super) fn of(entry: &StoredEntry, room: Option<usize>) -> Content {
-        let payload = &entry.payload[..];
-        let content = match entry.header.kind {
+        Content::of_payload(entry.header.kind, &entry.payload, room)
+    }
+
+    pub(in crate::commands) fn of_payload(
+        kind: EntryKind,
+        payload: &[u8],
+        room: Option<usize>,
+    ) -> Content {
+        let content = match kind {
             EntryKind::COMMAND => any_command(payload, room),
             EntryKind::USER_COMMAND => user_command(payload, room),
             EntryKind::BOOTSTRAP => Bootstrap::decode(payload).ok().map(bootstrap),
@@ -180,7 +187,7 @@ impl Content {
             EntryKind::NOOP => Some(Content::new("noop", String::new(), json!({}))),
             _ => None,
         };
-        content.unwrap_or_else(|| unreadable(entry))
+        content.unwrap_or_else(|| unreadable(kind, payload))
     }
 
     pub(super) fn new(kind: &str, text: String, fields: Value) -> Content {
@@ -190,11 +197,11 @@ impl Content {
 }
 
 /// An entry of a kind or layout that this version doesn't know.
-fn unreadable(entry: &StoredEntry) -> Content {
-    let number = entry.header.kind.0;
-    let kind = entry.header.kind.name().map_or_else(|| format!("kind {number}"), str::to_owned);
-    let text = format!("unknown to this version: {}", output::quoted_briefly(&entry.payload));
-    Content::new(&kind, text, json!({ "payload": Blob(&entry.payload), "known": false }))
+fn unreadable(kind: EntryKind, payload: &[u8]) -> Content {
+    let number = kind.0;
+    let kind = kind.name().map_or_else(|| format!("kind {number}"), str::to_owned);
+    let text = format!("unknown to this version: {}", output::quoted_briefly(payload));
+    Content::new(&kind, text, json!({ "payload": Blob(payload), "known": false }))
 }
 
 /// A command of the store, or of another machine. That is shown as JSON if it is CBOR, else as bytes.

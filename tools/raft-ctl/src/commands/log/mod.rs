@@ -18,6 +18,7 @@ use raft_node::model::Index;
 use raft_node::storage::{ErrorClass, Inspection, RealDisk, StorageError};
 use serde::Serialize;
 
+pub(super) use self::entry::{Content, shortened};
 use crate::cli::LogCommand;
 use crate::codes::Code;
 use crate::error::CliError;

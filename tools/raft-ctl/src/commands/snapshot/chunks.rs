@@ -1,4 +1,4 @@
-//! Reads a snapshot chunk by chunk for `snapshot save`, from any node that keeps it.
+//! Reads a snapshot chunk by chunk, from any node that keeps it.
 //!
 //! It stays with one node while that works. After a failure, the next node continues at the same
 //! offset. When all have failed, which ends a *round*, it asks the cluster again which nodes keep
@@ -12,8 +12,8 @@ use bytes::Bytes;
 use raft_node::client::Client;
 use raft_node::model::SnapshotId;
 
-use super::file::Unfinished;
 use super::kept::{Kept, Source};
+use crate::archive::Sink;
 use crate::codes::Code;
 use crate::commands::nodes;
 use crate::context::Context;
@@ -40,16 +40,16 @@ struct Download<'a> {
     client: Client,
     /// Nodes that no longer keep the snapshot, or can never send it.
     excluded: Vec<Source>,
-    /// How many bytes were read and written to the file.
+    /// How many bytes were read and passed on.
     offset: u64,
 }
 
 /// Copies a snapshot from the first of `sources`, which has at least one, and from the others if
 /// that fails. Returns the nodes that sent bytes, in the order in which they began to.
-pub(super) fn copy(
+pub(in crate::commands) fn copy(
     id: SnapshotId,
     sources: Vec<Source>,
-    file: &mut Unfinished,
+    write: Sink<'_>,
     context: &Context,
 ) -> Result<Vec<Source>, CliError> {
     let client = client_of(&sources[0], context);
@@ -68,7 +68,7 @@ pub(super) fn copy(
         if senders.iter().all(|sender| sender.endpoint != source.endpoint) {
             senders.push(source.clone());
         }
-        file.write(&chunk)?;
+        write(&chunk)?;
         download.offset += chunk.len() as u64;
         progress.set(download.offset);
         progress.say(format!("from {}", source.name));

@@ -8,25 +8,24 @@ use std::path::{Path, PathBuf};
 use std::process;
 
 use raft_node::model::SnapshotId;
-use raft_node::storage::{RealDisk, SnapshotFile};
+use raft_node::storage::{RealDisk, SnapshotFault, SnapshotFile};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use rustix::io::Errno;
 use signal_hook::low_level::emulate_default_handler;
 
-use crate::cli::SaveArgs;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::signals;
 
 /// Where to save a snapshot.
-pub(super) struct Target {
+pub(in crate::commands) struct Target {
     path: PathBuf,
     directory: PathBuf,
     force: bool,
 }
 
 /// A file without its final name. It is removed unless it gets that name.
-pub(super) struct Unfinished {
+pub(in crate::commands) struct Unfinished {
     target: Target,
     path: PathBuf,
     file: File,
@@ -35,8 +34,7 @@ pub(super) struct Unfinished {
 
 impl Target {
     /// The file that the command line names. Fails if it can't be written or exists already.
-    pub(super) fn new(args: &SaveArgs) -> Result<Target, CliError> {
-        let path = &args.file;
+    pub(in crate::commands) fn new(path: &Path, force: bool) -> Result<Target, CliError> {
         if path == Path::new("-") {
             return Err(CliError::usage("a snapshot can't be saved to standard output")
                 .hint("it is verified as a whole before it is complete, which needs a file"));
@@ -56,10 +54,10 @@ impl Target {
             Ok(found) if !found.is_file() => {
                 return Err(CliError::usage(format!("{} isn't a regular file", path.display())));
             }
-            Ok(_) if args.force => {}
+            Ok(_) if force => {}
             Ok(_) => return Err(exists(path)),
         }
-        Ok(Target { path: path.clone(), directory, force: args.force })
+        Ok(Target { path: path.to_owned(), directory, force })
     }
 }
 
@@ -70,7 +68,7 @@ fn exists(path: &Path) -> CliError {
 
 impl Unfinished {
     /// Creates an empty file next to the target.
-    pub(super) fn create(target: Target) -> Result<Unfinished, CliError> {
+    pub(in crate::commands) fn create(target: Target) -> Result<Unfinished, CliError> {
         let mut name = OsString::from(&target.path);
         name.push(format!(".{}.tmp", process::id()));
         let path = PathBuf::from(name);
@@ -95,21 +93,37 @@ impl Unfinished {
         })
     }
 
-    /// Syncs the file and reads it back, past the page cache: every byte must be that of `id`.
-    pub(super) fn verify(&self, id: SnapshotId, from: &str) -> Result<(), CliError> {
+    /// Where another writer finds the file.
+    pub(in crate::commands) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Syncs the file, and verifies every byte of it past the page cache.
+    pub(in crate::commands) fn read_back(
+        &self,
+    ) -> Result<Result<SnapshotId, SnapshotFault>, CliError> {
         self.file.sync_all().map_err(|error| CliError::file(&self.path, "synced", &error))?;
         // If the cache can't be dropped, this reads from memory.
         let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
-        let checked = match SnapshotFile::open(&RealDisk, &self.path)? {
-            Ok(found) if found.id() == id => found.read(&mut |_| Ok(()))?,
-            Ok(found) => return Err(unlike(id, from, &format!("it is {}", described(found.id())))),
-            Err(fault) => Err(fault),
+        let found = match SnapshotFile::open(&RealDisk, &self.path)? {
+            Ok(found) => found,
+            Err(fault) => return Ok(Err(fault)),
         };
-        checked.map_err(|fault| unlike(id, from, &fault.to_string()))
+        let id = found.id();
+        Ok(found.read(&mut |_| Ok(()))?.map(|()| id))
+    }
+
+    /// Checks that the disk has the snapshot `id`.
+    pub(super) fn verify(&self, id: SnapshotId, from: &str) -> Result<(), CliError> {
+        match self.read_back()? {
+            Ok(found) if found == id => Ok(()),
+            Ok(found) => Err(unlike(id, from, &format!("it is {}", described(found)))),
+            Err(fault) => Err(unlike(id, from, &fault.to_string())),
+        }
     }
 
     /// Gives the file its name, durably.
-    pub(super) fn publish(mut self) -> Result<(), CliError> {
+    pub(in crate::commands) fn publish(mut self) -> Result<(), CliError> {
         let Target { path, directory, force } = &self.target;
         let renamed = match force {
             true => fs::rename(&self.path, path),

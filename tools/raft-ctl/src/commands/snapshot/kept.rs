@@ -13,7 +13,7 @@ use crate::error::CliError;
 use crate::explain::{self, one_reason};
 
 /// The snapshots of all nodes.
-pub(super) struct Kept {
+pub(in crate::commands) struct Kept {
     nodes: Nodes,
     /// The snapshots of each node, or why it didn't answer, in the order of the nodes.
     answers: Vec<Result<Vec<KeptSnapshot>, String>>,
@@ -21,7 +21,7 @@ pub(super) struct Kept {
 
 /// A node that keeps a snapshot.
 #[derive(Clone, Debug)]
-pub(super) struct Source {
+pub(in crate::commands) struct Source {
     pub(super) id: Option<u16>,
     pub(super) name: String,
     pub(super) endpoint: Endpoint,
@@ -29,7 +29,7 @@ pub(super) struct Source {
 
 impl Kept {
     /// Asks the nodes. Fails if none answers, or if they only refuse for lack of a permission.
-    pub(super) fn ask(context: &Context) -> Result<Kept, CliError> {
+    pub(in crate::commands) fn ask(context: &Context) -> Result<Kept, CliError> {
         let nodes = Nodes::answering(context)?;
         let asked = nodes.ask_further(context, |client| client.snapshots());
         let answers = || asked.iter().flatten();
@@ -60,7 +60,7 @@ impl Kept {
     }
 
     /// The nodes that keep this snapshot, the leader first.
-    pub(super) fn sources(&self, id: SnapshotId) -> Vec<Source> {
+    pub(in crate::commands) fn sources(&self, id: SnapshotId) -> Vec<Source> {
         let leader = self.nodes.leader().map(|leader| leader.node.id);
         let keeps = self.all().filter(|(_, snapshot)| snapshot.id == id);
         let mut nodes: Vec<&Node> = keeps.map(|(node, _)| node).collect();

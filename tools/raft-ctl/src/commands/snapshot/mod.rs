@@ -1,13 +1,13 @@
 //! `snapshot`: take, list and save snapshots, and read their files.
 
-mod chunks;
-mod file;
-mod kept;
+pub(super) mod chunks;
+pub(super) mod file;
+pub(super) mod kept;
 mod ls;
 mod object;
 mod save;
 mod show;
-mod trigger;
+pub(super) mod trigger;
 mod verify;
 
 pub(super) use show::run as show;

@@ -57,7 +57,7 @@ impl<'a> SaveObject<'a> {
 }
 
 pub(super) fn run(args: &SaveArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let target = Target::new(args)?;
+    let target = Target::new(&args.file, args.force)?;
     if context.global.dry_run {
         return dry_run(args, context, out).map(|()| Exit::Done);
     }
@@ -66,7 +66,7 @@ pub(super) fn run(args: &SaveArgs, context: &Context, out: &mut Output) -> Resul
     let id = snapshot.id;
     let begun = Instant::now();
     let mut file = Unfinished::create(target)?;
-    let senders = chunks::copy(id, sources, &mut file, context)?;
+    let senders = chunks::copy(id, sources, &mut |chunk| file.write(chunk), context)?;
     let sender_names: Vec<&str> = senders.iter().map(|sender| sender.name.as_str()).collect();
     let from = sender_names.join(" and ");
     let progress = Progress::waiting("verifying the file on the disk");

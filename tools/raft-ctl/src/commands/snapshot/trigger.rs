@@ -66,7 +66,14 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
 /// Starts a snapshot, and waits until the leader has written it.
 pub(super) fn take(context: &Context) -> Result<KeptSnapshot, CliError> {
     Nodes::led(context)?;
-    let timeout = context.timeout_or(USUAL_TIMEOUT);
+    take_within(context.timeout_or(USUAL_TIMEOUT), context)
+}
+
+/// Like [`take`], for a caller that knows that there is a leader.
+pub(in crate::commands) fn take_within(
+    timeout: Duration,
+    context: &Context,
+) -> Result<KeptSnapshot, CliError> {
     let _progress = Progress::waiting("taking a snapshot");
     let options = Options { timeout, ..context.options() };
     let taken = Client::with(options.with(&context.access)).take_snapshot();

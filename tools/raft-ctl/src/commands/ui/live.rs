@@ -17,7 +17,7 @@ use crate::commands::events::{self, Feed, Recorded, Step};
 use crate::commands::explain::{self, Outage};
 use crate::commands::nodes::Nodes;
 use crate::commands::top::sample::{Load, NodeLoad, Sample};
-use crate::commands::{health, status};
+use crate::commands::{backup, health, status};
 use crate::context::Context;
 use crate::explain::one_reason;
 use crate::output::Seconds;
@@ -196,6 +196,7 @@ impl Watcher<'_> {
             "voters_up": voters_up.len(),
             "contacts": contacts.collect::<Vec<_>>(),
             "load": load.nodes,
+            "archive_age_seconds": backup::archive_age(nodes, self.context).map(Seconds),
             "denial": self.denial.as_ref().map(|denial| &denial.reason),
         })
     }

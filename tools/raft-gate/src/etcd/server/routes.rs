@@ -33,7 +33,7 @@ use crate::audit;
 use crate::etcd::api::{Call, Messages, User, VERSION};
 use crate::etcd::fields::Json;
 use crate::etcd::members::Reached;
-use crate::etcd::messages::{RangeRequest, WatchRequest};
+use crate::etcd::messages::{Empty, RangeRequest, WatchRequest};
 use crate::files::certificate_metrics;
 use crate::metrics::prometheus;
 
@@ -104,6 +104,9 @@ fn api_handler(name: &str) -> Option<Handler> {
         "/etcdserverpb.Maintenance/Status" | "maintenance/status" => unary!(status),
         "/etcdserverpb.Maintenance/Alarm" | "maintenance/alarm" => unary!(alarm),
         "/etcdserverpb.Maintenance/Defragment" | "maintenance/defragment" => unary!(defragment),
+        "/etcdserverpb.Maintenance/Snapshot" | "maintenance/snapshot" => {
+            |exchange| snapshot(exchange).boxed()
+        }
         "/etcdserverpb.Auth/Authenticate" | "auth/authenticate" => unary!(authenticate),
         "/v3lockpb.Lock/Lock" | "lock/lock" => unary!(lock, unless_stopped),
         "/v3lockpb.Lock/Unlock" | "lock/unlock" => unary!(unlock),
@@ -123,7 +126,6 @@ fn api_handler(name: &str) -> Option<Handler> {
 /// Calls of etcd that the gate doesn't serve: the start of the gRPC name, the start of the JSON path, and the
 /// advice in the error. The first match counts.
 const REPLACED: &[(&str, &str, &str)] = &[
-    ("Maintenance/Snapshot", "maintenance/snapshot", "run `raft-ctl snapshot save FILE`"),
     ("Maintenance/Hash", "maintenance/hash", "run `raft-ctl hash`"),
     ("Maintenance/MoveLeader", "maintenance/transfer-leadership", "run `raft-ctl transfer-leader`"),
     ("Cluster/MemberAdd", "cluster/member/add", "run `raft-ctl members add`"),
@@ -321,6 +323,13 @@ fn is_health_check(request: &RangeRequest) -> bool {
 async fn observe(Exchange { call, mut requests, answers }: Exchange) -> Response {
     match requests.single().await {
         Ok(request) => answer_with_stream(answers, call.observe(request)).await,
+        Err(problem) => refuse(requests, answers, problem).await,
+    }
+}
+
+async fn snapshot(Exchange { call, mut requests, answers }: Exchange) -> Response {
+    match requests.single::<Empty>().await {
+        Ok(_) => answer_with_stream(answers, call.snapshot()).await,
         Err(problem) => refuse(requests, answers, problem).await,
     }
 }

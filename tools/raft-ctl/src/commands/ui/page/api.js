@@ -35,6 +35,7 @@
  * @property {number} voters_up
  * @property {{id: number, leader: number | null, heard_seconds: number | null, role_seconds: number}[]} contacts
  * @property {{id: number | null, heartbeats_per_second: number | null, memory_bytes: number | null}[]} load
+ * @property {number | null} archive_age_seconds Of the continuous backup, if there is one.
  * @property {string | null} denial Why the user may not see load and events.
  *
  * @typedef {object} Point

@@ -21,7 +21,7 @@ export function showHealth({ status, reasons }) {
 
 /** @param {Report} report */
 export function showNodes(report) {
-  const { status, reasons, denial } = report;
+  const { status, reasons, denial, archive_age_seconds: archiveAge } = report;
   const up = status.nodes.filter((node) => node.up);
   const best = up.find((node) => node.id === status.leader) ?? up[0];
   const led = report.contacts.find((contact) => contact.id === status.leader)?.role_seconds;
@@ -33,6 +33,7 @@ export function showNodes(report) {
     fact("Voters up", `${report.voters_up} of ${report.voters}`),
     fact("Commit index", count(status.commit)),
     fact("Keys", count(best?.keys), " ", best && html("small", {}, bytes(best.state_bytes))),
+    archiveAge !== null && fact("Backup", `${duration(Math.ceil(archiveAge))} old`),
     fact("Version", [...new Set(up.map((node) => node.version))].join(", ") || "-"),
   );
   const kind = status.leader ? "warn" : "bad";

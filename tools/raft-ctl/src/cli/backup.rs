@@ -1,0 +1,196 @@
+//! The options of `backup`.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use raft_node::model::Index;
+
+use super::{KeysArgs, parse};
+use crate::archive::WallTime;
+
+/// Keep a continuous backup, and restore any moment from it.
+#[derive(Subcommand, Debug)]
+#[command(after_long_help = HELP)]
+pub(crate) enum BackupCommand {
+    /// Archive all committed entries, until stopped
+    ///
+    /// Stores a snapshot from time to time, and the new entries every second. It waits while the
+    /// cluster or the target fails, and continues where the archive ends. With permissions on, it
+    /// needs the right backup.
+    Follow(FollowArgs),
+    /// List the moments that can be restored
+    #[command(alias = "list")]
+    Ls(TargetArgs),
+    /// Print archived entries with their times, one per line
+    ///
+    /// To undo an entry, restore until the index before it.
+    Log(ArchivedLogArgs),
+    /// Write the state of a moment to a file for raft --restore
+    ///
+    /// Takes as much memory as the data does on a node, and room for a snapshot in TMPDIR.
+    Restore(RestoreArgs),
+    /// Print the keys of a moment as lines for import
+    ///
+    /// Leaves out keys that have expired since, and those of sessions, such as locks.
+    Export(ArchivedKeysArgs),
+    /// Replay the whole archive, and compare its state hashes
+    ///
+    /// Exit code 0 if all files are intact and give the states that the cluster had, 7 if not.
+    Verify(VerifyArchiveArgs),
+}
+
+const HELP: &str = "\
+TARGET is a directory, or s3://BUCKET/PREFIX. S3 needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
+and AWS_REGION or AWS_ENDPOINT_URL in the environment. Only follow needs the cluster.";
+
+/// A place in an archive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Point {
+    Entry(Index),
+    Time(WallTime),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct TargetArgs {
+    /// Directory of the archive, or s3://BUCKET/PREFIX
+    pub(crate) target: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ReadArgs {
+    #[command(flatten)]
+    pub(crate) place: TargetArgs,
+    /// Decrypt with the private keys in this file of age-keygen
+    #[arg(long, value_name = "FILE", env = "RAFT_ARCHIVE_IDENTITY")]
+    pub(crate) identity: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct UntilArgs {
+    /// End with this entry, or at this time, such as 2026-12-28T14:05:00Z [default: the newest]
+    #[arg(long, value_name = "TIME|INDEX", value_parser = point)]
+    pub(crate) until: Option<Point>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ProgramArgs {
+    /// Replay with this program, if the nodes run another state machine
+    #[arg(long, value_name = "PATH", env = "RAFT_ARCHIVE_PROGRAM")]
+    pub(crate) program: Option<PathBuf>,
+}
+
+/// `backup follow`
+#[derive(Args, Debug)]
+pub(crate) struct FollowArgs {
+    #[command(flatten)]
+    pub(crate) place: TargetArgs,
+    /// Keep what a restore to any moment within this time needs, and delete the rest
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse::lifetime)]
+    #[arg(env = "RAFT_ARCHIVE_KEEP")]
+    pub(crate) keep: Duration,
+    /// Store a snapshot after this time, if anything has changed
+    #[arg(long, value_name = "TIME", default_value = "6h", value_parser = parse::lifetime)]
+    #[arg(env = "RAFT_ARCHIVE_BASE_INTERVAL")]
+    pub(crate) base_interval: Duration,
+    /// Encrypt for this public key of age; can be repeated
+    #[arg(long, value_name = "RECIPIENT", env = "RAFT_ARCHIVE_RECIPIENT", value_delimiter = ',')]
+    pub(crate) recipient: Vec<String>,
+}
+
+/// `backup log`
+#[derive(Args, Debug)]
+pub(crate) struct ArchivedLogArgs {
+    #[command(flatten)]
+    pub(crate) archive: ReadArgs,
+    /// Begin with this entry, or at this time [default: the oldest]
+    #[arg(long, value_name = "TIME|INDEX", value_parser = point)]
+    pub(crate) from: Option<Point>,
+    #[command(flatten)]
+    pub(crate) end: UntilArgs,
+}
+
+/// `backup restore`
+#[derive(Args, Debug)]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    pub(crate) archive: ReadArgs,
+    /// File to write
+    pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) end: UntilArgs,
+    #[command(flatten)]
+    pub(crate) machine: ProgramArgs,
+    /// Replace FILE if it exists
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+/// `backup export`
+#[derive(Args, Debug)]
+pub(crate) struct ArchivedKeysArgs {
+    #[command(flatten)]
+    pub(crate) archive: ReadArgs,
+    #[command(flatten)]
+    pub(crate) keys: KeysArgs,
+    #[command(flatten)]
+    pub(crate) end: UntilArgs,
+}
+
+/// `backup verify`
+#[derive(Args, Debug)]
+pub(crate) struct VerifyArchiveArgs {
+    #[command(flatten)]
+    pub(crate) archive: ReadArgs,
+    #[command(flatten)]
+    pub(crate) machine: ProgramArgs,
+}
+
+/// A time must name its zone, since a guess could restore the wrong hour.
+fn point(text: &str) -> Result<Point, &'static str> {
+    if let Ok(index) = text.parse() {
+        return Ok(Point::Entry(Index(index)));
+    }
+    let time = text.parse::<jiff::Timestamp>().ok();
+    let milliseconds = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    milliseconds.map(WallTime).map(Point::Time).ok_or(
+        "expected an index, or a time with its zone: 2026-12-28T14:05:00Z, 2026-12-28T15:05+01:00",
+    )
+}
+
+impl Point {
+    /// Whether this point is before, at or after an entry with this index and time.
+    pub(crate) fn compared_to(self, index: Index, time: WallTime) -> Ordering {
+        match self {
+            Point::Entry(own) => own.cmp(&index),
+            Point::Time(own) => own.cmp(&time),
+        }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Point::Entry(index) => write!(f, "entry {index}"),
+            Point::Time(time) => write!(f, "{time}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_is_an_index_or_a_time_with_its_zone() {
+        assert_eq!(point("1798329600"), Ok(Point::Entry(Index(1_798_329_600))));
+        for text in ["2026-12-27T00:00:00.000Z", "2026-12-27 01:00+01:00"] {
+            assert_eq!(point(text), Ok(Point::Time(WallTime(1_798_329_600_000))));
+        }
+        for text in ["2026-12-27T00:00:00", "1969-01-01T00:00:00Z", "-1", "yesterday"] {
+            assert!(point(text).is_err(), "{text}");
+        }
+    }
+}

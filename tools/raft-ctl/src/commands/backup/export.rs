@@ -1,0 +1,60 @@
+//! `backup export`: print the keys of an archived moment, so that `import` can put them back.
+
+use bytes::BytesMut;
+use raft_node::kv::{KeyEnd, State};
+use raft_node::redis::typed_scan::{Detail, Resume, TypedPage, TypedRecord, TypedScan};
+
+use super::open;
+use super::replayer::Replayer;
+use super::restore::replay;
+use crate::archive::{Moment, WallTime};
+use crate::cli::ArchivedKeysArgs;
+use crate::commands::scan::{RecordObject, scan_of};
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::output::Output;
+
+const PAGE_BYTES: u32 = 1 << 20;
+
+/// A replayed state.
+struct Past<'a> {
+    state: &'a State,
+    moment: Moment,
+    /// The start of the export. A collection must not expire between two of its records.
+    now: WallTime,
+}
+
+pub(super) fn run(args: &ArchivedKeysArgs, out: &mut Output) -> Result<Exit, CliError> {
+    let scan =
+        TypedScan { scan: scan_of(&args.keys)?, detail: Detail::All, resume: Resume::default() };
+    let (reader, catalog) = open(&args.archive)?;
+    let mut replayer = Replayer::start(None)?;
+    let moment = replay(&reader, &catalog, args.end.until, &mut replayer)?;
+    let state = replayer.store().expect("it has replayed the store");
+    let past = Past { state, moment, now: WallTime::now() };
+    let mut next_query = Some(scan.encode());
+    while let Some(query) = next_query {
+        let scan = TypedScan::decode(&query).expect("it was just encoded");
+        let mut page = BytesMut::new();
+        next_query = scan.put_page(past.state, PAGE_BYTES, &mut page);
+        let page = TypedPage::decode(&page.freeze()).expect("it was just encoded");
+        page.records.iter().try_for_each(|record| past.print(record, out))?;
+    }
+    Ok(Exit::Done)
+}
+
+impl Past<'_> {
+    fn print(&self, record: &TypedRecord, out: &mut Output) -> Result<(), CliError> {
+        let deadline = match self.state.key_end(&record.key) {
+            Some(KeyEnd::Never) => None,
+            Some(KeyEnd::At(end)) => Some(self.moment.at(end).wall),
+            // Without its session, nobody would release a lock.
+            Some(KeyEnd::WithSession(_)) | None => return Ok(()),
+        };
+        if deadline.is_some_and(|deadline| deadline <= self.now) {
+            return Ok(());
+        }
+        let expires_at_ms = deadline.map(|deadline| deadline.0.cast_signed());
+        out.json(&RecordObject::for_export(record, expires_at_ms))
+    }
+}

@@ -1,0 +1,156 @@
+//! Learns from the leader what is committed, and fetches these entries.
+//!
+//! A node's log may end with entries that are never committed. So each request names the last entry that the
+//! leader has applied, with its term, and the node sends only what precedes that very entry.
+
+use std::time::{Duration, Instant};
+
+use raft_node::client::{Client, Failure, Reason};
+use raft_node::kv::CheckpointReport;
+use raft_node::model::{Batch, Index, LogId, Member, Term};
+use raft_node::storage::SnapshotHead;
+use raft_node::wire::{HelloRefusal, LogPart, LogQuestion, StatusRole};
+
+use super::followers::Followers;
+use crate::archive::{Lineage, Moment};
+use crate::codes::Code;
+use crate::commands::nodes::{Nodes, client_of};
+use crate::context::Context;
+use crate::error::CliError;
+use crate::explain;
+
+/// How long a request may take, unless `--timeout` is given. After that, another node may lead.
+const REQUEST_TIME: Duration = Duration::from_secs(2);
+
+const BOOTSTRAP: LogId = LogId { term: Term::ZERO, index: Index(1) };
+
+/// One process that leads. After any failure, the caller looks for the leader again.
+pub(super) struct Leader {
+    connection: Connection,
+    followers: Followers,
+    /// Identifies its data directory. An emptied node at the same address may lead another cluster.
+    member: Member,
+    pub(super) lineage: Lineage,
+}
+
+struct Connection {
+    client: Client,
+    context: Context,
+}
+
+/// How far the cluster has got.
+pub(super) struct Front {
+    /// The last entry that the leader has applied. No later one was acknowledged.
+    pub(super) last: LogId,
+    pub(super) asked_at: Instant,
+    pub(super) moment: Moment,
+    pub(super) checkpoint: CheckpointReport,
+    /// The leader has only the entries after this one.
+    pub(super) compacted: Index,
+}
+
+impl Leader {
+    pub(super) fn find(context: &Context) -> Result<Leader, CliError> {
+        let nodes = Nodes::ask(context);
+        if let Some(refusal) = refusal_by_all(&nodes) {
+            return Err(explain::failed(refusal, context));
+        }
+        nodes.require_any()?;
+        let member = nodes.leader().ok_or_else(no_leader)?.node;
+        let mut all = nodes.nodes.iter();
+        let node = all.find(|node| node.status().is_some_and(|status| status.node == member));
+        let endpoint = &node.expect("the leader is one of the nodes").endpoint;
+        let client = client_of(endpoint, context.timeout_or(REQUEST_TIME), context);
+        let mut connection = Connection { client, context: context.clone() };
+        let lineage = connection.lineage()?;
+        Ok(Leader { connection, followers: Followers::new(&nodes, context), member, lineage })
+    }
+
+    pub(super) fn front(&mut self) -> Result<Front, CliError> {
+        let asked_at = Instant::now();
+        let status = self.connection.request(Client::status)?;
+        let moment = Moment::now(status.log_time);
+        if status.role != StatusRole::Leader || status.node != self.member {
+            return Err(no_leader());
+        }
+        // The log has no such entry until a new leader has applied one of its own term.
+        let last = LogId::new(status.term, status.applied);
+        let part = self.connection.log(last, last)?;
+        if part.behind.is_none() {
+            return Err(no_leader());
+        }
+        self.followers.choose(&status);
+        let checkpoint =
+            CheckpointReport { index: status.state_hash_index, hash: status.state_hash };
+        Ok(Front { last, asked_at, moment, checkpoint, compacted: part.base.index })
+    }
+
+    /// At least one of the entries after `after`, and none beyond the front.
+    pub(super) fn entries(&mut self, after: LogId, front: &Front) -> Result<Batch, CliError> {
+        let part = match self.followers.log(question(after, front.last)) {
+            Some(part) => part,
+            None => self.connection.log(after, front.last)?,
+        };
+        let batch = Batch::parse(part.entries).ok();
+        batch.filter(|batch| batch.first().index == after.index.next()).ok_or_else(|| {
+            let message = format!(
+                "the leader doesn't send the entries after {after}. If that lasts, the nodes have \
+                 lost entries that the archive has, and need a new TARGET"
+            );
+            CliError::new(Code::NotYet, message)
+        })
+    }
+}
+
+impl Connection {
+    /// Reads the bootstrap entry from the log, or else from a snapshot.
+    fn lineage(&mut self) -> Result<Lineage, CliError> {
+        let first = self.log(LogId::ORIGIN, BOOTSTRAP)?.entries;
+        if !first.is_empty() {
+            return Ok(Lineage::of(&first));
+        }
+        let kept = self.request(Client::snapshots)?;
+        let newest = kept
+            .first()
+            .ok_or_else(|| CliError::new(Code::NotYet, "the leader has no snapshot"))?;
+        lineage_of_snapshot(&self.request(|client| client.snapshot_chunk(newest.id, 0))?)
+    }
+
+    fn log(&mut self, after: LogId, last: LogId) -> Result<LogPart, CliError> {
+        self.request(|client| client.log(question(after, last)))
+    }
+
+    fn request<T>(
+        &mut self,
+        send: impl FnOnce(&mut Client) -> Result<T, Failure>,
+    ) -> Result<T, CliError> {
+        send(&mut self.client).map_err(|failure| explain::failed(&failure, &self.context))
+    }
+}
+
+fn question(after: LogId, last: LogId) -> LogQuestion {
+    LogQuestion { behind: vec![after], until: Some(last) }
+}
+
+pub(super) fn lineage_of_snapshot(first_chunk: &[u8]) -> Result<Lineage, CliError> {
+    let head = SnapshotHead::at_start_of(first_chunk);
+    let head =
+        head.ok_or_else(|| CliError::new(Code::Corrupt, "a node's snapshot can't be read"))?;
+    Ok(Lineage::of(&head.founding.batch().bytes()))
+}
+
+/// The refusal of a node, if all of them say that they are in another cluster.
+fn refusal_by_all(nodes: &Nodes) -> Option<&Failure> {
+    let is_refusal = |failure: &&Failure| match failure {
+        Failure::Refused(refused) => {
+            matches!(refused.reason, Reason::Door { code: HelloRefusal::WRONG_CLUSTER, .. })
+        }
+        Failure::Unknown(_) => false,
+    };
+    let refusals = nodes.nodes.iter().map(|node| node.answer.as_ref().err().filter(is_refusal));
+    refusals.collect::<Option<Vec<_>>>()?.pop()
+}
+
+pub(super) fn no_leader() -> CliError {
+    CliError::new(Code::NoLeader, "the cluster has no leader, or is changing it")
+}
