@@ -69,6 +69,34 @@ gate:
   extraVolumes: []
   extraVolumeMounts: []
 
+# The continuous backup.
+archive:
+  # s3://BUCKET/PREFIX, or a directory in extraVolumeMounts that several pods may mount. If this is empty, there is none.
+  target: ""
+  # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.
+  envSecret: ""
+  keep: 7d
+  # Public keys of age. Without any, the archive isn't encrypted.
+  recipients: []
+  # A job that replays the whole archive. It has the resources of a node.
+  verify:
+    # If this is empty, there is none.
+    schedule: 0 3 * * *
+    # A Secret with the private key as archive.key.
+    identitySecret: ""
+  resources:
+    requests:
+      cpu: 100m
+    limits:
+      memory: 256Mi
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podAnnotations: {}
+  extraArgs: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
 # TLS for all connections to nodes. Set one of the two.
 tls:
   # A Secret with the files of `raft-ctl tls init`, without ca.key.

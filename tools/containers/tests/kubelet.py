@@ -39,13 +39,17 @@ class Pod:
         self.deleted = threading.Event()
         self.container = None
 
-    def write_secret(self, directory, source, mode):
+    def read_secret(self, source):
         path = f"{CORE}/secrets/{source.get('name') or source['secretName']}"
         data = retry(path, lambda: self.api.call("GET", path))["data"]
+        return {key: base64.b64decode(value) for key, value in data.items()}
+
+    def write_secret(self, directory, source, mode):
+        data = self.read_secret(source)
         for item in source.get("items") or [{"key": key, "path": key} for key in data]:
             if item["key"] in data or not source.get("optional"):
                 file = directory / item["path"]
-                file.write_bytes(base64.b64decode(data[item["key"]]))
+                file.write_bytes(data[item["key"]])
                 file.chmod(mode)
 
     def make_volume(self, volume):
@@ -72,6 +76,9 @@ class Pod:
     def start(self):
         spec = Spec(self.definition["command"] + self.definition.get("args", []))
         spec.user_and_group = (self.security["runAsUser"], self.security["runAsGroup"])
+        for source in self.definition.get("envFrom", []):
+            for name, value in self.read_secret(source["secretRef"]).items():
+                spec.environment[name] = value.decode()
         for variable in self.definition["env"]:
             name, value = variable["name"], self.value(variable)
             spec.environment[name] = value

@@ -8,12 +8,13 @@ from functools import partial
 
 from control_plane import HOSTS, ControlPlane
 from engine import CONTAINERS, ROOT, EngineTest, redis, run
-from kubelet import Kubelet
+from kubelet import Kubelet, Pod
 from scenarios.apiserver import CORE
 from scenarios.load import Failed, Load, eventually, retry, wait
 from scenarios.web import Refused
 
 APPS = "/apis/apps/v1/namespaces/default"
+BATCH = "/apis/batch/v1/namespaces/default"
 VALUES = "image.repository=localhost/raft,gate.drainSeconds=1"
 EXIT_REMOVED = 6
 
@@ -162,3 +163,52 @@ class Chart(EngineTest):
         with connection, connection.makefile("rb") as answer:
             connection.sendall(f"GET {endpoint['path']} HTTP/1.0\r\n\r\n".encode())
             return answer.read()
+
+    def test_the_archiver_fills_a_volume_that_only_the_nightly_job_can_read(self):
+        self.add_tls_secret()
+        self.apply("tls.secretName=raft-tls", *self.prepare_archive())
+        self.settle(voters=3)
+        self.assertRegex(self.gate().execute("raft", "--check-config"), "MaxArchiveAge += 1m")
+        retry("a write", lambda: redis(self.gate(), "set", "greeting", "hello"))
+
+        job, verify = self.start_idle_job("raft-verify")
+        export = [word.replace("verify", "export") for word in verify]
+        retry("a base", lambda: job.execute(*verify))
+        wait("the write", lambda: "hello" in job.execute(*export))
+        with self.assertRaisesRegex(Failed, "is encrypted"):
+            job.ctl("backup verify /archive")
+        self.assertEqual(job.execute("ls", "/etc/raft/tls"), "")
+        self.assertEqual(job.execute("sh", "-c", "echo $AWS_REGION"), "here\n")
+        self.assertIn("BEGIN CERTIFICATE", job.execute("cat", "/etc/ssl/certs/ca-certificates.crt"))
+
+    def prepare_archive(self):
+        """Makes a claim and two Secrets, and returns the values that use them."""
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+        claim = {"metadata": {"name": "backups"}, "spec": spec}
+        self.api.call("POST", f"{CORE}/persistentvolumeclaims", claim)
+        key = self.directory / "archive.key"
+        run("age-keygen", "-o", key)
+        self.plane.add_secret("identity", {key.name: key})
+        (self.directory / "region").write_text("here")
+        self.plane.add_secret("bucket", {"AWS_REGION": "region"})
+        return [
+            "archive.target=/archive",
+            "archive.envSecret=bucket",
+            f"archive.recipients[0]={run('age-keygen', '-y', key).strip()}",
+            "archive.verify.identitySecret=identity",
+            "archive.extraVolumes[0].name=backups",
+            "archive.extraVolumes[0].persistentVolumeClaim.claimName=backups",
+            "archive.extraVolumeMounts[0].name=backups",
+            "archive.extraVolumeMounts[0].mountPath=/archive",
+        ]
+
+    def start_idle_job(self, name):
+        """Returns the container of a CronJob, which only sleeps, and the command that it has."""
+        job = self.api.call("GET", f"{BATCH}/cronjobs/{name}")["spec"]["jobTemplate"]
+        manifest = job["spec"]["template"] | {"metadata": {"name": name}}
+        admitted = self.api.call("POST", f"{CORE}/pods?dryRun=All", manifest)
+        pod = Pod(self.api, self.engine, admitted)
+        command = pod.definition["command"]
+        pod.definition["command"] = ["sleep", "1h"]
+        pod.start()
+        return pod.container, command

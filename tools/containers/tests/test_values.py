@@ -35,6 +35,7 @@ class Values(unittest.TestCase):
             "tls.secret=misspelt": "not allowed",
             "tls.secretName=one,tls.issuerRef.name=other": "only one",
             "gate.tls.enabled=true": "needs gate.tls.secretName",
+            "archive.target=s3://backups,archive.recipients={age1}": "identitySecret",
             "node.resources.limits.memory=512m": "at least 80Mi",
         }
         for values, error in errors.items():

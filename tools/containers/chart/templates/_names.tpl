@@ -13,7 +13,7 @@
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* This and the next take a list of the root and a component: "node" or "gate". */}}
+{{/* This and the next take a list of the root and a component, such as "node". */}}
 {{- define "raft.selector" -}}
 app.kubernetes.io/name: raft
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}

@@ -1,4 +1,4 @@
-{{/* What nodes and gates have in common. Each template takes a list of the root and a component. */}}
+{{/* What all pods have in common. Each template takes a list of the root and a component. */}}
 
 {{- define "raft.podMetadata" -}}
 labels:
@@ -26,6 +26,7 @@ imagePullSecrets: {{ toJson . }}
 {{ $key }}: {{ toJson $value }}
 {{- end }}
 {{- end }}
+{{- if $values.antiAffinity }}
 affinity:
   podAntiAffinity:
     {{- if eq $values.antiAffinity "required" }}
@@ -36,6 +37,7 @@ affinity:
       - weight: 100
         podAffinityTerm: {{ toJson $apart }}
     {{- end }}
+{{- end }}
 volumes:
   - name: tmp
     emptyDir: {}
@@ -58,7 +60,13 @@ imagePullPolicy: {{ $image.pullPolicy }}
 {{- with $values.extraArgs }}
 args: {{ toJson . }}
 {{- end }}
+{{- with $values.envSecret }}
+envFrom:
+  - secretRef: {name: {{ quote . }}}
+{{- end }}
 env:
+  - name: TMPDIR
+    value: /tmp
   - name: POD_NAME
     valueFrom:
       fieldRef:

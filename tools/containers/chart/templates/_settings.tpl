@@ -32,6 +32,9 @@
 {{- with ((.Values.node.resources).limits).memory -}}
 {{- $_ = set $variables "RAFT_STORAGE_MAXMEMORY" (include "raft.maxMemory" .) -}}
 {{- end -}}
+{{- if .Values.archive.target -}}
+{{- $_ = set $variables "RAFT_CLUSTER_MAXARCHIVEAGE" "1m" -}}
+{{- end -}}
 {{- if include "raft.hasTls" . -}}
 {{- $_ = set $variables "RAFT_TLS_MODE" "require" -}}
 {{- $_ = set $variables "RAFT_TLS_DIRECTORY" "/etc/raft/tls" -}}
