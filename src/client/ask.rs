@@ -150,6 +150,24 @@ impl Ask {
         Ask::new(RequestBody::Scan { consistency: Consistency::Lease, query: update.into() })
     }
 
+    /// The same numbered change, with another session part.
+    pub(super) fn moved_to(&self, session: &SessionPart<'_>) -> Ask {
+        const OWN_ENCODING: &str = "this client has encoded the change";
+        let Kind::Change { command, .. } = &self.0 else {
+            unreachable!("only changes have numbers")
+        };
+        // The session part follows the machine's name, or else the byte with the kind of the command.
+        let part_start = match own::split_name(command).expect(OWN_ENCODING) {
+            (Some(_), after_name) => command.len() - after_name.len(),
+            (None, _) => 1,
+        };
+        let (_, rest) = own::split_command(&command[part_start..]).expect(OWN_ENCODING);
+        let mut moved = command[..part_start].to_vec();
+        SessionPart::encode(Some(session), &mut moved);
+        moved.extend_from_slice(rest);
+        Ask(Kind::Change { command: moved, once: true })
+    }
+
     /// Whether a node executes it. Then a long answer comes in parts, which belong together.
     pub(super) fn is_executed(&self) -> bool {
         matches!(self.first_byte(), Some(&(EXECUTE | EXECUTE_ETCD)))

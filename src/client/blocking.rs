@@ -12,6 +12,7 @@ use super::connection::{Broken, Connection};
 use super::dispatcher::Dispatcher;
 use super::options::LATE;
 use super::outcome::{UNEXPECTED, answer};
+use super::reopening::{Bond, Reopening, is_left_out};
 use super::run::Run;
 use super::session::Numbering;
 use super::socket::Paced;
@@ -61,6 +62,7 @@ pub struct Client {
     /// Only a pipeline needs the tags: they are the numbers of its changes.
     pub(super) dispatcher: Dispatcher<Paced, u64>,
     pub(super) numbering: Numbering,
+    pub(super) reopening: Reopening,
     /// When the last request succeeded. After a refusal the node may close the connection.
     succeeded: Option<Time>,
     /// The deadline of several requests that are one call together.
@@ -90,6 +92,7 @@ impl Client {
         Client {
             dispatcher: Dispatcher::new(setup.options, greeting, rand::random()),
             numbering: Numbering::default(),
+            reopening: Reopening::default(),
             succeeded: None,
             all_by: None,
             clock: Clock::start(),
@@ -232,6 +235,38 @@ impl Client {
         self.checked(Done::decode(reply, decode))
     }
 
+    /// Like [`Client::write`], for a change that gets the next number. It may reopen an expired session.
+    pub(super) fn write_numbered<T>(
+        &mut self,
+        bond: Bond,
+        make_ask: impl Fn(&mut Numbering) -> Result<Ask, Failure>,
+        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
+    ) -> Result<Done<T>, Failure> {
+        if !self.numbering.owns_next_number() {
+            let ask = make_ask(&mut self.numbering)?;
+            return self.write(ask, decode);
+        }
+        let send = |client: &mut Client| {
+            let ask = make_ask(&mut client.numbering)?;
+            let mut run = client.begin(ask);
+            run.owns_number = true;
+            client.reopening.add(bond);
+            client.finish(run)
+        };
+        let reply = self.as_one_call(|client| match send(client) {
+            Err(failure) if is_left_out(&failure) => {
+                client.reopening.remove(bond);
+                let ended =
+                    client.numbering.session().cloned().expect("it has numbered the change");
+                let successor = client.reopen(&ended).ok_or(failure)?;
+                client.numbering.begin(successor);
+                send(client)
+            }
+            result => result,
+        })?;
+        self.checked(Done::decode(reply, decode))
+    }
+
     /// Asks a question, and decodes its answer.
     pub(super) fn read<T>(
         &mut self,
@@ -281,12 +316,21 @@ impl Client {
 
     /// Carries out a request.
     pub(super) fn run(&mut self, ask: Ask) -> Result<ReplyBody, Failure> {
+        self.finish(self.begin(ask))
+    }
+
+    fn begin(&self, ask: Ask) -> Run {
         let options = self.options();
+        Run::begin(ask, options, self.end_within(options.timeout), options.timeout)
+    }
+
+    /// Sends a request, and waits for its outcome.
+    fn finish(&mut self, run: Run) -> Result<ReplyBody, Failure> {
         // A caller that isn't patient retries by itself, and a snapshot may take long.
-        let logs_delay = options.patient && !ask.takes_its_time();
+        let logs_delay = self.options().patient && !run.ask.takes_its_time();
         let mut log_delay_at = logs_delay.then(|| self.clock.now() + LATE);
-        let deadline = self.end_within(options.timeout);
-        self.dispatcher.start(Run::begin(ask, options, deadline, options.timeout), 0);
+        let deadline = run.deadline;
+        self.dispatcher.start(run, 0);
         loop {
             if log_delay_at.is_some_and(|due| self.clock.now() >= due) {
                 log_delay_at = None;

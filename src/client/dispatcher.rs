@@ -25,11 +25,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) use self::detached::Detached;
+pub(super) use self::request::LeftOut;
 use self::request::{Request, Sent};
 use self::silence::{PING, Silence};
 use super::call::Next;
 use super::connection::{Broken, Connection, Lost, ReplyReader, Unopened};
 use super::lookout::{Lookout, ThreadLookout};
+use super::reopening::is_left_out;
 use super::run::{Judged, Retry, Run};
 use super::{Access, Ask, Doubt, Endpoint, Failure, Finder, Greeting, Options};
 use crate::config::Address;
@@ -80,6 +82,8 @@ pub struct Dispatcher<S, T> {
     pub(super) ended: VecDeque<(T, Result<ReplyBody, Failure>)>,
     /// The connection that one of these has [taken along](detached). The loop takes it with that outcome.
     pub(super) detached: Option<Box<Detached<S>>>,
+    /// The changes that have ended, but that their pipeline may send again in another session.
+    pub(super) left_out: Vec<LeftOut<T>>,
 }
 
 /// What the dispatcher does with the requests that wait to be sent.
@@ -154,6 +158,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             next_timeout: None,
             ended: VecDeque::new(),
             detached: None,
+            left_out: Vec::new(),
         }
     }
 
@@ -553,7 +558,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     fn end_request(&mut self, at: usize, result: Result<ReplyBody, Failure>) {
         let request = self.requests.remove(at).expect("it was found there");
         self.bytes -= request.run.ask.bytes();
-        self.ended.push_back((request.tag, result));
+        let Request { tag, run, .. } = request;
+        match (result, run.returns_with) {
+            (Err(failure), Some(bond)) if is_left_out(&failure) => {
+                self.left_out.push(LeftOut { tag, ask: run.ask, bond, failure });
+            }
+            (result, _) => self.ended.push_back((tag, result)),
+        }
         if self.requests.is_empty() {
             self.stage = Stage::Searching;
             self.retry = None;

@@ -1,6 +1,7 @@
 //! Requests that read and change keys.
 
 use super::outcome::answer;
+use super::reopening::Bond;
 use super::values::Transacted;
 use super::{Changed, Client, Done, Failure, KeyLife, Page, Seen, Sum, Swap, Value};
 use crate::kv::{Answer, Expected, Lifetime, Operation, Query, Scan, Transaction};
@@ -98,8 +99,12 @@ impl Client {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn transact(&mut self, transaction: &Transaction<'_>) -> Result<Done<Transacted>, Failure> {
-        let ask = self.numbering.transact(transaction)?;
-        self.write(ask, answer(Transacted::from_answer))
+        let bond = Bond::of_transaction(transaction);
+        self.write_numbered(
+            bond,
+            |numbering| numbering.transact(transaction),
+            answer(Transacted::from_answer),
+        )
     }
 
     /// Carries out a transaction like [`Client::transact`]. `read` gets the whole answer, with those
@@ -133,8 +138,12 @@ impl Client {
         transaction: &Transaction<'_>,
         read: impl FnOnce(&Answer<'_>) -> T,
     ) -> Result<Done<T>, Failure> {
-        let ask = self.numbering.transact(transaction)?;
-        self.write(ask, answer(|answer| Some(read(answer))))
+        let bond = Bond::of_transaction(transaction);
+        self.write_numbered(
+            bond,
+            |numbering| numbering.transact(transaction),
+            answer(|answer| Some(read(answer))),
+        )
     }
 
     fn change<T>(
@@ -142,8 +151,8 @@ impl Client {
         operation: Operation<'_>,
         read: impl FnOnce(&Answer<'_>) -> Option<T>,
     ) -> Result<Done<T>, Failure> {
-        let ask = self.numbering.change(operation)?;
-        self.write(ask, answer(read))
+        let bond = Bond::of_operation(&operation);
+        self.write_numbered(bond, |numbering| numbering.change(operation), answer(read))
     }
 }
 

@@ -65,6 +65,7 @@ mod pages;
 mod permissions;
 mod pipeline;
 mod proposals;
+mod reopening;
 pub mod rules;
 mod run;
 mod session;

@@ -1,12 +1,16 @@
 //! Many changes in flight at a time, each applied exactly once.
 
+use std::mem::take;
 use std::thread;
+use std::time::Duration;
 
+use super::dispatcher::LeftOut;
 use super::options::LATE;
 use super::outcome::{Decoder, answer};
 use super::proposals::reply_bytes;
 #[cfg(feature = "serde")]
 use super::proposals::{from_cbor, to_cbor};
+use super::reopening::Bond;
 use super::run::Run;
 use super::session::Session;
 use super::{Ask, Changed, Client, Done, Failure, Options, Setup};
@@ -24,7 +28,7 @@ const MAX_BYTES: usize = 1 << 20;
 ///
 /// A pipeline has a session of its own: when a leader fails, it sends all unanswered changes again
 /// to the next one, and yet each is applied exactly once. Changes that are in flight at the same
-/// time may take effect in any order.
+/// time may take effect in any order. An expired session is replaced as [`Client::open_session`] says.
 ///
 /// ```
 /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
@@ -79,42 +83,47 @@ impl Pipeline {
     /// How many changes are in flight.
     #[must_use]
     pub fn under_way(&self) -> usize {
-        self.client.dispatcher.pending().len()
+        self.client.dispatcher.pending().len() + self.client.dispatcher.left_out.len()
     }
 
     /// Submits a change, which is sent by the next [`Pipeline::receive`] or [`Pipeline::flush`].
     /// Returns `None` if no more changes may be in flight: call [`Pipeline::receive`] first.
     pub fn submit(&mut self, operation: &Operation<'_>) -> Option<Ticket> {
-        self.start(|session| Ask::command(&Command::Change { session, operation: *operation }))
+        self.start(Bond::of_operation(operation), |session| {
+            Ask::command(&Command::Change { session, operation: *operation })
+        })
     }
 
     /// Like [`Pipeline::submit`], with a command of the state machine `M`. [`Pipeline::receive_reply`]
     /// returns its outcome.
     #[cfg(feature = "serde")]
     pub fn propose<M: SerdeMachine>(&mut self, command: &M::Command) -> Option<Ticket> {
-        self.start(|session| Ask::propose(session, M::NAME, &to_cbor(command)?))
+        self.start(Bond::None, |session| Ask::propose(session, M::NAME, &to_cbor(command)?))
     }
 
     /// Like `propose`, for a machine with encodings of its own. [`Pipeline::receive_bytes`] returns the
     /// outcome.
     pub fn propose_bytes(&mut self, machine: &str, command: &[u8]) -> Option<Ticket> {
-        self.start(|session| Ask::propose(session, machine, command))
+        self.start(Bond::Opaque, |session| Ask::propose(session, machine, command))
     }
 
     /// Like [`Pipeline::submit`], with an encoded batch of Redis commands.
     #[doc(hidden)]
     pub fn execute(&mut self, batch: &[u8]) -> Option<Ticket> {
-        self.start(|session| Ask::execute(session, batch))
+        self.start(Bond::None, |session| Ask::execute(session, batch))
     }
 
     /// Like [`Pipeline::submit`], with a transaction.
     #[doc(hidden)]
     pub fn transact(&mut self, transaction: Transaction<'_>) -> Option<Ticket> {
-        self.start(|session| Ask::command(&Command::Transact { session, transaction }))
+        self.start(Bond::of_transaction(&transaction), |session| {
+            Ask::command(&Command::Transact { session, transaction })
+        })
     }
 
     fn start(
         &mut self,
+        bond: Bond,
         ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
     ) -> Option<Ticket> {
         if !self.has_room() {
@@ -124,7 +133,12 @@ impl Pipeline {
         let number = self.session.take();
         let dispatcher = &mut self.client.dispatcher;
         match ask(Some(self.session.part(number, lowest))) {
-            Ok(ask) => dispatcher.start(Run::pipelined(ask, &dispatcher.options), number),
+            Ok(ask) => {
+                let mut run = Run::pipelined(ask, &dispatcher.options);
+                run.returns_with = Some(bond);
+                self.client.reopening.add(bond);
+                dispatcher.start(run, number);
+            }
             Err(failure) => dispatcher.ended.push_back((number, Err(failure))),
         }
         Some(Ticket(number))
@@ -138,7 +152,10 @@ impl Pipeline {
     /// Whether another change can be submitted before one is received.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.client.dispatcher.bytes < MAX_BYTES && self.session.has_room(self.lowest())
+        let dispatcher = &self.client.dispatcher;
+        dispatcher.left_out.is_empty()
+            && dispatcher.bytes < MAX_BYTES
+            && self.session.has_room(self.lowest())
     }
 
     /// Sends the submitted changes with one write. If the node doesn't read them, this ends after
@@ -207,6 +224,7 @@ impl Pipeline {
                 thread::sleep(left);
             }
             self.client.wait(deadline);
+            self.resend_left_out(deadline.since(clock.now()));
             if let Some(received) = self.received_with(decode) {
                 return Ok(Some(received));
             }
@@ -214,6 +232,36 @@ impl Pipeline {
         match self.client.dispatcher.report() {
             Some(failure) => Err(failure),
             None => Ok(None),
+        }
+    }
+
+    /// Once all changes of an ended session are answered, sends those that were left out in its
+    /// successor. If it gets none within `time`, their refusals become their outcomes.
+    fn resend_left_out(&mut self, time: Duration) {
+        let dispatcher = &mut self.client.dispatcher;
+        if dispatcher.left_out.is_empty() || dispatcher.pending().len() > 0 {
+            return;
+        }
+        let mut changes = take(&mut dispatcher.left_out);
+        changes.sort_by_key(|change| change.tag);
+        for change in &changes {
+            self.client.reopening.remove(change.bond);
+        }
+        // The client would mistake these for the outcomes of its own requests.
+        let outcomes = take(&mut dispatcher.ended);
+        let successor = self.client.within(time, |client| Ok(client.reopen(&self.session)));
+        let dispatcher = &mut self.client.dispatcher;
+        dispatcher.ended = outcomes;
+        let Ok(Some(successor)) = successor else {
+            let refusals = changes.into_iter().map(|change| (change.tag, Err(change.failure)));
+            return dispatcher.ended.extend(refusals);
+        };
+        self.session = successor;
+        let lowest = changes[0].tag;
+        for LeftOut { tag: number, ask, bond, .. } in changes {
+            let ask = ask.moved_to(&self.session.part(number, lowest));
+            self.client.reopening.add(bond);
+            dispatcher.start(Run::pipelined(ask, &dispatcher.options), number);
         }
     }
 

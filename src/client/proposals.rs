@@ -5,6 +5,7 @@
 //! answers, and `own::decode_reply` unwraps it.
 
 use super::outcome::{Decoder, UNEXPECTED};
+use super::reopening::Bond;
 use super::{Ask, Client, Done, Failure, NumberOutcome, Seen};
 use crate::kv::{self, Answer, Query};
 #[cfg(feature = "serde")]
@@ -28,8 +29,8 @@ impl Client {
         &mut self,
         command: &M::Command,
     ) -> Result<Done<M::Reply>, Failure> {
-        let ask = self.numbering.propose(M::NAME, &to_cbor(command)?)?;
-        self.write(ask, from_cbor)
+        let command = to_cbor(command)?;
+        self.write_numbered(Bond::None, |numbering| numbering.propose(M::NAME, &command), from_cbor)
     }
 
     /// Asks the cluster's state machine `M`, with the consistency of the options.
@@ -46,8 +47,11 @@ impl Client {
         machine: &str,
         command: &[u8],
     ) -> Result<Done<Vec<u8>>, Failure> {
-        let ask = self.numbering.propose(machine, command)?;
-        self.write(ask, reply_bytes)
+        self.write_numbered(
+            Bond::Opaque,
+            |numbering| numbering.propose(machine, command),
+            reply_bytes,
+        )
     }
 
     /// Like `query`, for a machine with encodings of its own.

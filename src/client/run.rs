@@ -10,6 +10,7 @@ use super::call::Next;
 use super::connection::{Lost, Unopened};
 use super::finder::{Finder, Step};
 use super::outcome::{SUSPECT, UNEXPECTED};
+use super::reopening::Bond;
 use super::{Attempt, AttemptResult, Channel, Doubt, Endpoint, Failure, Options, Reason};
 use crate::kv::{Answer, Refusal};
 use crate::model::{Index, Term, Time};
@@ -36,6 +37,10 @@ pub(super) struct Run {
     /// Only one node is asked, and only once, so it gets all of the time.
     is_only: bool,
     is_pipelined: bool,
+    /// Whether the client has numbered this change itself, so that no other request has its number.
+    pub(super) owns_number: bool,
+    /// Set for a change that its pipeline wants back if it is left out at the end of the session.
+    pub(super) returns_with: Option<Bond>,
     /// The last attempt at each node.
     tried: Vec<Attempt>,
     /// Why the request may have taken effect, if the outcome of an attempt is unknown.
@@ -86,6 +91,8 @@ impl Run {
             fixed: options.fixed,
             is_only: !options.patient && options.endpoints.len() == 1,
             is_pipelined: false,
+            owns_number: false,
+            returns_with: None,
             tried: Vec::new(),
             doubt: None,
             is_suspect: false,
@@ -353,6 +360,7 @@ impl Run {
             Refusal::NotANumber | Refusal::Overflow | Refusal::TooManyKeys => self.doubt = None,
             // No other process uses the numbers of a pipeline, so there was no earlier attempt.
             _ if self.is_pipelined && self.doubt.is_none() => {}
+            Refusal::SessionForgotten if self.owns_number && self.doubt.is_none() => {}
             // The outcome of an earlier attempt is unknown, also if another process made it.
             Refusal::SessionForgotten | Refusal::NumberForgotten { .. } => {
                 self.doubt = Some(Doubt::Forgotten(refusal));

@@ -122,6 +122,11 @@ impl Numbering {
         ask(Some(session.part(number, number)))
     }
 
+    /// Whether the next change gets its number from the open session, and not from the caller.
+    pub(super) const fn owns_next_number(&self) -> bool {
+        self.session.is_some() && self.next.is_none()
+    }
+
     /// The session that is open.
     pub(super) fn session(&self) -> Option<&Session> {
         self.session.as_ref()
@@ -188,6 +193,19 @@ impl Session {
     /// If the request is longer than any node accepts.
     pub fn close(&self) -> Result<Ask, Failure> {
         Ask::command(&Command::CloseSession(self.id()))
+    }
+
+    /// A later session of the same name, whose first change has the number `next`.
+    pub(super) fn successor(&self, opened_at: LogTime, next: u64) -> Session {
+        Session { opened_at, next, ..self.clone() }
+    }
+
+    pub(super) fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    pub(super) const fn has_timeout(&self) -> bool {
+        self.timeout.is_some()
     }
 
     fn id(&self) -> SessionId<'_> {

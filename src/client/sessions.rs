@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::outcome::answer;
+use super::reopening::Reopening;
 use super::session::{Session, ask_state};
 use super::{Client, Done, Failure, NumberOutcome, Seen};
 use crate::kv::{Answer, Inspection, Query, SessionState};
@@ -63,6 +64,12 @@ impl Client {
     ///
     /// The retries are those within one call. If you call again yourself after
     /// [`Failure::Unknown`], that is a new change with a new number: see [`Client::number_next`].
+    ///
+    /// If the session expires or is evicted, the next change opens a new one. But a session that the
+    /// program relies on ends for good, and changes [fail](Failure::is_by_end_of_session) until you open
+    /// another: one with keys, with a timeout of its own, or that you have [kept](Client::keep_session).
+    /// So does one that another client has closed or replaced. After [`Client::propose_bytes`], the
+    /// machine may have tied something to the session, so one change is refused to report the end.
     pub fn open_session(&mut self, name: &[u8]) -> Result<(), Failure> {
         self.open_session_for(name, None)
     }
@@ -76,6 +83,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<(), Failure> {
         let session = self.fresh_session(name, timeout)?;
+        self.reopening = Reopening::of(&session);
         self.numbering.begin(session);
         Ok(())
     }
@@ -92,6 +100,7 @@ impl Client {
     /// If no session is open.
     pub fn keep_session(&mut self) -> Result<(), Failure> {
         let session = self.numbering.session().expect("a session is open");
+        self.reopening.keep()?;
         let ask = session.open()?;
         self.write(ask, answer(opened)).map(|_| ())
     }
@@ -236,6 +245,20 @@ impl Client {
         })
     }
 
+    /// Opens the successor of a session that has ended, if it may have one. After a failure, the next
+    /// change tries again.
+    pub(super) fn reopen(&mut self, ended: &Session) -> Option<Session> {
+        if !self.reopening.request() {
+            return None;
+        }
+        let seen = self.read(Session::ask(ended.name()).ok()?, answer(session_state)).ok()?;
+        let opened_at = self.reopening.successor_time(&seen)?;
+        let successor = ended.successor(opened_at, ended.next());
+        self.write(successor.open().ok()?, answer(opened)).ok()?;
+        self.reopening = Reopening::of_successor();
+        Some(successor)
+    }
+
     fn open_as_of(
         &mut self,
         name: &[u8],
@@ -263,6 +286,10 @@ impl Client {
     /// that it no longer remembers the session, so nobody can tell whether the number was used.
     pub fn number_next(&mut self, name: &[u8], number: u64) -> Result<(), Failure> {
         let seen = self.read(Session::ask(name)?, answer(session_state))?;
+        if self.numbering.session().is_some_and(|session| session.name() == name) {
+            // A successor wouldn't recognise the caller's numbers.
+            self.reopening.forbid();
+        }
         self.numbering.number_next(name, number, &seen)
     }
 }

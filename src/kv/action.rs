@@ -103,7 +103,7 @@ impl<'a> Action<'a> {
     }
 
     /// The lifetime that the action sets for its key, if it sets one.
-    pub(super) const fn lifetime(&self) -> Option<Lifetime> {
+    pub(crate) const fn lifetime(&self) -> Option<Lifetime> {
         match self {
             Action::Change(operation) | Action::Attempt(operation) => operation.lifetime(),
             Action::Get { .. }

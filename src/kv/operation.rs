@@ -104,7 +104,7 @@ impl<'a> Operation<'a> {
     }
 
     /// The lifetime that the operation sets for the key, if it sets one.
-    pub(super) const fn lifetime(&self) -> Option<Lifetime> {
+    pub(crate) const fn lifetime(&self) -> Option<Lifetime> {
         match self {
             Operation::PutFor { lifetime, .. } | Operation::SetLifetime { lifetime, .. } => {
                 Some(*lifetime)

@@ -33,6 +33,7 @@ use super::outcome::answer;
 use super::proposals::reply_bytes;
 #[cfg(feature = "serde")]
 use super::proposals::{from_cbor, to_cbor};
+use super::reopening::{Bond, Reopening, is_left_out};
 use super::sessions::{closed, opened, session_state};
 use super::{
     Ask, Done, Doubt, Failure, Options, Page, Reason, Seen, Session, Setup, Sum, Swap, Transacted,
@@ -135,7 +136,8 @@ impl AsyncClient {
         command: &M::Command,
     ) -> Result<Done<M::Reply>, Failure> {
         let command = to_cbor(command)?;
-        let reply = self.write(|session| Ask::propose(session, M::NAME, &command)).await?;
+        let reply =
+            self.write(Bond::None, |session| Ask::propose(session, M::NAME, &command)).await?;
         Done::decode(reply, from_cbor)
     }
 
@@ -155,7 +157,8 @@ impl AsyncClient {
         machine: &str,
         command: &[u8],
     ) -> Result<Done<Vec<u8>>, Failure> {
-        let reply = self.write(|session| Ask::propose(session, machine, command)).await?;
+        let reply =
+            self.write(Bond::Opaque, |session| Ask::propose(session, machine, command)).await?;
         Done::decode(reply, reply_bytes)
     }
 
@@ -247,14 +250,17 @@ impl AsyncClient {
         transaction: &Transaction<'_>,
     ) -> Result<Done<Transacted>, Failure> {
         let transaction = *transaction;
-        let reply =
-            self.write(|session| Ask::command(&Command::Transact { session, transaction })).await?;
+        let bond = Bond::of_transaction(&transaction);
+        let reply = self
+            .write(bond, |session| Ask::command(&Command::Transact { session, transaction }))
+            .await?;
         Done::decode(reply, answer(Transacted::from_answer))
     }
 
     /// Opens a session for this client and its clones, as
     /// [`Client::open_session`](super::Client::open_session) does: from now on a change is sent again
     /// after a lost answer, and takes effect once. Changes that begin meanwhile wait for this call.
+    /// An expired session is replaced by the same rules.
     pub async fn open_session(&self, name: &[u8]) -> Result<(), Failure> {
         self.open_session_for(name, None).await
     }
@@ -274,7 +280,8 @@ impl AsyncClient {
         let session = Session::new(name, opened_at).with_timeout(timeout);
         let reply = self.run(session.open()?, deadline).await?;
         Done::decode(reply, answer(opened))?;
-        *open_session = Some(Arc::new(Window::new(session)));
+        let reopening = Reopening::of(&session);
+        *open_session = Some(Arc::new(Window::new(session, reopening)));
         Ok(())
     }
 
@@ -288,6 +295,7 @@ impl AsyncClient {
         let deadline = self.deadline();
         let open_session = self.wait_until(deadline, self.0.session.read()).await?.clone();
         let Some(window) = open_session else { return Ok(()) };
+        window.reopening().keep()?;
         // Opening a session again renews it.
         let reply = self.run(window.session.open()?, deadline).await?;
         Done::decode(reply, answer(opened))?;
@@ -327,28 +335,74 @@ impl AsyncClient {
         operation: Operation<'_>,
         read: fn(&Answer<'_>) -> Option<T>,
     ) -> Result<Done<T>, Failure> {
-        let reply =
-            self.write(|session| Ask::command(&Command::Change { session, operation })).await?;
+        let bond = Bond::of_operation(&operation);
+        let reply = self
+            .write(bond, |session| Ask::command(&Command::Change { session, operation }))
+            .await?;
         Done::decode(reply, answer(read))
     }
 
     /// Carries out the change that `make_ask` builds. If a session is open, the change gets its
     /// next number.
-    #[doc(hidden)]
-    pub async fn write(
+    async fn write(
         &self,
-        make_ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+        bond: Bond,
+        make_ask: impl Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
     ) -> Result<ReplyBody, Failure> {
         let deadline = self.deadline();
-        let number = self.wait_until(deadline, self.next_number()).await?;
-        let ask = make_ask(number.as_ref().map(Number::part))?;
-        let (reply, _) = self.submit(ask, number, deadline, JOIN_ALL).await?;
+        let open_session = self.wait_until(deadline, self.0.session.read()).await?.clone();
+        let Some(window) = open_session else { return self.run(make_ask(None)?, deadline).await };
+        let failure = match self.write_in(&window, bond, &make_ask, deadline).await {
+            Err(failure) if is_left_out(&failure) => failure,
+            result => return result,
+        };
+        window.reopening().remove(bond);
+        // The box keeps this rare path from making every call's future larger.
+        let successor = Box::pin(self.reopen(&window, deadline)).await.ok_or(failure)?;
+        self.write_in(&successor, bond, &make_ask, deadline).await
+    }
+
+    /// Carries out a change with the next number of this session.
+    async fn write_in(
+        &self,
+        window: &Arc<Window>,
+        bond: Bond,
+        make_ask: &impl Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+        deadline: Time,
+    ) -> Result<ReplyBody, Failure> {
+        let number = self.wait_until(deadline, Arc::clone(window).take_number()).await?;
+        let ask = make_ask(Some(number.part()))?;
+        window.reopening().add(bond);
+        let (reply, _) = self.submit(ask, Some(number), deadline, JOIN_ALL).await?;
         Ok(reply)
+    }
+
+    /// The successor of a session that has ended, if it may have one. The first caller opens it. After a
+    /// failure, the next change tries again.
+    async fn reopen(&self, ended: &Arc<Window>, deadline: Time) -> Option<Arc<Window>> {
+        let mut open_session = self.wait_until(deadline, self.0.session.write()).await.ok()?;
+        if !Arc::ptr_eq(open_session.as_ref()?, ended) {
+            // There is none if the program itself has replaced the session.
+            return ended.successor.get().cloned();
+        }
+        if !ended.reopening().request() {
+            return None;
+        }
+        let state = self.run(Session::ask(ended.session.name()).ok()?, deadline).await.ok()?;
+        let seen = Seen::decode(state, answer(session_state)).ok()?;
+        let opened_at = ended.reopening().successor_time(&seen)?;
+        let session = ended.session.successor(opened_at, ended.next_number());
+        let reply = self.run(session.open().ok()?, deadline).await.ok()?;
+        Done::decode(reply, answer(opened)).ok()?;
+        let window = Arc::new(Window::new(session, Reopening::of_successor()));
+        *open_session = Some(Arc::clone(&window));
+        Some(Arc::clone(ended.successor.get_or_init(|| window)))
     }
 
     /// Like `write`, but leaves the change's sequence number in `number`, also after a failure. While the
     /// caller keeps it, the cluster keeps the answer. So the caller can settle an unknown outcome by sending
     /// another change with that number: it gets the answer of this one, or else this one never takes effect.
+    /// It never reopens the session: that is up to the caller.
     #[doc(hidden)]
     pub async fn write_keeping(
         &self,
@@ -402,7 +456,7 @@ impl AsyncClient {
     ) -> Result<(ReplyBody, RemainingParts), Failure> {
         let has_effect = ask.has_effect();
         let (outcome, receiver) = oneshot::channel();
-        let caller = Caller { outcome, _number: number };
+        let caller = Caller { outcome, number };
         let job = Job { ask, deadline, max_joined_bytes, caller };
         let is_queued = self.wait_until(deadline, self.0.jobs.send(job)).await?.is_ok();
         match receiver.await {

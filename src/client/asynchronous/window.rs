@@ -5,11 +5,12 @@
 //! higher number must wait.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use tokio::sync::Semaphore;
 
 use crate::client::Session;
+use crate::client::reopening::Reopening;
 use crate::kv::{SESSION_WINDOW, SessionPart};
 
 /// A session, and the range of its numbers that may be in use at the same time.
@@ -19,6 +20,9 @@ pub(super) struct Window {
     /// One permit for each further number that fits into the window.
     room: Semaphore,
     numbers: Mutex<Numbers>,
+    reopening: Mutex<Reopening>,
+    /// The session that the client has opened by itself after the end of this one.
+    pub(super) successor: OnceLock<Arc<Window>>,
 }
 
 #[derive(Debug)]
@@ -46,9 +50,24 @@ pub struct Number {
 }
 
 impl Window {
-    pub(super) fn new(session: Session) -> Window {
+    pub(super) fn new(session: Session, reopening: Reopening) -> Window {
         let numbers = Mutex::new(Numbers { next: session.next(), in_use: BTreeSet::new() });
-        Window { session, room: Semaphore::new(SESSION_WINDOW as usize), numbers }
+        Window {
+            session,
+            room: Semaphore::new(SESSION_WINDOW as usize),
+            numbers,
+            reopening: Mutex::new(reopening),
+            successor: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn reopening(&self) -> MutexGuard<'_, Reopening> {
+        self.reopening.lock().expect("nothing panics with the lock")
+    }
+
+    /// The number that the next change gets.
+    pub(super) fn next_number(&self) -> u64 {
+        self.numbers().next
     }
 
     /// Takes the next number, as soon as it fits into the window.

@@ -3,7 +3,9 @@
 use std::mem::take;
 use std::time::Duration;
 
+use crate::client::reopening::Bond;
 use crate::client::run::Run;
+use crate::client::{Ask, Failure};
 use crate::model::Time;
 use crate::wire::ReplyBody;
 
@@ -20,6 +22,15 @@ pub(super) struct Request<T> {
     /// for Redis or etcd, collects them.
     pub(super) partial_answer: Vec<u8>,
     pub(super) tag: T,
+}
+
+/// A change of a pipeline that was left out at the end of its session.
+#[derive(Debug)]
+pub(in crate::client) struct LeftOut<T> {
+    pub(in crate::client) tag: T,
+    pub(in crate::client) ask: Ask,
+    pub(in crate::client) bond: Bond,
+    pub(in crate::client) failure: Failure,
 }
 
 /// An attempt that awaits its reply.

@@ -24,6 +24,8 @@ mod parts;
 mod pipeline;
 #[cfg(feature = "serde")]
 mod proposals;
+#[cfg(feature = "tokio")]
+mod reopening;
 mod sessions;
 mod silence;
 mod watching;
