@@ -223,3 +223,15 @@ fn a_node_is_not_ready_while_it_lacks_a_few_committed_entries_for_long() {
     cluster.converge();
     assert_eq!(cluster.node(away).driver.unready(), None);
 }
+
+#[test]
+fn a_read_that_waits_at_a_replaying_node_is_referred_to_the_leader() {
+    let (mut cluster, _, [replaying, _]) = written();
+    restart_slowly(&mut cluster, replaying);
+    cluster.run(30);
+    let outcome = cluster.read(replaying, "key", Consistency::Linearizable);
+    assert!(outcome.contains("not_leader"), "{outcome}");
+    cluster.files_still.clear();
+    cluster.converge();
+    assert_eq!(cluster.read(replaying, "key", Consistency::Linearizable), "value");
+}

@@ -383,3 +383,22 @@ fn a_snapshot_transfer_continues_when_the_disk_has_space_again() {
     cluster.converge();
     assert_eq!(installs(&cluster, away), 1);
 }
+
+#[test]
+fn a_member_that_receives_a_snapshot_refers_reads_to_the_leader() {
+    let mut cluster = Cluster::new(often());
+    let (_, away) = cut_off(&mut cluster, 100, 10_000);
+    cluster.run(50);
+    cluster.files_still.insert(away);
+    cluster.heal();
+    cluster.until("the transfer", |cluster| {
+        cluster.nodes[&away].driver.raft().is_receiving_snapshot()
+    });
+    let read = cluster.get(away, "key", Consistency::Linearizable);
+    let reply = cluster.reply(read);
+    let is_referred =
+        matches!(reply, ReplyBody::Refused { code: RefusalCode::NotLeader, leader: Some(_), .. });
+    assert!(is_referred, "{reply:?}");
+    let stale = cluster.get(away, "key", Consistency::Stale);
+    assert!(matches!(cluster.reply(stale), ReplyBody::Answer { .. }));
+}

@@ -176,6 +176,12 @@ impl Raft {
         }
     }
 
+    /// Whether this node is receiving a snapshot that a leader has offered since its start.
+    #[must_use]
+    pub fn is_receiving_snapshot(&self) -> bool {
+        self.receiving.is_some_and(|receiving| receiving.is_wanted)
+    }
+
     /// Drops a partly received snapshot that is no longer needed, or has a complete one loaded.
     /// Loading waits until the term is durable, because the file's final name can make an entry of
     /// that term durable.

@@ -112,6 +112,13 @@ impl Driver {
             && self.backlog.announced_laps.lags(self.now, self.about.election_timeout)
     }
 
+    /// Whether a linearizable read would wait long for this node to catch up with a leader that it knows.
+    pub(super) fn is_far_from_leader(&self) -> bool {
+        let (_, leader) = self.raft.term_and_leader();
+        let follows = leader.is_some_and(|leader| leader != self.about.me);
+        follows && (self.raft.is_receiving_snapshot() || self.lags_behind_leader())
+    }
+
     /// Tells the core whether there is a backlog, after a turn has applied what it could.
     pub(super) fn check_backlog(&mut self) {
         self.replica.applying.log_ends_at(self.raft.last().index);
@@ -123,6 +130,15 @@ impl Driver {
         self.backlog.announced_laps.count(applied, announced, self.now, patience);
         let has_backlog = self.replay().is_some() || self.is_loading_in_place() || self.lags();
         self.raft.note_backlog(has_backlog);
+    }
+
+    /// Sends the waiting reads to the leader once this node is far from it.
+    pub(super) fn refer_waiting_reads(&mut self) {
+        if self.is_far_from_leader() {
+            for read in self.requests.reads.take_waiting() {
+                self.refer_to_leader(&read);
+            }
+        }
     }
 
     /// Logs how far the replay is, if that is due. A replay that waits for a leader isn't logged.

@@ -446,6 +446,7 @@ impl Driver {
             self.recent.seal();
             self.check_leadership();
             self.check_leader();
+            self.refer_waiting_reads();
             self.answer_transfers();
             self.end_if_another_leads();
             if self.outputs.is_empty() && !self.work() {

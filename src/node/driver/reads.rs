@@ -126,6 +126,17 @@ impl Reads {
         held
     }
 
+    /// Takes the reads that wait for their read index, or until that is applied.
+    pub(crate) fn take_waiting(&mut self) -> Vec<ClientRead> {
+        // The emptied groups stay, since the core still answers each.
+        let asked = self.asked.iter_mut().flat_map(|(_, group)| group.drain(..));
+        let confirmed = self.confirmed.drain(..).flat_map(|(_, group)| group);
+        let reads: Vec<ClientRead> = confirmed.chain(asked).collect();
+        self.waiting -= reads.len();
+        self.bytes -= bytes_of(&reads);
+        reads
+    }
+
     /// Adds a read that the state machine can answer now.
     pub(crate) fn push_answerable(&mut self, read: ClientRead) {
         self.bytes += read.query.len();

@@ -80,6 +80,8 @@ pub(crate) enum RequestRefusal {
     CutOff,
     #[error("the node loads a snapshot in place of its data; nothing was done: ask another node")]
     LoadingSnapshot,
+    #[error("the node is catching up with its leader; nothing was done: ask another node")]
+    CatchingUp,
     #[error("only a leader serves the link of a gate")]
     LinkNeedsLeader,
     #[error("leadership is being transferred; try again in a moment")]
@@ -219,7 +221,7 @@ impl RequestRefusal {
             Self::NoLeader | Self::CutOff | Self::LoadingSnapshot | Self::LinkNeedsLeader => {
                 RefusalCode::NoLeader
             }
-            Self::NotLeader { .. } => RefusalCode::NotLeader,
+            Self::NotLeader { .. } | Self::CatchingUp => RefusalCode::NotLeader,
             Self::Transferring => RefusalCode::Transferring,
             Self::LeadershipLost | Self::Replaced => RefusalCode::LeadershipLost,
             Self::NoTarget => RefusalCode::NoTarget,

@@ -280,6 +280,7 @@ impl Driver {
             Consistency::Linearizable | Consistency::Lease if self.stopping.is_stopping() => {
                 self.refuse_stopping(read.client, read.request);
             }
+            Consistency::Linearizable if self.is_far_from_leader() => self.refer_to_leader(&read),
             Consistency::Linearizable | Consistency::Lease => {
                 self.replica.checkpoints.read(self.now);
                 if let Err(read) = self.requests.reads.add(read) {
@@ -287,6 +288,14 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Refuses a read that the leader can answer much sooner.
+    pub(super) fn refer_to_leader(&mut self, read: &ClientRead) {
+        let leader = self.leader_hint();
+        self.clients.reply(read.client, |out| {
+            RequestRefusal::CatchingUp.encode_with_leader(read.request, leader.as_ref(), out);
+        });
     }
 
     /// Answers a read from the present state, unless it has to wait. Returns the length of the
