@@ -1,17 +1,23 @@
 //! A node inside your own process. It handles no signals and installs no logger: its events go to the
 //! [`log`] crate. docs/embedding.md has an example.
 
+mod end;
+
 use std::cell::OnceCell;
-use std::env;
 use std::marker::PhantomData;
+use std::net::Shutdown;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
+use std::{env, io};
 
 use env_logger::Logger;
 use log::{Level, Log, Metadata, Record};
 use mio::net::UnixStream;
 
+use self::end::End;
 use crate::client::{self, Access, AccessFiles, Client};
 use crate::config::{self, Overrides};
 use crate::daemon::{Speaker, TO_RECORD};
@@ -52,7 +58,7 @@ impl Options {
 }
 
 /// Why a node didn't start, or has stopped by itself.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
 #[non_exhaustive]
 pub struct Stopped {
@@ -72,7 +78,8 @@ impl From<Exit> for Stopped {
 pub struct Node<M> {
     /// One end of a socket pair. The event loop polls the other end, and shuts the node down when this closes.
     stop: UnixStream,
-    thread: JoinHandle<Exit>,
+    thread: JoinHandle<()>,
+    end: Arc<End>,
     /// How its clients reach the cluster.
     setup: client::Setup,
     machine: PhantomData<fn() -> M>,
@@ -119,9 +126,9 @@ impl<M: StateMachine> Node<M> {
             let speaker = Speaker::Node { id: me.id, label: me.label };
             run_event_loop(start, speaker, Signals::embedded(stop_receiver, on_leadership))
         };
-        let thread =
-            thread::Builder::new().name("raft".to_owned()).spawn(run).map_err(system_error)?;
-        let node = Node { stop, thread, setup, machine: PhantomData };
+        let end = Arc::new(End::default());
+        let thread = spawn(run, Arc::clone(&end)).map_err(system_error)?;
+        let node = Node { stop, thread, end, setup, machine: PhantomData };
         if listening.recv().is_ok() {
             return Ok(node);
         }
@@ -138,22 +145,46 @@ impl<M: StateMachine> Node<M> {
         Client::with(self.setup.clone())
     }
 
-    /// Whether the node has stopped by itself. [`Node::shut_down`] then says why.
+    /// Whether the node has stopped. [`Node::wait`] and [`Node::shut_down`] then say why.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
-        self.thread.is_finished()
+        self.end.has_come()
+    }
+
+    /// Blocks until the node has stopped: by itself, which is an error, or after [`Node::begin_shutdown`].
+    pub fn wait(&self) -> Result<(), Stopped> {
+        self.end.wait()
+    }
+
+    /// Like [`Node::wait`], for a task. You can drop the future at any time. It needs the feature `tokio`.
+    #[cfg(feature = "tokio")]
+    pub async fn stopped(&self) -> Result<(), Stopped> {
+        self.end.wait_async().await
+    }
+
+    /// Like [`Node::shut_down`], without waiting. So it also works while others wait for the node.
+    pub fn begin_shutdown(&self) {
+        // This can fail only if the node has stopped already.
+        let _ = self.stop.shutdown(Shutdown::Write);
     }
 
     /// Answers the requests in flight, transfers leadership, and waits until the node has let go of its
     /// directory and its port.
     pub fn shut_down(self) -> Result<(), Stopped> {
-        drop(self.stop);
-        match self.thread.join() {
-            Ok(Exit::Clean) => Ok(()),
-            Ok(exit) => Err(exit.into()),
-            Err(_) => Err(Exit::Panic("the node's event loop has panicked".to_owned()).into()),
-        }
+        self.begin_shutdown();
+        // The thread catches its panics.
+        let _ = self.thread.join();
+        self.end.wait()
     }
+}
+
+/// Starts the thread of the event loop, which announces its end even after a panic.
+fn spawn(run: impl FnOnce() -> Exit + Send + 'static, end: Arc<End>) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name("raft".to_owned()).spawn(move || {
+        let panicked = |_| Exit::Panic("the node's event loop has panicked".to_owned());
+        let exit = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(panicked);
+        end.announce(exit);
+    })
 }
 
 /// Runs a node on this thread until it stops, and records its events.

@@ -4,7 +4,7 @@
 //! [`Replicated`] is a *machine*, such as the key-value store, with the sessions, users and settings
 //! around it. [`Replicated::apply`] takes an entry through these stages:
 //!
-//! 1. Decode it. Only this can fail, and nothing has changed yet.
+//! 1. Decode it. If that fails, nothing has changed yet. Later, only the hash at a checkpoint can fail.
 //! 2. [Begin](Replicated::begin) it: advance log time, and remove what has expired.
 //! 3. Carry it out. For a command, its [`Envelope`] comes first: the part that names the client's
 //!    session. The session may refuse the command, or recognise a retry and repeat the earlier
@@ -212,7 +212,7 @@ impl<M: Native> Replicated<M> {
             DecodedEntry::Checkpoint(Checkpoint { snapshot }) => {
                 // The clean-up changes the state, so it must precede the hash.
                 self.call_machine(M::clean_up);
-                let report = CheckpointReport { index: id.index, hash: self.state_hash() };
+                let report = CheckpointReport { index: id.index, hash: self.try_state_hash()? };
                 Applied::Point { report, snapshot }
             }
             DecodedEntry::FeatureLevel(level) if level > self.feature_level => {

@@ -8,6 +8,7 @@ pub(crate) mod apply;
 pub(crate) mod checkpoint;
 pub(crate) mod command;
 mod context;
+pub(crate) mod encoding;
 pub(crate) mod fields;
 pub(crate) mod keeper;
 pub(crate) mod key;
@@ -32,14 +33,14 @@ pub use self::context::Context;
 pub(crate) use self::native::Native;
 #[cfg(feature = "serde")]
 pub use self::serde_machine::SerdeMachine;
-use crate::model::{Hash128, LogTime};
+use crate::model::LogTime;
 
 /// Why a machine can't read a command, a query or a snapshot. Its text is shown to the client or the
 /// operator.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A snapshot, one chunk after the other. A thread of the node takes them while the machine goes on
-/// changing. An error stops the node.
+/// changing. An error stops the node, and its text becomes part of the reason.
 pub type Chunks = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + Send>;
 
 /// A state that a cluster replicates. Every node begins with the [`Default`] and applies the same
@@ -122,8 +123,7 @@ pub trait StateMachine: Default + Send + 'static {
     /// A hash of the state, which the nodes compare after 1,024 commands or a quiet second. The default
     /// hashes a whole snapshot. For a large state, keep a sum of the hashes of its elements instead.
     fn hash(&self) -> u128 {
-        let add = |hash: Hash128, chunk| hash.bytes(&own::encoded(chunk));
-        self.snapshot().fold(Hash128::new(), add).finish()
+        encoding::hash_chunks(self.snapshot())
     }
 
     /// About how much memory the state takes, for the node's status and its `MaxMemory`.

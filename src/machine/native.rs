@@ -1,7 +1,7 @@
 //! What [`Replicated`](super::state::Replicated) needs of a machine beyond the public trait.
 
-use super::StateMachine;
 use super::key::Key;
+use super::{Error, StateMachine};
 use crate::model::Malformed;
 
 /// A machine that handles the node's formats itself: it decodes whole commands, including their
@@ -17,6 +17,12 @@ pub trait Native: StateMachine {
     /// Whether these bytes are a command that may make the state larger.
     fn may_grow(command: &[u8]) -> bool {
         Self::decode(command).is_ok_and(|command| Self::grows(&command))
+    }
+
+    /// Like [`StateMachine::hash`], but fails if the machine can't encode its state. After a success, `hash` can't
+    /// fail until the next entry.
+    fn try_hash(&mut self) -> Result<u128, Error> {
+        Ok(self.hash())
     }
 
     /// Called once all parts of a snapshot were restored.

@@ -6,6 +6,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::command::SessionPart;
+use super::encoding::{self, Unencodable};
 use super::fields::MAX_COMMAND_BYTES;
 use super::state::Replicated;
 use super::users::read_name;
@@ -100,18 +101,14 @@ pub fn from_cbor<T: serde::de::DeserializeOwned>(mut bytes: &[u8]) -> Result<T, 
     }
 }
 
-/// Unwraps a chunk of a snapshot. An error is fatal, because a node that can't take snapshots could never compact
-/// its log.
-pub(super) fn encoded(chunk: Result<Vec<u8>, Error>) -> Vec<u8> {
-    chunk.unwrap_or_else(|error| panic!("the state machine can't encode its state: {error}"))
-}
-
 /// Keeps a machine's bytes apart from those of the node.
 #[derive(Default)]
 pub struct Own<M> {
     pub(crate) machine: M,
     /// A long chunk of a snapshot is stored as several parts. This collects them during a restore.
     chunk: Vec<u8>,
+    /// The result of [`Native::try_hash`], until the next entry.
+    known_hash: Option<u128>,
 }
 
 impl<M: StateMachine> StateMachine for Own<M> {
@@ -147,7 +144,10 @@ impl<M: StateMachine> StateMachine for Own<M> {
     }
 
     fn snapshot(&self) -> Chunks {
-        Box::new(self.machine.snapshot().map(|chunk| Ok(parts_of(&encoded(chunk)))))
+        Box::new(self.machine.snapshot().map(|chunk| match chunk {
+            Ok(chunk) => Ok(parts_of(&chunk)),
+            Err(error) => Err(Unencodable::new(&error).into()),
+        }))
     }
 
     fn restore(&mut self, context: &Context<'_>, part: &[u8]) -> Result<(), Error> {
@@ -163,7 +163,7 @@ impl<M: StateMachine> StateMachine for Own<M> {
     }
 
     fn hash(&self) -> u128 {
-        self.machine.hash()
+        self.known_hash.unwrap_or_else(|| self.machine.hash())
     }
 
     fn bytes(&self) -> u64 {
@@ -179,6 +179,8 @@ impl<M: StateMachine> StateMachine for Own<M> {
     }
 
     fn expire(&mut self, context: &Context<'_>) {
+        // Every entry begins with this call.
+        self.known_hash = None;
         self.machine.expire(context);
     }
 
@@ -189,6 +191,12 @@ impl<M: StateMachine> StateMachine for Own<M> {
 
 impl<M: StateMachine> Native for Own<M> {
     const OWN_NAME: Option<&'static str> = Some(M::NAME);
+
+    fn try_hash(&mut self) -> Result<u128, Error> {
+        let hash = encoding::try_hash(&self.machine)?;
+        self.known_hash = Some(hash);
+        Ok(hash)
+    }
 
     fn part_bytes(bytes: &[u8]) -> Result<usize, Malformed> {
         let mut reader = ByteReader::new(bytes);

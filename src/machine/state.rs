@@ -53,6 +53,11 @@ impl<M: Native> Replicated<M> {
         self.machine.hash().wrapping_add(self.sum())
     }
 
+    /// The same, by [`Native::try_hash`].
+    pub(crate) fn try_state_hash(&mut self) -> Result<u128, Error> {
+        Ok(self.machine.try_hash()?.wrapping_add(self.sum()))
+    }
+
     /// The earliest log time at which something expires. A checkpoint is worth proposing then,
     /// since only an entry removes it.
     #[must_use]

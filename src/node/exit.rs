@@ -60,7 +60,7 @@ pub enum Exit {
     /// The data, or an entry of the log, needs a newer version of the program.
     #[error("{0}")]
     Newer(String),
-    /// The state machine has panicked.
+    /// The state machine has panicked, or can't encode its state.
     #[error("{0}")]
     Panic(String),
     /// The system refuses a resource that every process needs: memory, threads, file descriptors.

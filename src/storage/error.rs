@@ -117,6 +117,9 @@ pub enum StorageError {
         /// The last entry of the snapshot.
         last: LogId,
     },
+    /// The source of a snapshot has failed, for this reason. The snapshot is discarded.
+    #[error("{0}")]
+    SourceFailed(String),
     /// The worker was used after an error.
     #[error("the log takes no more writes since an earlier error; start the node again")]
     Poisoned,
@@ -159,6 +162,8 @@ pub enum ErrorClass {
     Identity,
     /// The memory of the process has failed, not the disk.
     Memory,
+    /// The state machine has failed, not the disk.
+    Machine,
 }
 
 impl StorageError {
@@ -175,6 +180,7 @@ impl StorageError {
             | StorageError::NoDirectory { .. } => ErrorClass::Configuration,
             StorageError::OtherNode { .. } | StorageError::Changed { .. } => ErrorClass::Identity,
             StorageError::StateDamaged { .. } => ErrorClass::Memory,
+            StorageError::SourceFailed(_) => ErrorClass::Machine,
         }
     }
 

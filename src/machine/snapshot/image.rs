@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::part::{End, Head, Part};
+use crate::machine::encoding::Unencodable;
 use crate::machine::own::put_name;
 use crate::machine::sessions::hash;
 use crate::machine::state::{Common, Replicated};
@@ -52,6 +53,8 @@ pub struct Image {
     sum: u128,
     /// Whether the machine has found its own part damaged.
     is_damaged: bool,
+    /// Why a program's own machine has broken off its chunks.
+    pub(crate) failure: Option<String>,
 }
 
 /// What is written next.
@@ -85,6 +88,7 @@ impl<M: Native> Replicated<M> {
             end: End { sessions: self.sessions(), answers: 0, keys, hash },
             sum: 0,
             is_damaged: false,
+            failure: None,
         }
     }
 }
@@ -122,7 +126,7 @@ impl Image {
     /// then the content must not be used. Call this after the last chunk.
     #[must_use]
     pub fn is_sound(&self) -> bool {
-        !self.is_damaged && self.sum == self.common.sum()
+        !self.is_damaged && self.failure.is_none() && self.sum == self.common.sum()
     }
 
     /// Encodes what comes next, and moves the position on.
@@ -141,6 +145,11 @@ impl Image {
                 Some(Ok(chunk)) => {
                     parts = chunk;
                     Position::Machine
+                }
+                Some(Err(error)) if error.is::<Unencodable>() => {
+                    self.failure = Some(error.to_string());
+                    // The iterator may repeat its error for ever.
+                    Position::Finished
                 }
                 Some(Err(_)) => {
                     self.is_damaged = true;

@@ -288,7 +288,7 @@ impl<M: Native> Loader<M> {
         }
         self.stage = Stage::Finished;
 
-        let hash = self.state.state_hash();
+        let hash = self.state.try_state_hash()?;
         if hash == end.hash {
             return Ok(());
         }

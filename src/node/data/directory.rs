@@ -377,6 +377,7 @@ pub(crate) fn exit_of(error: StorageError) -> Exit {
         ErrorClass::Corrupt => Exit::Corrupt(text),
         ErrorClass::Identity => Exit::Refused(text),
         ErrorClass::Memory => Exit::Memory(text),
+        ErrorClass::Machine => Exit::Panic(text),
         ErrorClass::Configuration => match error {
             StorageError::Newer { .. } => Exit::Newer(text),
             _ => Exit::Configuration(text),

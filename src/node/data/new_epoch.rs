@@ -36,7 +36,8 @@ pub(crate) fn skip_lost_indexes(formed: Formed, wall: LogTime) -> Result<String,
     replay(&mut machine, restored.last, &mut workers)?;
     let kept = machine.0.common().applied();
     let last = LogId::new(kept.term, continued_index(kept.index, wall));
-    let Machine(state) = machine.continue_at(last.index);
+    let Machine(mut state) = machine.continue_at(last.index);
+    let hash = state.try_state_hash().map_err(|error| Exit::Panic(error.to_string()))?;
     let head = SnapshotHead {
         cluster,
         epoch,
@@ -45,7 +46,7 @@ pub(crate) fn skip_lost_indexes(formed: Formed, wall: LogTime) -> Result<String,
         configuration: restored.configurations.pop().expect("the epoch begins with one"),
         founding: bootstrap,
     };
-    write_snapshot(head, Box::new(state.image(state.state_hash())), &mut workers)?;
+    write_snapshot(head, Box::new(state.image(hash)), &mut workers)?;
     Ok(format!(
         "epoch {epoch} begins with the state at entry {kept}, and continues after index {}",
         last.index

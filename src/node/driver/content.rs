@@ -25,6 +25,10 @@ impl SnapshotSource for Image {
         self.state_bytes()
     }
 
+    fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
     fn is_sound(&self) -> bool {
         Image::is_sound(self)
     }

@@ -12,6 +12,7 @@ use super::{Halt, Limits};
 use crate::daemon;
 use crate::machine::apply::Applied;
 use crate::machine::command::{Envelope, bounded};
+use crate::machine::encoding::Unencodable;
 use crate::machine::fields::MAX_COMMAND_BYTES;
 use crate::machine::own::Own;
 use crate::machine::snapshot::Image;
@@ -79,6 +80,10 @@ impl<M: StateMachine> Service for OwnService<M> {
         self.state.state_hash()
     }
 
+    fn try_state_hash(&mut self) -> Result<u128, Error> {
+        self.state.try_state_hash()
+    }
+
     fn image(&self, hash: u128) -> Image {
         self.state.image_of(hash)
     }
@@ -127,6 +132,7 @@ impl<M: StateMachine> Service for OwnService<M> {
         // If panics abort, nothing is caught here. `applying` then lets the panic hook name the entry.
         match daemon::applying(entry.id(), || catch_unwind(apply)) {
             Ok(Ok(applied)) => Ok((applied, self.state.steps)),
+            Ok(Err(error)) if error.is::<Unencodable>() => Err(Halt::Panic(error.to_string())),
             // The entry needs a newer version of the program.
             Ok(Err(error)) => Err(Halt::Newer(error.to_string())),
             Err(payload) => {

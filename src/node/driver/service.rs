@@ -27,7 +27,12 @@ pub(crate) trait Service: Streams + Any + Send {
     fn as_any(&self) -> &dyn Any;
     /// The state that every machine has: sessions, users, settings, and the last applied entry.
     fn common(&self) -> &Common;
+    /// The state hash. A program's own machine may panic here, unless it was just loaded or is at a checkpoint.
     fn state_hash(&self) -> u128;
+    /// The state hash after any entry.
+    fn try_state_hash(&mut self) -> Result<u128, Error> {
+        Ok(self.state_hash())
+    }
     /// The content of a snapshot. `hash` is the present state hash, which may be slow to compute.
     fn image(&self, hash: u128) -> Image;
     /// The earliest log time at which something expires.

@@ -14,7 +14,7 @@ use crate::raft::{Input, Refusal};
 pub enum Halt {
     /// An entry needs a newer version of this program.
     Newer(String),
-    /// The state machine has panicked.
+    /// The state machine has panicked, or can't encode its state.
     Panic(String),
     /// Data on the disk is damaged, or the log lacks a committed entry.
     Corrupt(String),

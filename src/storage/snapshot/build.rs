@@ -179,6 +179,11 @@ impl<D: Disk> Build<D> {
         self.write()?;
         if !more {
             if let Stage::Writing(source) = &self.stage
+                && let Some(failure) = source.failure()
+            {
+                return Err(StorageError::SourceFailed(failure.to_owned()));
+            }
+            if let Stage::Writing(source) = &self.stage
                 && !source.is_sound()
             {
                 return Err(StorageError::StateDamaged { last: self.head.last });

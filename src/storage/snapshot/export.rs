@@ -32,6 +32,9 @@ pub(crate) fn write_snapshot(
         hash = hash.bytes(&block);
         block.clear();
     }
+    if let Some(failure) = source.failure() {
+        return Err(io::Error::other(failure));
+    }
     if !source.is_sound() {
         return Err(io::Error::other("the state was damaged in memory"));
     }

@@ -53,6 +53,11 @@ pub trait SnapshotSource: Send + Debug {
     /// Whether the payload, which has been read completely, is the state that the image was taken
     /// of. If not, memory was damaged, and the snapshot doesn't count.
     fn is_sound(&self) -> bool;
+
+    /// Why the payload has ended early, if it has. The snapshot then doesn't count.
+    fn failure(&self) -> Option<&str> {
+        None
+    }
 }
 
 /// Loads a snapshot. When it is complete, its owner gets it back and finds its type by [`Any`].
