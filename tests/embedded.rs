@@ -3,11 +3,14 @@
 #[expect(dead_code, reason = "these tests start their nodes themselves")]
 mod lone_node;
 
+use std::process::Command;
 use std::time::Duration;
-use std::{iter, thread};
+use std::{env, iter, thread};
 
+use raft_node::client::{Endpoint, Failure};
 use raft_node::embedded::{Node, Options};
 use raft_node::machine::{BytesMut, Chunks, Context, Error, StateMachine};
+use raft_node::model::{Index, LogTime};
 use tempfile::TempDir;
 
 /// After any command, its chunks are errors without end. With `ONLY_FILES`, those for a hash are still good.
@@ -89,4 +92,105 @@ async fn a_task_waits_for_the_shutdown() {
     outcome.unwrap();
     assert!(node.has_stopped());
     node.stopped().await.unwrap();
+}
+
+fn free_address() -> String {
+    format!("127.0.0.1:{}", lone_node::free_port())
+}
+
+/// Starts the last of these nodes. It joins, unless it is the only one.
+fn start_last(addresses: &[String]) -> (Node<Brittle<true>>, TempDir) {
+    lone_node::deadline::start();
+    let directory = TempDir::new().expect("there is room");
+    let mut options = Options::without_file(
+        addresses.len() as u16,
+        (1..).zip(addresses),
+        directory.path().join("data"),
+    );
+    options.join = addresses.len() > 1;
+    options.set.push("Cluster.Name=coded".to_owned());
+    (Node::start(options).expect("it starts"), directory)
+}
+
+/// Repeats a call that may time out on a busy machine.
+fn eventually<T>(mut call: impl FnMut() -> Result<T, Failure>) -> T {
+    const RETRIES: usize = 10;
+    let early = (0..RETRIES).find_map(|_| call().ok());
+    early.unwrap_or_else(|| call().expect("it works in the end"))
+}
+
+#[test]
+fn settings_from_code_ignore_the_environment() {
+    const VARIABLE: &str = "RAFT_CLUSTER_ELECTIONTIMEOUT";
+    if env::var_os(VARIABLE).is_none() {
+        let mut again = Command::new(env::current_exe().unwrap());
+        again.args(["--exact", thread::current().name().unwrap()]);
+        let output = again.env(VARIABLE, "wrong").output().unwrap();
+        return assert!(
+            String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
+            "{output:?}"
+        );
+    }
+    let (node, directory) = start_last(&[free_address()]);
+    assert_eq!(eventually(|| node.client().status()).cluster_name, "coded");
+    assert!(directory.path().join("data/identity").exists());
+    node.shut_down().unwrap();
+}
+
+#[test]
+fn wrong_settings_from_code_are_refused() {
+    let directory = TempDir::new().unwrap();
+    let good = free_address();
+    for nodes in [vec![], vec![(1, "no\nhost:1")], vec![(2, &*good)], vec![(1, &*good); 2]] {
+        let options = Options::without_file(1, nodes, directory.path());
+        let stopped = Node::<Brittle<true>>::start(options).err().unwrap();
+        assert_eq!(stopped.code, 78, "{stopped}");
+    }
+}
+
+#[test]
+fn a_program_adds_a_member_and_removes_the_leader() {
+    let addresses = [free_address(), free_address()];
+    let (first, _first_directory) = start_last(&addresses[..1]);
+    let (second, _second_directory) = start_last(&addresses);
+    let mut client = second.client();
+    let endpoint = Endpoint::parse(&addresses[1]).unwrap();
+    // Each call can be repeated.
+    for _ in 0..2 {
+        eventually(|| client.add_member(&endpoint));
+        let members = eventually(|| client.status()).configuration;
+        assert_eq!(members.members().iter().filter(|member| member.standing.votes()).count(), 2);
+    }
+
+    let other_addresses = [addresses[0].clone(), free_address()];
+    let (twin, _twin_directory) = start_last(&other_addresses);
+    let refused = client.add_member(&Endpoint::parse(&other_addresses[1]).unwrap()).unwrap_err();
+    assert!(matches!(refused, Failure::Refused(_)), "{refused}");
+    drop(twin);
+
+    for _ in 0..2 {
+        eventually(|| client.remove_member(first.id()));
+        assert_eq!(eventually(|| client.status()).configuration.members().len(), 1);
+    }
+    assert!(matches!(client.remove_member(second.id()), Err(Failure::Refused(_))));
+    second.shut_down().unwrap();
+}
+
+#[tokio::test]
+async fn a_node_has_an_async_client_and_metrics_without_an_http_port() {
+    let (node, _directory) = start_lone::<Brittle<true>>();
+    assert!(node.metrics().unwrap().contains("raft_up{node=\"1\"} 1"));
+    eventually(|| node.client().query_bytes("brittle", b""));
+    node.async_client().query_bytes("brittle", b"").await.unwrap();
+    assert!(node.metrics().is_some());
+    node.begin_shutdown();
+    node.wait().unwrap();
+    assert_eq!(node.metrics(), None);
+}
+
+#[test]
+fn a_unit_test_makes_a_context() {
+    let context = Context::for_test(Index(7), LogTime(9)).with_user("ann").with_session(b"web");
+    assert_eq!((context.index(), context.time()), (Index(7), LogTime(9)));
+    assert_eq!((context.user(), context.session()), (Some("ann"), Some(&b"web"[..])));
 }

@@ -309,7 +309,7 @@ impl Client {
 
     /// The deadline of a request that may take this time, but no longer than the call it is part
     /// of.
-    fn end_within(&self, time: Duration) -> Time {
+    pub(super) fn end_within(&self, time: Duration) -> Time {
         let end = self.clock.now() + time;
         self.all_by.map_or(end, |all_by| all_by.min(end))
     }

@@ -59,6 +59,7 @@ mod inspection;
 mod keys;
 mod lock;
 mod lookout;
+mod members;
 mod options;
 mod outcome;
 mod pages;

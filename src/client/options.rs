@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Endpoint;
 use crate::config::Config;
+use crate::model::NodeId;
 use crate::wire::Consistency;
 
 /// After this time, a call that has no answer yet logs which nodes it tries.
@@ -65,6 +66,10 @@ impl Options {
                 "the cluster that is being changed is named {name:?}, not {expected:?} as configured"
             );
         }
+    }
+
+    pub(super) fn endpoint_of(&self, node: NodeId) -> Option<&Endpoint> {
+        self.endpoints.iter().find(|endpoint| endpoint.node == Some(node))
     }
 
     /// Logs which nodes a call without an answer is trying.

@@ -2,33 +2,35 @@
 //! [`log`] crate. docs/embedding.md has an example.
 
 mod end;
+mod settings;
 
 use std::cell::OnceCell;
+use std::io::{self, Write};
 use std::marker::PhantomData;
 use std::net::Shutdown;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
-use std::{env, io};
 
 use env_logger::Logger;
 use log::{Level, Log, Metadata, Record};
 use mio::net::UnixStream;
 
 use self::end::End;
+use self::settings::InCode;
 use crate::client::{self, Access, AccessFiles, Client};
-use crate::config::{self, Overrides};
+use crate::config::NO_FILE;
 use crate::daemon::{Speaker, TO_RECORD};
 use crate::machine::StateMachine;
-use crate::model::Term;
+use crate::model::{NodeId, Term};
 use crate::node::{self, Begin, Exit, MachineType, Signals, Start};
 
 /// How a [`Node`] starts.
 #[non_exhaustive]
 pub struct Options {
-    /// The raft.ini.
+    /// The raft.ini. [`Options::without_file`] doesn't use it.
     pub config: PathBuf,
     /// The number or label of this node in it.
     pub node: String,
@@ -41,6 +43,7 @@ pub struct Options {
     /// Is told whether this node leads, and the term, whenever its role or term changes. It runs on the
     /// event loop, so it must not block. A leader may have been deposed without knowing yet.
     pub on_leadership: Box<dyn FnMut(bool, Term) + Send>,
+    in_code: Option<InCode>,
 }
 
 impl Options {
@@ -53,7 +56,20 @@ impl Options {
             join: false,
             access: None,
             on_leadership: Box::new(|_, _| ()),
+            in_code: None,
         }
+    }
+
+    /// Options that read neither a file nor the environment. `nodes` has the number and the `host:port` of each
+    /// node, also of this `node`, which keeps its data in `directory`. [`Options::set`] takes all other settings.
+    pub fn without_file(
+        node: u16,
+        nodes: impl IntoIterator<Item = (u16, impl Into<String>)>,
+        directory: impl Into<PathBuf>,
+    ) -> Options {
+        let nodes = nodes.into_iter().map(|(id, address)| (id, address.into())).collect();
+        let in_code = Some(InCode { nodes, directory: directory.into() });
+        Options { in_code, ..Options::new(NO_FILE, node.to_string()) }
     }
 }
 
@@ -77,7 +93,11 @@ impl From<Exit> for Stopped {
 /// A running node with the state machine `M`. Dropping it shuts the node down, without waiting.
 pub struct Node<M> {
     /// One end of a socket pair. The event loop polls the other end, and shuts the node down when this closes.
+    /// A byte only wakes it.
     stop: UnixStream,
+    /// Each request is where the event loop sends its answer.
+    metrics_requests: Sender<Sender<String>>,
+    id: NodeId,
     thread: JoinHandle<()>,
     end: Arc<End>,
     /// How its clients reach the cluster.
@@ -89,15 +109,9 @@ impl<M: StateMachine> Node<M> {
     /// Starts the node on threads of its own. Returns when it has read its data and listens; the
     /// cluster may have no leader yet.
     pub fn start(options: Options) -> Result<Node<M>, Stopped> {
-        let Options { config: config_path, node, set, join, access, on_leadership } = options;
         let misconfigured = |text: String| Stopped::from(Exit::Configuration(text));
-        let overrides = Overrides { set, node: Some(node.clone()), ..Overrides::default() };
-        let loaded = config::load(&config_path, &overrides, env::vars_os())
-            .and_then(|loaded| loaded.check_start(Some(&node), join, node::holds_data))
-            .map_err(|mistakes| misconfigured(mistakes.to_string()))?;
-        for warning in &loaded.warnings {
-            log::warn!("{warning}");
-        }
+        let (loaded, overrides) = settings::load(&options).map_err(misconfigured)?;
+        let Options { config: config_path, node, join, access, on_leadership, .. } = options;
         let me = node::find_node(&loaded.config, &node).map_err(misconfigured)?.clone();
 
         let access = match access {
@@ -112,6 +126,9 @@ impl<M: StateMachine> Node<M> {
         let system_error = |error| Exit::System { what: "to start a node", error };
         let (stop, stop_receiver) = UnixStream::pair().map_err(system_error)?;
         let (report_listening, listening) = channel();
+        let (metrics_requests, metrics_receiver) = channel();
+        let signals = Signals::embedded(stop_receiver, on_leadership, metrics_receiver);
+        let id = me.id;
         let machine = MachineType::of::<M>();
         let run = move || {
             let start = Start {
@@ -124,11 +141,11 @@ impl<M: StateMachine> Node<M> {
                 ..Start::new(machine, loaded, me.id, config_path, overrides)
             };
             let speaker = Speaker::Node { id: me.id, label: me.label };
-            run_event_loop(start, speaker, Signals::embedded(stop_receiver, on_leadership))
+            run_event_loop(start, speaker, signals)
         };
         let end = Arc::new(End::default());
         let thread = spawn(run, Arc::clone(&end)).map_err(system_error)?;
-        let node = Node { stop, thread, end, setup, machine: PhantomData };
+        let node = Node { stop, metrics_requests, id, thread, end, setup, machine: PhantomData };
         if listening.recv().is_ok() {
             return Ok(node);
         }
@@ -143,6 +160,37 @@ impl<M: StateMachine> Node<M> {
     #[must_use]
     pub fn client(&self) -> Client {
         Client::with(self.setup.clone())
+    }
+
+    /// A new async client of the cluster. It begins at this node, and moves to the leader when it writes. It needs
+    /// the feature `tokio`.
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    #[cfg(feature = "tokio")]
+    #[must_use]
+    pub fn async_client(&self) -> client::AsyncClient {
+        client::AsyncClient::beginning_at(self.setup.clone(), Some(self.id))
+    }
+
+    /// The number of this node.
+    #[must_use]
+    pub const fn id(&self) -> NodeId {
+        self.id
+    }
+
+    /// The node's metrics in the text format of Prometheus, as at `/metrics`. `None` if the node has stopped.
+    ///
+    /// This blocks until the event loop has finished a turn. So never call it from the machine, or from
+    /// [`Options::on_leadership`].
+    #[must_use]
+    pub fn metrics(&self) -> Option<String> {
+        let (request, answer) = channel();
+        self.metrics_requests.send(request).ok()?;
+        // If the socket is full or closed, the event loop is awake anyway.
+        let _ = (&self.stop).write(&[0]);
+        answer.recv().ok()
     }
 
     /// Whether the node has stopped. [`Node::wait`] and [`Node::shut_down`] then say why.

@@ -1,6 +1,7 @@
 //! What a state machine may know beside its own state.
 
 use std::cell::Cell;
+use std::sync::LazyLock;
 
 use super::state::Common;
 use crate::model::{Index, LogTime};
@@ -10,6 +11,8 @@ use crate::model::{Index, LogTime};
 #[derive(Debug)]
 pub struct Context<'a> {
     pub(crate) common: &'a Common,
+    pub(super) index: Index,
+    pub(super) time: LogTime,
     pub(super) session: Option<&'a [u8]>,
     pub(super) user: Option<&'a str>,
     pub(super) steps: Cell<usize>,
@@ -17,21 +20,47 @@ pub struct Context<'a> {
 
 impl<'a> Context<'a> {
     pub(super) const fn new(common: &'a Common) -> Context<'a> {
-        Context { common, session: None, user: None, steps: Cell::new(0) }
+        Context {
+            common,
+            index: common.applied.index,
+            time: common.log_time,
+            session: None,
+            user: None,
+            steps: Cell::new(0),
+        }
+    }
+
+    /// A context with which a unit test calls a machine without a node. It has no user and no session.
+    #[must_use]
+    pub fn for_test(index: Index, time: LogTime) -> Context<'a> {
+        static EMPTY: LazyLock<Common> = LazyLock::new(Common::default);
+        Context { index, time, ..Context::new(&EMPTY) }
+    }
+
+    /// The same context [for a test](Context::for_test), with this user.
+    #[must_use]
+    pub fn with_user(self, user: &'a str) -> Context<'a> {
+        Context { user: Some(user), ..self }
+    }
+
+    /// The same context [for a test](Context::for_test), with the session of this name.
+    #[must_use]
+    pub fn with_session(self, name: &'a [u8]) -> Context<'a> {
+        Context { session: Some(name), ..self }
     }
 
     /// The entry's index in the log. No two commands have the same, so it can serve as an id or a
     /// fencing token.
     #[must_use]
     pub const fn index(&self) -> Index {
-        self.common.applied.index
+        self.index
     }
 
     /// The entry's log time, which comes from its leader's clock and never goes back. Use it in place
     /// of a clock.
     #[must_use]
     pub const fn time(&self) -> LogTime {
-        self.common.log_time
+        self.time
     }
 
     /// The user who has sent the command or query, if permissions are in force.

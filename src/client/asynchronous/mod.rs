@@ -46,7 +46,7 @@ use crate::kv::{
 use crate::machine::SerdeMachine;
 #[cfg(feature = "history")]
 use crate::model::Index;
-use crate::model::Time;
+use crate::model::{NodeId, Time};
 use crate::wire::ReplyBody;
 
 /// As `max_joined_bytes`: the caller gets the whole answer, however long it is.
@@ -114,7 +114,16 @@ impl AsyncClient {
     /// Like [`AsyncClient::new`], with an [`Access`](super::Access) for TLS and tokens.
     #[must_use]
     pub fn with(setup: Setup) -> AsyncClient {
-        let dispatcher = Dispatcher::new(setup.options.clone(), setup.greeting(), rand::random());
+        AsyncClient::beginning_at(setup, None)
+    }
+
+    /// Like [`AsyncClient::with`], but asks this node first.
+    pub(crate) fn beginning_at(setup: Setup, first: Option<NodeId>) -> AsyncClient {
+        let mut dispatcher =
+            Dispatcher::new(setup.options.clone(), setup.greeting(), rand::random());
+        if let Some(endpoint) = first.and_then(|node| setup.options.endpoint_of(node)) {
+            dispatcher.prefer(endpoint);
+        }
         let (jobs, queue) = mpsc::channel(MAX_REQUESTS);
         let clock = Clock::start();
         tokio::spawn(task::serve(dispatcher, queue, clock));

@@ -206,6 +206,7 @@ impl EventLoop {
                 server.driver().and_then(Driver::replay).map(|replay| replay.to_string());
             http::answer(question, progress.as_deref(), || server.unready(), || server.view())
         });
+        self.parts.signals.tell_metrics(|| http::metrics_page(&server.view()));
         self.watch_certificates();
         self.tell_manager();
         Ok(())

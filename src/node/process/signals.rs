@@ -1,7 +1,8 @@
 //! Signals, which are kept from the beginning of the process until the event loop handles them.
 
-use std::io::{self, Read};
+use std::io;
 use std::mem;
+use std::sync::mpsc::{Receiver, Sender};
 
 use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
@@ -29,6 +30,8 @@ enum Source {
         /// leaves `None` here.
         stop: Option<UnixStream>,
         on_role: RoleListener,
+        /// Where the program wants the node's metrics. It writes a byte to `stop` after each.
+        metrics_requests: Receiver<Sender<String>>,
     },
 }
 
@@ -46,8 +49,13 @@ impl Signals {
     }
 
     /// For a node in another program's process, which stops when the other end of `stop` closes.
-    pub(crate) fn embedded(stop: UnixStream, on_role: RoleListener) -> Signals {
-        Signals { source: Source::Embedded { stop: Some(stop), on_role }, seen: Vec::new() }
+    pub(crate) fn embedded(
+        stop: UnixStream,
+        on_role: RoleListener,
+        metrics_requests: Receiver<Sender<String>>,
+    ) -> Signals {
+        let source = Source::Embedded { stop: Some(stop), on_role, metrics_requests };
+        Signals { source, seen: Vec::new() }
     }
 
     /// Whether the node may change what the whole process shares.
@@ -59,6 +67,21 @@ impl Signals {
     pub(super) fn tell_role(&mut self, leads: bool, term: Term) {
         if let Source::Embedded { on_role, .. } = &mut self.source {
             on_role(leads, term);
+        }
+    }
+
+    /// Gives the program around an embedded node the metrics, if it has asked for them.
+    pub(super) fn tell_metrics(&self, make_page: impl FnOnce() -> String) {
+        let Source::Embedded { metrics_requests, .. } = &self.source else { return };
+        // Collected first, so that a caller who asks again at once can't hold up the turn.
+        let requests: Vec<Sender<String>> = metrics_requests.try_iter().collect();
+        if requests.is_empty() {
+            return;
+        }
+        let page = make_page();
+        for request in requests {
+            // The caller waits for it, so this doesn't fail.
+            let _ = request.send(page.clone());
         }
     }
 
@@ -90,8 +113,8 @@ impl Signals {
             Source::Process(kept) => self.seen.extend(kept.pending()),
             Source::Embedded { stop, .. } => {
                 let Some(stream) = stop else { return };
-                // Nothing is ever written, so the read succeeds only at the end of the stream.
-                let is_closed = stream.read(&mut [0]).is_ok();
+                // The bytes mean nothing. The socket doesn't block, so this succeeds only at the end of the stream.
+                let is_closed = io::copy(stream, &mut io::sink()).is_ok();
                 if is_closed {
                     *stop = None;
                     self.seen.push(SIGTERM);

@@ -24,7 +24,9 @@ use self::exchange::Exchange;
 use self::request::{Page, Response};
 use crate::model::Time;
 
-pub(crate) use self::pages::{AutoJoined, View, answer, answer_while_starting};
+pub(crate) use self::pages::{
+    AutoJoined, View, answer, answer_while_starting, own as metrics_page,
+};
 pub(crate) use self::process::lines as process_lines;
 
 /// The most connections. If another one arrives, the oldest is closed.

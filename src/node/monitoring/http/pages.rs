@@ -135,7 +135,7 @@ pub(crate) fn answer<'a>(
 
 /// The metrics by the names that `raft-ctl metrics` uses, and those that only the node knows. A
 /// metric without a value is described too, so the page of a member names all.
-fn own(view: &View<'_>) -> String {
+pub(crate) fn own(view: &View<'_>) -> String {
     let mut page = String::with_capacity(16 << 10);
     let status = &view.status;
     let node = Labels::default().and("node", status.node.id);

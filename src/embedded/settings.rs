@@ -1,0 +1,56 @@
+//! The settings of an embedded node: from raft.ini and the environment, or from the program alone.
+
+use std::path::PathBuf;
+use std::{env, iter};
+
+use super::Options;
+use crate::config::{self, Address, Loaded, Overrides};
+use crate::node;
+
+/// What messages call the settings, in place of a file's name.
+const SOURCE_NAME: &str = "embedded::Options";
+
+/// What a program gives in place of a raft.ini.
+pub(super) struct InCode {
+    /// The number and the address of each node.
+    pub(super) nodes: Vec<(u16, String)>,
+    pub(super) directory: PathBuf,
+}
+
+impl InCode {
+    /// The nodes as a raft.ini, so that they get the checks of a file.
+    fn as_ini(&self) -> Result<String, String> {
+        let mut list = "[Nodes]\n".to_owned();
+        let mut sections = String::new();
+        for (id, address) in &self.nodes {
+            let wrong = |reason| format!("the address {address:?} of node {id} {reason}");
+            let Address { host, port } = address.parse().map_err(wrong)?;
+            list += &format!("Node{id} = node{id}\n");
+            sections += &format!("[Node.node{id}]\nHost = {host}\nPort = {port}\n");
+        }
+        Ok(list + &sections)
+    }
+}
+
+/// Reads and checks the settings, and logs their warnings.
+pub(super) fn load(options: &Options) -> Result<(Loaded, Overrides), String> {
+    let node = Some(options.node.clone());
+    let mut overrides = Overrides { set: options.set.clone(), node, ..Overrides::default() };
+    let loaded = match &options.in_code {
+        None => config::load(&options.config, &overrides, env::vars_os()),
+        Some(in_code) => {
+            let directory =
+                in_code.directory.to_str().ok_or("the path of the data directory isn't UTF-8")?;
+            overrides.data = Some(directory.to_owned());
+            let no_environment = iter::empty::<(&str, &str)>();
+            config::parse(SOURCE_NAME, in_code.as_ini()?.as_bytes(), &overrides, no_environment)
+        }
+    };
+    let loaded = loaded
+        .and_then(|loaded| loaded.check_start(Some(&options.node), options.join, node::holds_data))
+        .map_err(|mistakes| mistakes.to_string())?;
+    for warning in &loaded.warnings {
+        log::warn!("{warning}");
+    }
+    Ok((loaded, overrides))
+}
