@@ -1,6 +1,10 @@
-//! A replicated, ordered key-value store: the client library, and the node itself.
+//! Raft with its log, snapshots, network and clients. Use a cluster of its key-value store, or replicate a
+//! state machine of your own.
 //!
-//! A program that uses a cluster needs [`client`]:
+//! # Use the key-value store
+//!
+//! A [`client::Client`] finds the leader and follows it. A call is done, [refused](client::Failure::Refused)
+//! without effect, or its outcome is [unknown](client::Failure::Unknown).
 //!
 //! ```
 //! # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
@@ -15,32 +19,87 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Such a program builds the client alone with `default-features = false`.
+//! # Replicate your own state
 //!
-//! Programs that use [`client`], and the types of its calls in [`kv`], [`model`], [`wire`], `tls`
-//! and [`config`], work with every later version. What this documentation doesn't show, such as the
-//! modules `raft`, `storage`, `node`, `metrics` and `daemon`, is public only for this project's
-//! programs and tests.
+//! Implement a trait of [`machine`]. `embedded::Node` runs it inside your process, and `cli::run` as a program
+//! with the command line of `raft`. This example needs the features `node`, `serde` and `tokio`:
 //!
-//! To replicate a state of your own, implement a trait of [`machine`], and run it with `cli::run` or
-//! `embedded::Node`. These three modules are promised in the same way.
+//! ```
+//! # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+//! use raft_node::client::AsyncClient;
+//! use raft_node::embedded::{Node, Options};
+//! use raft_node::machine::{Context, SerdeMachine};
 //!
-//! The default features are `server`, the node; `tls`, encrypted connections; `serde`, machines that need
-//! no encodings of their own; and `lua`, the scripts of the program `raft`, which a program with its own
-//! machine leaves out. The feature `tokio` adds an async client. The feature `history`, which `server`
-//! includes, lets a client read the earlier values of a key.
+//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter(u64);
+//!
+//! impl SerdeMachine for Counter {
+//!     const NAME: &'static str = "counter";
+//!     type Command = u64;
+//!     type Reply = ();
+//!     type Query = ();
+//!     type Answer = u64;
+//!
+//!     fn apply(&mut self, _: &Context<'_>, by: u64) {
+//!         self.0 = self.0.saturating_add(by);
+//!     }
+//!     fn query(&self, _: &Context<'_>, (): ()) -> u64 {
+//!         self.0
+//!     }
+//! }
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let nodes = [(1, "10.0.0.1:3211"), (2, "10.0.0.2:3211"), (3, "10.0.0.3:3211")];
+//! let directory = "/var/lib/counter";
+//! # lone_node::deadline::start();
+//! # let nodes = [(1, format!("127.0.0.1:{}", lone_node::free_port()))];
+//! # let temporary = tempfile::tempdir()?;
+//! # let directory = temporary.path().join("data");
+//! let node = Node::<Counter>::start(Options::without_file(1, nodes, directory))?;
+//! # while node.client().query::<Counter>(&()).is_err() {}
+//! let client: AsyncClient = node.async_client();
+//! // In a session, a command takes effect once, even if the client must retry it.
+//! client.open_session(b"counter-1").await?;
+//! client.propose::<Counter>(&5).await?;
+//! assert_eq!(client.query::<Counter>(&()).await?.answer, 5);
+//! node.begin_shutdown();
+//! node.stopped().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Features
+//!
+//! Set `default-features = false`, which leaves the blocking client, and add what you need:
+//!
+//! | Feature | Adds | Default |
+//! |---|---|---|
+//! | `tokio` | `client::AsyncClient`, for the store and for your own machine | no |
+//! | `tls` | encrypted connections | yes |
+//! | `history` | reading the earlier values of a key | yes |
+//! | `serde` | machines that need no encodings of their own | yes |
+//! | `node` | `embedded` and `cli`, for your own machine; includes `tls` | yes |
+//! | `server` | the program `raft`, with Redis commands and etcd's calls; includes `node` and `history` | yes |
+//! | `lua` | the scripts of that program | yes |
+//!
+//! # Stability
+//!
+//! Programs that use [`client`], [`machine`], `embedded` and `cli`, and the types of their calls in [`kv`],
+//! [`model`], [`wire`], `tls` and [`config`], work with every later version. What this documentation doesn't
+//! show is public only for this project's programs and tests.
 
-// Only the executor uses some parts of the store. The default build finds what nobody uses.
-#![cfg_attr(not(feature = "server"), allow(dead_code))]
+// Only `kv_server` uses some parts of the store, and some exports of the driver. The default build finds what nobody uses.
+#![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
 
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod allocator;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub mod cli;
 pub mod client;
 pub mod config;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod daemon;
 #[cfg(test)]
@@ -49,7 +108,7 @@ mod deadline;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod driver_tests;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub mod embedded;
 #[cfg(feature = "etcd")]
 #[doc(hidden)]
@@ -62,26 +121,26 @@ pub mod kv_server;
 #[doc(hidden)]
 pub mod lua;
 pub mod machine;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod metrics;
 pub mod model;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod node;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod raft;
 #[cfg(feature = "redis")]
 #[doc(hidden)]
 pub mod redis;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod repair;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod replay;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod storage;
 #[cfg(feature = "tls")]

@@ -66,7 +66,7 @@ pub struct Loaded {
     pub(super) file: String,
     pub(super) origins: Origins,
     /// The flags as environment variables, for a program that doesn't have these flags.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "node")]
     pub(crate) flag_variables: BTreeMap<String, String>,
 }
 
@@ -260,7 +260,7 @@ impl Loader<'_> {
             priorities,
             file,
             origins,
-            #[cfg(feature = "server")]
+            #[cfg(feature = "node")]
             flag_variables: self.flags.as_variables(),
         })
     }

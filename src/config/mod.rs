@@ -30,18 +30,18 @@ mod unknown;
 mod values;
 
 pub use diagnostics::{Diagnostic, Diagnostics, Place, Severity};
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) use disk_need::disk_need;
 #[cfg(feature = "tls")]
 pub(crate) use ini::without_byte_order_mark;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) use load::NO_FILE;
 pub use load::{Loaded, load, parse, usual_file};
 pub use names::Names;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) use overrides::NODES_VARIABLE;
 pub use overrides::Overrides;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) use settings::AUTO_LOG_RATIO;
 pub use settings::{
     Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,
@@ -49,7 +49,7 @@ pub use settings::{
 };
 #[doc(hidden)]
 pub use table::MaxArchiveAge;
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) use table::default_max_script_time;
 pub use tls::{Tls, TlsMode};
 

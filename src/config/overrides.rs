@@ -184,7 +184,7 @@ impl Flags {
     }
 
     /// The variables that would have the same effect as the flags.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "node")]
     pub(super) fn as_variables(&self) -> BTreeMap<String, String> {
         let as_variable =
             |flag: &Flag| Some((variable(&flag.section, &flag.key), flag.given.value.clone()?));

@@ -374,7 +374,7 @@ impl Default for ClientDraft {
 }
 
 /// `MaxScriptTime` if nothing sets it.
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) fn default_max_script_time() -> Duration {
     ClientDraft::default().max_script_time
 }

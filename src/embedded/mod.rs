@@ -1,5 +1,5 @@
 //! A node inside your own process. It handles no signals and installs no logger: its events go to the
-//! [`log`] crate. docs/embedding.md has an example.
+//! [`log`] crate. The [front page](crate) has an example.
 
 mod end;
 mod settings;

@@ -22,7 +22,7 @@ pub const FEATURE_LEVEL: u32 = 10;
 pub const FEATURE_LEVEL_SINCE: &str = "0.9.0";
 
 /// The first version that supports this level, which is from 1 to [`FEATURE_LEVEL`].
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) const fn version_of_level(level: u32) -> &'static str {
     const VERSIONS: [&str; FEATURE_LEVEL as usize] = [
         "0.1.0",

@@ -1,5 +1,5 @@
 //! Replicated state machines: implement [`SerdeMachine`] or [`StateMachine`], and a node does the rest.
-//! docs/embedding.md leads from an empty crate to a running cluster.
+//! The [front page](crate) has a whole example.
 //!
 //! Around every machine, this module keeps what they all share: sessions, which make a command take
 //! effect exactly once, users and roles, the settings, the feature level, and the state hash.
@@ -48,8 +48,10 @@ pub type Chunks = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + Send>;
 ///
 /// A machine must be deterministic: no clock, randomness, I/O or iteration over a `HashMap` may
 /// influence its state or its replies. The nodes compare their [hashes](StateMachine::hash) to find
-/// one that isn't. All methods run on the node's event loop, so they must be quick. A panic stops the
-/// node.
+/// one that isn't. A panic stops the node.
+///
+/// The machine that serves clients runs on the node's event loop, so its methods must be quick. Other threads
+/// read its [`Chunks`], and load a snapshot into a second machine with `default`, `restore` and `hash`.
 ///
 /// ```
 /// use raft_node::machine::{BytesMut, Chunks, Context, Error, StateMachine};

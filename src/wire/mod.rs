@@ -31,7 +31,7 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) use codes::VOLUME_FULL;
 pub use codes::{
     FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, OTHER_MACHINE, PERMISSION_DENIED,
@@ -44,7 +44,7 @@ pub use frame::{Kind, Traffic};
 #[doc(hidden)]
 pub use hello::HelloVerdict as Verdict;
 pub use hello::{Addressed, Hello, HelloAnswer, HelloVerdict, Party, Purpose, VersionRange};
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) use hello::{Application, Tags};
 pub use log_part::{LogPart, LogQuestion, MAX_PLACES};
 pub use node_question::{ArchiveReport, ArchiveState, Intent, MAX_REPORTED, NodeQuestion};

@@ -193,25 +193,25 @@ impl FrameReader {
     }
 
     /// The other side's priority as a leader; 0 if it has told none.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "node")]
     pub(crate) const fn priority(&self) -> u16 {
         self.tags.priority
     }
 
     /// The feature level at which the other side holds the cluster, if it does.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "node")]
     pub(crate) const fn max_feature_level(&self) -> Option<u32> {
         self.tags.max_feature_level
     }
 
     /// The other side's request to become a member, if it has made one.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "node")]
     pub(crate) const fn application(&self) -> Option<super::Application> {
         self.tags.application
     }
 
     /// The other side's leader and its address, if it has answered an applicant.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "node")]
     pub(crate) const fn leader(&self) -> Option<&(crate::model::NodeId, String)> {
         self.tags.leader.as_ref()
     }

@@ -32,7 +32,7 @@ const MAX_LEASE_KEYS: u32 = 1 << 17;
 const LEASES_PER_SESSION: u64 = 16;
 
 /// What a lease takes in memory, with the smallest index of keys but not the keys themselves.
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 const LEASE_BYTES: u64 = 768;
 
 /// How the names of leases begin.
@@ -110,7 +110,7 @@ impl Common {
     }
 
     /// What all leases take in memory, without their keys.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "node")]
     pub(crate) fn lease_bytes(&self) -> u64 {
         self.sessions.activity.leases() * LEASE_BYTES
     }

@@ -13,7 +13,7 @@ pub(crate) use lease::{MAX_LEASE_TIMEOUT, level_of_timeout, max_timeout_of};
 pub(crate) use query::{SessionAnswer, SessionQuery};
 pub use refusal::CommandRefusal;
 pub use state::{NumberOutcome, SessionState};
-#[cfg(feature = "server")]
+#[cfg(feature = "node")]
 pub(crate) use table::Due;
 pub(crate) use table::{Admission, CLOSED, Moment, Sessions};
 

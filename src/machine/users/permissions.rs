@@ -101,7 +101,7 @@ impl Permissions {
     }
 
     /// A copy without privileges, which clients before version 0.8 can't read.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "node")]
     pub(crate) fn unprivileged(&self) -> Permissions {
         let mut plain = self.clone();
         for role in plain.roles.values_mut() {

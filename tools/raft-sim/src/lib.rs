@@ -1,17 +1,30 @@
 //! Simulates whole clusters in one thread. The product's own code runs between a network, disks and
 //! clocks that fail like real ones, and a single seed decides everything.
 //!
-//! To test a state machine of your own, call [`simulate`].
+//! To test a state machine of your own, call [`simulate`]. That needs no default features.
 
+// Some parts serve only the worlds of the store. The default build finds what nobody uses.
+#![cfg_attr(not(feature = "store"), allow(dead_code, unused_imports))]
+
+#[doc(hidden)]
 pub mod check;
 mod disk;
+#[doc(hidden)]
 pub mod explore;
+#[cfg(feature = "store")]
+#[doc(hidden)]
 pub mod mutants;
+#[doc(hidden)]
 pub mod script;
+#[doc(hidden)]
 pub mod world;
 
 #[doc(inline)]
 pub use raft_node::machine::own::to_cbor;
 
+#[doc(inline)]
+pub use self::world::Finding;
+#[doc(inline)]
 pub use self::world::own::{Failure, Request, Summary, simulate};
+#[doc(inline)]
 pub use self::world::random::Random;

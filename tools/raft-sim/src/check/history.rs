@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use raft_node::kv::{self, Answer, Item, Refusal, Scan, SessionId};
 use raft_node::model::{Index, LogId, LogTime};
 
+#[cfg(feature = "store")]
 use super::batches::Batches;
 use super::changes::{changes, reads};
 use super::lifetimes::Lifetimes;
@@ -42,6 +43,7 @@ pub struct History {
     /// So is the key that says which client leads.
     pub leaders: Leaders,
     /// And so are batches of Redis commands.
+    #[cfg(feature = "store")]
     pub(crate) batches: Batches,
     /// And the times of entries.
     pub(crate) lifetimes: Lifetimes,

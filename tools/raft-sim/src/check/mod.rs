@@ -22,16 +22,20 @@
 //!
 //! A write with unknown outcome may take effect at any time from its call on, or never.
 
+#[cfg(feature = "store")]
 pub(crate) mod batches;
 mod changes;
 mod course;
 mod describe;
+#[cfg(feature = "store")]
 mod etcd_model;
 mod explain;
 mod finding;
+#[cfg(feature = "store")]
 pub(crate) mod gates;
 mod history;
 mod indexes;
+#[cfg(feature = "store")]
 mod keyspace;
 mod leaders;
 mod lifetimes;
@@ -39,6 +43,7 @@ mod model;
 mod payments;
 mod plain;
 mod real_time;
+#[cfg(feature = "store")]
 pub(crate) mod revisions;
 mod search;
 mod stands;

@@ -3,12 +3,15 @@
 //! `Dispatcher` that it shares with others.
 
 mod election;
+#[cfg(feature = "store")]
 mod etcd;
 mod expiry;
 mod outcomes;
 mod payments;
 mod proposals;
+#[cfg(feature = "store")]
 mod waiting;
+#[cfg(feature = "store")]
 mod worker;
 mod workload;
 
@@ -27,8 +30,11 @@ use raft_node::wire::ReplyBody;
 use self::election::Leading;
 use self::expiry::Expiring;
 use self::outcomes::Outcomes;
+#[cfg(feature = "store")]
 use self::waiting::Waiting;
+#[cfg(feature = "store")]
 pub(super) use self::worker::read_all;
+#[cfg(feature = "store")]
 use self::worker::{Work, Worker};
 use super::dispatchers::{Submission, dispatcher_of};
 use super::journal;
@@ -59,6 +65,7 @@ enum Purpose {
     /// A command or a query of a program's own machine, and the last entry that a client had been told of.
     Own { query: Option<Vec<u8>>, since: Index },
     /// A request of a worker, and the first entry whose state may answer it.
+    #[cfg(feature = "store")]
     Work { work: Work, since: Index },
     /// Transfer leadership.
     Transfer,
@@ -126,7 +133,9 @@ pub(crate) struct Client {
     /// The requests for a program's own machine. With them, it asks nothing of the store.
     pub(super) workload: Option<Rc<RefCell<Workload>>>,
     /// A worker asks nothing else of the store.
+    #[cfg(feature = "store")]
     worker: Option<Worker>,
+    #[cfg(feature = "store")]
     waiting: Option<Waiting>,
     pub(super) alarm: Alarm,
     /// Whether it begins no new calls.
@@ -189,7 +198,9 @@ impl Client {
             // There are two, so that they get in each other's way.
             operator: (index < 2 && scenario.has_operators()).then(|| Operator::new(scenario)),
             workload: None,
+            #[cfg(feature = "store")]
             worker: (index >= scenario.clients).then(|| Worker::new(scenario, index)),
+            #[cfg(feature = "store")]
             waiting: None,
             random,
             alarm: Alarm::default(),
@@ -225,6 +236,7 @@ impl Client {
     /// Its time has come: it begins a call, or tells the waiting one that time has passed.
     pub(crate) fn time_passes(&mut self, network: &SharedNetwork, history: &mut History) {
         let now = network.borrow().now;
+        #[cfg(feature = "store")]
         self.end_waiting(&mut history.batches);
         if self.call.is_some() {
             if self.waits() == Some(Waits::Answering) {
@@ -287,6 +299,7 @@ impl Client {
                 (News::Reply(reply), Some(Waits::Answering)) if reply.id == self.request => {
                     self.tell(network, history, Event::Replied(reply.body));
                 }
+                #[cfg(feature = "store")]
                 (News::Reply(reply), None) => {
                     let now = network.borrow().now;
                     self.told_on_link(now, reply, &mut history.batches);
@@ -389,10 +402,12 @@ impl Client {
                 self.begin(log_time);
             }
             (Purpose::Own { query, since }, result) => self.told_own(now, query, since, result),
+            #[cfg(feature = "store")]
             (Purpose::Work { work, since }, Ok(body)) => {
                 let checked = self.told_of_work(now, (work, since), body, &mut history.batches);
                 self.wrong = checked.err();
             }
+            #[cfg(feature = "store")]
             (Purpose::Work { work, .. }, Err(failure)) => {
                 self.work_failed(work, &failure, &mut history.batches);
             }

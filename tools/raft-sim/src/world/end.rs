@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raft_node::kv::FEATURE_LEVEL;
 use raft_node::model::LogId;
+use raft_node::node::driver::Driver;
 
 use super::clients::Client;
 use super::host::{Host, State};
@@ -188,29 +189,35 @@ impl World {
     /// The checks at the end.
     fn last_look(&mut self) {
         self.phase = Phase::Over;
-        let mut hashes = Vec::new();
-        let mut contents = None;
-        for (machine, host) in self.hosts.iter().enumerate() {
-            let Some(driver) = host.driver().filter(|_| self.is_needed(machine)) else { continue };
-            hashes.push(driver.state_hash());
-            if self.scenario.runs_store() {
-                let store = raft_node::kv_server::store_of(driver);
-                contents.get_or_insert_with(|| (store.applied(), store.view()));
-            }
-        }
+        let hashes: Vec<u128> = self.needed_drivers().map(Driver::state_hash).collect();
         if hashes.iter().any(|hash| *hash != hashes[0]) {
             return self.found(format!("the states differ in the end: {hashes:x?}"));
         }
-        if let Some((applied, view)) = contents {
-            let time_us = self.now / 1000;
-            // The changes by payments are checked by their own rules.
-            let recorded = view.range(b"").filter(|(key, _)| key < &&b"t"[..]);
-            self.history.contents(time_us, applied.index, recorded);
-            if let Err(text) = self.check_batches(&view).and_then(|()| self.check_gates(&view)) {
-                return self.found(text);
-            }
+        #[cfg(feature = "store")]
+        if self.scenario.runs_store()
+            && let Err(text) = self.check_store()
+        {
+            return self.found(text);
         }
         self.check_history();
+    }
+
+    fn needed_drivers(&self) -> impl Iterator<Item = &Driver> {
+        let needed = (0..self.hosts.len()).filter(|machine| self.is_needed(*machine));
+        needed.filter_map(|machine| self.hosts[machine].driver())
+    }
+
+    /// Records what the store contains in the end, and checks the workers and the gates against that.
+    #[cfg(feature = "store")]
+    fn check_store(&mut self) -> Result<(), String> {
+        let Some(driver) = self.needed_drivers().next() else { return Ok(()) };
+        let view = raft_node::kv_server::store_of(driver).view();
+        let time_us = self.now / 1000;
+        // The changes by payments are checked by their own rules.
+        let recorded = view.range(b"").filter(|(key, _)| key < &&b"t"[..]);
+        self.history.contents(time_us, view.applied().index, recorded);
+        self.check_batches(&view)?;
+        self.check_gates(&view)
     }
 
     fn check_history(&mut self) {

@@ -7,13 +7,17 @@
 //!
 //! When a world ends, [`World::check_batches`] checks the replies of all jobs.
 
+#[cfg(feature = "store")]
 use raft_node::kv::State;
 use raft_node::node::{Job, Report};
 
+#[cfg(feature = "store")]
 use super::clients::read_all;
+#[cfg(feature = "store")]
 use super::invariants::Broken;
 use super::queue::Event;
 use super::{Fault, Phase, World, journal};
+#[cfg(feature = "store")]
 use crate::check::revisions::Revisions;
 
 /// The shortest and the longest duration of a usual job.
@@ -85,6 +89,7 @@ impl World {
 
     /// Checks the *workers*, the clients whose requests become jobs. Their replies, and the `state` that all
     /// nodes end with, must agree with a replay of the committed log on a model.
+    #[cfg(feature = "store")]
     pub(super) fn check_batches(&mut self, state: &State) -> Result<(), Broken> {
         if self.scenario.workers() == 0 {
             return Ok(());
@@ -98,6 +103,7 @@ impl World {
     }
 
     /// The same for the workers that send etcd's calls. This replay needs the bootstrap entry, too.
+    #[cfg(feature = "store")]
     fn check_revisions(&self, revisions: &Revisions) -> Result<(), Broken> {
         let driver = self.leader().and_then(|leader| self.hosts[leader].driver());
         let driver = driver.expect("the cluster has a leader when a world ends");

@@ -16,6 +16,7 @@ mod ear;
 mod end;
 mod faults;
 mod findings;
+#[cfg_attr(not(feature = "store"), path = "no_gates.rs")]
 mod gates;
 mod host;
 mod interruptions;

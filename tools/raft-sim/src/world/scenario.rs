@@ -213,7 +213,12 @@ pub(crate) struct SnapshotSettings {
 impl Scenario {
     /// Creates the world of a seed.
     #[must_use]
+    #[cfg(feature = "store")]
     pub fn draw(seed: u64, choices: &Choices) -> Scenario {
+        Scenario::draw_for(raft_node::kv_server::STORE, seed, choices)
+    }
+
+    fn draw_for(machine: MachineType, seed: u64, choices: &Choices) -> Scenario {
         let mut random = Random::stream(seed, "scenario");
         let nodes = if random.permille(500) { 3 } else { 5 };
         let mut lags = Random::stream(seed, "lags");
@@ -255,7 +260,7 @@ impl Scenario {
             time: choices.time.unwrap_or(Duration::from_secs(seconds)),
             faults,
             has_atlas: !choices.no_atlas,
-            machine: raft_node::kv_server::STORE,
+            machine,
             election_timeout: Duration::from_millis(election_ms),
             heartbeat_interval: Duration::from_millis(
                 (election_ms / random.between(5, 10)).max(10),
@@ -299,12 +304,11 @@ impl Scenario {
     pub(super) fn for_own(machine: MachineType, seed: u64) -> Scenario {
         let faults = vec![Fault::Delays, Fault::Breaks, Fault::Pauses, Fault::Clocks];
         let choices = Choices { clients: Some(3), faults: Some(faults), ..Choices::default() };
-        let mut drawn = Scenario::draw(seed, &choices);
+        let mut drawn = Scenario::draw_for(machine, seed, &choices);
         drawn.faults.extend([Fault::Cuts, Fault::Crashes, Fault::PowerCuts]);
         // Times are in election timeouts, so that every seed does about as much work.
         let election = drawn.election_timeout.as_nanos() as u64;
         Scenario {
-            machine,
             time: 80 * drawn.election_timeout,
             fault_pause: 8 * election,
             think: election / 8,

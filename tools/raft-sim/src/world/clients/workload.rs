@@ -21,6 +21,7 @@ impl Client {
         if let Some(operator) = self.operator.as_mut().filter(|_| self.random.permille(eagerness)) {
             return (operator.draw(&mut self.random), Purpose::Members);
         }
+        #[cfg(feature = "store")]
         if self.worker.is_some() {
             return self.draw_work(&mut history.batches);
         }
