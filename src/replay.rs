@@ -106,7 +106,7 @@ impl Replay {
             }
             (_, None) => Err("no snapshot is loaded".into()),
             (Request::Apply(entries), Some(state)) => state.apply(&entries).map(|()| NO_HASH),
-            (Request::Hash, Some(state)) => Ok(state.machine.0.state_hash()),
+            (Request::Hash, Some(state)) => state.machine.0.try_state_hash(),
             (Request::Save(path), Some(state)) => state.save(&path),
         }
     }
@@ -140,8 +140,8 @@ impl State {
         Ok(())
     }
 
-    fn save(&self, path: &Path) -> Result<u128, Error> {
-        let hash = self.machine.0.state_hash();
+    fn save(&mut self, path: &Path) -> Result<u128, Error> {
+        let hash = self.machine.0.try_state_hash()?;
         let mut file = BufWriter::new(File::options().write(true).open(path)?);
         write_snapshot(&self.head, &mut self.machine.0.image(hash), &mut file)?;
         file.flush()?;

@@ -80,6 +80,14 @@ impl Pipeline {
         Ok(Pipeline { client, session })
     }
 
+    /// Makes the end of its session final. To an import, that end may mean that its earlier changes are gone.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn without_reopening(mut self) -> Pipeline {
+        self.client.reopening.forbid();
+        self
+    }
+
     /// How many changes are in flight.
     #[must_use]
     pub fn under_way(&self) -> usize {
@@ -206,6 +214,11 @@ impl Pipeline {
         let clock = self.client.clock;
         let timeout = self.client.options().timeout;
         let deadline = clock.now() + timeout;
+        // A flush may have read the last refusals already.
+        self.resend_left_out(timeout);
+        if let Some(received) = self.received_with(decode) {
+            return Ok(Some(received));
+        }
         // When to log, once, that the search for a node takes long.
         let mut late = Some(clock.now() + LATE);
         while self.under_way() > 0 && clock.now() < deadline {

@@ -3,8 +3,8 @@
 //! A change is sent again in the successor only if it [was left out](is_left_out). The successor
 //! continues the numbers, so a number never stands for two changes. docs/embedding.md has the rules.
 
-use super::{Failure, Reason, Seen, Session};
-use crate::kv::{Action, Lifetime, Operation, Refusal, SessionState, Transaction};
+use super::{Failure, Seen, Session};
+use crate::kv::{Action, Lifetime, Operation, SessionState, Transaction};
 use crate::model::LogTime;
 
 /// What a change makes depend on the life of its session.
@@ -53,8 +53,6 @@ pub(super) struct Reopening {
     is_end_reported: bool,
     /// The opening time of the last successor that was tried. Its answer may have been lost.
     tried_successor: Option<LogTime>,
-    /// Whether this session is itself a successor.
-    is_successor: bool,
 }
 
 impl Reopening {
@@ -63,21 +61,8 @@ impl Reopening {
         Reopening { is_forbidden: session.has_timeout(), ..Reopening::default() }
     }
 
-    pub(super) fn of_successor() -> Reopening {
-        Reopening { is_successor: true, ..Reopening::default() }
-    }
-
     pub(super) const fn forbid(&mut self) {
         self.is_forbidden = true;
-    }
-
-    /// The program keeps its session alive, so it relies on it. Fails if the one that it opened has ended.
-    pub(super) fn keep(&mut self) -> Result<(), Failure> {
-        if self.is_successor {
-            return Err(Failure::refused(Reason::Store(Refusal::SessionForgotten), Vec::new()));
-        }
-        self.forbid();
-        Ok(())
     }
 
     /// Counts a change before it is sent, since its outcome may never be known.
@@ -109,10 +94,18 @@ impl Reopening {
 
     /// The opening time of the successor, given what the cluster remembers under the session's name.
     /// `None` unless the session has expired or was evicted.
-    pub(super) fn successor_time(&mut self, seen: &Seen<Option<SessionState>>) -> Option<LogTime> {
+    pub(super) fn successor_time(
+        &mut self,
+        ended: &Session,
+        seen: &Seen<Option<SessionState>>,
+    ) -> Option<LogTime> {
         match seen.answer {
             None => self.tried_successor = Some(seen.log_time),
             Some(state) if !state.is_closed() && Some(state.opened_at) == self.tried_successor => {}
+            // The change has named another session, and only that has ended.
+            Some(state) if !state.is_closed() && state.opened_at == ended.opened_at() => {
+                return None;
+            }
             // A client that closes or replaces a session relies on that to stop its changes.
             Some(_) => {
                 self.forbid();

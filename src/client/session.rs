@@ -204,6 +204,10 @@ impl Session {
         &self.name
     }
 
+    pub(super) const fn opened_at(&self) -> LogTime {
+        self.opened_at
+    }
+
     pub(super) const fn has_timeout(&self) -> bool {
         self.timeout.is_some()
     }

@@ -100,7 +100,7 @@ impl Client {
     /// If no session is open.
     pub fn keep_session(&mut self) -> Result<(), Failure> {
         let session = self.numbering.session().expect("a session is open");
-        self.reopening.keep()?;
+        self.reopening.forbid();
         let ask = session.open()?;
         self.write(ask, answer(opened)).map(|_| ())
     }
@@ -116,6 +116,7 @@ impl Client {
         name: &[u8],
         timeout: Option<Duration>,
     ) -> Result<bool, Failure> {
+        self.rely_on_session(name);
         self.as_one_call(|client| {
             let Seen { log_time, answer: open, .. } = client.open_state(name)?;
             let opened_at = open.map_or(log_time, |state| state.opened_at);
@@ -177,6 +178,7 @@ impl Client {
     /// another renewal it expires, or `None` if no session of this name is open. This never opens a
     /// session again that has ended.
     pub fn renew_session(&mut self, name: &[u8]) -> Result<Option<Done<Duration>>, Failure> {
+        self.rely_on_session(name);
         self.as_one_call(|client| {
             let Some(open) = client.open_state(name)?.answer else { return Ok(None) };
             match client.keep_for(name, open.opened_at, open.timeout) {
@@ -252,10 +254,10 @@ impl Client {
             return None;
         }
         let seen = self.read(Session::ask(ended.name()).ok()?, answer(session_state)).ok()?;
-        let opened_at = self.reopening.successor_time(&seen)?;
+        let opened_at = self.reopening.successor_time(ended, &seen)?;
         let successor = ended.successor(opened_at, ended.next());
         self.write(successor.open().ok()?, answer(opened)).ok()?;
-        self.reopening = Reopening::of_successor();
+        self.reopening = Reopening::default();
         Some(successor)
     }
 
@@ -286,11 +288,16 @@ impl Client {
     /// that it no longer remembers the session, so nobody can tell whether the number was used.
     pub fn number_next(&mut self, name: &[u8], number: u64) -> Result<(), Failure> {
         let seen = self.read(Session::ask(name)?, answer(session_state))?;
+        // A successor wouldn't recognise the caller's numbers.
+        self.rely_on_session(name);
+        self.numbering.number_next(name, number, &seen)
+    }
+
+    /// If this is the name of the client's own session, its end becomes final.
+    fn rely_on_session(&mut self, name: &[u8]) {
         if self.numbering.session().is_some_and(|session| session.name() == name) {
-            // A successor wouldn't recognise the caller's numbers.
             self.reopening.forbid();
         }
-        self.numbering.number_next(name, number, &seen)
     }
 }
 

@@ -304,7 +304,7 @@ impl AsyncClient {
         let deadline = self.deadline();
         let open_session = self.wait_until(deadline, self.0.session.read()).await?.clone();
         let Some(window) = open_session else { return Ok(()) };
-        window.reopening().keep()?;
+        window.reopening().forbid();
         // Opening a session again renews it.
         let reply = self.run(window.session.open()?, deadline).await?;
         Done::decode(reply, answer(opened))?;
@@ -399,11 +399,11 @@ impl AsyncClient {
         }
         let state = self.run(Session::ask(ended.session.name()).ok()?, deadline).await.ok()?;
         let seen = Seen::decode(state, answer(session_state)).ok()?;
-        let opened_at = ended.reopening().successor_time(&seen)?;
+        let opened_at = ended.reopening().successor_time(&ended.session, &seen)?;
         let session = ended.session.successor(opened_at, ended.next_number());
         let reply = self.run(session.open().ok()?, deadline).await.ok()?;
         Done::decode(reply, answer(opened)).ok()?;
-        let window = Arc::new(Window::new(session, Reopening::of_successor()));
+        let window = Arc::new(Window::new(session, Reopening::default()));
         *open_session = Some(Arc::clone(&window));
         Some(Arc::clone(ended.successor.get_or_init(|| window)))
     }

@@ -73,33 +73,33 @@ pub(super) async fn serve(
         let socket = dispatcher.connection.as_ref().map(Connection::socket);
         let timer = dispatcher.timer().map(|due| sleep(due.since(clock.now())));
         tokio::select! {
-                    received = queue.recv_many(&mut new_jobs, room), if has_clients && room > 0 => {
-                        // The queue delivers nothing only after its last sender was dropped.
-                        has_clients = received > 0;
-                        for Job { ask, deadline, max_joined_bytes, caller } in new_jobs.drain(..) {
-                            let options = &dispatcher.options;
-                            let mut run = Run::begin(ask, options, deadline, options.timeout);
-                            run.max_joined_bytes = max_joined_bytes;
-        run.owns_number = caller.number.is_some();
-                            dispatcher.start(run, caller);
-                        }
-                    }
-                    joined = or_never(dialing.as_mut()) => {
-                        dialing = None;
-                        let stream = joined.map_err(io::Error::other).flatten();
-                        dispatcher.dialed(stream.and_then(Socket::new));
-                    }
-                    ready = or_never(socket.map(Socket::ready)) => match ready {
-                        // If the socket has become writable, the next round sends.
-                        Ok(()) => dispatcher.read(),
-                        Err(error) => dispatcher.close(error.into()),
-                    },
-                    () = or_never(timer) => {
-                        // A reply that has arrived counts, however late this task runs.
-                        dispatcher.read();
-                        dispatcher.time_passed(clock.now());
-                    }
+            received = queue.recv_many(&mut new_jobs, room), if has_clients && room > 0 => {
+                // The queue delivers nothing only after its last sender was dropped.
+                has_clients = received > 0;
+                for Job { ask, deadline, max_joined_bytes, caller } in new_jobs.drain(..) {
+                    let options = &dispatcher.options;
+                    let mut run = Run::begin(ask, options, deadline, options.timeout);
+                    run.max_joined_bytes = max_joined_bytes;
+                    run.owns_number = caller.number.is_some();
+                    dispatcher.start(run, caller);
                 }
+            }
+            joined = or_never(dialing.as_mut()) => {
+                dialing = None;
+                let stream = joined.map_err(io::Error::other).flatten();
+                dispatcher.dialed(stream.and_then(Socket::new));
+            }
+            ready = or_never(socket.map(Socket::ready)) => match ready {
+                // If the socket has become writable, the next round sends.
+                Ok(()) => dispatcher.read(),
+                Err(error) => dispatcher.close(error.into()),
+            },
+            () = or_never(timer) => {
+                // A reply that has arrived counts, however late this task runs.
+                dispatcher.read();
+                dispatcher.time_passed(clock.now());
+            }
+        }
     }
 }
 

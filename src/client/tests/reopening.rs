@@ -208,7 +208,8 @@ fn a_session_that_another_client_has_closed_or_replaced_ends_for_good() {
 fn a_program_that_relies_on_its_session_learns_of_the_end() {
     let server = Server::start();
     let mut client = server.node.client(LONG);
-    let reliances: [fn(&mut Client); 3] = [
+    let reliances: [fn(&mut Client); 4] = [
+        |client| assert!(client.ensure_session(NAME, Some(LONG)).unwrap()),
         |client| client.open_session_for(NAME, Some(LONG)).unwrap(),
         |client| client.keep_session().unwrap(),
         |client| {
@@ -228,7 +229,29 @@ fn a_program_that_relies_on_its_session_learns_of_the_end() {
     client.open_session(NAME).unwrap();
     server.store().expire();
     client.increment(COUNTER, 1).unwrap();
-    assert!(client.keep_session().unwrap_err().is_by_end_of_session());
+    client.keep_session().unwrap();
+}
+
+#[test]
+fn the_end_of_another_session_does_not_keep_the_own_from_being_reopened() {
+    let server = Server::start();
+    let mut client = server.node.client(LONG);
+    client.open_session(NAME).unwrap();
+    let mut put = TransactionBuilder::default();
+    put.then_do(&Action::PutWithSession { key: b"key", value: b"", session: b"ended" });
+    assert!(is_left_out(&client.transact(&put.transaction().unwrap()).unwrap_err()));
+    server.store().expire();
+    client.increment(COUNTER, 1).unwrap();
+}
+
+#[test]
+fn the_pipeline_of_an_import_is_not_reopened() {
+    let server = Server::start();
+    let mut pipeline = Pipeline::open(server.node.options(LONG), NAME).unwrap().without_reopening();
+    server.store().expire();
+    pipeline.submit(&INCREMENT).unwrap();
+    let (_, outcome) = pipeline.receive().unwrap().unwrap();
+    assert!(is_left_out(&outcome.unwrap_err()));
 }
 
 #[test]

@@ -116,7 +116,9 @@ impl Driver {
     pub(super) fn is_far_from_leader(&self) -> bool {
         let (_, leader) = self.raft.term_and_leader();
         let follows = leader.is_some_and(|leader| leader != self.about.me);
-        follows && (self.raft.is_receiving_snapshot() || self.lags_behind_leader())
+        // A follower that is merely slow goes on answering: its client may reach no other node.
+        let replays_long = self.lags_behind_leader() && self.replay().is_some();
+        follows && (self.raft.is_receiving_snapshot() || replays_long)
     }
 
     /// Tells the core whether there is a backlog, after a turn has applied what it could.

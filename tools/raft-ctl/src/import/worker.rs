@@ -139,7 +139,7 @@ impl Worker {
         tally: Arc<Tally>,
     ) -> Result<Worker, Failure> {
         Ok(Worker {
-            pipeline: Pipeline::open_with(setup.clone(), session.as_bytes())?,
+            pipeline: Pipeline::open_with(setup.clone(), session.as_bytes())?.without_reopening(),
             setup,
             session: session.to_owned(),
             last_used: Instant::now(),
@@ -188,7 +188,8 @@ impl Worker {
                 continue;
             }
             if self.in_flight.is_empty() && self.last_used.elapsed() > MAX_IDLE_TIME {
-                self.pipeline = Pipeline::open_with(self.setup.clone(), self.session.as_bytes())?;
+                self.pipeline = Pipeline::open_with(self.setup.clone(), self.session.as_bytes())?
+                    .without_reopening();
                 self.last_used = Instant::now();
             }
             let Some(ticket) = job.submit(&mut self.pipeline) else { break };

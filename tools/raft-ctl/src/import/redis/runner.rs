@@ -106,7 +106,8 @@ impl Runner<'_> {
             Some(connection) if connection.last_used.elapsed() < MAX_IDLE_TIME => {
                 connection.pipeline
             }
-            _ => Pipeline::open_with(self.context.setup(), session::random_name().as_bytes())?,
+            _ => Pipeline::open_with(self.context.setup(), session::random_name().as_bytes())?
+                .without_reopening(),
         };
         // A batch carries the wall clock of its sender.
         self.queued.wall = now_ms();
