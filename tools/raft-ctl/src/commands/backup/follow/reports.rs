@@ -46,8 +46,9 @@ impl Reports {
 /// A member keeps its known address while it is down, since its own may not work from here.
 fn endpoints_of_members(nodes: &Nodes, known: &[Endpoint]) -> Vec<Endpoint> {
     let mut endpoints = known.to_vec();
-    for node in nodes.nodes.iter().filter(|node| node.status().is_some()) {
-        if !known.contains(&node.endpoint) {
+    for node in &nodes.nodes {
+        let is_new = known.iter().all(|endpoint| endpoint.node != node.id());
+        if (is_new || node.status().is_some()) && !known.contains(&node.endpoint) {
             endpoints.push(node.endpoint.clone());
         }
     }
