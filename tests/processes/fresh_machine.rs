@@ -160,7 +160,9 @@ fn checkout_without(missing: &[&str]) -> Checkout {
     let script = script.expect("it is there");
     let wanted = script.lines().filter_map(|line| Some(line.split_once("  command -v ")?.1));
     let wanted = wanted.filter_map(|rest| rest.split(' ').next());
-    for name in wanted.chain(["python3", "kube-apiserver"]).filter(|name| !missing.contains(name)) {
+    for name in
+        wanted.chain(["python3", "kube-apiserver", "weed"]).filter(|name| !missing.contains(name))
+    {
         checkout.write_script(&format!("bin/{name}"), "");
     }
     checkout.write_script("bin/valkey-server", "echo Valkey server v=9.1.0");

@@ -290,7 +290,9 @@ fn a_follower_sends_the_entries_unless_it_hangs() {
     let mut cluster = Cluster::elected(&Shape::STEADY);
     let followers = cluster.wait_for_followers();
     let archive = Archive::local();
-    let _archiver = archive.follow(&cluster, "");
+    // Commands of tests would otherwise wait very long for the frozen node.
+    let _archiver = archive.follow(&cluster, "--timeout 2s");
+    archive.wait_until_complete(&cluster);
     let sender = wait_for("a follower to send entries", || {
         cluster.client().put_until_done("key", "before");
         followers.iter().copied().find(|id| cluster.node(*id).output().contains("log_read"))

@@ -211,6 +211,7 @@ fn only_a_waiting_client_of_sentinel_is_disconnected_after_a_lost_answer() {
     for (address, commands, codes) in cases {
         let mut store = Store::new();
         let asker = store.gate.connect("127.0.0.1:1".to_owned());
+        store.gate.clients[asker.place].local_address = "127.0.0.1:6379".into();
         store.send(asker, &requests("SENTINEL MASTERS"));
         let client = store.gate.connect(address.to_owned());
         store.give(client, &requests(commands));
