@@ -160,10 +160,8 @@ pub enum ErrorClass {
     Configuration,
     /// A guard refused it.
     Identity,
-    /// The memory of the process has failed, not the disk.
+    /// The memory of the process or the state machine in it has failed, not the disk.
     Memory,
-    /// The state machine has failed, not the disk.
-    Machine,
 }
 
 impl StorageError {
@@ -179,8 +177,7 @@ impl StorageError {
             | StorageError::Foreign { .. }
             | StorageError::NoDirectory { .. } => ErrorClass::Configuration,
             StorageError::OtherNode { .. } | StorageError::Changed { .. } => ErrorClass::Identity,
-            StorageError::StateDamaged { .. } => ErrorClass::Memory,
-            StorageError::SourceFailed(_) => ErrorClass::Machine,
+            StorageError::StateDamaged { .. } | StorageError::SourceFailed(_) => ErrorClass::Memory,
         }
     }
 

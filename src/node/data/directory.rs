@@ -376,8 +376,10 @@ pub(crate) fn exit_of(error: StorageError) -> Exit {
         ErrorClass::InUse => Exit::InUse(text),
         ErrorClass::Corrupt => Exit::Corrupt(text),
         ErrorClass::Identity => Exit::Refused(text),
-        ErrorClass::Memory => Exit::Memory(text),
-        ErrorClass::Machine => Exit::Panic(text),
+        ErrorClass::Memory => match error {
+            StorageError::SourceFailed(_) => Exit::Panic(text),
+            _ => Exit::Memory(text),
+        },
         ErrorClass::Configuration => match error {
             StorageError::Newer { .. } => Exit::Newer(text),
             _ => Exit::Configuration(text),

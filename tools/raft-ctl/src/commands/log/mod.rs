@@ -70,7 +70,6 @@ pub(super) fn failed(error: &StorageError) -> CliError {
         | ErrorClass::NoSpace
         | ErrorClass::InUse
         | ErrorClass::Identity
-        | ErrorClass::Machine
         | ErrorClass::Memory => Code::LocalIo,
     };
     let made = CliError::new(code, error.to_string());
