@@ -43,7 +43,7 @@ impl ArchiveWatch {
         ArchiveState { is_configured: self.max_age != MaxArchiveAge::Unset, age }
     }
 
-    pub(super) fn reason(&self, now: Time) -> Option<HealthReason> {
+    fn reason(&self, now: Time) -> Option<HealthReason> {
         let limit = match self.max_age {
             MaxArchiveAge::Limit(limit) => limit,
             MaxArchiveAge::Unset | MaxArchiveAge::Off => DEFAULT_MAX_AGE,
@@ -65,6 +65,11 @@ impl ArchiveWatch {
 impl Driver {
     pub(crate) const fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
         self.archive.max_age = max_age;
+    }
+
+    /// Only a leader has one. The archiver needn't reach other nodes, such as a standby in another region.
+    pub(super) fn archive_reason(&self) -> Option<HealthReason> {
+        self.archive.reason(self.now).filter(|_| self.leadership.leads.is_some())
     }
 
     /// How long ago the archive had all committed entries; `None` if there is none.

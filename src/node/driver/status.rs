@@ -286,11 +286,7 @@ impl Driver {
             // Every node that is up says the same.
             reasons.push(HealthReason { code: "votes_missing".to_owned(), node: None, message });
         }
-        reasons.extend(self.lost_member_reasons());
-        // The archiver needn't reach other nodes, such as a standby in another region.
-        if self.leadership.leads.is_some() {
-            reasons.extend(self.archive.reason(self.now));
-        }
+        reasons.extend(self.lost_member_reasons().chain(self.archive_reason()));
         reasons
     }
 
