@@ -101,7 +101,7 @@ impl Replay {
             (Request::Load(path), state) => {
                 // There may be no memory for two states.
                 *state = None;
-                *state = Some(State::load(&path, self.machine_type)?);
+                *state = Some(State::load(&path, &self.machine_type)?);
                 Ok(NO_HASH)
             }
             (_, None) => Err("no snapshot is loaded".into()),
@@ -113,7 +113,7 @@ impl Replay {
 }
 
 impl State {
-    fn load(path: &Path, machine_type: MachineType) -> Result<State, Error> {
+    fn load(path: &Path, machine_type: &MachineType) -> Result<State, Error> {
         let file = SnapshotFile::open(&RealDisk, path)??;
         let head = file.head().clone();
         let mut sink = Loading::sink_on_thread(machine_type);

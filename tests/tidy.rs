@@ -61,6 +61,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "model",
             "wire",
+            "storage",
             "config",
             "tls",
             "daemon",

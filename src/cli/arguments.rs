@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::config::{self, Address, Config, NO_FILE, NODES_VARIABLE, Overrides, USUAL_FILES};
 use crate::daemon::exit::listing;
 use crate::daemon::{Filter, LogFormat, LogOptions, Speaker};
-use crate::node::{Begin, MachineType};
+use crate::node::Begin;
 use clap::{ArgGroup, Parser};
 use log::LevelFilter;
 
@@ -122,7 +122,7 @@ pub(crate) struct Arguments {
     pub(crate) one_of_all: bool,
 
     #[arg(skip)]
-    pub(crate) machine: Option<MachineType>,
+    pub(crate) machine_name: Option<&'static str>,
 }
 
 fn after_help() -> String {

@@ -8,17 +8,20 @@ mod supervisor;
 
 use std::env;
 use std::ffi::OsString;
+use std::fs;
 use std::io::{Write, stdout};
-use std::path::PathBuf;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::slice;
 use std::thread;
 
 use crate::config::{self, Config, Loaded, Node};
 use crate::daemon::{self, Lines, Log, Speaker};
-use crate::machine::StateMachine;
+use crate::machine::{Error, Machine, StateMachine};
 use crate::node::{self, MachineType, Signals, Start};
 use crate::replay::{self, Replay};
+use crate::storage::{Disk, MACHINE_DIRECTORY, RealDisk};
 use clap::{CommandFactory, FromArgMatches};
 use log::Level;
 
@@ -27,9 +30,22 @@ use supervisor::{Events, Plan};
 
 const GATE_PROGRAM: &str = "raft-gate";
 
-/// Makes this program a node with the state machine `M`, and with the command line of `raft`: `-c
-/// raft.ini -n 3`, `--all` and the rest. It takes over signals, the logger and panics, and returns the
-/// exit code when the node has stopped.
+/// Makes this program a node with the command line of `raft`: `-c raft.ini -n 3`, `--all` and the rest. It takes
+/// over signals, the logger and panics, and returns the exit code when the node has stopped.
+///
+/// `open` makes the machine, if the command line needs one. It gets a directory for the machine's files: `machine`
+/// in the node's data directory, or a temporary one while the program serves `raft-ctl backup`. Another process may
+/// still be using these files, so leave all deleting to [`Machine::clear`].
+#[must_use]
+pub fn run_with<M: Machine>(open: impl FnOnce(&Path) -> Result<M, Error>) -> ExitCode {
+    let open = |directory: &Path| {
+        RealDisk.create_directory(directory)?;
+        open(directory).map(MachineType::own)
+    };
+    run_program(Some(M::NAME), Box::new(open), env::args_os())
+}
+
+/// Like [`run_with`], for a machine that begins as its `Default`.
 #[must_use]
 pub fn run<M: StateMachine>() -> ExitCode {
     run_as(MachineType::of::<M>(), env::args_os())
@@ -38,39 +54,68 @@ pub fn run<M: StateMachine>() -> ExitCode {
 #[doc(hidden)]
 #[must_use]
 pub fn run_as(machine: MachineType, words: impl IntoIterator<Item = OsString>) -> ExitCode {
+    run_program(machine.name, Box::new(|_| Ok(machine)), words)
+}
+
+/// Makes the machine, with its files in this directory.
+type Open<'a> = Box<dyn FnOnce(&Path) -> Result<MachineType, Error> + 'a>;
+
+fn run_program(
+    machine_name: Option<&'static str>,
+    open: Open<'_>,
+    words: impl IntoIterator<Item = OsString>,
+) -> ExitCode {
     let words: Vec<OsString> = words.into_iter().collect();
     if matches!(&words[..], [_, only] if only == replay::OPTION) {
-        return replay_archive(machine);
+        return replay_archive(open);
     }
     let mut command = Arguments::command();
-    if let Some(name) = machine.name {
+    if let Some(name) = machine_name {
         command = command.name(name).about(format!("Run a node of the replicated {name}"));
     }
     let parsed = Arguments::from_arg_matches(&command.get_matches_from(words));
     let mut arguments = parsed.unwrap_or_else(|error| error.exit());
-    arguments.machine = Some(machine);
+    arguments.machine_name = machine_name;
     arguments.expand_single();
     daemon::run(arguments.log_format, |lines| {
-        carry_out(&arguments, lines).unwrap_or_else(|code| code)
+        carry_out(&arguments, open, lines).unwrap_or_else(|code| code)
     })
 }
 
 /// Serves `raft-ctl backup`, which has started this process.
-fn replay_archive(machine: MachineType) -> ExitCode {
-    let Err(error) = Replay::new(machine).serve() else { return ExitCode::SUCCESS };
-    eprintln!("error: {} is only for `raft-ctl backup --program`: {error}", replay::OPTION);
+fn replay_archive(open: Open<'_>) -> ExitCode {
+    let directory = env::temp_dir().join(format!("raft-replay-{:032x}", rand::random::<u128>()));
+    // Other users must not read the state. If this fails, so does a machine that needs the directory.
+    let _ = fs::DirBuilder::new().mode(0o700).create(&directory);
+    let served = open_machine(open, &directory).and_then(|machine| {
+        let misused =
+            |error| format!("{} is only for `raft-ctl backup --program`: {error}", replay::OPTION);
+        Replay::new(machine).serve().map_err(misused)
+    });
+    let _ = fs::remove_dir_all(&directory);
+    let Err(text) = served else { return ExitCode::SUCCESS };
+    eprintln!("error: {text}");
     ExitCode::FAILURE
 }
 
+fn open_machine(open: Open<'_>, directory: &Path) -> Result<MachineType, String> {
+    open(directory).map_err(|error| {
+        format!(
+            "can't open the state machine in {}: {error}; nothing was started",
+            directory.display()
+        )
+    })
+}
+
 /// Returns the exit code: as an error if nothing was started.
-fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
+fn carry_out(arguments: &Arguments, open: Open<'_>, lines: &Lines) -> Result<u8, u8> {
     match arguments {
         Arguments { pages: Some(directory), .. } => {
             Err(daemon::write_pages(Arguments::command(), directory, lines))
         }
         Arguments { check_config: true, .. } => check_config(arguments, lines),
         Arguments { all: true, .. } | Arguments { gate: true, .. } => supervise(arguments, lines),
-        _ => run_node(arguments, lines),
+        _ => run_node(arguments, open, lines),
     }
 }
 
@@ -150,7 +195,7 @@ fn find_gate(arguments: &Arguments, lines: &Lines) -> Result<PathBuf, u8> {
         lines.report(Level::Error, &format!("error: {why}; nothing was started\n"));
         code
     };
-    if arguments.machine.is_some_and(|machine| machine.name.is_some()) {
+    if arguments.machine_name.is_some() {
         return Err(refuse(exit::USAGE, "--gate and --single work only with the key-value store"));
     }
     let beside = env::current_exe().map(|own| own.with_file_name(GATE_PROGRAM));
@@ -162,7 +207,7 @@ fn find_gate(arguments: &Arguments, lines: &Lines) -> Result<PathBuf, u8> {
     found.ok_or_else(|| refuse(exit::CONFIGURATION, why))
 }
 
-fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
+fn run_node(arguments: &Arguments, open: Open<'_>, lines: &Lines) -> Result<u8, u8> {
     // This comes first, since SIGHUP would end a process without a handler.
     let signals = Signals::keep().map_err(|exit| {
         lines.report(Level::Error, &format!("error: {exit}\n"));
@@ -173,6 +218,11 @@ fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         unreachable!("the command line names a node, unless it asks for all or for a check")
     };
     let config = &loaded.config;
+    let directory = config.data_directory(&node).join(MACHINE_DIRECTORY);
+    let machine = open_machine(open, &directory).map_err(|text| {
+        lines.report(Level::Error, &format!("error: {text}\n"));
+        exit::UNAVAILABLE
+    })?;
     let speaker = Speaker::Node { id: node.id, label: node.label.clone() };
     let log = Log::start(lines, arguments.log_options(config, speaker));
     if !arguments.one_of_all {
@@ -187,7 +237,7 @@ fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
     let is_here = |other: &&Node| arguments.one_of_all && local::share_machine(&node, other);
     let nodes_here = config.nodes.iter().filter(is_here).count().max(1) as u64;
     let is_brief = daemon::is_supervised() && !log::log_enabled!(Level::Info);
-    let (machine, banner_log) = (arguments.machine.expect("the program has set it"), log.clone());
+    let banner_log = log.clone();
     let start = Start {
         nodes_here,
         begin: arguments.begin(),

@@ -12,7 +12,7 @@ use crate::kv::{
     Scan, SessionPart, UserQuery, WatchQuery, is_name,
 };
 use crate::machine::own;
-use crate::model::{Configuration, Index, NodeId, SnapshotId};
+use crate::model::{Configuration, Index, NodeId, SnapshotId, Term};
 use crate::wire::{
     Consistency, LogQuestion, MAX_CALLS_BYTES, NodeQuestion, ReplyBody, RequestBody, encode_read,
     encode_write,
@@ -69,6 +69,21 @@ impl Ask {
     ) -> Result<Ask, Failure> {
         check_machine(machine)?;
         let command = encode(|out| own::encode_command(session.as_ref(), machine, command, out))?;
+        Ok(Ask(Kind::Change { command, once: session.is_some() }))
+    }
+
+    /// Like [`Ask::propose`], but only the leader of this term takes it.
+    pub(super) fn propose_in_term(
+        term: Term,
+        session: Option<SessionPart<'_>>,
+        machine: &str,
+        command: &[u8],
+    ) -> Result<Ask, Failure> {
+        check_machine(machine)?;
+        let command = encode(|out| {
+            own::put_term(term, out);
+            own::encode_command(session.as_ref(), machine, command, out);
+        })?;
         Ok(Ask(Kind::Change { command, once: session.is_some() }))
     }
 
@@ -157,7 +172,8 @@ impl Ask {
             unreachable!("only changes have numbers")
         };
         // The session part follows the machine's name, or else the byte with the kind of the command.
-        let part_start = match own::split_name(command).expect(OWN_ENCODING) {
+        let (_, named) = own::split_term(command);
+        let part_start = match own::split_name(named).expect(OWN_ENCODING) {
             (Some(_), after_name) => command.len() - after_name.len(),
             (None, _) => 1,
         };
@@ -173,10 +189,10 @@ impl Ask {
         matches!(self.first_byte(), Some(&(EXECUTE | EXECUTE_ETCD)))
     }
 
-    /// Whether a node that works on it may have nothing to say for long: it is large, has a script, or
-    /// waits for changes.
+    /// Whether a node that works on it may have nothing to say for long: it is large, has a script,
+    /// waits for changes, or is for a program's own machine.
     pub(super) fn may_be_long(&self) -> bool {
-        self.is_executed()
+        self.is_executed() || matches!(self.first_byte(), Some(&(own::OWN | own::IN_TERM)))
     }
 
     fn first_byte(&self) -> Option<&u8> {

@@ -11,7 +11,7 @@ use crate::kv::{self, Answer, Query};
 #[cfg(feature = "serde")]
 use crate::machine::SerdeMachine;
 use crate::machine::own;
-use crate::model::Malformed;
+use crate::model::{Malformed, Term};
 
 /// The reply that a session remembers for a number, or else why there is none.
 pub type Remembered<T> = Result<Done<T>, NumberOutcome>;
@@ -40,7 +40,7 @@ impl Client {
         self.read(ask, from_cbor)
     }
 
-    /// Like `propose`, for the [`StateMachine`](crate::machine::StateMachine) of this name, which has
+    /// Like `propose`, for the [`Machine`](crate::machine::Machine) of this name, which has
     /// encodings of its own.
     pub fn propose_bytes(
         &mut self,
@@ -51,6 +51,45 @@ impl Client {
             Bond::Opaque,
             |numbering| numbering.propose(machine, command),
             reply_bytes,
+        )
+    }
+
+    /// Like [`Client::propose_bytes`], but the command takes effect only as an entry of this term. Use it for a
+    /// decision that your program has made as that term's leader.
+    ///
+    /// # Errors
+    ///
+    /// In another term it is refused. If the term ends during the call, the outcome may be unknown even in a
+    /// session, since no later leader takes the retry.
+    pub fn propose_bytes_in_term(
+        &mut self,
+        term: Term,
+        machine: &str,
+        command: &[u8],
+    ) -> Result<Done<Vec<u8>>, Failure> {
+        self.write_numbered(
+            Bond::Opaque,
+            |numbering| {
+                numbering.ask(|session| Ask::propose_in_term(term, session, machine, command))
+            },
+            reply_bytes,
+        )
+    }
+
+    /// Like [`Client::propose_bytes_in_term`], for the state machine `M`.
+    #[cfg(feature = "serde")]
+    pub fn propose_in_term<M: SerdeMachine>(
+        &mut self,
+        term: Term,
+        command: &M::Command,
+    ) -> Result<Done<M::Reply>, Failure> {
+        let command = to_cbor(command)?;
+        self.write_numbered(
+            Bond::None,
+            |numbering| {
+                numbering.ask(|session| Ask::propose_in_term(term, session, M::NAME, &command))
+            },
+            from_cbor,
         )
     }
 

@@ -181,7 +181,7 @@ impl Run {
     /// When an attempt ends although its node isn't silent. A node refuses in time what has to wait, so
     /// a call that takes longer does so for its size or its script.
     pub(super) fn last_moment(&self) -> Time {
-        if self.ask.may_be_long() { self.deadline + OVERTIME } else { self.deadline }
+        if self.ask.is_executed() { self.deadline + OVERTIME } else { self.deadline }
     }
 
     /// Adds the request to the output of the channel.

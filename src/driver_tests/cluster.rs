@@ -18,7 +18,7 @@ use crate as library;
 use crate::kv::{FEATURE_LEVEL, Machine};
 use crate::kv_server::{STORE, store_of};
 use crate::model::{Batch, Boot, Index, Member, Message, PeerMatch, SnapshotId, Time};
-use crate::node::data::directory::loaded;
+use crate::node::data::directory::{kept_snapshots, loaded};
 use crate::node::driver::content::Loading;
 use crate::node::driver::{
     ClientId, Driver, DriverInput, DriverOutput, Halt, Job, MachineType, Notice, SnapshotRules,
@@ -38,7 +38,7 @@ pub(super) const CLIENT: ClientId = ClientId(9);
 /// The settings of a test cluster.
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
-    pub(super) machine: MachineType,
+    pub(super) machine: fn() -> MachineType,
     pub(super) nodes: u16,
     pub(super) seed: u64,
     /// How many bytes of entries are kept in memory.
@@ -64,7 +64,7 @@ impl Shape {
 impl Default for Shape {
     fn default() -> Shape {
         Shape {
-            machine: STORE,
+            machine: || STORE,
             nodes: 3,
             seed: 1,
             recent_bytes: 1 << 20,
@@ -173,7 +173,7 @@ impl Cluster {
         let Shape { machine, segment_bytes, nodes, .. } = self.shape;
         let (disk, path) = (self.disks[&number].clone(), Path::new("/data"));
         let options = driver_parts::options(number, segment_bytes);
-        let opened = Directory::open(disk, path, options, &mut || Loading::sink(machine));
+        let opened = Directory::open(disk, path, options, &mut || Loading::sink(&machine()));
         let recovered = driver_parts::formed(opened, nodes);
         let boot = recovered.restored.boot;
         let node = self.make(number, recovered);
@@ -204,12 +204,10 @@ impl Cluster {
         parts.limits.max_memory = self.shape.max_memory;
         parts.max_batch_bytes = 256 << 10;
         parts.snapshot_rules = self.shape.snapshot_rules;
-        (parts.machine, parts.snapshots) = loaded(
-            self.shape.machine,
-            recovered.snapshot,
-            &recovered.restored.snapshots,
-            recovered.older_time,
-        );
+        let newest = recovered.snapshot.as_ref();
+        parts.snapshots =
+            kept_snapshots(newest, &recovered.restored.snapshots, recovered.older_time);
+        parts.machine = loaded(&(self.shape.machine)(), recovered.snapshot);
         let mut driver = Driver::new(parts, self.now);
         driver.permissions_are_in(recovered.permissions);
         Node {
@@ -303,7 +301,7 @@ impl Cluster {
             if !self.executing.contains(&number)
                 && let Some(job) = self.node(number).job.take()
             {
-                self.handle(number, DriverInput::JobDone(job.run()));
+                self.handle(number, DriverInput::JobDone(job.run(&mut || Duration::ZERO)));
             }
             self.handle(number, DriverInput::Tick);
             self.drain(number);

@@ -7,14 +7,14 @@ use super::cluster::{Cluster, Shape};
 use super::permissions::{changed, put, watch};
 use super::snapshots::{installs, often};
 use crate::kv::{PermissionChange, Right, Role};
-use crate::machine::own::{decode_reply, encode_query};
+use crate::machine::own::{FromDefault, decode_reply, encode_query};
 use crate::machine::tests::{Notes, command};
-use crate::node::driver::{Halt, MachineType};
+use crate::node::driver::{Halt, MachineType, Notice};
 use crate::wire::{Consistency, ReplyBody, RequestBody};
 
 fn cluster(shape: Shape) -> (Cluster, u16) {
     let (mut cluster, leader) =
-        Cluster::elected(Shape { machine: MachineType::of::<Notes>(), ..shape });
+        Cluster::elected(Shape { machine: MachineType::of::<Notes>, ..shape });
     cluster.upgrade(leader);
     (cluster, leader)
 }
@@ -83,7 +83,7 @@ fn requests_that_the_machine_can_t_take_are_refused_and_say_why() {
 
 #[test]
 fn a_role_needs_the_machine_s_name_and_the_machine_learns_the_user() {
-    let machine = MachineType::of::<Notes>();
+    let machine = MachineType::of::<Notes>;
     let (mut cluster, leader) = access::cluster(Shape { machine, ..Shape::default() });
     assert_eq!(ask(&mut cluster, ROOT, leader, note(b"who")), "done");
     for (right, expected) in
@@ -104,8 +104,9 @@ fn a_role_needs_the_machine_s_name_and_the_machine_learns_the_user() {
 fn an_idle_leader_appends_an_entry_for_the_machine_s_deadline() {
     let (mut cluster, leader) = cluster(Shape::default());
     call(&mut cluster, leader, note(b"brief"));
-    cluster
-        .until("it expires", |it| it.node(leader).driver.machine::<Notes>().unwrap().0.is_empty());
+    let machine = cluster.node(leader).driver.machine_type();
+    let is_empty = |FromDefault(notes): &FromDefault<Notes>| notes.0.is_empty();
+    cluster.until("it expires", |_| machine.inspect(is_empty).unwrap());
 }
 
 #[test]
@@ -129,4 +130,55 @@ fn the_state_hash_finds_a_machine_that_is_not_deterministic() {
     cluster.until("a dispute", |it| {
         it.node(leader).driver.status().reasons.iter().any(|it| it.code == "state_disputed")
     });
+}
+
+#[test]
+fn a_leader_with_a_stalled_machine_says_so_and_later_hands_over() {
+    let (mut cluster, leader) = cluster(Shape::default());
+    cluster.converge();
+    cluster.executing.insert(leader);
+    cluster.ask(leader, 0, note(b"stalls"));
+    cluster.run(19_000);
+    let status = cluster.node(leader).driver.status();
+    assert!(status.reasons.iter().any(|reason| reason.code == "writes_blocked"), "{status:?}");
+    assert!(cluster.node(leader).driver.raft().leads().is_some());
+    cluster.run(2000);
+    assert!(cluster.node(leader).driver.raft().leads().is_none());
+    let is_named =
+        |(_, notice): &(u16, Notice)| matches!(notice, Notice::SlowMachine { method: "apply", .. });
+    assert!(cluster.notices.iter().any(is_named));
+}
+
+#[test]
+fn a_leader_whose_machine_is_far_behind_refuses_writes_until_it_has_caught_up() {
+    let (mut cluster, leader) = cluster(Shape::default());
+    cluster.executing.insert(leader);
+    for _ in 0..50 {
+        for _ in 0..100 {
+            cluster.ask(leader, 0, note(b"n"));
+        }
+        cluster.run(10);
+    }
+    let refusal = call(&mut cluster, leader, note(b"more"));
+    assert!(refusal.starts_with("busy"), "{refusal}");
+    cluster.executing.clear();
+    cluster.converge();
+    assert_eq!(call(&mut cluster, leader, note(b"more")), "more");
+}
+
+#[test]
+fn a_snapshot_that_arrives_during_a_batch_is_loaded_after_it() {
+    let (mut cluster, leader) = cluster(often());
+    let slow = leader % 3 + 1;
+    cluster.executing.insert(slow);
+    call(&mut cluster, leader, note(b"first"));
+    cluster.until("its batch begins", |cluster| cluster.node(slow).job.is_some());
+    cluster.isolate(slow);
+    (1..300).for_each(|_| drop(call(&mut cluster, leader, note(&[b'n'; 1000]))));
+    cluster.heal();
+    cluster.until("it installs a snapshot", |cluster| installs(cluster, slow) > 0);
+    cluster.run(100);
+    cluster.executing.clear();
+    cluster.converge();
+    assert_eq!(call(&mut cluster, slow, query("notes", b"")).split(' ').count(), 300);
 }

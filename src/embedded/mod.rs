@@ -23,9 +23,9 @@ use self::settings::InCode;
 use crate::client::{self, Access, AccessFiles, Client};
 use crate::config::NO_FILE;
 use crate::daemon::{Speaker, TO_RECORD};
-use crate::machine::StateMachine;
-use crate::model::{NodeId, Term};
-use crate::node::{self, Begin, Exit, MachineType, Signals, Start};
+use crate::machine::{Machine, StateMachine};
+use crate::model::{Index, NodeId, Term};
+use crate::node::{self, Begin, Exit, Hooks, MachineType, Signals, Start};
 
 /// How a [`Node`] starts.
 #[non_exhaustive]
@@ -43,6 +43,12 @@ pub struct Options {
     /// Is told whether this node leads, and the term, whenever its role or term changes. It runs on the
     /// event loop, so it must not block. A leader may have been deposed without knowing yet.
     pub on_leadership: Box<dyn FnMut(bool, Term) + Send>,
+    /// Is told the last applied entry after each batch. A stale query of this node then shows at least that entry.
+    /// It must not block either.
+    pub on_applied: Box<dyn FnMut(Index) + Send>,
+    /// Returns your own metrics, as whole lines in the text format of Prometheus. They follow the node's at
+    /// `/metrics` and in [`Node::metrics`]. It must not block either.
+    pub own_metrics: Box<dyn Fn() -> String + Send>,
     in_code: Option<InCode>,
 }
 
@@ -56,6 +62,8 @@ impl Options {
             join: false,
             access: None,
             on_leadership: Box::new(|_, _| ()),
+            on_applied: Box::new(|_| ()),
+            own_metrics: Box::new(String::new),
             in_code: None,
         }
     }
@@ -105,13 +113,30 @@ pub struct Node<M> {
     machine: PhantomData<fn() -> M>,
 }
 
-impl<M: StateMachine> Node<M> {
+impl<M: Machine> Node<M> {
     /// Starts the node on threads of its own. Returns when it has read its data and listens; the
-    /// cluster may have no leader yet.
+    /// cluster may have no leader yet. The machine is dropped when the node has stopped.
+    ///
+    /// A machine on disk may keep its files in the folder `machine` of the node's data directory.
+    pub fn start_with(options: Options, machine: M) -> Result<Node<M>, Stopped> {
+        Node::launch(options, MachineType::own(machine))
+    }
+}
+
+impl<M: StateMachine> Node<M> {
+    /// Like [`Node::start_with`], for a machine that begins as its `Default`.
     pub fn start(options: Options) -> Result<Node<M>, Stopped> {
+        Node::launch(options, MachineType::of::<M>())
+    }
+}
+
+impl<M> Node<M> {
+    fn launch(options: Options, machine: MachineType) -> Result<Node<M>, Stopped> {
         let misconfigured = |text: String| Stopped::from(Exit::Configuration(text));
         let (loaded, overrides) = settings::load(&options).map_err(misconfigured)?;
-        let Options { config: config_path, node, join, access, on_leadership, .. } = options;
+        let Options { config: config_path, node, join, access, .. } = options;
+        let Options { on_leadership, on_applied, own_metrics, .. } = options;
+        let hooks = Hooks { on_leadership, on_applied, own_metrics };
         let me = node::find_node(&loaded.config, &node).map_err(misconfigured)?.clone();
 
         let access = match access {
@@ -127,9 +152,8 @@ impl<M: StateMachine> Node<M> {
         let (stop, stop_receiver) = UnixStream::pair().map_err(system_error)?;
         let (report_listening, listening) = channel();
         let (metrics_requests, metrics_receiver) = channel();
-        let signals = Signals::embedded(stop_receiver, on_leadership, metrics_receiver);
+        let signals = Signals::embedded(stop_receiver, hooks, metrics_receiver);
         let id = me.id;
-        let machine = MachineType::of::<M>();
         let run = move || {
             let start = Start {
                 begin: if join { Begin::Join(None) } else { Begin::Together },
@@ -182,8 +206,7 @@ impl<M: StateMachine> Node<M> {
 
     /// The node's metrics in the text format of Prometheus, as at `/metrics`. `None` if the node has stopped.
     ///
-    /// This blocks until the event loop has finished a turn. So never call it from the machine, or from
-    /// [`Options::on_leadership`].
+    /// This blocks until the event loop has finished a turn. So never call it from a function in the [`Options`].
     #[must_use]
     pub fn metrics(&self) -> Option<String> {
         let (request, answer) = channel();
@@ -275,7 +298,7 @@ impl<L: Log> Log for Recording<L> {
     }
 
     fn log(&self, record: &Record<'_>) {
-        // Only this crate's events are recorded. The program's state machine runs on the same thread, and may
+        // Only this crate's events are recorded. The program's hooks run on the same thread, and may
         // log, too.
         if record.target().starts_with("raft_node::") {
             // A thread that is ending has nothing more to record.

@@ -1,4 +1,4 @@
-//! The store as a [`StateMachine`].
+//! The store as a state machine.
 
 use bytes::BytesMut;
 
@@ -15,7 +15,7 @@ use super::transaction::Transaction;
 use crate::machine::fields::MAX_REMOVED;
 use crate::machine::key::Key;
 use crate::machine::sessions::GATE_SESSION_PREFIX;
-use crate::machine::{Chunks, Context, Error, Native, StateMachine};
+use crate::machine::{Chunks, Context, Error, Native};
 use crate::model::{LogTime, Malformed};
 
 /// A command of an entry.
@@ -27,8 +27,8 @@ pub enum Decoded<'a> {
     Executed(Executed<'a>),
 }
 
-impl StateMachine for Store {
-    const NAME: &'static str = "kv";
+impl Native for Store {
+    const OWN_NAME: Option<&'static str> = None;
     type Command<'a> = Decoded<'a>;
 
     #[inline(always)]
@@ -117,10 +117,6 @@ impl StateMachine for Store {
         let removed = self.remove_with_session(name);
         context.count_steps(removed);
     }
-}
-
-impl Native for Store {
-    const OWN_NAME: Option<&'static str> = None;
 
     fn part_bytes(bytes: &[u8]) -> Result<usize, Malformed> {
         Part::decode(bytes).map(|(_, length)| length)

@@ -115,7 +115,7 @@ impl Executor for StoreService {
         let state = self.machine.view();
         let environment = self.environment();
         let scripts = Arc::clone(&self.scripts);
-        Job(Box::new(move || {
+        Job(Box::new(move |_| {
             let mut scripts = scripts.lock().expect("a panic ends the process");
             let frames = answer(&state, &read, environment, Some(&mut *scripts));
             scripts.end_turn();
@@ -133,7 +133,7 @@ impl Executor for StoreService {
 
     fn entry_job(&self, entry: crate::model::Batch) -> Job {
         let mut machine = Machine::of(self.machine.view());
-        Job(Box::new(move || {
+        Job(Box::new(move |_| {
             let entry = entry.iter().next().expect("no batch is empty");
             let prepared = machine.apply_for_adoption(entry);
             Vec::from_iter(prepared.map(|prepared| Executed::Prepared(Box::new(prepared))))
@@ -157,7 +157,7 @@ impl Executor for StoreService {
         let machine = Machine::of(self.machine.view());
         let scripts = Arc::clone(&self.scripts);
         let prepared = self.prepared.clone();
-        Job(Box::new(move || {
+        Job(Box::new(move |_| {
             let mut scripts = scripts.lock().expect("a panic ends the process");
             let results = execute_all(machine, prepared, &writes, environment, &mut *scripts);
             scripts.end_turn();

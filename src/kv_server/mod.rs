@@ -53,7 +53,7 @@ use crate::redis::link::Update;
 use crate::wire::{MAX_CALLS_BYTES, RequestBody};
 
 /// The key-value store, as the machine of a node.
-pub const STORE: MachineType = MachineType::new::<Store>();
+pub const STORE: MachineType = MachineType::store::<Store>();
 
 /// The feature level of clients that can read the answer to a nested transaction.
 const NESTED_ANSWERS_LEVEL: u32 = 3;

@@ -26,7 +26,7 @@ use super::sessions::{Admission, CommandRefusal, Moment};
 use super::settings::Settings;
 use super::state::Replicated;
 use super::users::{FOREIGN_SESSION_ANSWER, PermissionChange, UserCommand};
-use super::{Context, Error, Native, StateMachine};
+use super::{Context, Error, Native};
 use crate::model::{Bootstrap, EntryKind, EntryRef, LogId, LogTime, Malformed};
 
 /// The result of applying an entry.
@@ -122,7 +122,7 @@ enum DecodedEntry<'a, M: Native> {
 pub(crate) struct DecodedCommand<'a, M: Native> {
     pub(crate) envelope: Envelope<'a>,
     /// `None` if the command only opens or closes a session.
-    for_machine: Option<<M as StateMachine>::Command<'a>>,
+    for_machine: Option<M::Command<'a>>,
 }
 
 impl<'a, M: Native> DecodedEntry<'a, M> {

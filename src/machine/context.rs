@@ -75,8 +75,8 @@ impl<'a> Context<'a> {
         self.session
     }
 
-    /// Counts work beyond that of a simple command, in steps of a few microseconds. After 512 steps
-    /// the node serves its connections before it applies further entries.
+    /// Counts work beyond that of a simple command, in steps of a few microseconds. Many steps bring the next
+    /// snapshot forward, so that a start has less to replay.
     pub fn count_steps(&self, steps: usize) {
         self.steps.set(self.steps.get().saturating_add(steps));
     }

@@ -1,4 +1,4 @@
-//! Replicated state machines: implement [`SerdeMachine`] or [`StateMachine`], and a node does the rest.
+//! Replicated state machines: implement [`Machine`] or [`SerdeMachine`], and a node does the rest.
 //! The [front page](crate) has a whole example.
 //!
 //! Around every machine, this module keeps what they all share: sessions, which make a command take
@@ -8,8 +8,9 @@ pub(crate) mod apply;
 pub(crate) mod checkpoint;
 pub(crate) mod command;
 mod context;
-pub(crate) mod encoding;
+mod encoding;
 pub(crate) mod fields;
+mod interface;
 pub(crate) mod keeper;
 pub(crate) mod key;
 mod native;
@@ -30,12 +31,13 @@ pub(crate) mod users;
 pub use bytes::BytesMut;
 
 pub use self::context::Context;
+pub use self::interface::{Bookmark, Commit, Machine};
 pub(crate) use self::native::Native;
 #[cfg(feature = "serde")]
 pub use self::serde_machine::SerdeMachine;
 use crate::model::LogTime;
 
-/// Why a machine can't read a command, a query or a snapshot. Its text is shown to the client or the
+/// Why a method of a machine has failed. Its text is shown to the client or the
 /// operator.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -43,46 +45,8 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 /// changing. An error stops the node, and its text becomes part of the reason.
 pub type Chunks = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + Send>;
 
-/// A state that a cluster replicates. Every node begins with the [`Default`] and applies the same
-/// commands in the same order. For a small state, [`SerdeMachine`] is less work.
-///
-/// A machine must be deterministic: no clock, randomness, I/O or iteration over a `HashMap` may
-/// influence its state or its replies. The nodes compare their [hashes](StateMachine::hash) to find
-/// one that isn't. A panic stops the node.
-///
-/// The machine that serves clients runs on the node's event loop, so its methods must be quick. Other threads
-/// read its [`Chunks`], and load a snapshot into a second machine with `default`, `restore` and `hash`.
-///
-/// ```
-/// use raft_node::machine::{BytesMut, Chunks, Context, Error, StateMachine};
-///
-/// #[derive(Default)]
-/// struct Counter(u64);
-///
-/// impl StateMachine for Counter {
-///     const NAME: &'static str = "counter";
-///     type Command<'a> = u64;
-///
-///     fn decode(command: &[u8]) -> Result<u64, Error> {
-///         Ok(u64::from_le_bytes(command.try_into()?))
-///     }
-///     fn apply(&mut self, _: &Context<'_>, by: u64, reply: &mut BytesMut) {
-///         self.0 = self.0.saturating_add(by);
-///         reply.extend_from_slice(&self.0.to_le_bytes());
-///     }
-///     fn query(&self, _: &Context<'_>, _: &[u8], reply: &mut BytesMut) -> Result<(), Error> {
-///         reply.extend_from_slice(&self.0.to_le_bytes());
-///         Ok(())
-///     }
-///     fn snapshot(&self) -> Chunks {
-///         Box::new([Ok(self.0.to_le_bytes().to_vec())].into_iter())
-///     }
-///     fn restore(&mut self, _: &Context<'_>, chunk: &[u8]) -> Result<(), Error> {
-///         self.0 = u64::from_le_bytes(chunk.try_into()?);
-///         Ok(())
-///     }
-/// }
-/// ```
+/// A [`Machine`] that lives in memory, begins as its [`Default`], and can't fail. The same rules hold for it.
+/// Every [`SerdeMachine`] is one. For anything else, prefer [`Machine`].
 pub trait StateMachine: Default + Send + 'static {
     /// The machine's name, which must never change: 1 to 58 of `a-z`, `0-9`, `-` and `_`. A node
     /// refuses data directories, peers and requests of a machine with another name.
@@ -112,7 +76,7 @@ pub trait StateMachine: Default + Send + 'static {
     -> Result<(), Error>;
 
     /// Begins a snapshot of the present state. The same state must give the same chunks on every node.
-    /// To keep the event loop free, only clone here, and encode in the iterator.
+    /// Commands wait meanwhile, so only clone here, and encode in the iterator.
     fn snapshot(&self) -> Chunks;
 
     /// Takes the next chunk of a snapshot, whole. The first one goes to the [`Default`].
@@ -125,7 +89,7 @@ pub trait StateMachine: Default + Send + 'static {
     /// A hash of the state, which the nodes compare after 1,024 commands or a quiet second. The default
     /// hashes a whole snapshot. For a large state, keep a sum of the hashes of its elements instead.
     fn hash(&self) -> u128 {
-        encoding::hash_chunks(self.snapshot())
+        encoding::hash_or_leave_error(self.snapshot())
     }
 
     /// About how much memory the state takes, for the node's status and its `MaxMemory`.

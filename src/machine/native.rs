@@ -1,15 +1,33 @@
-//! What [`Replicated`](super::state::Replicated) needs of a machine beyond the public trait.
+//! What [`Replicated`](super::state::Replicated) needs of a machine.
+
+use bytes::BytesMut;
 
 use super::key::Key;
-use super::{Error, StateMachine};
-use crate::model::Malformed;
+use super::{Chunks, Context, Error};
+use crate::model::{LogTime, Malformed};
 
 /// A machine that handles the node's formats itself: it decodes whole commands, including their
 /// [envelope](super::command::Envelope), and the chunks of its snapshots go into the file unwrapped. The key-value
 /// store implements this directly. Every other machine is wrapped in [`Own`](super::own::Own), which does.
-pub trait Native: StateMachine {
+///
+/// The items without a description mean the same as in [`Machine`](super::Machine).
+pub trait Native: Send + Sized + 'static {
     /// The machine's name, which prefixes its commands, queries and snapshots. The key-value store has no prefix.
     const OWN_NAME: Option<&'static str>;
+
+    type Command<'a>;
+
+    fn decode(command: &[u8]) -> Result<Self::Command<'_>, Error>;
+    fn apply(&mut self, context: &Context<'_>, command: Self::Command<'_>, out: &mut BytesMut);
+    fn query(&self, context: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
+    fn snapshot(&self) -> Chunks;
+    fn restore(&mut self, context: &Context<'_>, part: &[u8]) -> Result<(), Error>;
+    fn hash(&self) -> u128;
+    fn bytes(&self) -> u64;
+    fn grows(command: &Self::Command<'_>) -> bool;
+    fn deadline(&self) -> Option<LogTime>;
+    fn expire(&mut self, context: &Context<'_>);
+    fn end_session(&mut self, context: &Context<'_>, name: &[u8]);
 
     /// The length of the part at the beginning of `bytes`; [`Malformed::Short`] if it is incomplete.
     fn part_bytes(bytes: &[u8]) -> Result<usize, Malformed>;
@@ -19,7 +37,7 @@ pub trait Native: StateMachine {
         Self::decode(command).is_ok_and(|command| Self::grows(&command))
     }
 
-    /// Like [`StateMachine::hash`], but fails if the machine can't encode its state. After a success, `hash` can't
+    /// Like [`Native::hash`], but fails if the machine can't encode its state. After a success, `hash` can't
     /// fail until the next entry.
     fn try_hash(&mut self) -> Result<u128, Error> {
         Ok(self.hash())
@@ -30,7 +48,7 @@ pub trait Native: StateMachine {
 
     /// Called when a checkpoint is applied. No client waits for that entry, so it suits deferred work, such as
     /// deleting many expired keys.
-    fn clean_up(&mut self, _context: &super::Context<'_>) {}
+    fn clean_up(&mut self, _context: &Context<'_>) {}
 
     /// How many keys there are.
     fn keys(&self) -> u64 {

@@ -10,7 +10,7 @@ use super::own::{from_cbor, to_cbor};
 use super::{Chunks, Context, Error, StateMachine};
 
 /// A [`StateMachine`] whose state, commands and queries have serde's traits, and are encoded as CBOR.
-/// The event loop encodes the whole state for each [hash](StateMachine::hash), so this is for states of
+/// The node encodes the whole state for each [hash](StateMachine::hash), so this is for states of
 /// up to a few megabytes. Use `BTreeMap` and `BTreeSet`: the order of a `HashMap` differs between nodes.
 ///
 /// ```

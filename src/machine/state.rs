@@ -47,6 +47,11 @@ impl<M> Deref for Replicated<M> {
 }
 
 impl<M: Native> Replicated<M> {
+    /// The state before the first entry.
+    pub(crate) fn new(machine: M) -> Replicated<M> {
+        Replicated { common: Common::default(), machine, steps: 0 }
+    }
+
     /// The hash of the state; docs/state-machine.md defines it.
     #[must_use]
     pub fn state_hash(&self) -> u128 {

@@ -1,15 +1,17 @@
 //! Tests of what a program's own machine gets, and a machine for other tests.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::apply::Applied;
 use super::command::{SessionId, SessionPart};
-use super::own::{self, Own};
+use super::own::{self, FromDefault, Own, Shared};
 use super::sessions::CommandRefusal;
-use super::snapshot::{LoadError, Loader};
+use super::snapshot::{LoadError, Loader, Seal};
 use super::state::Replicated;
 use super::*;
-use crate::model::{EntryHeader, EntryKind, EntryRef, LogId, Term};
+use crate::model::{EntryHeader, EntryKind, EntryRef, Incarnation, LogId, Term};
 
 /// Keeps each command as a note and a chunk, and replies with it. Some words do more.
 #[derive(Default)]
@@ -71,7 +73,19 @@ impl StateMachine for Notes {
     }
 }
 
-pub(crate) type State = Replicated<Own<Notes>>;
+pub(crate) type State = Replicated<Own<FromDefault<Notes>>>;
+
+fn no_notes() -> Arc<Shared<FromDefault<Notes>>> {
+    Arc::new(Shared::new(FromDefault::default()))
+}
+
+pub(crate) fn empty() -> State {
+    Replicated::new(Own::new(no_notes()))
+}
+
+fn notes_of(state: &State) -> Vec<Vec<u8>> {
+    state.machine.shared.call("show", |FromDefault(notes)| Ok(Vec::clone(&notes.0))).unwrap()
+}
 
 const SESSION: SessionId<'static> = SessionId { name: b"s", opened_at: LogTime(1) };
 
@@ -101,14 +115,14 @@ pub(crate) fn content(state: &State) -> Vec<u8> {
     content.to_vec()
 }
 
-fn load<M: Native>(content: &[u8], chunk_bytes: usize) -> Result<Replicated<M>, Error> {
-    let mut loader = Loader::default();
+fn load(content: &[u8], chunk_bytes: usize) -> Result<State, Error> {
+    let mut loader = Loader::new(Own::for_restore(no_notes()));
     content.chunks(chunk_bytes).try_for_each(|chunk| loader.take(chunk))?;
     Ok(loader.finish()?)
 }
 
 fn noted(notes: &[&[u8]]) -> State {
-    let mut state = State::default();
+    let mut state = empty();
     (1..)
         .zip(notes)
         .for_each(|(number, it)| drop(apply(&mut state, &command(number, it)).unwrap()));
@@ -119,12 +133,12 @@ fn noted(notes: &[&[u8]]) -> State {
 fn a_repeated_command_gets_its_first_reply_also_after_a_snapshot() {
     let state = noted(&[b"one", b"", &vec![7; 3 << 20]]);
     for chunk_bytes in [1, 61_440] {
-        let mut loaded = load::<Own<Notes>>(&content(&state), chunk_bytes).unwrap();
+        let mut loaded = load(&content(&state), chunk_bytes).unwrap();
         assert_eq!(apply(&mut loaded, &command(1, b"one")).unwrap(), (1, b"\x30one".to_vec()));
         let mut forgotten = Vec::new();
         CommandRefusal::NumberForgotten { lowest: 4 }.encode(&mut forgotten);
         assert_eq!(apply(&mut loaded, &command(3, b"again")).unwrap(), (3, forgotten), "too long");
-        assert!(loaded.machine.machine.0 == state.machine.machine.0, "the chunks stay whole");
+        assert!(notes_of(&loaded) == notes_of(&state), "the chunks stay whole");
     }
 }
 
@@ -134,7 +148,7 @@ fn the_machine_hears_once_of_the_end_of_a_session() {
     SESSION.encode_closing(&mut close);
     apply(&mut state, &close).unwrap();
     apply(&mut state, &close).unwrap();
-    assert_eq!(state.machine.machine.0, [&b"one"[..], b"s-ended"]);
+    assert_eq!(notes_of(&state), [&b"one"[..], b"s-ended"]);
 }
 
 #[test]
@@ -148,7 +162,7 @@ fn a_command_of_a_newer_version_changes_nothing_and_is_named() {
 
 #[test]
 fn a_snapshot_that_the_machine_can_t_use_is_not_taken_for_damaged() {
-    let own = |content: &[u8]| load::<Own<Notes>>(content, 100).err().unwrap();
+    let own = |content: &[u8]| load(content, 100).err().unwrap();
     let of_other = [&[own::OWN, 5][..], b"other"].concat();
     for (error, expected) in [
         (own(&content(&noted(&[b"unreadable"]))), "\"notes\" can't read it: no such note"),
@@ -162,7 +176,82 @@ fn a_snapshot_that_the_machine_can_t_use_is_not_taken_for_damaged() {
     (0..whole.len()).for_each(|cut| assert!(own(&whole[..cut]).is::<LoadError>(), "{cut}"));
 }
 
+/// Updates a stored bookmark, and returns the number of changes.
+fn commit(state: &State, earlier: &State, stored: &mut BTreeMap<Vec<u8>, Vec<u8>>) -> usize {
+    let seal = Seal::new(Incarnation(1), state, state.state_hash(), None);
+    let changes = state.bookmark_changes(earlier, &seal);
+    for (key, value) in changes.clone() {
+        match value {
+            Some(value) => stored.insert(key, value),
+            None => stored.remove(&key),
+        };
+    }
+    changes.len()
+}
+
+fn resume(state: &State, bookmark: Bookmark) -> Option<State> {
+    let seal = Seal::of(&bookmark)?;
+    State::from_bookmark(state.machine.clone(), bookmark, &seal).ok()
+}
+
+#[test]
+fn a_commit_writes_only_what_has_changed() {
+    let mut state = noted(&[&b"note"[..]; 500]);
+    let mut stored = BTreeMap::new();
+    commit(&state, &empty(), &mut stored);
+    assert_eq!(stored.len(), 503);
+    let earlier = state.clone();
+    apply(&mut state, &command(501, b"note")).unwrap();
+    assert_eq!(commit(&state, &earlier, &mut stored), 4, "seal, head, session and answer");
+}
+
 proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(32))]
+
+    /// Each name is the beginning of the next longer one, which tries the order of the keys.
+    #[test]
+    fn a_bookmark_follows_sessions_that_come_and_go(
+        steps in proptest::collection::vec((1..50_usize, 0..4_u64, 0..10), 1..300),
+    ) {
+        let mut state = empty();
+        state.common.settings.max_sessions = 25;
+        let mut earlier = empty();
+        let mut stored = BTreeMap::new();
+        for (name_length, number, chance) in steps {
+            let id = SessionId { name: &[0; 50][..name_length], ..SESSION };
+            let part = SessionPart { id, number, lowest: number.div_ceil(2) };
+            let mut command = Vec::new();
+            match number {
+                0 => id.encode_closing(&mut command),
+                _ => own::encode_command(Some(&part), Notes::NAME, b"note", &mut command),
+            }
+            apply(&mut state, &command).unwrap();
+            if chance == 0 {
+                commit(&state, &earlier, &mut stored);
+                earlier = state.clone();
+                let resumed = resume(&state, Vec::from_iter(stored.clone())).unwrap();
+                assert_eq!(content(&resumed), content(&state));
+            }
+        }
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn a_changed_bookmark_is_refused_or_gives_the_same_state(record: usize, at: usize, byte: u8) {
+        let state = noted(&[b"one", b"two"]);
+        let mut stored = BTreeMap::new();
+        commit(&state, &empty(), &mut stored);
+        let records = stored.len();
+        let mut bookmark = Vec::from_iter(stored);
+        let (_, value) = &mut bookmark[record % records];
+        let at = at % value.len();
+        value[at] = byte;
+        if let Some(resumed) = resume(&state, bookmark) {
+            assert_eq!(content(&resumed), content(&state));
+        }
+    }
+
     #[test]
     fn no_changed_byte_makes_a_command_or_a_snapshot_panic(at: usize, byte: u8) {
         let mut state = noted(&[b"one"]);
@@ -171,6 +260,6 @@ proptest::proptest! {
             let at = at % bytes.len();
             bytes[at] = byte;
         }
-        let _ = (load::<Own<Notes>>(&content, 7), apply(&mut state, &command));
+        let _ = (load(&content, 7), apply(&mut state, &command));
     }
 }

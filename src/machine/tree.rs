@@ -7,6 +7,7 @@
 //! Each value has a *weight*, which is 1 unless it stands for several items, as a page of the store's
 //! keys does. Each node knows the weight below it, which gives lengths and [`ranks`].
 
+mod difference;
 mod floor;
 mod ranks;
 
@@ -18,6 +19,7 @@ use std::slice;
 use arrayvec::ArrayVec;
 use triomphe::Arc;
 
+pub(crate) use self::difference::Versions;
 use self::ranks::{weight_of_children, weight_of_items};
 
 /// The most items of a leaf, and children of a branch. With the store's items of 40 bytes, a node just fits

@@ -120,3 +120,15 @@ pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         other => other.map(Some),
     }
 }
+
+/// Reads a file, but no more than its first `max_bytes`.
+pub(super) fn read_small_file(
+    disk: &impl Disk,
+    path: &Path,
+    max_bytes: u64,
+) -> io::Result<Vec<u8>> {
+    let file = disk.open(path, Access::Read)?;
+    let mut bytes = vec![0; file.length()?.min(max_bytes) as usize];
+    file.read_at(0, &mut bytes)?;
+    Ok(bytes)
+}

@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use crate::model::{Batch, Index, MAX_ENTRY_BYTES, SnapshotId};
 
 use super::log_map::Extent;
+use super::outline::Outliner;
 use super::reader::EntryReader;
 use super::segment::SegmentHead;
 use super::shared::{Shared, Spare};
@@ -31,6 +32,7 @@ pub struct FileWorker<D: Disk> {
     spare: Option<Spare<D>>,
     reader: EntryReader<D>,
     snapshots: SnapshotWorker<D>,
+    outliner: Outliner,
 }
 
 impl<D: Disk> FileWorker<D> {
@@ -40,7 +42,13 @@ impl<D: Disk> FileWorker<D> {
         receipt: Option<&ReceiptFound>,
     ) -> Result<FileWorker<D>, StorageError> {
         let snapshots = SnapshotWorker::new(shared.clone(), kept, receipt)?;
-        Ok(FileWorker { shared, spare: None, reader: EntryReader::new(), snapshots })
+        Ok(FileWorker {
+            shared,
+            spare: None,
+            reader: EntryReader::new(),
+            snapshots,
+            outliner: Outliner::default(),
+        })
     }
 
     /// Does `work` and returns the result. After an error, the process must exit.
@@ -62,6 +70,9 @@ impl<D: Disk> FileWorker<D> {
             },
             FileWork::Read { ticket, first, last, max_bytes } => {
                 let read = self.read(first, last, max_bytes.min(MAX_READ_BYTES));
+                if read.is_err() {
+                    self.outliner.give_up(&self.shared);
+                }
                 reported(ticket, read, |found| match found {
                     Some(batch) => FileReport::Entries { ticket, batch },
                     None => FileReport::NotHeld { ticket },
@@ -88,6 +99,9 @@ impl<D: Disk> FileWorker<D> {
                 self.snapshots.drop_others(&keep, base)
             }
             FileWork::MeasureSpace => Ok(FileReport::Space(space::measure(&self.shared).ok())),
+            FileWork::Outline => {
+                Ok(FileReport::Outlined { more: self.outliner.step(&self.shared) })
+            }
             FileWork::Free(something) => {
                 drop(something);
                 Ok(FileReport::Freed)

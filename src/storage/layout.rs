@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::model::{Epoch, Index, LogId, Term};
 
-use super::Corruption;
+use super::{Corruption, empty_hash};
 
 /// The paths of one node's files.
 #[derive(Clone, Debug)]
@@ -15,6 +15,7 @@ pub(super) struct Layout {
     pub(super) hard_state: PathBuf,
     pub(super) log: PathBuf,
     pub(super) snapshots: PathBuf,
+    pub(super) outlines: PathBuf,
 }
 
 /// The suffix of unfinished files. The next start removes them.
@@ -34,6 +35,9 @@ pub(super) const RECEIPT: &str = "receipt";
 /// The files with the latest events of the node, the older ones first. Its log writes them.
 pub const EVENT_FILES: [&str; 2] = ["events.old.jsonl", "events.jsonl"];
 
+/// The directory in which a program's own machine may keep its files.
+pub(crate) const MACHINE_DIRECTORY: &str = "machine";
+
 impl Layout {
     pub(super) fn new(root: &Path) -> Layout {
         Layout {
@@ -43,12 +47,23 @@ impl Layout {
             hard_state: root.join("hardstate"),
             log: root.join("log"),
             snapshots: root.join("snapshots"),
+            outlines: root.join("outlines"),
         }
     }
 
     /// Whether a name in the root belongs to a node, or to a fresh file system.
     pub(super) fn is_own(name: &str) -> bool {
-        let known = ["LOCK", "identity", "hardstate", "log", "snapshots", "lost+found"];
+        let known = [
+            "LOCK",
+            "identity",
+            "hardstate",
+            "log",
+            "snapshots",
+            "lost+found",
+            "outlines",
+            MACHINE_DIRECTORY,
+            empty_hash::FILE,
+        ];
         known.contains(&name) || EVENT_FILES.contains(&name) || name.ends_with(UNFINISHED)
     }
 

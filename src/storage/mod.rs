@@ -16,6 +16,7 @@
 mod block;
 mod directory;
 mod disk;
+pub(crate) mod empty_hash;
 mod epoch;
 mod error;
 mod file_worker;
@@ -31,6 +32,7 @@ mod mapping;
 mod memory;
 mod open_segment;
 mod options;
+mod outline;
 mod page;
 mod presence;
 mod reader;
@@ -67,6 +69,7 @@ pub use inspect::{
 };
 pub use inspect_snapshots::StoredSnapshot;
 pub use layout::EVENT_FILES;
+pub(crate) use layout::MACHINE_DIRECTORY;
 pub use log_writer::LogWriter;
 pub use mapping::end_on_bus_error;
 pub use memory::MemoryDisk;

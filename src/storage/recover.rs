@@ -14,7 +14,7 @@ use super::log_map::LogMap;
 use super::page::{PAGE_BYTES, PageFault};
 use super::scan::{BlockFound, Fault, Meanwhile, NOTHING, SegmentScan, Window, scan, search_rest};
 use super::segment::SegmentHead;
-use super::{Access, Corruption, Disk, DiskFile, StorageError, TornTail};
+use super::{Access, Corruption, Disk, DiskFile, StorageError, TornTail, outline};
 
 /// The contents of the log, up to the first damage.
 #[derive(Debug, Default)]
@@ -81,10 +81,10 @@ pub(super) fn read_log<D: Disk>(
     access: Access,
     record: &Record,
 ) -> Result<LogFound, StorageError> {
-    read_log_while(disk, layout, access, record, NOTHING)
+    LogReader::new(disk, layout, access, record).read()
 }
 
-/// Reads the log, and calls `meanwhile` after each read of a MiB or less.
+/// Reads the log for a start, which trusts [outlines](outline). It calls `meanwhile` after each read of a MiB or less.
 pub(super) fn read_log_while<D: Disk>(
     disk: &D,
     layout: &Layout,
@@ -92,17 +92,8 @@ pub(super) fn read_log_while<D: Disk>(
     record: &Record,
     meanwhile: &Meanwhile<'_>,
 ) -> Result<LogFound, StorageError> {
-    let found = LogFound::default();
-    let mut reader = LogReader { disk, layout, access, record, meanwhile, found };
-    let mut segments = reader.heads()?;
-    let begin =
-        segments.iter().rposition(|segment| segment.head.is_ok_and(|head| head.reset)).unwrap_or(0);
-    reader.found.void = segments.drain(..begin).map(|segment| segment.name).collect();
-    match reader.segments(&segments)? {
-        Ok(()) => reader.found.hole = None,
-        Err(damage) => reader.found.damage = Some(damage),
-    }
-    Ok(reader.found)
+    LogReader { meanwhile, trusts_outlines: true, ..LogReader::new(disk, layout, access, record) }
+        .read()
 }
 
 /// The names and heads of all segments, in the order of their ordinals.
@@ -112,8 +103,7 @@ pub(super) fn read_heads<D: Disk>(
     access: Access,
     record: &Record,
 ) -> Result<Vec<SegmentFile>, StorageError> {
-    let (meanwhile, found) = (NOTHING, LogFound::default());
-    LogReader { disk, layout, access, record, meanwhile, found }.heads()
+    LogReader::new(disk, layout, access, record).heads()
 }
 
 impl Hole {
@@ -143,13 +133,41 @@ struct LogReader<'a, D: Disk> {
     access: Access,
     record: &'a Record,
     meanwhile: &'a Meanwhile<'a>,
+    trusts_outlines: bool,
     found: LogFound,
 }
 
 /// The outer error is a failed read, the inner one is damage.
 type Outcome<T> = Result<Result<T, Corruption>, StorageError>;
 
-impl<D: Disk> LogReader<'_, D> {
+impl<'a, D: Disk> LogReader<'a, D> {
+    fn new(disk: &'a D, layout: &'a Layout, access: Access, record: &'a Record) -> Self {
+        let found = LogFound::default();
+        LogReader {
+            disk,
+            layout,
+            access,
+            record,
+            meanwhile: NOTHING,
+            trusts_outlines: false,
+            found,
+        }
+    }
+
+    fn read(mut self) -> Result<LogFound, StorageError> {
+        let mut segments = self.heads()?;
+        let begin = segments
+            .iter()
+            .rposition(|segment| segment.head.is_ok_and(|head| head.reset))
+            .unwrap_or(0);
+        self.found.void = segments.drain(..begin).map(|segment| segment.name).collect();
+        match self.segments(&segments)? {
+            Ok(()) => self.found.hole = None,
+            Err(damage) => self.found.damage = Some(damage),
+        }
+        Ok(self.found)
+    }
+
     /// The names and heads of all segments, in the order of their ordinals.
     fn heads(&mut self) -> Result<Vec<SegmentFile>, StorageError> {
         let log = &self.layout.log;
@@ -276,6 +294,14 @@ impl<D: Disk> LogReader<'_, D> {
     ) -> Outcome<()> {
         let (file, path) = self.open(&segment.name)?;
         let mut window = Window::new(&file, path)?.with(self.meanwhile);
+        if self.trusts_outlines
+            && let Some(outline) = outline::read(self.disk, self.layout, &head)
+            && Some(outline.place.last) == reaches
+            && outline.place.head.end() <= window.length()
+        {
+            self.found.hole = None;
+            return Ok(self.apply(segment, head, window.length(), vec![outline]));
+        }
         let mut scan = scan(&mut window, &head)?;
         let counting = match reaches {
             None => Some(scan.blocks.len()),

@@ -157,6 +157,8 @@ pub enum FileWork {
     },
     /// Measure the space of the file system.
     MeasureSpace,
+    /// Write the outline of a finished segment, so that a start needn't read it.
+    Outline,
     /// Drop this value. It may be large, and freeing its memory takes time.
     Free(Box<dyn Any + Send>),
 }
@@ -245,6 +247,8 @@ pub enum FileReport {
     /// The space of the file system. `None` if it couldn't be measured, for example because the log
     /// thread has renamed a file meanwhile.
     Space(Option<Space>),
+    /// A segment was outlined, if one needed that. There may be `more`.
+    Outlined { more: bool },
     /// The value was dropped.
     Freed,
 }

@@ -53,7 +53,7 @@ impl Supervisor<'_> {
     /// What the user may want to type now.
     fn next_command(&self) -> String {
         let arguments = self.plan.arguments;
-        let own = arguments.machine.and_then(|machine| machine.name);
+        let own = arguments.machine_name;
         let Some(id) = self.last_ended else {
             let flag = arguments.config_flag(&self.plan.loaded.config);
             let example = if own.is_some() { "status" } else { "put greeting hello" };

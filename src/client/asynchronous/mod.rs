@@ -46,7 +46,7 @@ use crate::kv::{
 use crate::machine::SerdeMachine;
 #[cfg(feature = "history")]
 use crate::model::Index;
-use crate::model::{NodeId, Time};
+use crate::model::{NodeId, Term, Time};
 use crate::wire::ReplyBody;
 
 /// As `max_joined_bytes`: the caller gets the whole answer, however long it is.
@@ -169,6 +169,33 @@ impl AsyncClient {
         let reply =
             self.write(Bond::Opaque, |session| Ask::propose(session, machine, command)).await?;
         Done::decode(reply, reply_bytes)
+    }
+
+    /// See [`Client::propose_bytes_in_term`](super::Client::propose_bytes_in_term).
+    pub async fn propose_bytes_in_term(
+        &self,
+        term: Term,
+        machine: &str,
+        command: &[u8],
+    ) -> Result<Done<Vec<u8>>, Failure> {
+        let reply = self
+            .write(Bond::Opaque, |session| Ask::propose_in_term(term, session, machine, command))
+            .await?;
+        Done::decode(reply, reply_bytes)
+    }
+
+    /// The same for the state machine `M`.
+    #[cfg(feature = "serde")]
+    pub async fn propose_in_term<M: SerdeMachine>(
+        &self,
+        term: Term,
+        command: &M::Command,
+    ) -> Result<Done<M::Reply>, Failure> {
+        let command = to_cbor(command)?;
+        let reply = self
+            .write(Bond::None, |session| Ask::propose_in_term(term, session, M::NAME, &command))
+            .await?;
+        Done::decode(reply, from_cbor)
     }
 
     /// Like `query`, for a machine with encodings of its own.

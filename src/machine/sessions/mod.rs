@@ -15,7 +15,7 @@ pub use refusal::CommandRefusal;
 pub use state::{NumberOutcome, SessionState};
 #[cfg(feature = "node")]
 pub(crate) use table::Due;
-pub(crate) use table::{Admission, CLOSED, Moment, Sessions};
+pub(crate) use table::{Admission, CLOSED, Moment, SessionChange, Sessions};
 
 /// The size of a session's window. The number of a command must be less than this above the lowest
 /// number whose answer the client still waits for.

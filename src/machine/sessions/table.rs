@@ -4,10 +4,13 @@
 //! remembered, so a retry with the same number gets that answer and isn't carried out again.
 //! Nothing here reads a clock: the log decides which sessions expire, and when.
 
+mod difference;
+
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::difference::SessionChange;
 use super::activity::Activity;
 use super::hash::{answer_element, element};
 use super::refusal::CommandRefusal;

@@ -6,8 +6,7 @@ use std::sync::Mutex;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::part::{End, Head, Part};
-use crate::machine::encoding::Unencodable;
-use crate::machine::own::put_name;
+use crate::machine::own::{MachineFailure, put_name};
 use crate::machine::sessions::hash;
 use crate::machine::state::{Common, Replicated};
 use crate::machine::{Chunks, Native, users};
@@ -93,6 +92,25 @@ impl<M: Native> Replicated<M> {
     }
 }
 
+impl Common {
+    /// Appends the machine's name and the head.
+    pub(super) fn put_head(&self, machine: Option<&str>, out: &mut Vec<u8>) {
+        put_name(machine, out);
+        let Common { feature_level, applied, log_time, .. } = *self;
+        let forgotten = self.sessions.forgotten();
+        let settings = self.settings.encode();
+        let head = Head { feature_level, applied, log_time, forgotten, settings: &settings };
+        Part::Head(head).encode(out);
+    }
+
+    /// `None` if there are no users and roles.
+    pub(super) fn encoded_permissions(&self) -> Option<Vec<u8>> {
+        let mut encoded = Vec::new();
+        self.permissions.encode(&mut encoded);
+        (!self.permissions.is_empty()).then_some(encoded)
+    }
+}
+
 impl Image {
     /// Appends the next chunk to `out`, and returns whether there are more. The chunk has
     /// `max_bytes` bytes (at least 1), or all that are left. Its size doesn't change the content.
@@ -146,7 +164,7 @@ impl Image {
                     parts = chunk;
                     Position::Machine
                 }
-                Some(Err(error)) if error.is::<Unencodable>() => {
+                Some(Err(error)) if error.is::<MachineFailure>() => {
                     self.failure = Some(error.to_string());
                     // The iterator may repeat its error for ever.
                     Position::Finished
@@ -167,16 +185,9 @@ impl Image {
 
     /// Appends everything that comes before the sessions.
     fn put_head(&mut self, out: &mut Vec<u8>) {
-        put_name(self.name, out);
-        let Common { feature_level, applied, log_time, .. } = self.common;
-        let forgotten = self.common.sessions.forgotten();
-        let settings = self.common.settings.encode();
-        let head = Head { feature_level, applied, log_time, forgotten, settings: &settings };
-        Part::Head(head).encode(out);
+        self.common.put_head(self.name, out);
         self.sum = self.common.head_sum();
-        if !self.common.permissions.is_empty() {
-            let mut encoded = Vec::new();
-            self.common.permissions.encode(&mut encoded);
+        if let Some(encoded) = self.common.encoded_permissions() {
             self.sum = self.sum.wrapping_add(users::element(&encoded));
             Part::Permissions(&encoded).encode(out);
         }

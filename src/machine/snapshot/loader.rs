@@ -94,6 +94,18 @@ fn with_offset(error: Error, offset: u64) -> Error {
 }
 
 impl<M: Native> Loader<M> {
+    pub(crate) fn new(machine: M) -> Loader<M> {
+        Loader {
+            state: Replicated::new(machine),
+            stage: Stage::Name,
+            partial: Vec::new(),
+            offset: 0,
+            session_name: Vec::new(),
+            answer_numbers: 0..0,
+            found: End::default(),
+        }
+    }
+
     /// Reads the next bytes. After an error, the loader is of no further use.
     pub(crate) fn take(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         // First complete the part that the last chunk has begun. Only the bytes that it needs are

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::geteuid;
 
+use super::own_machine::{self, Verdict};
 use super::restore::{Backup, Restores, beginning};
 use crate::config::{Config, Node, StorageClass, SyncPolicy};
 use crate::machine::own::{describe as describe_machine, split_name};
@@ -47,7 +48,7 @@ impl Store {
 
     pub(crate) fn machine_type(&self) -> MachineType {
         match self {
-            Store::Unformed(blank) => blank.machine,
+            Store::Unformed(blank) => blank.machine.clone(),
             Store::Formed(formed) => formed.machine.0.machine_type(),
         }
     }
@@ -161,7 +162,7 @@ pub(crate) fn whole_directory(config: &Config, node: &Node) -> PathBuf {
 }
 
 /// Creates what a snapshot is loaded into.
-type Sink = fn(MachineType) -> Box<dyn SnapshotSink>;
+type Sink = fn(&MachineType) -> Box<dyn SnapshotSink>;
 
 fn open_into<D: Disk>(
     disk: D,
@@ -173,11 +174,15 @@ fn open_into<D: Disk>(
 ) -> Result<(Store, RecoveryReport), Exit> {
     let backup = restore.map(|path| Backup::open(&disk, path)).transpose()?;
     let options = options(config, node, random);
-    let opened = Directory::open(disk, directory, options, &mut || sink(machine));
-    let (store, report) = match opened.map_err(exit_of)? {
+    let (opened, resumed) = open_or_resume(&disk, directory, &options, &machine, sink)?;
+    if let Some(instance) = machine.instance() {
+        own_machine::prepare(instance, &opened, &disk, directory)?;
+    }
+    let has_resumed = resumed.is_some();
+    let (store, report) = match opened {
         Opened::Unformed(unformed) => {
             let mut report = unformed.report().clone();
-            let loaded = backup.map(|backup| backup.load(config.cluster.cluster_id, machine));
+            let loaded = backup.map(|backup| backup.load(config.cluster.cluster_id, &machine));
             let (restores, state) = match loaded.transpose()? {
                 Some((restores, state, about)) => {
                     report.notes.push(about);
@@ -188,13 +193,12 @@ fn open_into<D: Disk>(
             (Store::Unformed(blank(unformed, machine, restores, state)), report)
         }
         Opened::Formed(recovered) => {
-            check_machine(directory, &recovered.bootstrap, machine)?;
             let mut report = recovered.report.clone();
             if let Some(backup) = backup {
                 backup.check_done(directory, &recovered.bootstrap)?;
                 report.notes.push(DONE.to_owned());
             }
-            (Store::Formed(Box::new(formed(*recovered, machine))), report)
+            (Store::Formed(Box::new(formed(*recovered, &machine, resumed))), report)
         }
     };
     if let (Store::Formed(formed), Some(wanted)) = (&store, config.cluster.cluster_id)
@@ -207,6 +211,7 @@ fn open_into<D: Disk>(
         )));
     }
     if let Store::Formed(formed) = &store
+        && !has_resumed
         && let Some(newest) = formed.snapshots.first()
     {
         check_end(&formed.machine, newest.id.last, newest.log_time).map_err(Exit::Corrupt)?;
@@ -214,11 +219,59 @@ fn open_into<D: Disk>(
     Ok((store, report))
 }
 
+/// Opens the directory. Returns the state of a machine on disk that resumes; otherwise the newest snapshot is loaded.
+fn open_or_resume<D: Disk>(
+    disk: &D,
+    directory: &Path,
+    options: &OpenOptions,
+    machine: &MachineType,
+    sink: Sink,
+) -> Result<(Opened<D>, Option<Machine>), Exit> {
+    let open = |sink: Sink| -> Result<Opened<D>, Exit> {
+        let opened =
+            Directory::open(disk.clone(), directory, options.clone(), &mut || sink(machine));
+        let opened = opened.map_err(exit_of)?;
+        if let Opened::Formed(recovered) = &opened {
+            check_machine(directory, &recovered.bootstrap, machine)?;
+        }
+        Ok(opened)
+    };
+    let instance = match machine.instance() {
+        Some(instance) if own_machine::has_bookmark(&*instance)? => instance,
+        _ => return Ok((open(sink)?, None)),
+    };
+    let opened = open(|_| Box::new(Loading::Skipped))?;
+    let verdict = own_machine::judge(instance, &opened, directory)?;
+    let Opened::Formed(mut recovered) = opened else { return Ok((opened, None)) };
+    match verdict {
+        Verdict::Resume(state) => {
+            let applied = state.0.common().applied();
+            recovered.restored.applied = applied.index;
+            recovered.report.snapshot = None;
+            recovered.report.notes.push(format!("the state machine resumes after entry {applied}"));
+            Ok((Opened::Formed(recovered), Some(state)))
+        }
+        Verdict::Rebuild { reason } => {
+            let mut report = recovered.report.clone();
+            report.notes.push(format!("the state machine is rebuilt, because {reason}"));
+            // Only a start can fall back to an older snapshot, so the directory is closed and opened again.
+            drop(recovered);
+            let mut reopened = open(sink)?;
+            if let Opened::Formed(recovered) = &mut reopened {
+                report.notes.append(&mut recovered.report.notes);
+                report.snapshot = recovered.report.snapshot;
+                recovered.report = report;
+            }
+            Ok((reopened, None))
+        }
+    }
+}
+
 /// Refuses the directory of another state machine. If it has a snapshot, loading that has refused it.
 fn check_machine(
     directory: &Path,
     bootstrap: &BootstrapEntry,
-    own: MachineType,
+    own: &MachineType,
 ) -> Result<(), Exit> {
     match split_name(&bootstrap.bootstrap().settings) {
         Ok((found, _)) if found != own.name => Err(Exit::Configuration(format!(
@@ -262,21 +315,26 @@ fn blank<D: Disk>(
         member: Member { id: identity.node, incarnation: identity.incarnation },
         boot: unformed.boot(),
         restores,
-        machine,
+        machine: machine.clone(),
         store_bootstrap: Box::new(move |bootstrap, epoch| {
             let recovered = match restored_state {
                 Some(state) => unformed.restore(beginning(state, bootstrap), bootstrap),
                 None => unformed.bootstrap_in(bootstrap, epoch),
             };
-            recovered.map(|recovered| formed(recovered, machine))
+            recovered.map(|recovered| formed(recovered, &machine, None))
         }),
     }
 }
 
-fn formed<D: Disk>(recovered: Recovered<D>, machine: MachineType) -> Formed {
+fn formed<D: Disk>(
+    recovered: Recovered<D>,
+    machine: &MachineType,
+    resumed: Option<Machine>,
+) -> Formed {
     let Recovered { identity, bootstrap, restored, mut writer, mut files, snapshot, .. } =
         recovered;
-    let (machine, snapshots) = loaded(machine, snapshot, &restored.snapshots, recovered.older_time);
+    let snapshots = kept_snapshots(snapshot.as_ref(), &restored.snapshots, recovered.older_time);
+    let machine = resumed.unwrap_or_else(|| loaded(machine, snapshot));
     Formed {
         bootstrap,
         member: Member { id: identity.node, incarnation: identity.incarnation },
@@ -295,21 +353,21 @@ fn formed<D: Disk>(recovered: Recovered<D>, machine: MachineType) -> Formed {
     }
 }
 
-/// The loaded state machine, and the snapshots as clients see them.
-pub(crate) fn loaded(
-    machine: MachineType,
-    snapshot: Option<LoadedSnapshot>,
+/// The state of the snapshot, or else the empty one.
+pub(crate) fn loaded(machine: &MachineType, snapshot: Option<LoadedSnapshot>) -> Machine {
+    snapshot.map_or_else(|| machine.empty(), |snapshot| Loading::machine(snapshot.sink))
+}
+
+/// The snapshots as clients see them.
+pub(crate) fn kept_snapshots(
+    newest: Option<&LoadedSnapshot>,
     snapshots: &[SnapshotId],
     older_time: Option<LogTime>,
-) -> (Machine, Vec<KeptSnapshot>) {
-    let Some(LoadedSnapshot { id, head, sink }) = snapshot else {
-        return (machine.empty(), Vec::new());
-    };
-    let machine = Loading::machine(sink);
+) -> Vec<KeptSnapshot> {
+    let Some(LoadedSnapshot { id, head, .. }) = newest else { return Vec::new() };
     let older_time = older_time.unwrap_or(LogTime(0));
-    let time = |kept: &SnapshotId| if *kept == id { head.time } else { older_time };
-    let kept = snapshots.iter().map(|kept| KeptSnapshot { id: *kept, log_time: time(kept) });
-    (machine, kept.collect())
+    let time = |kept: &SnapshotId| if kept == id { head.time } else { older_time };
+    snapshots.iter().map(|kept| KeptSnapshot { id: *kept, log_time: time(kept) }).collect()
 }
 
 /// Describes the recovery for the operator, in one line for each fact.

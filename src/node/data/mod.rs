@@ -4,5 +4,6 @@
 mod continuation;
 pub(crate) mod directory;
 pub(super) mod new_epoch;
+pub(super) mod own_machine;
 pub(super) mod repair;
 pub(super) mod restore;

@@ -104,9 +104,13 @@ impl Repairing<'_> {
     }
 
     fn look(&self) -> Result<Looked<RealDisk>, Exit> {
-        let machine = self.machine;
-        Repair::look(RealDisk, &self.directory, &self.options, move || Loading::sink(machine))
-            .map_err(exit_of)
+        let machine = self.machine.clone();
+        // A load would clear a program's machine, which may resume after the repair.
+        let sink = move || match machine.instance() {
+            None => Loading::sink(&machine),
+            Some(_) => Loading::sink_without_memory(),
+        };
+        Repair::look(RealDisk, &self.directory, &self.options, sink).map_err(exit_of)
     }
 
     /// The addresses at which other members may be reached.

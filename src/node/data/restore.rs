@@ -44,7 +44,7 @@ impl<D: Disk> Backup<D> {
     pub(crate) fn load(
         self,
         wanted: Option<ClusterId>,
-        machine: MachineType,
+        machine: &MachineType,
     ) -> Result<(Restores, Machine, String), Exit> {
         let Backup { path, file } = self;
         let (id, head) = (file.id(), file.head().clone());

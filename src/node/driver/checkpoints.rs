@@ -54,13 +54,17 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// For a node that starts with this state. It is empty, or comes from a snapshot. A snapshot
-    /// ends with a checkpoint, so its state is reported.
-    pub(crate) fn new(me: Member, machine: &dyn Service) -> Checkpoints {
+    /// For a node that starts with this state.
+    pub(crate) fn new(me: Member, machine: &dyn Service, now: Time) -> Checkpoints {
         let mut checkpoints = Checkpoints::default();
-        let index = machine.common().applied().index;
-        if index > Index::ZERO {
-            checkpoints.reached(me, CheckpointReport { index, hash: machine.state_hash() });
+        let mut reported = Index::ZERO;
+        if let Some(report) = machine.first_report() {
+            checkpoints.reached(me, report);
+            reported = report.index;
+        }
+        // A machine on disk may have resumed with changes that no checkpoint has followed.
+        if reported < machine.common().applied().index {
+            checkpoints.changed_at = Some(now);
         }
         checkpoints
     }

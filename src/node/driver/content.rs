@@ -9,7 +9,8 @@ use std::thread::{Builder, JoinHandle};
 
 use bytes::BytesMut;
 
-use super::service::{Load, Machine, MachineType};
+use super::MachineType;
+use super::service::{Load, Machine};
 use crate::machine::Error;
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::snapshot::{Image, LAYOUT, LoadError};
@@ -48,19 +49,25 @@ pub(crate) enum Loading {
     Loaded(Machine),
     /// The snapshot is verified, but not loaded.
     Verified,
+    /// The snapshot isn't even read.
+    Skipped,
     /// The snapshot can't be loaded.
     Failed,
 }
 
 impl Loading {
     /// A sink that loads a snapshot into a new state machine.
-    pub(crate) fn sink(machine: MachineType) -> Box<dyn SnapshotSink> {
-        Box::new(Loading::Open((machine.loader)()))
+    pub(crate) fn sink(machine: &MachineType) -> Box<dyn SnapshotSink> {
+        Box::new(Loading::Open(machine.loader()))
     }
 
     /// The same, but a thread of its own loads each chunk while the next ones are read and
     /// verified. This is for the start of a node, when nothing else needs the processor.
-    pub(crate) fn sink_on_thread(machine: MachineType) -> Box<dyn SnapshotSink> {
+    pub(crate) fn sink_on_thread(machine: &MachineType) -> Box<dyn SnapshotSink> {
+        // The thread of a dropped sink works on for a while. The next sink would share a program's machine with it.
+        if machine.instance().is_some() {
+            return Loading::sink(machine);
+        }
         match LoadingThread::start(machine) {
             Ok(thread) => Box::new(Loading::OnThread(thread)),
             // If the system can't create another thread, the calling one loads the snapshot.
@@ -108,6 +115,10 @@ pub(crate) fn check_end(machine: &Machine, last: LogId, time: LogTime) -> Result
 }
 
 impl SnapshotSink for Loading {
+    fn wants_payload(&self) -> bool {
+        !matches!(self, Loading::Skipped)
+    }
+
     fn take(&mut self, payload: &[u8]) -> Result<(), Refusal> {
         match self {
             Loading::Open(loader) => loader.take(payload).map_err(|error| refusal(&error)),
@@ -115,7 +126,7 @@ impl SnapshotSink for Loading {
                 thread.take(payload);
                 Ok(())
             }
-            Loading::Verified => Ok(()),
+            Loading::Verified | Loading::Skipped => Ok(()),
             Loading::Loaded(_) | Loading::Failed => {
                 Err(Refusal::Malformed("the content continues after its end".to_owned()))
             }
@@ -126,8 +137,8 @@ impl SnapshotSink for Loading {
         let machine = match std::mem::replace(self, Loading::Failed) {
             Loading::Open(loader) => loader.finish().map_err(|error| refusal(&error))?,
             Loading::OnThread(thread) => thread.finish()?,
-            Loading::Verified => {
-                *self = Loading::Verified;
+            unloaded @ (Loading::Verified | Loading::Skipped) => {
+                *self = unloaded;
                 return Ok(());
             }
             Loading::Loaded(_) | Loading::Failed => {
@@ -149,11 +160,11 @@ pub(crate) struct LoadingThread {
 }
 
 impl LoadingThread {
-    fn start(machine: MachineType) -> io::Result<LoadingThread> {
+    fn start(machine: &MachineType) -> io::Result<LoadingThread> {
         let (chunks, waiting) = sync_channel(WAITING_CHUNKS);
         let (loaded, used) = channel();
-        let body =
-            move || load((machine.loader)(), waiting, loaded).map_err(|error| refusal(&error));
+        let loader = machine.loader();
+        let body = move || load(loader, waiting, loaded).map_err(|error| refusal(&error));
         let thread = Builder::new().name("raft-load".to_owned()).spawn(body)?;
         Ok(LoadingThread { chunks, used, thread })
     }
@@ -206,14 +217,18 @@ fn refusal(error: &Error) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::tests::{Notes, State, apply, command, content};
+    use crate::machine::tests::{Notes, State, apply, command, content, empty};
 
     /// A state with one note, the content of its snapshot, and its type.
     fn example() -> (State, Vec<u8>, MachineType) {
-        let mut state = State::default();
+        let mut state = empty();
         apply(&mut state, &command(1, &[7; 1000])).unwrap();
         let content = content(&state);
         (state, content, MachineType::of::<Notes>())
+    }
+
+    fn on_thread(machine: &MachineType) -> Box<dyn SnapshotSink> {
+        Box::new(Loading::OnThread(LoadingThread::start(machine).unwrap()))
     }
 
     /// Loads a state machine from these bytes in many small chunks.
@@ -226,7 +241,7 @@ mod tests {
     #[test]
     fn a_thread_loads_the_same_state() {
         let (machine, content, notes) = example();
-        for sink in [Loading::sink(notes), Loading::sink_on_thread(notes)] {
+        for sink in [Loading::sink(&notes), on_thread(&notes)] {
             let Machine(loaded) = load_into(sink, &content).unwrap();
             assert_eq!(loaded.state_hash(), machine.state_hash());
             assert_eq!(loaded.common().applied(), machine.applied());
@@ -239,8 +254,8 @@ mod tests {
         let later_layout = [[0xee].as_slice(), &content[1..]].concat();
         let damaged = [&content[..40], [0xee; 40].as_slice(), &content[80..]].concat();
         for bad in [later_layout.as_slice(), &damaged, &content[..content.len() - 1], &[]] {
-            let expected = load_into(Loading::sink(notes), bad).unwrap_err();
-            assert_eq!(load_into(Loading::sink_on_thread(notes), bad).unwrap_err(), expected);
+            let expected = load_into(Loading::sink(&notes), bad).unwrap_err();
+            assert_eq!(load_into(on_thread(&notes), bad).unwrap_err(), expected);
         }
     }
 
@@ -248,7 +263,7 @@ mod tests {
     fn the_thread_ends_if_the_snapshot_is_not_read_to_its_end() {
         crate::deadline::start();
         let (_, content, notes) = example();
-        let mut sink = LoadingThread::start(notes).unwrap();
+        let mut sink = LoadingThread::start(&notes).unwrap();
         sink.take(&content[..100]);
         let LoadingThread { chunks, thread, .. } = sink;
         drop(chunks);

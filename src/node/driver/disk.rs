@@ -9,7 +9,7 @@ use super::{Driver, Halt, Notice};
 use crate::model::{Batch, Time};
 use crate::node::advice::with_advice;
 use crate::raft::Input;
-use crate::storage::{ErrorClass, FileReport, LogReport, StorageError};
+use crate::storage::{ErrorClass, FileReport, LogDone, LogReport, Rotated, StorageError};
 
 /// An operation that has taken this long is reported once, while it still runs. One of the log
 /// thread is reported after an election timeout, if that is shorter: a leader then gives up.
@@ -57,6 +57,9 @@ impl Driver {
     pub(super) fn log_done(&mut self, report: LogReport, took: Duration) {
         self.files.want_spares(report.spares_wanted);
         self.facts.log_done(&report);
+        if matches!(report.done, LogDone::Written { rotated, .. } if rotated != Rotated::No) {
+            self.want_outlines();
+        }
         self.snapshots.schedule.log_done(&report);
         // Without the time in which the process was paused.
         let took = self.log.busy_for(self.now).map_or(took, |age| age.min(took));
@@ -81,6 +84,12 @@ impl Driver {
         self.disk.check_at = None;
     }
 
+    /// Has the finished segments outlined if the machine is on disk, since it resumes without them.
+    pub(super) fn want_outlines(&mut self) {
+        self.files.wants_outline =
+            self.replica.machine.as_own().is_some_and(|machine| machine.is_on_disk());
+    }
+
     pub(super) fn log_full(&mut self, text: String) {
         if let Some(seq) = self.log.found_full(self.now) {
             self.core(Input::VotePersisted(seq));
@@ -103,6 +112,10 @@ impl Driver {
                 self.notice(Notice::NoSpare(error.to_string()));
             }
             FileReport::Space(space) => self.space_measured(space),
+            FileReport::Outlined { more } => {
+                self.files.other_done();
+                self.files.wants_outline |= more;
+            }
             FileReport::Entries { ticket, batch } => self.entries_read(ticket, batch),
             FileReport::NotHeld { ticket } => self.entries_not_held(ticket),
             FileReport::Unreadable { ticket, error } => self.read_failed(ticket, &error),

@@ -1,6 +1,6 @@
 //! Schedules the *jobs* of the executor thread, one at a time: writes that the leader executes
 //! before they become entries, and reads that are too long for a turn of the event loop.
-//! [`executor`](super::executor) has the interface.
+//! [`executor`](super::executor) has the interface. [`own_machine`] has the jobs of a program's own machine.
 //!
 //! A job of writes runs on a clone of the applied state with the uncommitted entries on top. Its
 //! results count only once its own entries are committed, whoever leads then. These entries must
@@ -16,6 +16,9 @@
 //!    are handled as if they had just arrived.
 //! 4. When the entry is applied, [`Execution::take_reply`] gives the reply to the client.
 
+mod own_machine;
+mod timeouts;
+
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
@@ -24,6 +27,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use self::own_machine::MachineJob;
 use super::clients::ClientRead;
 use super::executor::{
     Answered, Executed, Executor, Job, JobReport, Read, ReadReply, Submitted, Unread, Writes,
@@ -84,6 +88,8 @@ pub(super) struct Execution {
     /// The replies for entries that aren't applied yet.
     replies: HeldReplies,
     slow_jobs: SlowJobs,
+    /// A program's stalled machine isn't reported again before this.
+    next_stall_report: Time,
 }
 
 #[derive(Debug)]
@@ -97,6 +103,7 @@ enum RunningJob {
     Read(ClientRead),
     Writes(WriteJob),
     HeavyEntry(LogId),
+    Machine(MachineJob),
 }
 
 #[derive(Debug)]
@@ -140,6 +147,11 @@ impl Execution {
         self.replies.memory_bytes_after(applied)
     }
 
+    /// Counts the time of the running job from now.
+    pub(super) const fn restart_clock(&mut self, now: Time) {
+        self.slow_jobs.begin(now);
+    }
+
     pub(super) const fn job_bytes(&self) -> usize {
         self.job_bytes
     }
@@ -152,7 +164,7 @@ impl Execution {
                 let write = job.writes.get(self.position_in_job.load(Ordering::Relaxed))?;
                 Some((write.waiter.client, write.waiter.request))
             }
-            RunningJob::HeavyEntry(_) => None,
+            RunningJob::HeavyEntry(_) | RunningJob::Machine(_) => None,
         }
     }
 
@@ -231,13 +243,18 @@ impl Driver {
         match self.executor().read(&self.read_for_executor(&read, allowance)) {
             Ok(answered) => return ANSWERED_READ_BYTES + self.answer_read(&read, answered),
             Err(Unread::Expired) => self.hold_read(read),
-            Err(Unread::Slow) if self.execution.has_room_for(&read.query) => {
-                self.execution.count_in(&read.query, read.deadline);
-                self.execution.reads.push_back(read);
-            }
-            Err(Unread::Slow) => self.refuse(read.client, read.request, Refusal::Busy),
+            Err(Unread::Slow) => self.queue_read(read),
         }
         UNANSWERED_READ_BYTES
+    }
+
+    /// Lets a read wait for a job that answers it.
+    pub(super) fn queue_read(&mut self, read: ClientRead) {
+        if !self.execution.has_room_for(&read.query) {
+            return self.refuse(read.client, read.request, Refusal::Busy);
+        }
+        self.execution.count_in(&read.query, read.deadline);
+        self.execution.reads.push_back(read);
     }
 
     fn submitted(&self, client: ClientId, id: u64, bytes: &Bytes) -> Submitted {
@@ -288,6 +305,9 @@ impl Driver {
 impl Driver {
     /// Gives the executor thread its next job, if it is idle.
     pub(super) fn begin_job(&mut self) -> bool {
+        if self.runs_own_machine() {
+            return self.begin_machine_job();
+        }
         let has_work = self.execution.waiting_bytes > 0 || self.unprepared_entry().is_some();
         if self.execution.running.is_some() || !has_work {
             return false;
@@ -424,11 +444,13 @@ impl Driver {
 impl Driver {
     /// Takes the results of the running job from the executor thread.
     pub(super) fn job_done(&mut self, JobReport(results): JobReport) {
-        // The report needs the job, so it comes before the job is taken.
-        self.report_slow_job();
-        self.clear_suspects();
-        self.execution.job_bytes = 0;
-        self.memory.interpreter_bytes = self.executor().interpreter_bytes();
+        if !self.runs_own_machine() {
+            // The report needs the job, so it comes before the job is taken.
+            self.report_slow_job();
+            self.clear_suspects();
+            self.execution.job_bytes = 0;
+            self.memory.interpreter_bytes = self.executor().interpreter_bytes();
+        }
         match self.execution.running.take().expect("a job was given") {
             RunningJob::Writes(job) => {
                 self.propose_executed(job, results);
@@ -449,6 +471,7 @@ impl Driver {
                 other => unreachable!("{other:?} doesn't answer a read"),
             },
             RunningJob::HeavyEntry(id) => self.entry_prepared(id, results),
+            RunningJob::Machine(job) => self.machine_job_done(job, results),
         }
     }
 
@@ -520,56 +543,5 @@ impl Driver {
             self.execution.count_in(&write.command, write.waiter.deadline);
             self.execution.writes.push_front(write);
         }
-    }
-}
-
-/// Timeouts.
-impl Driver {
-    /// Refuses the requests whose deadline has passed before their job, and drops the replies that
-    /// nobody has taken.
-    pub(super) fn expire_executions(&mut self) {
-        let applied = self.state().applied();
-        self.execution.replies.drop_outdated(applied);
-        if self.execution.earliest_deadline.is_none_or(|deadline| self.now < deadline) {
-            return;
-        }
-        // The requests that stay set it again.
-        self.execution.earliest_deadline = None;
-        self.expire_reads();
-        let writes = mem::take(&mut self.execution.writes);
-        self.execution.writes = self.expire_writes(writes);
-        let held_writes = mem::take(&mut self.execution.held_writes);
-        self.execution.held_writes = self.expire_writes(held_writes);
-    }
-
-    fn expire_reads(&mut self) {
-        for read in mem::take(&mut self.execution.reads) {
-            if self.now < read.deadline {
-                self.execution.note_deadline(read.deadline);
-                self.execution.reads.push_back(read);
-            } else {
-                self.execution.count_out(&read.query);
-                self.clients.refuse(read.client, read.request, &RequestRefusal::ExecutorBusy);
-            }
-        }
-    }
-
-    /// Refuses the writes whose deadline has passed, and returns the others.
-    fn expire_writes(&mut self, mut writes: VecDeque<ClientWrite>) -> VecDeque<ClientWrite> {
-        writes.retain(|ClientWrite { waiter, command }| {
-            let has_time = self.now < waiter.deadline;
-            if has_time {
-                self.execution.note_deadline(waiter.deadline);
-            } else {
-                self.execution.count_out(command);
-                self.clients.refuse(
-                    waiter.client,
-                    waiter.request,
-                    &RequestRefusal::WriteNotExecuted,
-                );
-            }
-            has_time
-        });
-        writes
     }
 }

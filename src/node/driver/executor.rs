@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use super::Halt;
 use super::authorize::Identity;
 use super::denial::Denial;
 use super::long_answers::LongAnswer;
+use super::machine_jobs::MachineReport;
 use super::memory::SpareBytes;
 use super::refusal::RequestRefusal;
 use super::reply_memory::Allowance;
@@ -113,7 +115,12 @@ pub(crate) struct Writes {
 }
 
 /// Work for the executor thread.
-pub struct Job(pub(crate) Box<dyn FnOnce() -> Vec<Executed> + Send>);
+pub struct Job(pub(crate) Box<Work>);
+
+type Work = dyn FnOnce(Stopwatch<'_>) -> Vec<Executed> + Send;
+
+/// Tells a job how long it has run.
+pub(super) type Stopwatch<'a> = &'a mut dyn FnMut() -> Duration;
 
 /// The results of a job's first requests. It may leave the others to the next job.
 #[derive(Debug)]
@@ -140,13 +147,15 @@ pub(crate) enum Executed {
     Prepared(Box<dyn Any + Send>),
     /// A write that gets no entry.
     Refused(RequestRefusal),
+    /// The result of a whole job on a program's own machine.
+    Machine(Result<MachineReport, Halt>),
 }
 
 impl Job {
     #[must_use]
-    pub fn run(self) -> JobReport {
+    pub fn run(self, stopwatch: Stopwatch<'_>) -> JobReport {
         let Job(work) = self;
-        JobReport(work())
+        JobReport(work(stopwatch))
     }
 }
 

@@ -73,6 +73,8 @@ pub(crate) struct Files {
     removal: Option<Removal>,
     /// Whether the space of the file system is to be measured.
     wants_space: bool,
+    /// Whether a finished segment may lack its outline.
+    pub(super) wants_outline: bool,
     /// Values that take long to drop.
     to_free: VecDeque<Box<dyn Any + Send>>,
     /// The next step of writing a snapshot, and when it may begin.
@@ -263,6 +265,9 @@ impl Files {
         }
         if let Some(value) = self.to_free.pop_front() {
             return Some((Task::Free, FileWork::Free(value)));
+        }
+        if mem::take(&mut self.wants_outline) {
+            return Some((Task::Other, FileWork::Outline));
         }
         self.writing.take_if(|_| self.write_at <= now).map(|step| (Task::Other, step))
     }

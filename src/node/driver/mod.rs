@@ -38,6 +38,8 @@ mod levels;
 mod log;
 mod long_answers;
 mod lost_members;
+mod machine_jobs;
+mod machine_type;
 mod members;
 mod memory;
 mod notice;
@@ -127,12 +129,14 @@ pub(crate) use self::executor::{
 pub use self::executor::{Job, JobReport};
 pub use self::figures::{Figures, PeerFigures};
 pub(crate) use self::long_answers::{AnswerParts, LongAnswer};
+pub(crate) use self::machine_type::Instance;
+pub use self::machine_type::MachineType;
 pub use self::notice::Notice;
 pub(crate) use self::refusal::RequestRefusal;
 pub(crate) use self::reply_memory::Allowance;
 pub use self::requests::Limits;
+pub use self::service::Machine;
 pub(crate) use self::service::{Growth, Host, Served, Service, Streams, Usage, Watch};
-pub use self::service::{Machine, MachineType};
 pub use self::shutdown::Halt;
 pub use self::snapshots::SnapshotRules;
 pub use self::status::{About, Waiting};
@@ -315,7 +319,7 @@ impl Driver {
             applying: Applying::new(applied, last),
             heavy: None,
             copied: 0,
-            checkpoints: Checkpoints::new(parts.about.me, &*machine),
+            checkpoints: Checkpoints::new(parts.about.me, &*machine, now),
             machine,
         };
         let usage = replica.machine.usage();
@@ -359,6 +363,8 @@ impl Driver {
             budget: Budget::default(),
             outputs: VecDeque::new(),
         };
+        driver.count_resumed_log();
+        driver.want_outlines();
         driver.check_backlog();
         driver
     }
@@ -516,17 +522,27 @@ impl Driver {
         self.replica.machine.state_hash()
     }
 
-    /// The state machine, if it has this type.
+    #[must_use]
+    pub fn machine_type(&self) -> MachineType {
+        self.replica.machine.machine_type()
+    }
+
+    const fn runs_own_machine(&self) -> bool {
+        self.machine_name.is_some()
+    }
+
+    /// The store, if it has this type.
     #[must_use]
     pub fn machine<M: Any>(&self) -> Option<&M> {
         self.replica.machine.as_any().downcast_ref()
     }
 
-    /// Whether everything is durable, the disk threads are idle, and no output waits.
+    /// Whether everything is durable, the other threads are idle, and no output waits.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.log.is_idle()
             && self.files.is_idle()
+            && self.execution.is_idle()
             && self.outputs.is_empty()
             && self.raft.is_all_durable()
     }
@@ -536,6 +552,9 @@ impl Driver {
     pub fn was_away(&mut self, now: Time) {
         self.log.restart_clock(now);
         self.files.restart_clock(now);
+        if self.runs_own_machine() {
+            self.execution.restart_clock(now);
+        }
     }
 
     /// Makes the node handle small snapshots and entries as it does large ones.

@@ -19,6 +19,8 @@ pub enum Notice {
     /// Writes have waited, because the executor was `busy` for so long. `script` is the digest of the
     /// script that was the cause, with the time of its longest run.
     SlowExecution { busy: Duration, script: Option<(String, Duration)> },
+    /// A program's own machine was `busy` for so long, last in this method.
+    SlowMachine { busy: Duration, method: &'static str },
     /// The disk has been busy with one operation for this long.
     DiskWaits(Duration),
     /// The disk has no space for the log.

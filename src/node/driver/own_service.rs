@@ -1,75 +1,138 @@
-//! Adapts a program's own [`StateMachine`] to the [`Service`] that the driver runs.
+//! Adapts a program's own [`Machine`] to the [`Service`] that the driver runs.
 
 use std::any::Any;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use bytes::BytesMut;
 
 use super::authorize::{AuthorizeError, Requester};
 use super::refusal::RequestRefusal;
-use super::service::{Growth, MachineType, Served, Service, Streams, Usage};
-use super::{Halt, Limits};
+use super::service::{Growth, Service, Streams, Usage};
+use super::{Halt, Limits, MachineType};
 use crate::daemon;
 use crate::machine::apply::Applied;
+use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::command::{Envelope, bounded};
-use crate::machine::encoding::Unencodable;
 use crate::machine::fields::MAX_COMMAND_BYTES;
-use crate::machine::own::Own;
-use crate::machine::snapshot::Image;
+use crate::machine::own::{MachineFailure, Own, Shared, guarded};
+use crate::machine::snapshot::{Image, Seal};
 use crate::machine::state::{Common, Replicated};
-use crate::machine::users::{Right, is_name};
-use crate::machine::{Error, Native, StateMachine};
-use crate::model::{EntryRef, Index, LogTime};
+use crate::machine::users::Right;
+use crate::machine::{Commit, Error, Machine, Native};
+use crate::model::{Batch, EntryRef, Index, LogTime};
 use crate::wire::RequestBody;
 
-impl MachineType {
-    /// The type of a program's own machine.
-    ///
-    /// # Panics
-    ///
-    /// If it has a name that no machine can have.
-    #[must_use]
-    pub fn of<M: StateMachine>() -> MachineType {
-        assert!(
-            is_name(M::NAME),
-            "a machine's NAME has 1 to 58 of a-z, 0-9, - and _: {:?}",
-            M::NAME
-        );
-        MachineType::new::<Own<M>>()
-    }
+const DECODE: &str = "decode a command";
+
+/// What only the service of a program's own machine has. The event loop must leave `apply`, `commit`, `image` and
+/// the machine's queries to [jobs](super::machine_jobs).
+pub(crate) trait OwnMachine: Service {
+    /// A copy of the sessions, users and settings that refers to the same machine. Once it has applied an entry, it
+    /// must replace the original.
+    fn handle(&self) -> Box<dyn OwnMachine>;
+    fn is_on_disk(&self) -> bool;
+    fn needs_commit(&self) -> bool;
+    /// Ends the batch, if one is open.
+    fn commit(&mut self) -> Result<(), Halt>;
+    fn check_failure(&self) -> Result<(), Halt>;
 }
 
-struct OwnService<M> {
+pub(super) struct OwnService<M> {
     state: Replicated<Own<M>>,
+    /// What the machine's bookmark holds: the state at the last commit, or the default after a `clear`.
+    committed: Common,
+    last_checkpoint: Option<CheckpointReport>,
     /// The answer to the last entry.
     answer: BytesMut,
 }
 
-/// `panic!` gives a `String` or a `&str`.
-fn panic_message(payload: &(dyn Any + Send)) -> &str {
-    if let Some(message) = payload.downcast_ref::<String>() {
-        return message;
+impl<M: Machine> OwnService<M> {
+    pub(super) fn new(state: Replicated<Own<M>>) -> OwnService<M> {
+        let committed = Common::default();
+        OwnService { state, committed, last_checkpoint: None, answer: BytesMut::new() }
     }
-    payload.downcast_ref::<&str>().copied().unwrap_or("no message")
+
+    /// For the state of a snapshot.
+    pub(super) fn restored(mut state: Replicated<Own<M>>) -> Result<OwnService<M>, Error> {
+        state.machine.measure()?;
+        let report = CheckpointReport { index: state.applied.index, hash: state.try_state_hash()? };
+        Ok(OwnService { last_checkpoint: Some(report), ..OwnService::new(state) })
+    }
+
+    /// For the state of a bookmark.
+    pub(super) fn resumed(
+        mut state: Replicated<Own<M>>,
+        last_checkpoint: Option<CheckpointReport>,
+    ) -> Result<OwnService<M>, Error> {
+        state.machine.measure()?;
+        let committed = state.common.clone();
+        Ok(OwnService { committed, last_checkpoint, ..OwnService::new(state) })
+    }
+
+    fn shared(&self) -> &Arc<Shared<M>> {
+        &self.state.machine.shared
+    }
+
+    fn end_batch(&mut self) -> Result<(), Error> {
+        let mut commit = Commit { index: self.state.applied.index, changes: Vec::new() };
+        if let Some(&owner) = self.shared().owner.get() {
+            let state_hash = self.state.try_state_hash()?;
+            let seal = Seal::new(owner, &self.state, state_hash, self.last_checkpoint);
+            commit.changes = self.state.bookmark_changes(&self.committed, &seal);
+        }
+        self.shared().call("commit", |machine| machine.commit(&commit))?;
+        self.committed = self.state.common.clone();
+        Ok(self.state.machine.measure()?)
+    }
 }
 
-impl<M: StateMachine> Served for Own<M> {
-    fn serve(state: Replicated<Own<M>>) -> Box<dyn Service> {
-        Box::new(OwnService { state, answer: BytesMut::new() })
+impl<M: Machine> OwnMachine for OwnService<M> {
+    fn handle(&self) -> Box<dyn OwnMachine> {
+        Box::new(OwnService {
+            committed: self.committed.clone(),
+            last_checkpoint: self.last_checkpoint,
+            ..OwnService::new(self.state.clone())
+        })
+    }
+
+    fn is_on_disk(&self) -> bool {
+        self.shared().owner.get().is_some()
+    }
+
+    fn needs_commit(&self) -> bool {
+        self.committed.applied != self.state.applied
+    }
+
+    fn commit(&mut self) -> Result<(), Halt> {
+        if !self.needs_commit() {
+            return Ok(());
+        }
+        self.end_batch().map_err(|error| Halt::Panic(error.to_string()))
+    }
+
+    fn check_failure(&self) -> Result<(), Halt> {
+        self.shared().check().map_err(|failure| Halt::Panic(failure.to_string()))
     }
 }
 
 /// Such a machine has neither scans nor watches.
 impl<M> Streams for OwnService<M> {}
 
-impl<M: StateMachine> Service for OwnService<M> {
+impl<M: Machine> Service for OwnService<M> {
     fn machine_type(&self) -> MachineType {
-        MachineType::new::<Own<M>>()
+        MachineType::shared(Arc::clone(self.shared()))
     }
 
     fn as_any(&self) -> &dyn Any {
-        let own: &Own<M> = &self.state.machine;
-        &own.machine
+        self
+    }
+
+    fn as_own(&self) -> Option<&dyn OwnMachine> {
+        Some(self)
+    }
+
+    fn first_report(&self) -> Option<CheckpointReport> {
+        self.last_checkpoint
     }
 
     fn common(&self) -> &Common {
@@ -85,6 +148,8 @@ impl<M: StateMachine> Service for OwnService<M> {
     }
 
     fn image(&self, hash: u128) -> Image {
+        // A restore may still be open. Committing it twice does no harm, and a failure ends the image's chunks.
+        let _ = self.handle().commit();
         self.state.image_of(hash)
     }
 
@@ -128,18 +193,36 @@ impl<M: StateMachine> Service for OwnService<M> {
 
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt> {
         self.answer.clear();
-        let apply = AssertUnwindSafe(|| self.state.apply(entry, &mut self.answer));
-        // If panics abort, nothing is caught here. `applying` then lets the panic hook name the entry.
-        match daemon::applying(entry.id(), || catch_unwind(apply)) {
-            Ok(Ok(applied)) => Ok((applied, self.state.steps)),
-            Ok(Err(error)) if error.is::<Unencodable>() => Err(Halt::Panic(error.to_string())),
-            // The entry needs a newer version of the program.
-            Ok(Err(error)) => Err(Halt::Newer(error.to_string())),
-            Err(payload) => {
-                let message = panic_message(&*payload);
-                Err(Halt::Panic(format!("{message}; {}", daemon::panicked_at(entry.id()))))
+        let id = entry.id();
+        // `decode` takes no machine, so it needs a guard of its own. If panics abort, nothing is caught, and
+        // `applying` lets the panic hook name the entry.
+        let apply = || guarded(DECODE, || Ok(self.state.apply(entry, &mut self.answer)));
+        let outcome = daemon::applying(id, apply);
+        let halt = match self.shared().check().and(outcome) {
+            Ok(Ok(applied)) => {
+                if let Applied::Point { report, .. } = applied {
+                    self.last_checkpoint = Some(report);
+                }
+                return Ok((applied, self.state.steps));
             }
+            // The entry needs a newer version of the program.
+            Ok(Err(error)) => Halt::Newer(error.to_string()),
+            Err(MachineFailure::Panic { message, .. }) => {
+                Halt::Panic(format!("{message}; {}", daemon::panicked_at(id)))
+            }
+            Err(failure) => Halt::Panic(format!("entry {id}: {failure}")),
+        };
+        // The machine has got the earlier entries of this batch. Another job would give them to it again.
+        self.shared().fail(MachineFailure::Error { action: DECODE, cause: format!("entry {id}") });
+        Err(halt)
+    }
+
+    fn replay(&mut self, entries: &Batch) -> Result<(), Halt> {
+        self.commit()?;
+        for entry in entries.iter() {
+            self.apply(entry)?;
         }
+        self.commit()
     }
 
     fn answer(&self) -> &[u8] {
@@ -156,6 +239,9 @@ impl<M: StateMachine> Service for OwnService<M> {
 
     fn continue_at(mut self: Box<Self>, index: Index) -> Box<dyn Service> {
         self.state.common.applied.index = index;
+        // A snapshot is written at the new index. If the hash fails, so does that.
+        let hash = self.state.try_state_hash().ok();
+        self.last_checkpoint = hash.map(|hash| CheckpointReport { index, hash });
         self
     }
 }

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 
 use super::denial::Denial;
 use crate::machine::command::Rejected;
-use crate::model::{Index, Malformed, NodeId};
+use crate::model::{Index, Malformed, NodeId, Term};
 use crate::raft::{ChangeRefusal, Refusal};
 use crate::wire::{
     LeaderHint, MEMORY_FULL, OTHER_MACHINE, RefusalCode, VOLUME_FULL, encode_refused,
@@ -39,6 +39,10 @@ pub(crate) enum RequestRefusal {
     /// The field is the error of a program's own machine.
     #[error("the state machine refuses the command: {0}; nothing was changed")]
     CommandFailed(String),
+    #[error(
+        "the command holds only in term {wanted}, and this is term {present}; nothing was changed"
+    )]
+    OtherTerm { wanted: Term, present: Term },
     #[error("the query can't be answered: {0}")]
     QueryFailed(String),
     /// A question about the node itself has no answer, for this reason.
@@ -149,6 +153,8 @@ pub(crate) enum RequestRefusal {
     ExpiredKeyNotDeleted,
     #[error("timed out behind slow scripts or commands; nothing was done")]
     ExecutorBusy,
+    #[error("timed out while the state machine was busy with other requests; nothing was done")]
+    MachineBusy,
     #[error("timed out before the leader executed it; nothing was done")]
     WriteNotExecuted,
     #[error("timed out; the snapshot is still being taken")]
@@ -204,6 +210,7 @@ impl RequestRefusal {
             | Self::NotAScan
             | Self::LinkOutOfOrder
             | Self::CommandFailed(_)
+            | Self::OtherTerm { .. }
             | Self::QueryFailed(_)
             | Self::QuestionFailed(_)
             | Self::NoVacancy => RefusalCode::BadRequest,
@@ -241,6 +248,7 @@ impl RequestRefusal {
             Self::ReadNotConfirmed
             | Self::ExpiredKeyNotDeleted
             | Self::ExecutorBusy
+            | Self::MachineBusy
             | Self::WriteNotExecuted
             | Self::SnapshotNotFinished => RefusalCode::TimedOut,
             Self::SnapshotGone => RefusalCode::SnapshotGone,

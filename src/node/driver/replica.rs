@@ -9,7 +9,7 @@ use super::recent::Recent;
 use super::refusal::RequestRefusal;
 use super::service::Service;
 use super::turn::Budget;
-use super::{Driver, Halt, Notice};
+use super::{Driver, Notice};
 use crate::machine::apply::Applied;
 use crate::model::{Batch, EntryKind, EntryRef, Index, Span};
 use crate::raft::Input;
@@ -157,9 +157,9 @@ impl Applying {
 }
 
 impl Driver {
-    /// Whether the state is ready for its next entry, and waits for no other thread.
+    /// Whether the event loop may apply the next entry, and waits for no other thread.
     pub(super) fn may_apply(&self) -> bool {
-        !self.is_loading_in_place() && self.unprepared_entry().is_none()
+        !self.runs_own_machine() && !self.is_loading_in_place() && self.unprepared_entry().is_none()
     }
 
     /// Applies as many entries as this turn allows. Returns whether there were any.
@@ -176,15 +176,20 @@ impl Driver {
                 Next::Nothing => break,
             }
         }
-        let applied = self.replica.applying.applied();
-        if applied == before {
+        if self.replica.applying.applied() == before {
             return false;
         }
         self.forget_applied_heavy_entry();
+        self.announce_applied();
+        true
+    }
+
+    /// Tells the core and the waiting reads how far the state has got.
+    pub(super) fn announce_applied(&mut self) {
+        let applied = self.replica.applying.applied();
         self.core(Input::Applied(applied));
         self.requests.reads.applied(applied);
         self.requests.reads.release(self.replica.machine.next_expiry());
-        true
     }
 
     /// Applies as many of these entries as this turn allows, up to a heavy one. Returns whether
@@ -195,8 +200,9 @@ impl Driver {
             if self.set_aside_if_heavy(entry, entries) {
                 break;
             }
-            match self.apply_entry(entry) {
-                Ok(steps) => {
+            match self.replica.machine.apply(entry) {
+                Ok((applied, steps)) => {
+                    self.entry_applied(entry, applied, steps, None);
                     self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps);
                     // One step is the entry itself.
                     changes += steps.saturating_sub(1).clamp(1, MAX_COPYING_CHANGES);
@@ -228,10 +234,17 @@ impl Driver {
         true
     }
 
-    /// Applies an entry, and returns how many steps that took.
-    fn apply_entry(&mut self, entry: EntryRef<'_>) -> Result<usize, Halt> {
+    /// Answers the client of an applied entry, and does what else follows from it. Without `job_answer`, the
+    /// machine still has the answer.
+    #[inline(always)]
+    pub(super) fn entry_applied(
+        &mut self,
+        entry: EntryRef<'_>,
+        applied: Applied,
+        steps: usize,
+        job_answer: Option<&[u8]>,
+    ) {
         let id = entry.id();
-        let (applied, steps) = self.replica.machine.apply(entry)?;
         self.replica.applying.applied_to(id.index);
         self.replica.checkpoints.applied(entry.kind(), self.now);
         self.replica.checkpoints.count_bytes(entry.bytes().len());
@@ -243,8 +256,8 @@ impl Driver {
                 self.members_are(waiter, id.index);
             }
             Some(Outcome::Applied(waiter)) => match applied {
-                Applied::Answered { id } => self.done(waiter, id),
-                _ => self.done(waiter, id),
+                Applied::Answered { id } => self.done(waiter, id, job_answer),
+                _ => self.done(waiter, id, job_answer),
             },
             Some(Outcome::Replaced(waiter)) => {
                 self.figures.failed_writes += 1;
@@ -267,6 +280,5 @@ impl Driver {
             Applied::Nothing if entry.kind() == EntryKind::NOOP => self.peers.check_arrivals(),
             Applied::Nothing | Applied::Answered { .. } => {}
         }
-        Ok(steps)
     }
 }

@@ -16,12 +16,12 @@ use crate::machine::Error;
 use crate::machine::checkpoint::Checkpoint;
 use crate::machine::command::{Envelope, Rejected};
 use crate::machine::fields::MAX_COMMAND_BYTES;
-use crate::machine::own::{describe, split_name};
+use crate::machine::own::{describe, split_name, split_term};
 use crate::machine::state::Common;
 use crate::machine::users::{
     FOREIGN_SESSION_ANSWER, PRIVILEGES_LEVEL, PermissionChange, Permissions, UserQuery,
 };
-use crate::model::{BatchBuilder, EntryKind, LogId, Malformed, Time};
+use crate::model::{BatchBuilder, EntryKind, LogId, Malformed, Term, Time};
 use crate::raft::{Input, Refusal};
 use crate::wire::{
     Consistency, LeaderHint, NodeQuestion, Reply, ReplyBody, Request, RequestBody, encode_done,
@@ -104,7 +104,10 @@ impl Driver {
             return self.clients.refuse(client, id, &refusal);
         }
         match body {
-            RequestBody::Write(command) => self.write(waiter, command),
+            RequestBody::Write(command) => match split_term(&command) {
+                (None, _) => self.write(waiter, command),
+                (Some(term), bound) => self.write_in_term(waiter, term, command.slice_ref(bound)),
+            },
             RequestBody::Read { query, .. } if NodeQuestion::is_kind_of(&query) => {
                 self.ask_about_node(client, id, query);
             }
@@ -155,6 +158,18 @@ impl Driver {
         }
     }
 
+    /// Takes a command that may become an entry only in the term `wanted`. It is for a program's own machine, so
+    /// no job holds it back until a later term.
+    fn write_in_term(&mut self, waiter: Waiter, wanted: Term, command: Bytes) {
+        let (present, _) = self.raft.term_and_leader();
+        // A follower in an earlier term can't tell, and names its leader as usual.
+        if present > wanted || (present < wanted && self.raft.leads().is_some()) {
+            let refusal = RequestRefusal::OtherTerm { wanted, present };
+            return self.clients.refuse(waiter.client, waiter.request, &refusal);
+        }
+        self.write(waiter, command);
+    }
+
     pub(super) fn write(&mut self, waiter: Waiter, command: Bytes) {
         let Waiter { client, request, .. } = waiter;
         if self.execution.holds_log() {
@@ -188,6 +203,9 @@ impl Driver {
             && !(is_executed && matches!(refusal, RequestRefusal::MemoryFull { .. }))
         {
             return self.clients.refuse(client, request, &refusal);
+        }
+        if self.is_machine_overloaded() {
+            return self.refuse(client, request, Refusal::Busy);
         }
         if level > self.state().feature_level() {
             return self.refuse_for_level(client, request, level);
@@ -298,15 +316,20 @@ impl Driver {
         });
     }
 
+    /// Returns the read, unless it is refused, or has to wait until its client has taken earlier replies.
+    pub(super) fn admit_read(&mut self, read: ClientRead) -> Option<ClientRead> {
+        let read = self.clients.admit(read)?;
+        if let Err(refusal) = self.permit_read(&read) {
+            self.clients.refuse(read.client, read.request, &refusal);
+            return None;
+        }
+        Some(read)
+    }
+
     /// Answers a read from the present state, unless it has to wait. Returns the length of the
     /// reply.
     pub(super) fn answer(&mut self, read: ClientRead) -> usize {
-        let Some(mut read) = self.clients.admit(read) else { return 0 };
-        if let Err(refusal) = self.permit_read(&read) {
-            self.clients.refuse(read.client, read.request, &refusal);
-            return 0;
-        }
-        let supports = self.clients.level_if_older(read.client);
+        let Some(mut read) = self.admit_read(read) else { return 0 };
         let (machine, raft) = (&self.replica.machine, &self.raft);
         let log_time = *read.log_time.get_or_insert_with(|| raft.log_time());
         if !read.is_scan && self.is_executed_read(&read.query) {
@@ -324,6 +347,21 @@ impl Driver {
             let (machine, mut host) = self.streams();
             return machine.scan(&mut host, &read, heard_ago);
         }
+        if self.runs_own_machine() && !Common::answers(&read.query) {
+            self.queue_read(read);
+            return 0;
+        }
+        self.reply_to_query(&read, None)
+    }
+
+    /// Sends the answer of a job, or else asks the state machine. Returns the length of the reply.
+    pub(super) fn reply_to_query(
+        &mut self,
+        read: &ClientRead,
+        job_answer: Option<Result<BytesMut, Error>>,
+    ) -> usize {
+        let log_time = read.log_time.expect("the read is being answered");
+        let supports = self.clients.level_if_older(read.client);
         let machine = &self.replica.machine;
         // The state machine may have applied more than the index that the read waited for.
         let read_index = machine.common().applied().index;
@@ -340,7 +378,9 @@ impl Driver {
             let frame = open_answer(read.request, read_index, log_time, heard_ago, out);
             let begin = out.len();
             let is_older = supports.is_some_and(|level| level < PRIVILEGES_LEVEL);
-            let answered = if is_older && Permissions::is_query(&read.query) {
+            let answered = if let Some(answer) = job_answer {
+                answer.map(|answer| out.extend_from_slice(&answer))
+            } else if is_older && Permissions::is_query(&read.query) {
                 permissions.unprivileged().encode_answer(out);
                 Ok(())
             } else {
@@ -373,13 +413,13 @@ impl Driver {
         length
     }
 
-    /// Answers a write that the entry `at` has carried out, with the state machine's last answer.
-    pub(super) fn done(&mut self, waiter: Waiter, at: LogId) {
+    /// Answers a write that the entry `at` has carried out: with `job_answer`, or else with the state machine's last one.
+    pub(super) fn done(&mut self, waiter: Waiter, at: LogId, job_answer: Option<&[u8]>) {
         if let Some(frames) = self.execution.take_reply(self.state().applied()) {
             self.figures.writes.record(self.now.since(waiter.since));
             return self.clients.reply_with(waiter.client, frames);
         }
-        let answer = self.replica.machine.answer();
+        let answer = job_answer.unwrap_or_else(|| self.replica.machine.answer());
         if answer == FOREIGN_SESSION_ANSWER {
             let refusal = RequestRefusal::Denied(Denial::ForeignSession);
             return self.clients.refuse(waiter.client, waiter.request, &refusal);
@@ -471,6 +511,7 @@ fn addressee(request: &RequestBody) -> Addressee<'_> {
         RequestBody::Write(command)
             if !Envelope::is_whole(command) && !PermissionChange::is_kind_of(command) =>
         {
+            let (_, command) = split_term(command);
             command
         }
         RequestBody::Read { query, .. }

@@ -1,5 +1,5 @@
 //! A state machine as the driver sees it. Only the key-value store needs all of this; a program's own
-//! machine gets it from [`StateMachine`](crate::machine::StateMachine).
+//! machine gets it from [`own_service`](super::own_service).
 
 use std::any::Any;
 use std::fmt;
@@ -11,9 +11,12 @@ use super::authorize::{AuthorizeError, Requester};
 use super::clients::{ClientId, ClientRead, Clients};
 use super::executor::Executor;
 use super::files::Files;
+use super::machine_type::MachineType;
+use super::own_service::OwnMachine;
 use super::refusal::RequestRefusal;
 use super::{Driver, Halt, Limits};
 use crate::machine::apply::Applied;
+use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::snapshot::{Image, Loader};
 use crate::machine::state::{Common, Replicated};
 use crate::machine::{Error, Native};
@@ -23,8 +26,17 @@ use crate::wire::RequestBody;
 /// A state machine with its sessions and users.
 pub(crate) trait Service: Streams + Any + Send {
     fn machine_type(&self) -> MachineType;
-    /// The machine itself, for a caller that knows its type.
+    /// The store itself, for a caller that knows its type.
     fn as_any(&self) -> &dyn Any;
+    /// `None` for the store.
+    fn as_own(&self) -> Option<&dyn OwnMachine> {
+        None
+    }
+    /// The last checkpoint of the state that a node starts with. A snapshot ends with one.
+    fn first_report(&self) -> Option<CheckpointReport> {
+        let index = self.common().applied().index;
+        (index > Index::ZERO).then(|| CheckpointReport { index, hash: self.state_hash() })
+    }
     /// The state that every machine has: sessions, users, settings, and the last applied entry.
     fn common(&self) -> &Common;
     /// The state hash. A program's own machine may panic here, unless it was just loaded or is at a checkpoint.
@@ -223,8 +235,8 @@ pub(crate) struct Growth {
     pub(crate) is_for_locks: bool,
 }
 
-/// A machine that a node can serve.
-pub(crate) trait Served: Native {
+/// The key-value store, which this module doesn't know.
+pub(crate) trait Served: Native + Default {
     fn serve(state: Replicated<Self>) -> Box<dyn Service>;
 }
 
@@ -242,38 +254,6 @@ impl<M: Served> Load for Loader<M> {
     fn finish(self: Box<Self>) -> Result<Machine, Error> {
         let state = Loader::finish(*self)?;
         Ok(Machine(M::serve(state)))
-    }
-}
-
-/// Which state machine a node runs.
-#[derive(Clone, Copy, Debug)]
-pub struct MachineType {
-    /// `None` for the key-value store.
-    pub name: Option<&'static str>,
-    without_data: fn(Common) -> Machine,
-    pub(crate) loader: fn() -> Box<dyn Load>,
-}
-
-impl MachineType {
-    pub(crate) const fn new<M: Served>() -> MachineType {
-        MachineType {
-            name: M::OWN_NAME,
-            without_data: |common| {
-                Machine(M::serve(Replicated { common, ..Replicated::default() }))
-            },
-            loader: || Box::new(Loader::<M>::default()),
-        }
-    }
-
-    /// The machine before the first entry.
-    #[must_use]
-    pub fn empty(&self) -> Machine {
-        self.without_data(Common::default())
-    }
-
-    /// An empty machine with these sessions, users and settings.
-    pub(super) fn without_data(&self, common: Common) -> Machine {
-        (self.without_data)(common)
     }
 }
 

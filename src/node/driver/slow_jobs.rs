@@ -6,7 +6,7 @@ use super::Notice;
 use crate::model::Time;
 
 /// A shorter job is ordinary work. Under full load, such jobs follow each other without a pause.
-const LONG_JOB: Duration = Duration::from_millis(20);
+pub(super) const LONG_JOB: Duration = Duration::from_millis(20);
 
 /// Long jobs are reported once they add up to this.
 const REPORT_THRESHOLD: Duration = Duration::from_millis(250);
@@ -30,17 +30,13 @@ impl SlowJobs {
         self.began = now;
     }
 
-    /// Records the end of a job, and returns a report if one is due.
-    ///
-    /// `script` is the digest of the job's slowest script, and how long that ran. `oldest_write` is
-    /// when the longest waiting write arrived.
-    pub(super) fn end(
-        &mut self,
-        now: Time,
-        script: Option<(String, Duration)>,
-        oldest_write: Option<Time>,
-    ) -> Option<Notice> {
-        let took = now.since(self.began);
+    pub(super) const fn running_for(&self, now: Time) -> Duration {
+        now.since(self.began)
+    }
+
+    /// Records the end of a job. Returns the time of its series, once that is worth a report.
+    pub(super) fn end_series(&mut self, now: Time) -> Option<Duration> {
+        let took = self.running_for(now);
         if took < LONG_JOB {
             return None;
         }
@@ -53,7 +49,21 @@ impl SlowJobs {
         if self.busy < REPORT_THRESHOLD {
             return None;
         }
-        let busy = std::mem::take(&mut self.busy);
+        Some(std::mem::take(&mut self.busy))
+    }
+
+    /// Records the end of a job of the store, and returns a report if one is due.
+    ///
+    /// `script` is the digest of the job's slowest script, and how long that ran. `oldest_write` is
+    /// when the longest waiting write arrived.
+    pub(super) fn end(
+        &mut self,
+        now: Time,
+        script: Option<(String, Duration)>,
+        oldest_write: Option<Time>,
+    ) -> Option<Notice> {
+        let took = self.running_for(now);
+        let busy = self.end_series(now)?;
         let script = script.filter(|(_, ran)| *ran >= took / BLAMED_SCRIPT_DIVISOR);
         // If no write waits, the jobs have done no harm, and there is no report.
         let longest_wait = now.since(oldest_write?);

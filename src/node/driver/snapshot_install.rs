@@ -5,6 +5,7 @@
 //! - *In place*. The file thread only verifies the snapshot. When the core installs it, the node drops
 //!   its data and reads the file again. Meanwhile it stores entries and votes, but applies nothing and
 //!   answers no read. The snapshot is durable before the data is dropped, so a crash loses nothing.
+//!   A program gives its node only one machine, which is always loaded this way.
 
 use std::mem;
 
@@ -49,8 +50,8 @@ impl Driver {
             load.next = Some(snapshot);
             return;
         }
-        let sink = if self.has_memory_to_load(snapshot.bytes) {
-            Loading::sink(self.replica.machine.machine_type())
+        let sink = if !self.runs_own_machine() && self.has_memory_to_load(snapshot.bytes) {
+            Loading::sink(&self.replica.machine.machine_type())
         } else {
             Loading::sink_without_memory()
         };
@@ -116,7 +117,10 @@ impl Driver {
         let without_data = machine.machine_type().without_data(machine.common().clone());
         self.replace_state(without_data);
         self.snapshots.in_place = Some(LoadInPlace { id, has_begun: false, next: None });
-        self.notice(Notice::LoadingInPlace(id));
+        // The event blames a lack of memory.
+        if !self.runs_own_machine() {
+            self.notice(Notice::LoadingInPlace(id));
+        }
     }
 
     /// Begins to load once the old data and log are freed, since the file thread won't do that during the load.
@@ -130,7 +134,7 @@ impl Driver {
             && (self.raft.durable() >= load.id.last.index || self.log.is_full())
         {
             load.has_begun = true;
-            self.files.load_kept(load.id, Loading::sink(self.replica.machine.machine_type()));
+            self.files.load_kept(load.id, Loading::sink(&self.replica.machine.machine_type()));
         }
     }
 

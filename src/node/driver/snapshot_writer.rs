@@ -36,7 +36,8 @@ pub(super) struct PinnedSnapshot {
 #[derive(Debug)]
 pub(super) struct PendingSnapshot {
     head: SnapshotHead,
-    image: Image,
+    /// `None` until a job has taken it from a program's own machine.
+    image: Option<Image>,
 }
 
 impl Driver {
@@ -88,15 +89,41 @@ impl Driver {
             configuration: (index, configuration.clone()),
             founding: self.bootstrap.clone(),
         };
-        self.snapshots.pending =
-            Some(PendingSnapshot { head, image: self.replica.machine.image(hash) });
+        let image = (!self.runs_own_machine()).then(|| self.replica.machine.image(hash));
+        self.snapshots.pending = Some(PendingSnapshot { head, image });
+    }
+
+    /// Whether a job has yet to take the image. No entry may be applied before that.
+    pub(super) fn awaits_image(&self) -> bool {
+        self.snapshots.pending.as_ref().is_some_and(|pending| pending.image.is_none())
+    }
+
+    pub(super) fn image_taken(&mut self, image: Image) {
+        let pending = self.snapshots.pending.as_mut().expect("only an install drops it");
+        pending.image = Some(image);
+    }
+
+    /// Counts the entries that a machine on disk has applied between the newest snapshot and this start. Otherwise
+    /// frequent restarts would put the next snapshot off for ever.
+    pub(super) fn count_resumed_log(&mut self) {
+        let (snapshot, _) = self.newest_snapshot();
+        let resumed = self.state().applied().index.0.saturating_sub(snapshot.0);
+        if !self.runs_own_machine() || resumed == 0 {
+            return;
+        }
+        let entries = self.raft.last().index.0 - self.raft.status().base.index.0;
+        let bytes = self.about.log_bytes / entries * resumed;
+        let log_time = self.state().log_time();
+        let has_changes = true;
+        self.snapshots.schedule.applied(bytes as usize, has_changes, log_time);
     }
 
     /// Writes the pending snapshot if the log is durable up to its last entry.
     pub(super) fn write_pending_snapshot(&mut self) {
         let durable = self.raft.durable();
-        if let Some(PendingSnapshot { head, image }) =
-            self.snapshots.pending.take_if(|pending| pending.head.last.index <= durable)
+        if !self.awaits_image()
+            && let Some(PendingSnapshot { head, image: Some(image) }) =
+                self.snapshots.pending.take_if(|pending| pending.head.last.index <= durable)
         {
             self.files.make(head, Box::new(image), self.now);
         }

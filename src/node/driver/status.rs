@@ -209,6 +209,17 @@ impl Driver {
         (is_waiting && age >= STALLED_COMMIT.max(self.about.election_timeout)).then_some(age)
     }
 
+    /// What has kept this leader's executor from all writes for long, if anything has.
+    fn write_blocker(&self) -> Option<String> {
+        let blocked = self.execution.holds_log_for(self.now);
+        if blocked >= STALLED_COMMIT {
+            return Some(format!("a script or command has blocked all writes for {blocked:.1?}"));
+        }
+        self.raft.leads()?;
+        let (method, busy) = self.machine_stall(STALLED_COMMIT)?;
+        Some(format!("the state machine has been busy with `{method}` for {busy:.1?}"))
+    }
+
     pub(super) fn reasons(&self) -> Vec<HealthReason> {
         let mut reasons = Vec::new();
         let mut tell = |code: &str, message: String| {
@@ -231,12 +242,8 @@ impl Driver {
         if let Some(age) = self.commit_stall() {
             tell("commit_stalled", format!("no majority has stored a write for {age:.1?}"));
         }
-        let blocked = self.execution.holds_log_for(self.now);
-        if blocked >= STALLED_COMMIT {
-            tell(
-                "writes_blocked",
-                format!("a script or command has blocked all writes for {blocked:.1?}"),
-            );
+        if let Some(text) = self.write_blocker() {
+            tell("writes_blocked", text);
         }
         if let Some((code, text)) = self.memory_reason() {
             tell(code, text);

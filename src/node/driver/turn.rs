@@ -4,7 +4,7 @@ use super::expired_keys::due_at;
 use super::{Asked, Driver, DriverOutput};
 use crate::raft::Input;
 
-/// How many steps the state machine does in one turn. Entries, steps of transactions, and expired
+/// How many steps the store does in one turn. Entries, steps of transactions, and expired
 /// keys and sessions count as steps. A single entry may exceed this.
 ///
 /// While a snapshot of ten million keys is taken, a step can take 8 microseconds, because the first
@@ -57,6 +57,7 @@ impl Driver {
         machine.tick(&mut host, is_cut_off, spare_memory);
         self.check_log_thread();
         self.check_file_thread();
+        self.check_machine();
         self.check_volume();
         self.check_catch_up();
         self.check_download();

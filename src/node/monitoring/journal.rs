@@ -137,6 +137,7 @@ impl Journal {
                 let took = took.as_secs_f64();
                 event!(self, target, Debug, seconds = took, repeated = suppressed; "slow_commit");
             }
+            Notice::SlowMachine { busy, method } => self.slow_machine(now, *busy, method),
             Notice::SlowExecution { busy, script } => {
                 self.slow_execution(now, *busy, script.as_ref())
             }
@@ -215,6 +216,13 @@ impl Journal {
         let took = script.map(|(_, took)| took.as_secs_f64());
         event!(self, target, Warn, seconds = busy.as_secs_f64(), script = digest,
             script_seconds = took, repeated = suppressed; "slow_execution");
+    }
+
+    fn slow_machine(&mut self, now: Time, busy: Duration, method: &str) {
+        let route = self.troubles.route(now, "slow_machine", &magnitude(busy), NODE);
+        let Some((target, suppressed)) = route else { return };
+        event!(self, target, Warn, seconds = busy.as_secs_f64(), method = method,
+            repeated = suppressed; "slow_machine");
     }
 
     /// Logs that a connection has ended or couldn't be made.

@@ -25,7 +25,7 @@ use super::threads::{Mailbox, Threads, look_up};
 use crate::config::{self, Address, Diagnostics, Overrides, TlsMode};
 use crate::daemon::{ONE_REQUEST, TO_TERMINAL};
 use crate::daemon::{Recorder, ServiceManager, log_levels};
-use crate::model::{LogTime, NodeId, Term, Time};
+use crate::model::{Index, LogTime, NodeId, Term, Time};
 use crate::node::connections::connection::{Callee, ConnectionId};
 use crate::node::connections::sockets;
 use crate::node::driver::{Driver, Job};
@@ -79,6 +79,8 @@ pub(super) struct Parts {
     manager: ServiceManager,
     /// The role and the term that the service manager knows.
     told: Option<(&'static str, Term)>,
+    /// The last applied entry that an embedding program knows.
+    told_applied: Index,
     /// Whether standard error is a terminal.
     is_terminal: bool,
 }
@@ -123,8 +125,18 @@ pub(super) fn parts(
     let (origin, threads, thread_times) = (since_boot(), None, None);
     let system = System { origin, registry, listeners, mailbox, threads, recorder, thread_times };
     let memory = MemoryWatch::default();
-    let parts =
-        Parts { poll, http, signals, reports, reload, memory, manager, told: None, is_terminal };
+    let parts = Parts {
+        poll,
+        http,
+        signals,
+        reports,
+        reload,
+        memory,
+        manager,
+        told: None,
+        told_applied: Index::ZERO,
+        is_terminal,
+    };
     Ok((parts, system))
 }
 
@@ -200,16 +212,27 @@ impl EventLoop {
             self.server.note_memory(taken);
         }
         self.server.end_turn()?;
+        self.tell_applied();
         let server = &self.server;
+        let view = || server.view(self.parts.signals.own_metrics());
         self.parts.http.turn(server.now, |question| {
             let progress =
                 server.driver().and_then(Driver::replay).map(|replay| replay.to_string());
-            http::answer(question, progress.as_deref(), || server.unready(), || server.view())
+            http::answer(question, progress.as_deref(), || server.unready(), view)
         });
-        self.parts.signals.tell_metrics(|| http::metrics_page(&server.view()));
+        self.parts.signals.tell_metrics(|| http::metrics_page(&view()));
         self.watch_certificates();
         self.tell_manager();
         Ok(())
+    }
+
+    fn tell_applied(&mut self) {
+        let Some(driver) = self.server.driver() else { return };
+        let applied = driver.state().applied().index;
+        if self.parts.told_applied < applied {
+            self.parts.told_applied = applied;
+            self.parts.signals.tell_applied(applied);
+        }
     }
 
     /// Tells the service manager that the event loop runs, and the node's role when it changes.

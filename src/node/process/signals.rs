@@ -8,7 +8,7 @@ use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use crate::model::Term;
+use crate::model::{Index, Term};
 use crate::node::exit::Exit;
 
 /// Keeps SIGTERM, SIGINT and SIGHUP for the node. Without it, they would end the process.
@@ -18,8 +18,12 @@ pub struct Signals {
     seen: Vec<i32>,
 }
 
-/// Is told whether the node leads, and its term.
-type RoleListener = Box<dyn FnMut(bool, Term) + Send>;
+/// What the event loop calls in the program around an embedded node. `embedded::Options` describes them.
+pub(crate) struct Hooks {
+    pub(crate) on_leadership: Box<dyn FnMut(bool, Term) + Send>,
+    pub(crate) on_applied: Box<dyn FnMut(Index) + Send>,
+    pub(crate) own_metrics: Box<dyn Fn() -> String + Send>,
+}
 
 enum Source {
     /// The node has the process to itself.
@@ -29,7 +33,7 @@ enum Source {
         /// The program closes the other end to stop the node. That counts as one SIGTERM, and
         /// leaves `None` here.
         stop: Option<UnixStream>,
-        on_role: RoleListener,
+        hooks: Hooks,
         /// Where the program wants the node's metrics. It writes a byte to `stop` after each.
         metrics_requests: Receiver<Sender<String>>,
     },
@@ -51,10 +55,10 @@ impl Signals {
     /// For a node in another program's process, which stops when the other end of `stop` closes.
     pub(crate) fn embedded(
         stop: UnixStream,
-        on_role: RoleListener,
+        hooks: Hooks,
         metrics_requests: Receiver<Sender<String>>,
     ) -> Signals {
-        let source = Source::Embedded { stop: Some(stop), on_role, metrics_requests };
+        let source = Source::Embedded { stop: Some(stop), hooks, metrics_requests };
         Signals { source, seen: Vec::new() }
     }
 
@@ -65,8 +69,23 @@ impl Signals {
 
     /// Tells the program around an embedded node whether it leads.
     pub(super) fn tell_role(&mut self, leads: bool, term: Term) {
-        if let Source::Embedded { on_role, .. } = &mut self.source {
-            on_role(leads, term);
+        if let Source::Embedded { hooks, .. } = &mut self.source {
+            (hooks.on_leadership)(leads, term);
+        }
+    }
+
+    /// Tells that program that further entries are applied.
+    pub(super) fn tell_applied(&mut self, index: Index) {
+        if let Source::Embedded { hooks, .. } = &mut self.source {
+            (hooks.on_applied)(index);
+        }
+    }
+
+    /// The lines that the program adds to the node's metrics.
+    pub(super) fn own_metrics(&self) -> String {
+        match &self.source {
+            Source::Embedded { hooks, .. } => (hooks.own_metrics)(),
+            Source::Process(_) => String::new(),
         }
     }
 

@@ -155,6 +155,7 @@ pub fn run_with(start: Start, signals: Signals) -> Exit {
     let search = Search::new(&start);
     search.iter().for_each(Search::warn);
     let recorder = start.recorder.clone();
+    let machine = start.machine.clone();
     let exit = match prepare(start, signals) {
         Ok(event_loop) => event_loop.run(),
         Err(exit) => exit,
@@ -168,7 +169,7 @@ pub fn run_with(start: Start, signals: Signals) -> Exit {
         record_in(directory, &recorder);
     }
     match (exit, directory) {
-        (Exit::Differs(text), Some(directory)) => forget_state(text, &directory),
+        (Exit::Differs(text), Some(directory)) => forget_state(text, &directory, &machine),
         (Exit::Refused(text), Some(directory)) => {
             Exit::Refused(format!("{text}. {}", whereabouts(&directory, is_relative)))
         }
@@ -193,8 +194,13 @@ fn whereabouts(directory: &Path, is_relative: bool) -> String {
     }
 }
 
-/// Sets the snapshots aside, since they contain the state that differs from the other nodes'.
-fn forget_state(text: String, directory: &Path) -> Exit {
+/// Sets the snapshots and a machine on disk aside, since they contain the state that differs from the other nodes'.
+fn forget_state(mut text: String, directory: &Path, machine: &MachineType) -> Exit {
+    if let Some(instance) = machine.instance()
+        && let Err(failure) = instance.revoke_bookmark()
+    {
+        text += &format!(". Remove the state machine's files first, because {failure}");
+    }
     Exit::Differs(match Directory::set_snapshots_aside(&RealDisk, directory) {
         Ok(count) => format!(
             "{text}. {count} snapshots with that state were renamed to .bad; the next start \
@@ -393,7 +399,7 @@ fn open_or_repair(
             config: &start.config,
             access: certificates::access(&start.tls, start.me)?,
             node,
-            machine: start.machine,
+            machine: start.machine.clone(),
             directory: whole_directory(&start.config, node),
             options: options(&start.config, node, (rand::random(), rand::random())),
             is_told_to_stop: &mut || {
@@ -409,7 +415,8 @@ fn open_or_repair(
 
 fn open_directory(start: &Start, node: &Node) -> Result<Opening, Exit> {
     let random = (rand::random(), rand::random());
-    let opening = open(&start.config, node, start.machine, random, start.restore.as_deref())?;
+    let opening =
+        open(&start.config, node, start.machine.clone(), random, start.restore.as_deref())?;
     let is_fixed = start.config.cluster.cluster_id.is_some();
     match opening.store {
         Store::Unformed(_) if start.begin == Begin::Quorum && is_fixed => {

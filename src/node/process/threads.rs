@@ -69,7 +69,9 @@ impl Threads {
         })?;
         let executor = start_thread("raft-executor", move || {
             for job in next_jobs {
-                if !job_mailbox.send(Report::Executed(job.run())) {
+                let begun = Instant::now();
+                let report = job.run(&mut || begun.elapsed());
+                if !job_mailbox.send(Report::Executed(report)) {
                     return;
                 }
             }

@@ -213,7 +213,7 @@ impl<O: Outside> Server<O> {
         };
         let own = config.node_by_id(me);
         let machine = store.machine_type();
-        let plan = plan(&config, begin, restores, machine);
+        let plan = plan(&config, begin, restores, &machine);
         let handshake = Handshake::new(LocalNode {
             member,
             boot,
@@ -431,7 +431,12 @@ impl<O: Outside> Server<O> {
     }
 }
 
-fn plan(config: &Config, begin: &Begin, restores: Option<&Restores>, machine: MachineType) -> Plan {
+fn plan(
+    config: &Config,
+    begin: &Begin,
+    restores: Option<&Restores>,
+    machine: &MachineType,
+) -> Plan {
     let mut settings = Vec::new();
     put_name(machine.name, &mut settings);
     match restores {

@@ -23,7 +23,7 @@ impl<O: Outside> Server<O> {
     }
 
     /// The node as monitoring shows it.
-    pub(in crate::node) fn view(&self) -> View<'_> {
+    pub(in crate::node) fn view(&self, program_metrics: String) -> View<'_> {
         let driver = self.driver();
         let own = self.state.tls.credentials().map(Credentials::validity);
         View {
@@ -36,6 +36,7 @@ impl<O: Outside> Server<O> {
             certificate_end: own.map(|own| own.end()),
             auto_joined: self.auto_joined,
             archive_age: driver.and_then(|driver| driver.archive_age()),
+            program_metrics,
         }
     }
 

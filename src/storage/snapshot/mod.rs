@@ -62,6 +62,11 @@ pub trait SnapshotSource: Send + Debug {
 
 /// Loads a snapshot. When it is complete, its owner gets it back and finds its type by [`Any`].
 pub trait SnapshotSink: Any + Send + Debug {
+    /// If this is false, a start reads only the head and the foot of the file.
+    fn wants_payload(&self) -> bool {
+        true
+    }
+
     /// Takes the next bytes of the payload. They may be divided anywhere.
     ///
     /// # Errors

@@ -66,7 +66,7 @@ pub struct LoadedSnapshot {
 /// The decisions about the snapshots that were found.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct Chosen {
-    /// The snapshot that was loaded. It was verified completely.
+    /// The snapshot that was loaded. It was verified completely, if the sink wanted its payload.
     pub(in crate::storage) loaded: Option<LoadedSnapshot>,
     /// The loaded one, and an older one as a fallback.
     pub(in crate::storage) kept: Vec<SnapshotId>,
@@ -211,7 +211,11 @@ impl<D: Disk> Loading<D> {
         sinks: &mut dyn FnMut() -> Box<dyn SnapshotSink>,
     ) -> Judged<Loading<D>> {
         let file = open(disk, layout, last, Access::ReadDevice)?;
-        Ok(file.map(|file| Loading { reader: file.reader(), sink: sinks(), end: None }))
+        Ok(file.map(|file| {
+            let sink = sinks();
+            let end = (!sink.wants_payload()).then_some(Ok(()));
+            Loading { reader: file.reader(), sink, end }
+        }))
     }
 
     fn step(&mut self) -> Result<(), StorageError> {

@@ -8,6 +8,7 @@ mod harness;
 mod images;
 mod inspection;
 mod losable;
+mod outlines;
 mod real_disk;
 mod repair;
 mod reset;

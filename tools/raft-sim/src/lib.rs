@@ -1,7 +1,7 @@
 //! Simulates whole clusters in one thread. The product's own code runs between a network, disks and
 //! clocks that fail like real ones, and a single seed decides everything.
 //!
-//! To test a state machine of your own, call [`simulate`]. That needs no default features.
+//! To test a state machine of your own, call [`simulate_with`] or [`simulate`]. They need no default features.
 
 // Some parts serve only the worlds of the store. The default build finds what nobody uses.
 #![cfg_attr(not(feature = "store"), allow(dead_code, unused_imports))]
@@ -25,6 +25,6 @@ pub use raft_node::machine::own::to_cbor;
 #[doc(inline)]
 pub use self::world::Finding;
 #[doc(inline)]
-pub use self::world::own::{Failure, Request, Summary, simulate};
+pub use self::world::own::{Failure, Request, Summary, simulate, simulate_with};
 #[doc(inline)]
 pub use self::world::random::Random;

@@ -83,6 +83,8 @@ pub(crate) struct View<'a> {
     pub(crate) certificate_end: Option<SystemTime>,
     pub(crate) auto_joined: Option<AutoJoined>,
     pub(crate) archive_age: Option<Duration>,
+    /// The lines that an embedding program adds.
+    pub(crate) program_metrics: String,
 }
 
 /// How a node that started with an empty directory has entered its cluster by `AutoJoin`.
@@ -166,7 +168,7 @@ pub(crate) fn own(view: &View<'_>) -> String {
     if let Some(figures) = view.figures {
         put_figures(&mut page, figures, &node);
     }
-    page
+    page + &view.program_metrics
 }
 
 /// The seconds since 1970.

@@ -7,6 +7,8 @@
 //!
 //! When a world ends, [`World::check_batches`] checks the replies of all jobs.
 
+use std::time::Duration;
+
 #[cfg(feature = "store")]
 use raft_node::kv::State;
 use raft_node::node::{Job, Report};
@@ -22,6 +24,9 @@ use crate::check::revisions::Revisions;
 
 /// The shortest and the longest duration of a usual job.
 const USUAL_NANOS: (u64, u64) = (20_000, 2_000_000);
+
+/// A job sees one call of a program's machine take less than this. Some calls use up its time.
+const MAX_CALL_MILLIS: u64 = 25;
 
 /// How many of a thousand jobs take long.
 const LONG_PERMILLE: u64 = 30;
@@ -74,7 +79,15 @@ impl World {
             (Some(then), Some(now)) if then < now => journal::mark("world", "a job spans terms"),
             _ => {}
         }
-        host.process.reports.push(Report::Executed(job.run()));
+        // Only a program's own machine reads the stopwatch: after each command or query.
+        let mut elapsed = Duration::ZERO;
+        let report = job.run(&mut || {
+            self.maybe_write_back(machine);
+            elapsed += Duration::from_millis(self.job_times.below(MAX_CALL_MILLIS));
+            elapsed
+        });
+        self.maybe_write_back(machine);
+        self.hosts[machine].process.reports.push(Report::Executed(report));
         self.plan_turn(machine, self.now);
     }
 
@@ -113,8 +126,6 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use raft_node::etcd::Answer;
     use raft_node::redis::{Outcome, Reply};
 

@@ -31,6 +31,7 @@ mod ledgers;
 mod line;
 mod lookout;
 mod lost_directories;
+mod machine_files;
 mod majorities;
 mod markers;
 mod moves;
@@ -74,7 +75,7 @@ use self::line::Alarm;
 use self::network::{Network, Party};
 use self::operator::Operator;
 use self::outside::SharedNetwork;
-use self::own::Invariant;
+use self::own::OwnProgram;
 use self::queue::{Event, Queue};
 use self::random::Random;
 use self::replays::Replays;
@@ -151,8 +152,8 @@ struct World {
     visits: Visits,
     history: History,
     cluster: Cluster,
-    /// What must be true of a program's own machine.
-    invariant: Option<Invariant>,
+    /// `None` if the nodes run the store.
+    own: Option<OwnProgram>,
     /// With such a machine, workers or gates, all entries that any node has written.
     written: Vec<Batch>,
     faults: Faults,
@@ -205,7 +206,7 @@ impl World {
             watchers,
             history: History::new(),
             cluster: Cluster::default(),
-            invariant: None,
+            own: None,
             written: Vec::new(),
             faults: Faults::new(scenario),
             drills: Drills::new(scenario),

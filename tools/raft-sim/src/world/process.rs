@@ -4,7 +4,9 @@ use std::mem;
 use std::time::Duration;
 
 use raft_node::config::TlsMode;
-use raft_node::node::{Begin, Exit, Readiness, Report, Server, Store, open_on};
+use raft_node::node::{
+    Begin, Exit, INCONSISTENT_MACHINE, Readiness, Report, Server, Store, open_on,
+};
 use raft_node::raft::Raft;
 use raft_node::storage::{
     ErrorClass, FileReport, FileWork, LogDone, LogWork, RecoveryReport, Rotated,
@@ -13,7 +15,7 @@ use raft_node::storage::{
 use super::auto_joins::Attendance;
 use super::clock::Clock;
 use super::ear::Heard;
-use super::host::{Host, Process, State};
+use super::host::{Host, State};
 use super::invariants::Broken;
 use super::ledger::Done;
 use super::network::{Party, Wake};
@@ -42,6 +44,7 @@ impl World {
         }
         let now = self.now;
         let seed = self.random.next();
+        let state_machine = self.open_state_machine(machine);
         let host = &mut self.hosts[machine];
         self.network.borrow_mut().machines[machine].is_up = true;
         self.network.borrow_mut().machines[machine].epoch = host.epoch;
@@ -51,8 +54,9 @@ impl World {
         let draws = (u128::from(random.next()) << 64 | u128::from(random.next()), random.next());
         let node = host.config.node_by_id(host.id).cloned().expect("the file names it");
         host.disk.begin(now);
-        let opened =
-            open_on(host.disk.clone(), &host.config, &node, self.scenario.machine, draws, None);
+        let opened = state_machine.and_then(|state_machine| {
+            open_on(host.disk.clone(), &host.config, &node, state_machine, draws, None)
+        });
         let at = host.disk.end().max(now);
         self.note(Some(machine), || "starts".to_owned());
         let (store, report) = match opened {
@@ -95,6 +99,12 @@ impl World {
         }
         if report.notes.iter().any(|note| note.starts_with("the log begins anew")) {
             journal::mark("world", "log begun anew at start");
+        }
+        if report.notes.iter().any(|note| note.starts_with("the state machine resumes")) {
+            journal::mark("world", "a machine resumed");
+        }
+        if let Some(note) = report.notes.iter().find(|note| note.ends_with(INCONSISTENT_MACHINE)) {
+            self.report(machine, Err(note.clone()));
         }
         self.note(Some(machine), || {
             let torn = report.torn.as_ref().map_or(0, |torn| torn.bytes);
@@ -249,9 +259,8 @@ impl World {
         if let LogWork::Write { batches, .. } = &work {
             self.visits.written(batches);
             batches.iter().for_each(|batch| self.history.lifetimes.written(batch, begins));
-            let is_replayed = self.invariant.is_some()
-                || self.scenario.workers() > 0
-                || self.scenario.has_gates();
+            let is_replayed =
+                self.own.is_some() || self.scenario.workers() > 0 || self.scenario.has_gates();
             self.written.extend(batches.iter().filter(|_| is_replayed).cloned());
         }
         host.disk.begin(begins);
@@ -281,6 +290,7 @@ impl World {
         let result = (workers.files)(work);
         let ends = host.disk.end().max(self.now);
         let at = ends + delay;
+        self.maybe_write_back(machine);
         self.has_received(machine, &result, (ends, at));
         let host = &mut self.hosts[machine];
         host.process.file_report = Some(Report::File(result));
@@ -503,7 +513,12 @@ impl World {
         if death == Death::PowerCut {
             self.network.borrow_mut().machines[machine].is_up = false;
         }
-        (host.process, host.server, host.state) = (Process::default(), None, State::Off);
+        let process = (mem::take(&mut host.process), host.server.take());
+        match &self.own {
+            Some(own) => own.files.crash(machine, death, || drop(process)),
+            None => drop(process),
+        }
+        host.state = State::Off;
         host.epoch += 1;
         match death {
             Death::Killed => host.disk.process_crash(at),

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use raft_node::kv::FEATURE_LEVEL;
-use raft_node::node::MachineType;
 
 use super::network::Weather;
 use super::random::Random;
@@ -173,8 +172,8 @@ pub struct Scenario {
     pub faults: Vec<Fault>,
     /// Whether there is always a good copy of everything committed.
     pub has_atlas: bool,
-    /// The state machine that the nodes run.
-    pub(crate) machine: MachineType,
+    /// The name of the state machine that the nodes run; `None` for the store.
+    pub(crate) machine: Option<&'static str>,
     pub(crate) election_timeout: Duration,
     pub(crate) heartbeat_interval: Duration,
     /// Whether reads may use leases. Then clocks differ by nearly as much as is allowed.
@@ -215,10 +214,10 @@ impl Scenario {
     #[must_use]
     #[cfg(feature = "store")]
     pub fn draw(seed: u64, choices: &Choices) -> Scenario {
-        Scenario::draw_for(raft_node::kv_server::STORE, seed, choices)
+        Scenario::draw_for(None, seed, choices)
     }
 
-    fn draw_for(machine: MachineType, seed: u64, choices: &Choices) -> Scenario {
+    fn draw_for(machine: Option<&'static str>, seed: u64, choices: &Choices) -> Scenario {
         let mut random = Random::stream(seed, "scenario");
         let nodes = if random.permille(500) { 3 } else { 5 };
         let mut lags = Random::stream(seed, "lags");
@@ -301,10 +300,10 @@ impl Scenario {
 
     /// Creates the world of a seed for a program's own machine. It always has crashes and
     /// partitions, and logs so short that a node that was away needs a snapshot.
-    pub(super) fn for_own(machine: MachineType, seed: u64) -> Scenario {
+    pub(super) fn for_own(machine: &'static str, seed: u64) -> Scenario {
         let faults = vec![Fault::Delays, Fault::Breaks, Fault::Pauses, Fault::Clocks];
         let choices = Choices { clients: Some(3), faults: Some(faults), ..Choices::default() };
-        let mut drawn = Scenario::draw_for(machine, seed, &choices);
+        let mut drawn = Scenario::draw_for(Some(machine), seed, &choices);
         drawn.faults.extend([Fault::Cuts, Fault::Crashes, Fault::PowerCuts]);
         // Times are in election timeouts, so that every seed does about as much work.
         let election = drawn.election_timeout.as_nanos() as u64;
@@ -327,7 +326,7 @@ impl Scenario {
 
     /// Whether the nodes run the key-value store.
     pub(super) const fn runs_store(&self) -> bool {
-        self.machine.name.is_none()
+        self.machine.is_none()
     }
 
     /// Whether nodes keep many changes. Then the clients of etcd write large values.

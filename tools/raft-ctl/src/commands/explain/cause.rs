@@ -41,6 +41,8 @@ pub(super) enum CauseCode {
     FullMemory,
     SlowCommand,
     SlowScript,
+    /// A program's own state machine.
+    SlowMachine,
 
     /// Too many followers had trouble.
     LostMajority,

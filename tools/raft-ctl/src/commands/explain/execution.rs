@@ -1,7 +1,7 @@
-//! Times in which writes waited, because the leader executed slow scripts or commands.
+//! Times in which writes waited, because the leader executed slow scripts or commands, or had a slow state machine.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cause::{Cause, CauseCode};
 use super::pause::Pause;
@@ -17,7 +17,7 @@ const MAX_GAP_MILLIS: i64 = 11_000;
 /// The most scripts that a sentence names.
 const MAX_NAMED_SCRIPTS: usize = 3;
 
-/// Events `slow_execution` of one leader that follow each other closely.
+/// Events `slow_execution` or `slow_machine` of one leader that follow each other closely.
 struct Series<'a> {
     leader: u16,
     term: u64,
@@ -26,6 +26,8 @@ struct Series<'a> {
     busy_millis: i64,
     /// The longest run of each script in milliseconds, by the script's digest.
     longest_runs: BTreeMap<&'a str, i64>,
+    /// The methods that a program's own machine was busy with.
+    methods: BTreeSet<&'a str>,
 }
 
 /// A pause for each series of slow executions that hasn't ended before `start`.
@@ -45,9 +47,13 @@ pub(super) fn slow_executions(timeline: &Timeline<'_>, start: i64) -> Vec<Pause>
 }
 
 impl<'a> Series<'a> {
-    /// The series that consists only of this event, if it is a `slow_execution`.
+    /// The series that consists only of this event, if it is such a report.
     fn of_report(event: &TimedEvent<'a>) -> Option<Series<'a>> {
-        if !event.is("slow_execution") {
+        let mut methods = BTreeSet::new();
+        // The machine of a follower holds up no write.
+        if event.is("slow_machine") && event.role() == "leader" {
+            methods.insert(event.text("method"));
+        } else if !event.is("slow_execution") {
             return None;
         }
         let busy_millis = event.millis("seconds")?;
@@ -56,7 +62,14 @@ impl<'a> Series<'a> {
             longest_runs.insert(event.text("script"), run_millis);
         }
         let span = Span::ending_at(event.at, busy_millis);
-        Some(Series { leader: event.author(), term: event.term(), span, busy_millis, longest_runs })
+        Some(Series {
+            leader: event.author(),
+            term: event.term(),
+            span,
+            busy_millis,
+            longest_runs,
+            methods,
+        })
     }
 
     fn continues(&self, earlier: &Series<'a>) -> bool {
@@ -66,7 +79,10 @@ impl<'a> Series<'a> {
 
     fn append(&mut self, later: Series<'a>) {
         self.span.to = later.span.to;
-        self.busy_millis = self.busy_millis.saturating_add(later.busy_millis);
+        // A stalled machine reports the same call again and again.
+        let length = self.span.to.saturating_sub(self.span.from);
+        self.busy_millis = self.busy_millis.saturating_add(later.busy_millis).min(length);
+        self.methods.extend(later.methods);
         for (digest, run_millis) in later.longest_runs {
             let longest = self.longest_runs.entry(digest).or_insert(run_millis);
             *longest = run_millis.max(*longest);
@@ -89,10 +105,17 @@ impl<'a> Series<'a> {
         list(&names)
     }
 
+    fn describe_methods(&self) -> String {
+        let quoted = |method: &&str| format!("`{}`", method.escape_debug());
+        let methods: Vec<String> = self.methods.iter().map(quoted).collect();
+        format!("slow calls of its state machine's {}", list(&methods))
+    }
+
     fn to_pause(&self) -> Pause {
         let has_scripts = !self.longest_runs.is_empty();
         let (code, work) = match has_scripts {
             true => (CauseCode::SlowScript, self.describe_scripts()),
+            false if !self.methods.is_empty() => (CauseCode::SlowMachine, self.describe_methods()),
             false => (CauseCode::SlowCommand, "slow commands of Redis or etcd clients".to_owned()),
         };
         let message = format!("{} was running {work}", the_leader(self.leader));

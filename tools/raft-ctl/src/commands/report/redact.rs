@@ -24,7 +24,7 @@ const HARMLESS: &[(&str, &str)] = &[
          founding_given_up_for founding_stored indexes_reused log_damaged log_levels log_repaired \
          memory_full memory_has_room permissions_ignored reloaded repair_waits serving \
          settings_changed stopping tls_mode volume_full volume_has_room votes_missing \
-         waiting_to_form waiting_to_join auto_joined events_not_stored http_off",
+         waiting_to_form waiting_to_join auto_joined events_not_stored http_off machine_inconsistent",
     ),
     (
         "reason",
@@ -38,6 +38,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("direction", "connected"),
     ("host", "host_not_found"),
     ("members", "configuration"),
+    ("method", "slow_machine"),
     ("own_hash", "state_disputed"),
     ("silent", "quorum_lost"),
     ("what", "snapshot_receiving snapshot_sending transfer"),

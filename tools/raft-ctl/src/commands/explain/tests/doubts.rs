@@ -262,6 +262,16 @@ fn writes_that_waited_for_scripts_did_not_wait_for_a_majority() {
 }
 
 #[test]
+fn a_slow_machine_is_named() {
+    let slow =
+        |node, role| event(node, 12, (1, role), r#""slow_machine","seconds":2,"method":"query""#);
+    after_an_election(vec![slow(1, "leader")])
+        .says("Writes were held up for at least 2.0 s")
+        .says("slow calls of its state machine's `query`");
+    after_an_election(vec![slow(2, "follower")]).never_says("Writes were held up");
+}
+
+#[test]
 fn the_earlier_events_of_a_node_that_is_gone_change_no_cause() {
     for name in ["killed_and_down", "stopped"] {
         let mut list = recorded(name);

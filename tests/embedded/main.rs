@@ -1,17 +1,88 @@
 //! Nodes inside this process, used as an embedding program does.
 
+mod counter;
+mod leadership;
 #[expect(dead_code, reason = "these tests start their nodes themselves")]
+#[path = "../lone_node/mod.rs"]
 mod lone_node;
+mod on_disk;
+mod sqlite;
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, iter, thread};
 
-use raft_node::client::{Endpoint, Failure};
+use raft_node::client::{self, Client, Endpoint, Failure};
 use raft_node::embedded::{Node, Options};
 use raft_node::machine::{BytesMut, Chunks, Context, Error, StateMachine};
 use raft_node::model::{Index, LogTime};
 use tempfile::TempDir;
+
+use self::counter::{Calls, Counter};
+
+/// The addresses and directories of a cluster.
+struct Hosts {
+    addresses: Vec<String>,
+    root: TempDir,
+}
+
+impl Hosts {
+    fn new(nodes: u16) -> Hosts {
+        lone_node::deadline::start();
+        let addresses = (0..nodes).map(|_| free_address()).collect();
+        Hosts { addresses, root: TempDir::new().expect("there is room") }
+    }
+
+    fn data(&self, node: u16) -> PathBuf {
+        self.root.path().join(node.to_string())
+    }
+
+    fn options(&self, node: u16) -> Options {
+        let mut options = Options::without_file(node, (1..).zip(&self.addresses), self.data(node));
+        // A busy host must cause no election.
+        options.set.push("Cluster.ElectionTimeout=1s".to_owned());
+        options.set.push("Storage.SegmentSize=16MiB".to_owned());
+        options
+    }
+
+    fn counter(&self, node: u16) -> Counter {
+        Counter::open(&self.data(node).join("machine")).expect("it can be read")
+    }
+
+    /// Starts a counter on each host. They note their calls together.
+    fn start_all(&self) -> (Vec<Node<Counter>>, Calls) {
+        let calls = Calls::default();
+        let start = |node| {
+            let mut counter = self.counter(node);
+            counter.calls = calls.clone();
+            Node::start_with(self.options(node), counter).expect("it starts")
+        };
+        ((1..=self.addresses.len() as u16).map(start).collect(), calls)
+    }
+}
+
+fn in_session<M>(node: &Node<M>) -> Client {
+    let mut client = node.client();
+    eventually(|| client.open_session(b"test"));
+    client
+}
+
+fn increment(client: &mut Client) -> u64 {
+    number(&client.propose_bytes("counter", b"0").expect("it is applied").answer)
+}
+
+/// Reads the counter of this very node, once that is up to date.
+fn value_at(hosts: &Hosts, node: usize) -> u64 {
+    let endpoint = Endpoint::parse(&hosts.addresses[node - 1]).expect("it is an address");
+    let mut client =
+        Client::new(client::Options { fixed: true, ..client::Options::new(vec![endpoint]) });
+    number(&eventually(|| client.query_bytes("counter", b"0")).answer)
+}
+
+fn number(reply: &[u8]) -> u64 {
+    String::from_utf8_lossy(reply).parse().expect("it is a number")
+}
 
 /// After any command, its chunks are errors without end. With `ONLY_FILES`, those for a hash are still good.
 #[derive(Default)]

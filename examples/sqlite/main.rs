@@ -1,0 +1,41 @@
+//! A replicated SQLite: its server and its client. docs/embedding.md explains it.
+//!
+//! ```sh
+//! cargo run --example sqlite -- --all
+//! cargo run --example sqlite -- execute 'CREATE TABLE users (id INTEGER PRIMARY KEY, name TEXT)'
+//! cargo run --example sqlite -- execute 'INSERT INTO users (name) VALUES (?) RETURNING id' ann
+//! cargo run --example sqlite -- query 'SELECT * FROM users'
+//! ```
+
+mod machine;
+mod sql;
+
+use std::env;
+use std::path::Path;
+use std::process::ExitCode;
+
+use machine::Sqlite;
+use raft_node::client::{Client, Options};
+use raft_node::config::{self, Overrides};
+use raft_node::machine::{Error, Machine};
+
+fn main() -> Result<ExitCode, Error> {
+    let verb = env::args().nth(1).unwrap_or_default();
+    if verb != "execute" && verb != "query" {
+        return Ok(raft_node::cli::run_with(Sqlite::open));
+    }
+    let request = serde_json::to_vec(&Vec::from_iter(env::args().skip(2)))?;
+    let loaded = config::load(Path::new("raft.ini"), &Overrides::default(), env::vars_os());
+    let loaded = loaded.map_err(|mistakes| mistakes.to_string())?;
+    let mut client = Client::new(Options::from_config(&loaded.config));
+    let reply = if verb == "query" {
+        client.query_bytes(Sqlite::NAME, &request)?.answer
+    } else {
+        // In a session, a command takes effect once, also if it is sent again to the next leader.
+        client.open_session(format!("sql-{:016x}", rand::random::<u64>()).as_bytes())?;
+        client.propose_bytes(Sqlite::NAME, &request)?.answer
+    };
+    let rows: Result<serde_json::Value, String> = serde_json::from_slice(&reply)?;
+    println!("{}", rows?);
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,75 @@
+//! Runs a client's statement so that it has the same result on every node.
+
+use std::path::Path;
+
+use rusqlite::functions::FunctionFlags;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Error, ErrorCode, Result, params_from_iter};
+use serde_json::{Value, json};
+
+/// The results of these functions depend on the node. Clients pass such values as parameters.
+const NOT_DETERMINISTIC: &str = "random randomblob changes total_changes last_insert_rowid \
+    current_date current_time current_timestamp date time datetime julianday strftime timediff \
+    unixepoch sqlite_version sqlite_source_id";
+
+pub(crate) fn connect(path: &Path) -> Result<Connection> {
+    let db = Connection::open(path)?;
+    // A commit needs no sync, since the node's log has its commands. A deferred foreign key would fail a whole batch.
+    db.execute_batch(
+        "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = OFF;
+         CREATE TABLE IF NOT EXISTS raft_bookmark (key BLOB PRIMARY KEY, value BLOB);
+         CREATE TABLE IF NOT EXISTS raft_hash AS SELECT zeroblob(16) AS hash;",
+    )?;
+    for name in NOT_DETERMINISTIC.split(' ') {
+        db.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, move |_| -> Result<i64> {
+            Err(Error::UserFunctionError(format!("{name}() differs between nodes").into()))
+        })?;
+    }
+    Ok(db)
+}
+
+/// Returns `{"Ok": rows}`, or `{"Err": text}` for a mistake of the client. Any other error is this host's.
+pub(crate) fn run(db: &mut Connection, sql: &str, parameters: &[String]) -> Result<String> {
+    use ErrorCode::*;
+    db.authorizer(Some(authorize))?;
+    let rows = rows(db, sql, parameters);
+    db.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
+    match rows.as_ref().err().and_then(Error::sqlite_error_code).unwrap_or(Unknown) {
+        Unknown | ConstraintViolation | TypeMismatch | TooBig | AuthorizationForStatementDenied => {
+            Ok(json!(rows.map_err(|error| error.to_string())).to_string())
+        }
+        _ => Err(rows.expect_err("it has a code")),
+    }
+}
+
+/// Keeps clients away from the batch's transaction, and from what no snapshot has.
+fn authorize(context: AuthContext<'_>) -> Authorization {
+    use AuthAction::*;
+    match context.action {
+        Transaction { .. } | Savepoint { .. } | Pragma { .. } | Attach { .. } => {
+            Authorization::Deny
+        }
+        Insert { .. } if context.database_name == Some("temp") => Authorization::Deny,
+        _ => Authorization::Allow,
+    }
+}
+
+fn rows(db: &Connection, sql: &str, parameters: &[String]) -> Result<Vec<Vec<Value>>> {
+    let mut statement = db.prepare(sql)?;
+    let columns = statement.column_count();
+    let rows = statement.query_map(params_from_iter(parameters), |row| {
+        (0..columns).map(|column| row.get_ref(column).map(to_json)).collect()
+    })?;
+    rows.collect()
+}
+
+fn to_json(value: ValueRef<'_>) -> Value {
+    match value {
+        ValueRef::Null => Value::Null,
+        ValueRef::Integer(number) => json!(number),
+        ValueRef::Real(number) => json!(number),
+        ValueRef::Text(bytes) => json!(String::from_utf8_lossy(bytes)),
+        ValueRef::Blob(bytes) => json!(bytes),
+    }
+}

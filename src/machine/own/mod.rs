@@ -1,0 +1,148 @@
+//! Wraps the state machine of an embedding program, and encodes its commands, queries, replies and snapshots.
+//!
+//! Each of these begins with the byte 48, which the key-value store never uses as a first byte. Except in a
+//! reply, the machine's name follows. The module is public only for the programs of this project.
+
+mod from_default;
+mod shared;
+mod wrapper;
+
+use bytes::BufMut;
+
+pub use self::from_default::FromDefault;
+pub(crate) use self::shared::{MachineFailure, Shared, guarded};
+pub use self::wrapper::Model;
+pub(crate) use self::wrapper::Own;
+use super::Error;
+use super::command::SessionPart;
+use super::users::read_name;
+use crate::model::{ByteReader, Malformed, PutBytes, Term};
+
+/// The first byte of everything that belongs to such a machine.
+pub(crate) const OWN: u8 = 48;
+
+/// The first byte of a command that only the leader of one term may propose. The term and the command follow.
+/// The leader removes this prefix, so no log has it.
+pub(crate) const IN_TERM: u8 = 49;
+
+/// The most bytes of a chunk in one part of a snapshot.
+const MAX_PART_BYTES: usize = 1 << 20;
+
+/// Appends a command for the machine of this name.
+///
+/// # Panics
+///
+/// If a name has more than 255 bytes.
+pub fn encode_command(
+    session: Option<&SessionPart<'_>>,
+    machine: &str,
+    command: &[u8],
+    out: &mut impl PutBytes,
+) {
+    put_name(Some(machine), out);
+    SessionPart::encode(session, out);
+    out.put_slice(command);
+}
+
+/// Reads what [`encode_command`] wrote, after [`split_name`]: the session, and the machine's own bytes.
+pub fn split_command(command: &[u8]) -> Result<(Option<SessionPart<'_>>, &[u8]), Malformed> {
+    let mut reader = ByteReader::new(command);
+    Ok((SessionPart::decode(&mut reader)?, reader.rest()))
+}
+
+/// Binds the command that is appended next to a term.
+pub(crate) fn put_term(term: Term, out: &mut impl PutBytes) {
+    out.put_u8(IN_TERM);
+    out.put_u64_le(term.0);
+}
+
+/// The term to which a command is bound, if it is, and the command itself.
+pub(crate) fn split_term(bytes: &[u8]) -> (Option<Term>, &[u8]) {
+    match bytes.strip_prefix(&[IN_TERM]).and_then(<[u8]>::split_first_chunk) {
+        Some((term, command @ [OWN, ..])) => (Some(Term(u64::from_le_bytes(*term))), command),
+        _ => (None, bytes),
+    }
+}
+
+/// Appends a query for the machine of this name.
+///
+/// # Panics
+///
+/// If the name has more than 255 bytes.
+pub fn encode_query(machine: &str, query: &[u8], out: &mut impl PutBytes) {
+    put_name(Some(machine), out);
+    out.put_slice(query);
+}
+
+/// The machine's reply in the answer to a command or query. `None` if a session has refused it.
+#[must_use]
+pub fn decode_reply(answer: &[u8]) -> Option<&[u8]> {
+    answer.strip_prefix(&[OWN])
+}
+
+/// Appends a machine's name. `None` is the key-value store.
+pub(crate) fn put_name(machine: Option<&str>, out: &mut impl PutBytes) {
+    if let Some(name) = machine {
+        out.put_u8(OWN);
+        out.put_short_bytes(name.as_bytes());
+    }
+}
+
+/// The machine that a command, a query, the content of a snapshot or a cluster's first settings
+/// belong to, and the bytes after its name. `None` is the key-value store.
+pub fn split_name(bytes: &[u8]) -> Result<(Option<&str>, &[u8]), Malformed> {
+    let Some(named) = bytes.strip_prefix(&[OWN]) else { return Ok((None, bytes)) };
+    let mut reader = ByteReader::new(named);
+    let name = read_name(&mut reader).map_err(|error| error.shifted(1))?;
+    Ok((Some(name), reader.rest()))
+}
+
+/// Names a machine for use in a message. `None` is the key-value store.
+#[must_use]
+pub fn describe(machine: Option<&str>) -> String {
+    machine.map_or("the key-value store".to_owned(), |name| format!("the state machine {name:?}"))
+}
+
+/// The CBOR of a command, a query, a reply or a state of a [`SerdeMachine`](super::SerdeMachine).
+#[cfg(feature = "serde")]
+pub fn to_cbor(value: &impl serde::Serialize) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    ciborium::into_writer(value, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Reads what [`to_cbor`] wrote; nothing may follow it.
+#[cfg(feature = "serde")]
+pub fn from_cbor<T: serde::de::DeserializeOwned>(mut bytes: &[u8]) -> Result<T, Error> {
+    let value = ciborium::from_reader(&mut bytes).map_err(|error| match error {
+        ciborium::de::Error::Semantic(_, text) => text,
+        other => format!("it isn't CBOR: {other}"),
+    })?;
+    match bytes.len() {
+        0 => Ok(value),
+        left => Err(format!("{left} bytes follow the CBOR").into()),
+    }
+}
+
+/// Splits a chunk into encoded parts. Each consists of [`OWN`], a flag that marks the last part, and its bytes.
+fn parts_of(mut chunk: &[u8]) -> Vec<u8> {
+    let mut parts = Vec::new();
+    loop {
+        let (bytes, rest) = chunk.split_at(chunk.len().min(MAX_PART_BYTES));
+        parts.put_u8(OWN);
+        parts.put_bool(rest.is_empty());
+        parts.put_long_bytes(bytes);
+        if rest.is_empty() {
+            return parts;
+        }
+        chunk = rest;
+    }
+}
+
+/// Reads one part that [`parts_of`] wrote: whether it is the last of its chunk, and its bytes.
+fn read_part<'a>(reader: &mut ByteReader<'a>) -> Result<(bool, &'a [u8]), Malformed> {
+    match reader.u8("part")? {
+        OWN => Ok((reader.bool("last")?, reader.long_bytes("chunk", MAX_PART_BYTES as u32)?)),
+        other => Err(reader.invalid("part", 1, u64::from(other))),
+    }
+}

@@ -1,0 +1,78 @@
+//! The one instance of a program's machine, which the node's threads use in turn.
+
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use crate::machine::Error;
+use crate::model::Incarnation;
+
+/// Why a program's machine can't go on.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum MachineFailure {
+    #[error(
+        "the state machine can't {action}: {cause}; what was acknowledged is on disk: remove the \
+         cause, then start the node again"
+    )]
+    Error { action: &'static str, cause: String },
+    #[error(
+        "the state machine panicked when it was to {action}: {message}; what was acknowledged is on \
+         disk: mend the machine, then start the node again"
+    )]
+    Panic { action: &'static str, message: String },
+}
+
+/// Nobody waits for the mutex: the driver lets only one thread at a time work on the machine.
+pub(crate) struct Shared<M> {
+    machine: Mutex<M>,
+    /// The first failure. It may have left half a change, so the machine is never called again.
+    failure: OnceLock<MachineFailure>,
+    /// The data directory to which the bookmark belongs. It is set only for a machine on disk.
+    pub(crate) owner: OnceLock<Incarnation>,
+}
+
+impl<M> Shared<M> {
+    pub(crate) const fn new(machine: M) -> Shared<M> {
+        Shared { machine: Mutex::new(machine), failure: OnceLock::new(), owner: OnceLock::new() }
+    }
+
+    /// Calls the machine, unless it has failed. `action` completes "the state machine can't".
+    pub(crate) fn call<T>(
+        &self,
+        action: &'static str,
+        method: impl FnOnce(&mut M) -> Result<T, Error>,
+    ) -> Result<T, MachineFailure> {
+        let mut machine = self.machine.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check()?;
+        guarded(action, || method(&mut machine)).inspect_err(|failure| self.fail(failure.clone()))
+    }
+
+    pub(crate) fn fail(&self, failure: MachineFailure) {
+        self.failure.get_or_init(|| failure);
+    }
+
+    /// Returns the first failure, if there was one.
+    pub(crate) fn check(&self) -> Result<(), MachineFailure> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+}
+
+/// Runs code of the program, and catches its panic.
+pub(crate) fn guarded<T>(
+    action: &'static str,
+    code: impl FnOnce() -> Result<T, Error>,
+) -> Result<T, MachineFailure> {
+    match catch_unwind(AssertUnwindSafe(code)) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) => Err(MachineFailure::Error { action, cause: error.to_string() }),
+        Err(payload) => Err(MachineFailure::Panic { action, message: panic_message(&*payload) }),
+    }
+}
+
+/// `panic!` gives a `String` or a `&str`.
+fn panic_message(payload: &(dyn Any + Send)) -> String {
+    if let Some(message) = payload.downcast_ref::<String>() {
+        return message.clone();
+    }
+    payload.downcast_ref::<&str>().copied().unwrap_or("no message").to_owned()
+}

@@ -1,0 +1,127 @@
+//! A counter in one file, which tells the test of its calls.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fs, thread};
+
+use raft_node::machine::own::{from_cbor, to_cbor};
+use raft_node::machine::{Bookmark, BytesMut, Chunks, Commit, Context, Error, Machine};
+
+#[derive(Clone, Default)]
+pub(crate) struct Calls(Arc<Mutex<Vec<&'static str>>>);
+
+impl Calls {
+    fn note(&self, method: &'static str) {
+        self.0.lock().expect("no holder panics").push(method);
+    }
+
+    pub(crate) fn of(&self, method: &str) -> usize {
+        self.0.lock().expect("no holder panics").iter().filter(|call| **call == method).count()
+    }
+}
+
+pub(crate) struct Counter {
+    path: PathBuf,
+    pub(crate) value: u64,
+    bookmark: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(crate) calls: Calls,
+    /// A planted mistake: each command reaches the file before its bookmark.
+    pub(crate) saves_early: bool,
+    pub(crate) step: u64,
+    pub(crate) has_full_disk: bool,
+}
+
+impl Counter {
+    pub(crate) fn open(directory: &Path) -> Result<Counter, Error> {
+        fs::create_dir_all(directory)?;
+        let path = directory.join("counter");
+        let (value, bookmark) = match path.exists() {
+            true => from_cbor(&fs::read(&path)?)?,
+            false => Default::default(),
+        };
+        let calls = Calls::default();
+        Ok(Counter {
+            path,
+            value,
+            bookmark,
+            calls,
+            saves_early: false,
+            step: 1,
+            has_full_disk: false,
+        })
+    }
+
+    fn save(&self) -> Result<(), Error> {
+        Ok(fs::write(&self.path, to_cbor(&(self.value, &self.bookmark))?)?)
+    }
+}
+
+impl Machine for Counter {
+    const NAME: &'static str = "counter";
+    /// How long the increment takes. A query has the same form: milliseconds, as text.
+    type Command<'a> = Duration;
+
+    fn decode(command: &[u8]) -> Result<Duration, Error> {
+        Ok(Duration::from_millis(str::from_utf8(command)?.parse()?))
+    }
+
+    fn apply(
+        &mut self,
+        _: &Context<'_>,
+        work: Duration,
+        reply: &mut BytesMut,
+    ) -> Result<(), Error> {
+        self.calls.note("apply");
+        thread::sleep(work);
+        self.value += self.step;
+        if self.has_full_disk {
+            return Err("no room".into());
+        }
+        if self.saves_early {
+            self.save()?;
+        }
+        reply.extend_from_slice(self.value.to_string().as_bytes());
+        Ok(())
+    }
+
+    fn commit(&mut self, commit: &Commit) -> Result<(), Error> {
+        self.calls.note("commit");
+        for (key, value) in commit.bookmark_changes() {
+            match value {
+                Some(value) => self.bookmark.insert(key.to_vec(), value.to_vec()),
+                None => self.bookmark.remove(key),
+            };
+        }
+        self.save()
+    }
+
+    fn bookmark(&mut self) -> Result<Option<Bookmark>, Error> {
+        Ok(Some(self.bookmark.clone().into_iter().rev().collect()))
+    }
+
+    fn query(&mut self, _: &Context<'_>, query: &[u8], reply: &mut BytesMut) -> Result<(), Error> {
+        self.calls.note("query");
+        assert_ne!(query, b"panic");
+        thread::sleep(Counter::decode(query)?);
+        reply.extend_from_slice(self.value.to_string().as_bytes());
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Chunks, Error> {
+        Ok(Box::new([to_cbor(&self.value)].into_iter()))
+    }
+
+    fn clear(&mut self) -> Result<(), Error> {
+        self.calls.note("clear");
+        self.value = 0;
+        self.bookmark.clear();
+        self.save()
+    }
+
+    fn restore(&mut self, _: &Context<'_>, chunk: &[u8]) -> Result<(), Error> {
+        self.value = from_cbor(chunk)?;
+        Ok(())
+    }
+}
