@@ -618,7 +618,12 @@ fn no_test_sleeps_instead_of_waiting_for_a_condition() {
         }
         let text = fs::read_to_string(&path).expect("a test is readable UTF-8");
         for (number, line) in text.lines().enumerate() {
-            let reasons = ["// polls", "// delays a link", "// pauses a process"];
+            let reasons = [
+                "// polls",
+                "// delays a link",
+                "// pauses a process",
+                "// is the work of a slow machine",
+            ];
             let is_meant = reasons.iter().any(|reason| line.contains(reason));
             if line.contains("thread::sleep") && !is_meant {
                 findings.push(format!("{name}:{}: a sleep", number + 1));

@@ -74,7 +74,7 @@ impl Machine for Counter {
         reply: &mut BytesMut,
     ) -> Result<(), Error> {
         self.calls.note("apply");
-        thread::sleep(work);
+        thread::sleep(work); // is the work of a slow machine
         self.value += self.step;
         if self.has_full_disk {
             return Err("no room".into());
@@ -104,7 +104,7 @@ impl Machine for Counter {
     fn query(&mut self, _: &Context<'_>, query: &[u8], reply: &mut BytesMut) -> Result<(), Error> {
         self.calls.note("query");
         assert_ne!(query, b"panic");
-        thread::sleep(Counter::decode(query)?);
+        thread::sleep(Counter::decode(query)?); // is the work of a slow machine
         reply.extend_from_slice(self.value.to_string().as_bytes());
         Ok(())
     }
