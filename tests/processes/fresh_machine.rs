@@ -1,4 +1,4 @@
-//! The README's two commands, `tools/run` and `tools/test`, and what follows them there.
+//! The README's two commands, `tools/run` and `tools/test`, what follows them there, and the tutorial.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use crate::bench::{Process, Ran, deadline, in_project, program, run, tool, wait_until};
 
 const README: &str = include_str!("../../README.md");
+const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
 
 /// A clone with the scripts and raft.ini. Its folder `bin` has mock programs.
 struct Checkout(TempDir);
@@ -87,7 +88,7 @@ impl Machine {
 
     /// Types the README's first command. Also returns the commands that it says to type next.
     fn run(&self) -> (Process, String) {
-        let mut run = self.terminal("run", &format!("exec {}", blocks()[0]));
+        let mut run = self.terminal("run", &format!("exec {}", blocks(README)[0]));
         run.wait_for_output("  redis-cli -p ");
         let output = run.output();
         let next: Vec<&str> = output.lines().filter_map(|line| line.strip_prefix("  ")).collect();
@@ -99,9 +100,8 @@ impl Machine {
     }
 }
 
-/// The README's commands for one machine.
-fn blocks() -> Vec<&'static str> {
-    let (text, _) = README.split_once("## Three hosts").expect("it has this heading");
+/// The blocks of commands in this part of a page.
+fn blocks(text: &str) -> Vec<&str> {
     text.split("```").filter_map(|part| part.strip_prefix("sh\n")).collect()
 }
 
@@ -113,19 +113,26 @@ fn press_ctrl_c(terminal: &mut Process) {
 
 #[test]
 #[ignore = "needs root, ss and redis-cli"]
-fn the_readme_works_from_top_to_bottom() {
+fn the_readme_and_the_tutorial_work_on_one_machine() {
     let machine = Machine::new();
     let (mut run, next) = machine.run();
     let printed = machine.output(&format!("cd /\n{next}"));
     assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 2, "{printed}");
 
-    let [_, first, redis, "tools/test\n", kill, stop] = blocks()[..] else {
-        panic!("the README has other commands now: {:?}", blocks())
+    let ["tools/run\n", usage, "tools/test\n"] = blocks(README)[..] else {
+        panic!("the README has other commands now: {:?}", blocks(README))
+    };
+    let printed = machine.output(usage);
+    assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 2, "{printed}");
+
+    let (tutorial, _) = TUTORIAL.split_once("## Three hosts").expect("it has this heading");
+    let ["tools/run\n", first, kill, stop] = blocks(tutorial)[..] else {
+        panic!("the tutorial has other commands now: {:?}", blocks(tutorial))
     };
     // A reader looks at the result before typing the next command.
     let restarted = "until raft-ctl wait --applied 1 > /dev/null; do :; done\n";
-    let printed = machine.output(&[first, redis, kill, restarted, stop].concat());
-    assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 3, "{printed}");
+    let printed = machine.output(&[first, kill, restarted, stop].concat());
+    assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 1, "{printed}");
     run.wait_for_output("4 nodes are up");
     press_ctrl_c(&mut run);
     assert_eq!(machine.listeners(), "");
@@ -134,6 +141,16 @@ fn the_readme_works_from_top_to_bottom() {
     assert_eq!(machine.output("redis-cli -p 6390 get greeting"), "hello\n");
     run.kill();
     wait_until("the nodes and the gate to end", || machine.listeners().is_empty());
+}
+
+#[test]
+#[ignore = "needs root, ss, python3, redis-cli and etcdctl"]
+fn the_tutorial_works_on_three_hosts() {
+    let gate = tool("raft-gate");
+    let mut script = program(Path::new("python3"));
+    script.arg(in_project("tests/processes/tutorial.py"));
+    let ran = run(script.arg(gate.parent().expect("it is in a folder")));
+    assert_eq!(ran.code, 0, "{}", ran.all());
 }
 
 #[test]
