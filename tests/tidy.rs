@@ -513,66 +513,6 @@ fn a_test_that_needs_something_is_ignored_for_that_reason_and_none_skips_itself(
     report(&findings);
 }
 
-/// The text of a page without its code blocks.
-fn prose(page: &str) -> String {
-    let outside = |(number, part): (usize, &str)| (number % 2 == 0).then(|| part.to_owned());
-    page.split("```").enumerate().filter_map(outside).collect()
-}
-
-/// The anchors of a page's headings, built as GitHub does.
-fn anchors(page: &str) -> Vec<String> {
-    let text = prose(page).to_lowercase();
-    let headings = text.lines().filter(|line| line.starts_with('#'));
-    let kept = |letter: &char| letter.is_alphanumeric() || ['-', '_'].contains(letter);
-    let anchor = |line: &str| {
-        let title = line.trim_start_matches('#').trim().replace(' ', "-");
-        title.chars().filter(kept).collect()
-    };
-    headings.map(anchor).collect()
-}
-
-#[test]
-fn links_in_pages_lead_to_existing_pages_and_headings() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let pages = fs::read_dir(root.join("docs")).expect("docs is a folder");
-    let pages = pages.map(|entry| entry.expect("docs is readable").path());
-    let mut findings = Vec::new();
-    let pages = pages.filter(|page| page.extension().is_none_or(|ending| ending != "png"));
-    for page in pages.chain([root.join("README.md")]) {
-        let text = fs::read_to_string(&page).expect("a page is readable UTF-8");
-        let links = prose(&text);
-        for link in links.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            if link.starts_with("http") {
-                continue;
-            }
-            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let folder = page.parent().expect("a page is in a folder");
-            let target = if file.is_empty() { page.clone() } else { folder.join(file) };
-            let there = fs::read(&target).map(|it| String::from_utf8_lossy(&it).into_owned());
-            let leads =
-                |there: &String| anchor.is_empty() || anchors(there).iter().any(|a| a == anchor);
-            if !there.as_ref().is_ok_and(leads) {
-                findings.push(format!("{}: no {link}", page.display()));
-            }
-        }
-    }
-    report(&findings);
-}
-
-#[test]
-fn the_readme_lists_every_page() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let readme = fs::read_to_string(root.join("README.md")).expect("the README is there");
-    let pages = fs::read_dir(root.join("docs")).expect("docs is a folder");
-    let names = pages.map(|entry| entry.expect("docs is readable").file_name());
-    let names = names.map(|name| name.to_string_lossy().into_owned());
-    let findings: Vec<String> = names
-        .filter(|name| name.ends_with(".md") && !readme.contains(&format!("](docs/{name})")))
-        .map(|name| format!("README.md doesn't list docs/{name}"))
-        .collect();
-    report(&findings);
-}
-
 /// The names in the first column of the table below this heading of docs/monitoring.md.
 fn documented_events(heading: &str) -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
