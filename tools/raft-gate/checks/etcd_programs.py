@@ -7,7 +7,11 @@
     tools/raft-gate/checks/etcd_programs.py speed            kube-apiserver's times, without faults
 
 Each scenario gets a new cluster on loopback. The exit code is 1 if one fails; its logs are kept.
-docs/kubernetes.md says what each one checks, and where to get the programs.
+The modules in scenarios/ say what each one checks. It needs Python 3.11, and these programs:
+
+    apt install etcd-client etcd-server golang-go golang-etcd-server-dev openssl
+    micromamba create -p /tmp/programs -c conda-forge kubernetes-server vault coredns traefik
+    export PATH=$PATH:/tmp/programs/bin
 """
 
 import argparse
@@ -89,7 +93,7 @@ def parse_arguments() -> argparse.Namespace:
         else:
             parser.error(f"there is no scenario {name}")
     if missing := sorted({program for program in needs if not shutil.which(program)}):
-        parser.error(f"missing programs: {', '.join(missing)}; see docs/kubernetes.md")
+        parser.error(f"missing programs: {', '.join(missing)}; see --help")
     return arguments
 
 
