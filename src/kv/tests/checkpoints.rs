@@ -63,15 +63,18 @@ fn everything_that_is_state_is_in_the_hash() {
 /// A node that doesn't support the level names the version that does. If that version also had the
 /// level before, the message would name the version of the node itself.
 #[test]
+#[cfg(feature = "node")]
 fn the_newest_feature_level_has_a_version_of_its_own() {
     const PAGE: &str = include_str!("../../../docs/compatibility.md");
-    let since = |level: u32| {
-        let row = format!("| | {level} | ");
-        PAGE.lines().find_map(|line| line.strip_prefix(&row)?.split(' ').next())
-    };
-    let newest = FEATURE_LEVEL_SINCE.strip_suffix(".0");
-    assert_eq!(since(FEATURE_LEVEL), newest);
-    assert_ne!(since(FEATURE_LEVEL - 1), newest);
+    let before = crate::machine::checkpoint::version_of_level(FEATURE_LEVEL - 1);
+    assert_ne!(before, FEATURE_LEVEL_SINCE);
+
+    // Until that version is released, the page calls it "next".
+    let row = format!("| {FEATURE_LEVEL} | ");
+    let release = PAGE.lines().find_map(|line| line.strip_prefix(&row)?.split(' ').next());
+    let newest = FEATURE_LEVEL_SINCE.strip_suffix(".0").unwrap();
+    let is_released = PAGE.contains(&format!("| {newest} (commit "));
+    assert_eq!(release, Some(if is_released { newest } else { "next" }));
 }
 
 #[test]
