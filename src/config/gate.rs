@@ -54,126 +54,115 @@ pub(super) const GATE: &[Key<Gate>] = &[
         name: "Redis",
         default: Fallback::Text("127.0.0.1:6379"),
         kind: Kind::Text {
-            allowed: "an IP address with a port, or `off`",
+            allowed: "IP:PORT or off",
             store: |gate, text| parse_listener(text).map(|address| gate.redis = address),
             show: |gate| Some(show_listener(gate.redis)),
         },
-        doc: "Where the gate listens for Redis clients. Unless `RequireLogin` is on, any client \
-              that reaches this address has the permissions of the gate's own user. With port 0 \
-              the system chooses a free port, which the log names.",
+        doc: "Where the gate listens for Redis clients. Port 0 picks a free port, which the log \
+              names.",
     },
     Key {
         name: "RedisSocket",
-        default: Fallback::Absent("no Unix socket"),
+        default: Fallback::Absent("none"),
         kind: Kind::File(|gate| &mut gate.redis_socket),
-        doc: "A Unix socket at which the gate also listens for Redis clients, without TLS. The \
-              gate's own user and group may connect.",
+        doc: "An additional Unix socket without TLS, for the gate's user and group.",
     },
     Key {
         name: "SentinelNames",
         default: Fallback::Text("mymaster"),
         kind: Kind::Text {
-            allowed: "names, with commas between them",
+            allowed: "comma-separated names",
             store: |gate, text| parse_master_names(text).map(|names| gate.sentinel_names = names),
             show: |gate| Some(gate.sentinel_names.join(",")),
         },
-        doc: "The masters that `SENTINEL MASTERS` lists. redis-py and Celery look for their \
-              master's name there. Clients that ask for a master by its name may use any.",
+        doc: "The names that `SENTINEL MASTERS` lists, where redis-py and Celery look for theirs. \
+              Clients that ask by name may use any.",
     },
     Key {
         name: "SentinelAddress",
-        default: Fallback::Absent("the address at which the client has reached the gate"),
+        default: Fallback::Absent("the address that the client reached"),
         kind: Kind::Text {
-            allowed: "a host with a port",
+            allowed: "HOST:PORT",
             store: |gate, text| {
                 parse_address(text).map(|address| gate.sentinel_address = Some(address))
             },
             show: |gate| gate.sentinel_address.as_ref().map(Address::to_string),
         },
-        doc: "The master's address that the gate tells clients of Redis Sentinel. Set it if they \
-              reach the gate through NAT or a published port.",
+        doc: "The master's address for Sentinel clients. Set it behind NAT or a published port.",
     },
     Key {
         name: "Etcd",
         default: Fallback::Text("127.0.0.1:2379"),
         kind: Kind::Text {
-            allowed: "an IP address with a port, or `off`",
+            allowed: "IP:PORT or off",
             store: |gate, text| parse_listener(text).map(|address| gate.etcd = address),
             show: |gate| Some(show_listener(gate.etcd)),
         },
-        doc: "Where the gate listens for clients of [etcd](etcd.md). As with Redis, \
-              they needn't log in unless `RequireLogin` is on. If neither this key nor `--etcd` is \
-              given and the port is in use, the gate serves only Redis clients.",
+        doc: "Where the gate listens for [etcd](etcd.md) clients. If this is unset and the port is \
+              taken, it serves only Redis.",
     },
     Key {
         name: "EtcdUrls",
-        default: Fallback::Absent("the URL at which the client has reached the gate"),
+        default: Fallback::Absent("the URL that the client reached"),
         kind: Kind::Text {
-            allowed: "URLs, with commas between them",
+            allowed: "comma-separated URLs",
             store: |gate, text| parse_urls(text).map(|urls| gate.etcd_urls = urls),
             show: |gate| Some(gate.etcd_urls.join(",")).filter(|urls| !urls.is_empty()),
         },
-        doc: "The URLs at which etcd clients reach the gates, such as \
-              `http://10.0.0.1:2379,http://10.0.0.2:2379`. Clients ask for this list, and switch \
-              to another gate when one fails. With a `Certificate`, the URLs begin with `https`.",
+        doc: "The URLs of all gates, between which etcd clients fail over. With a `Certificate`, \
+              use `https`.",
     },
     Key {
         name: "Certificate",
         default: Fallback::Absent("no TLS"),
         kind: Kind::File(|gate| &mut gate.certificate),
-        doc: "The certificate that the gate shows Redis and etcd clients, followed by those of \
-              intermediate CAs, if there are any. With one, it serves [only clients that use \
+        doc: "The gate's certificate, followed by any intermediate CAs. Clients [must then use \
               TLS](redis.md#tls).",
     },
     Key {
         name: "Key",
-        default: Fallback::Absent("the path of Certificate with the extension `.key`"),
+        default: Fallback::Absent("Certificate with the extension `.key`"),
         kind: Kind::File(|gate| &mut gate.key),
-        doc: "The private key of that certificate. Only its owner may read the file.",
+        doc: "Its private key, which only the owner may read.",
     },
     Key {
         name: "ClientCa",
-        default: Fallback::Absent("clients aren't asked for a certificate"),
+        default: Fallback::Absent("none"),
         kind: Kind::File(|gate| &mut gate.client_ca),
-        doc: "The CAs that issue the certificates of etcd clients. A client that shows one [acts as \
-              the user](permissions.md#certificates-of-etcd-clients) in its Common Name, unless it \
-              sends a token. This needs a `Certificate`. With `RequireLogin`, each client needs such \
-              a certificate or a token.",
+        doc: "The CAs whose certificates [identify etcd \
+              clients](permissions.md#certificates-of-etcd-clients) that send no token. Needs a \
+              `Certificate`.",
     },
     Key {
         name: "ClientNames",
         default: Fallback::Absent("the Common Name is the user"),
         kind: Kind::Text {
-            allowed: "names, with commas between them",
+            allowed: "comma-separated names",
             store: |gate, text| gate.client_names.set_users(text),
             show: |gate| gate.client_names.show_users(),
         },
-        doc: "Which name in a certificate of `ClientCa` is which user, written as \
-              [`UserNames`](security.md#names). The gate refuses all other certificates. Set this if \
-              the CA also signs for others.",
+        doc: "Maps names in those certificates to users, like [`UserNames`](security.md#names), \
+              and refuses all others. Set it if the CA also signs for other purposes.",
     },
     Key {
         name: "Timeout",
         default: Fallback::Text("2800ms"),
         kind: Kind::Duration(|gate| &mut gate.timeout, millis(100)..=HOUR),
-        doc: "How long a command may take. Set it below the timeout of the clients, since many \
-              retry a command that times out. The default timeout of go-redis is 3 seconds, or 5 \
-              in newer versions.",
+        doc: "How long a command may take. Keep it below the clients' timeout (3 or 5 seconds in \
+              go-redis), since many retry after theirs.",
     },
     Key {
         name: "MaxClients",
         default: Fallback::Text("10000"),
         kind: Kind::Count(|gate| &mut gate.max_clients, 1..=1_000_000),
-        doc: "How many clients may be connected at a time. Each connection takes a file \
-              descriptor.",
+        doc: "The limit of connected clients. Each takes a file descriptor.",
     },
     Key {
         name: "MaxTxnOps",
         default: Fallback::Text("128"),
         kind: Kind::Count(|gate| &mut gate.max_txn_ops, 128..=16_384),
-        doc: "How many comparisons, and how many operations in each branch, a transaction of an etcd \
-              client may have, like etcd's `--max-txn-ops`. Other writes wait while the leader \
-              executes a transaction.",
+        doc: "The limit of comparisons, and of operations per branch, in an etcd transaction. \
+              Other writes wait while one runs.",
     },
     Key {
         name: "AllowFlush",
@@ -185,10 +174,8 @@ pub(super) const GATE: &[Key<Gate>] = &[
         name: "RequireLogin",
         default: Fallback::Text("False"),
         kind: Kind::Switch(|gate| &mut gate.require_login),
-        doc: "Serve only clients that log in as [users of the cluster](permissions.md): Redis \
-              clients with `AUTH` or `HELLO`, etcd clients with a [name and \
-              password](etcd.md#users) or a certificate of `ClientCa`. If this is off, a client \
-              that doesn't log in acts as the gate's own user.",
+        doc: "Serve only clients that log in as [users of the cluster](permissions.md). Otherwise, \
+              anyone who reaches the gate has the permissions of its own user.",
     },
 ];
 

@@ -153,6 +153,6 @@ impl<T> fmt::Display for Kind<T> {
     }
 }
 
-fn shown<V: Copy>(range: &RangeInclusive<V>, show: fn(V) -> String) -> String {
+pub(super) fn shown<V: Copy>(range: &RangeInclusive<V>, show: fn(V) -> String) -> String {
     format!("{}..{}", show(*range.start()), show(*range.end()))
 }

@@ -3,22 +3,23 @@
 use std::fmt::Write;
 
 use super::gate::GATE;
-use super::keys::{Fallback, Key};
+use super::keys::{Fallback, Key, Kind, shown};
 use super::table;
 use super::tls::TLS;
+use super::values::{show_duration, show_size};
 
 /// The reference page of raft.ini in Markdown: the format, and every key with its range, default
 /// and meaning.
 #[must_use]
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
-    section(&mut page, "[Cluster]", "Settings that all nodes share.", table::CLUSTER);
+    section(&mut page, "[Cluster]", "Give all nodes the same values.", table::CLUSTER);
     section(&mut page, "[Storage]", "Disk space, syncing and memory.", table::STORAGE);
     section(&mut page, "[Snapshot]", "When the log is compacted into a snapshot.", table::SNAPSHOT);
     section(&mut page, "[Client]", "Limits for clients.", table::CLIENT);
     let tls = "Encrypted connections ([security.md](security.md)).";
     section(&mut page, "[Tls]", tls, TLS);
-    let gate = "`raft-gate`, which serves Redis and etcd clients. The nodes don't use these keys.";
+    let gate = "Only `raft-gate` uses these keys.";
     section(&mut page, "[Gate]", gate, GATE);
     page.push_str(NODES);
     section(&mut page, "[Node.X]", "One section for each label X in [Nodes].", table::NODE);
@@ -26,92 +27,84 @@ pub fn reference() -> String {
 }
 
 fn section<T>(page: &mut String, name: &str, meaning: &str, keys: &[Key<T>]) {
-    let mut text = format!("\n## {name}\n\n{meaning}\n\n| Key | Allowed | Default | Meaning |\n");
-    text.push_str("|---|---|---|---|\n");
+    let mut text = format!("\n## {name}\n\n{meaning}\n\n");
     for Key { name, default, kind, doc } in keys {
         let default = match default {
-            Fallback::Text(text) => format!("`{text}`"),
-            Fallback::Absent(meaning) => (*meaning).to_owned(),
+            Fallback::Text(text) => format!("default `{text}`"),
+            Fallback::Absent(meaning) => format!("default: {meaning}"),
             Fallback::Required => "required".to_owned(),
         };
-        writeln!(text, "| `{name}` | {kind} | {default} | {doc} |")
+        writeln!(text, "- **`{name}`** ({}; {default}). {doc}", allowed(kind))
             .expect("a string takes any text");
     }
     page.push_str(&text);
 }
 
+/// What a key allows, in fewer words than in an error, since the page explains each kind once.
+fn allowed<T>(kind: &Kind<T>) -> String {
+    match kind {
+        Kind::Switch(_) => "switch".to_owned(),
+        Kind::Directory(_) => "directory".to_owned(),
+        Kind::File(_) => "file".to_owned(),
+        Kind::Duration(_, range) => shown(range, show_duration),
+        Kind::Size(_, range) => shown(range, show_size),
+        _ => kind.to_string(),
+    }
+}
+
 const INTRODUCTION: &str = "\
 # raft.ini
 
-`raft`, `raft-ctl` and `raft-gate` read this file. Use the same file on every node. Once a cluster has formed,
-the configuration in its log says who is a member. The file then only gives addresses and the
-settings below.
+This file configures `raft`, `raft-ctl` and `raft-gate`. Use the same one on every host. Once a
+cluster has formed, its log says who is a member, and the file only gives addresses and settings.
+`raft --check-config` prints each effective value with its origin, or every error.
 
-`raft -c raft.ini --check-config` prints the effective configuration and where each value comes
-from, or every error with its location. It also checks the `[Tls]` files of the nodes on this
-machine, or of the node that `-n` names. This page is generated from `src/config/`.
+This page is generated from `src/config/`. Each key is followed by its allowed values and its default.
 
 ## Format
 
-The format of Python's `configparser`:
+The file is UTF-8, at most 256 KiB long, in the format of Python's `configparser`:
 
-- `[Section]` on a line of its own, spelled exactly as below. Each section appears once.
-- `Key = Value` or `Key: Value`. Keys are case-insensitive; each key appears once in its section.
-- A line that begins with `#` or `;` is a comment. A comment can't follow a value on the same line.
-- Values are taken as they are written: quotation marks are part of them, and `~` and `$HOME` aren't
-  replaced. A path that begins with `~` is an error. So is a path or a cluster name with quotation
-  marks, a variable or a comment, unless a node already stores data under that path or name.
-- `%%` is a percent sign. References such as `%(name)s`, the section `[DEFAULT]` and values that
-  continue on indented lines are errors.
-- The file is UTF-8, with or without a byte order mark, and at most 256 KiB long. Lines may end in
-  LF, CR LF or CR.
-
-Values:
-
-- switches: `True` or `False`, or `yes`, `no`, `on`, `off`, `1`, `0`, in any case;
-- durations: a whole number with `ms`, `s`, `m`, `h` or `d`; a bare number is milliseconds;
-- sizes: a whole number with `KiB`, `MiB`, `GiB`, `TiB` (powers of 1024), `KB`, `MB`, `GB`, `TB`
-  (powers of 1000) or `B`; a bare number is bytes;
-- relative paths are relative to the working directory.
+- Each `[Section]` appears once, and so does each `Key = Value` or `Key: Value` in it. Section names
+  are case-sensitive; keys aren't.
+- Comments begin with `#` or `;`, on a line of their own.
+- Values are literal, without quoting, `~` or variables, but `%%` is a percent sign. References,
+  `[DEFAULT]` and continuation lines are errors.
+- A switch is `True`, `yes`, `on` or `1`, or `False`, `no`, `off` or `0`.
+- A duration is a whole number with `ms` (the default), `s`, `m`, `h` or `d`.
+- A size is a whole number with `B` (the default), `KiB` to `TiB`, or the decimal `KB` to `TB`.
+- Relative paths start at the working directory.
 
 ## Overriding the file
 
-Flags override the environment, which overrides the file, which overrides the defaults.
+Flags override the environment, which overrides the file.
 
-- Flags: `--set Section.Key=Value`, for example `--set Cluster.ElectionTimeout=2s` or
-  `--set Node.A.Port=4000`. For the node that is started there are also `--host`, `--port`,
-  `--listen`, `--http`, `--data` (its `DataDirectory`), and `--set Node.Key=Value` without a label.
-  If a key is given several times, the last one counts.
-- Environment: `RAFT_`, then section and key in capitals, with `_` for each character that isn't a
-  letter or digit: `RAFT_CLUSTER_ELECTIONTIMEOUT`, `RAFT_NODE_A_PORT`. A variable of this form that
-  names no key has no effect and causes a warning. `RAFT_CLIENT_ID` and `RAFT_NODE_NAMES` are no keys, but options.
-- Kubernetes and Docker links set variables for each service. For a service named `raft-node-a`, they
-  look like keys of node A, such as `RAFT_NODE_A_PORT=tcp://10.96.0.7:3111`. Such variables are
-  ignored, with one warning for each service.
+- A flag looks like `--set Cluster.ElectionTimeout=2s` or `--set Node.A.Port=4000`. Without the label,
+  it applies to the node that is started. The last flag wins.
+- A variable looks like `RAFT_CLUSTER_ELECTIONTIMEOUT` or `RAFT_NODE_A_PORT`, with `_` for any
+  punctuation. Unknown keys, and the service variables of Kubernetes and Docker, only cause a warning.
 
 ## Nodes in the environment
 
-`RAFT_NODES` lists the nodes as `LABEL=HOST:PORT`, with commas between them. With it, `raft`,
-`raft-ctl` and `raft-gate` need no file:
+With `RAFT_NODES`, the programs need no file:
 
 ```sh
 export RAFT_NODES=A=10.0.0.1:3111,B=10.0.0.2:3111,C=10.0.0.3:3111
 raft -n B --data /var/lib/raft --listen 0.0.0.0
 ```
 
-- A node's position in the list is its number, so never reorder the list. Add nodes at the end. In
-  the place of a removed node, leave an empty entry: `A=10.0.0.1:3111,,C=10.0.0.3:3111`.
-- Without `LABEL=`, node 2 has the label `node2`.
-- If there is a file, it is still read; `-c /dev/null` prevents that. The list replaces its `[Nodes]`,
-  and each node's `Host` and `Port`. The other keys of a listed node's section still apply.
-- A changed list takes effect at a restart, since SIGHUP can't change the environment.
+A node's position is its number, so **never reorder the list**. Append new nodes, and leave an empty
+entry for a removed one. Labels default to `node1`, `node2` and so on. Changes need a restart.
+
+An existing file is still read, unless you pass `-c /dev/null`. The list replaces only its `[Nodes]`,
+`Host` and `Port`.
 ";
 
 const NODES: &str = "
 ## [Nodes]
 
-`NodeN = X` gives the node of section [Node.X] the number N (1..65535; gaps are allowed). There are
-1 to 64 nodes. A number always belongs to the same node and its data: don't change it, and don't
-give the number of a removed node to another host. X is the node's label: 1..64 letters, digits,
-`-`, `_` or `.`, not all digits. Labels that differ only in case or punctuation are an error.
+`NodeN = X` gives the node with label X the number N (1..65535; gaps are allowed). There are 1 to 64
+nodes. A number belongs to a node's data: never change it, or reuse that of a removed node. A label
+has 1..64 letters, digits, `-`, `_` or `.`, not all digits. Labels must differ in more than case or
+punctuation.
 ";

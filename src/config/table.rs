@@ -49,9 +49,8 @@ pub(super) const STORAGE: &[Key<StorageDraft>] = &[
         name: "SegmentSize",
         default: Given("64MiB"),
         kind: Kind::Pages(|storage| &mut storage.log.segment_size, 16 * MIB..=GIB),
-        doc: "The maximum size of a segment, one file of the log. Each node has one open segment \
-              and two spare ones, all preallocated. While the log is short, new segments are \
-              smaller.",
+        doc: "The maximum size of a log file. A node preallocates the open file and two spares, \
+              which are smaller while the log is short.",
     },
     Key {
         name: "Sync",
@@ -63,30 +62,28 @@ pub(super) const STORAGE: &[Key<StorageDraft>] = &[
             },
             show: |storage| usize::from(storage.log.sync == SyncPolicy::None),
         },
-        doc: "`always`: a write is acknowledged only after it is on disk. `none`: a power \
-              failure may lose acknowledged writes; use it only for data that can be recreated.",
+        doc: "With `none`, a power failure may lose acknowledged writes. Use it only for data that \
+              you can recreate.",
     },
     Key {
         name: "MinFreeSpace",
         default: Given("256MiB"),
         kind: Kind::Size(|storage| &mut storage.log.min_free_space, 0..=TIB),
-        doc: "The log and the snapshots leave this much of the file system free. Writes that would \
-              need this space are refused; reads still work.",
+        doc: "The log and the snapshots leave this much space free. Writes that would need it are \
+              refused.",
     },
     Key {
         name: "MaxMemory",
-        default: Absent("four fifths of the memory of the machine or its cgroup"),
+        default: Absent("80 % of the machine's or cgroup's memory"),
         kind: Kind::Text {
-            allowed: "a size of 64MiB..64TiB",
+            allowed: "64MiB..64TiB",
             store: |storage, text| {
                 values::parse_max_memory(text).map(|bytes| storage.max_memory = Some(bytes))
             },
             show: |storage| storage.max_memory.map(values::show_size),
         },
-        doc: "The [memory limit](limits.md#memory) of a node. When any node reaches its limit, the \
-              leader refuses writes that add data; reads and deletions still work. Nodes that \
-              `--all` starts divide the default among them. Set it if other programs need much of \
-              the memory.",
+        doc: "The node's [memory limit](limits.md#memory). Set it if other programs need much \
+              memory. Nodes that `--all` starts share the default.",
     },
 ];
 
@@ -95,8 +92,7 @@ pub(super) const SNAPSHOT: &[Key<Snapshot>] = &[
         name: "MinLogSize",
         default: Given("64MiB"),
         kind: Kind::Size(|snapshot| &mut snapshot.min_log_size, MIB..=TIB),
-        doc: "While the log is smaller than this, its size triggers no snapshot, unless the volume is \
-              too small for it.",
+        doc: "A smaller log triggers no snapshot, unless the volume is too small for it.",
     },
     Key {
         name: "LogRatio",
@@ -109,31 +105,30 @@ pub(super) const SNAPSHOT: &[Key<Snapshot>] = &[
                 ratio => Some(ratio.to_string()),
             },
         },
-        doc: "`auto` [bounds the disk space and the replay at a start](limits.md#disk), and slows \
-              writes down if snapshots can't keep up. With a number, a snapshot is taken when the \
-              log is this many times as large as the last snapshot. A higher ratio writes the \
-              state less often and makes starts slower.",
+        doc: "`auto` [bounds disk space and replay time](limits.md#disk), and slows writes if \
+              snapshots can't keep up. A number triggers a snapshot when the log is that many \
+              times as large as the last one. Higher ratios mean fewer snapshots and slower \
+              starts.",
     },
     Key {
         name: "KeepEntries",
         default: Given("0"),
         kind: Kind::Count(|snapshot| &mut snapshot.keep_entries, 0..=1_000_000_000),
-        doc: "How many of the entries that both snapshots cover stay in the log, whatever their \
-              size, unless the volume is too small for them. One entry may have 8MiB, so prefer \
-              MaxLagSize.",
+        doc: "How many entries stay in the log although both snapshots cover them, if the volume \
+              has room. Entries can be large, so prefer MaxLagSize.",
     },
     Key {
         name: "MaxLagSize",
         default: Given("128MiB"),
         kind: Kind::Size(|snapshot| &mut snapshot.max_lag_size, 0..=TIB),
-        doc: "A leader keeps the entries that a follower lacks while its log is no larger than \
-              this, even if both snapshots cover them. A follower that needs more gets a snapshot.",
+        doc: "The leader lets its log grow to this size for a lagging follower. A follower that \
+              needs more gets a snapshot.",
     },
     Key {
         name: "MaxAge",
         default: Given("24h"),
         kind: Kind::Duration(|snapshot| &mut snapshot.max_age, SECOND..=YEAR),
-        doc: "A snapshot is taken when the last one is this old, if anything has changed since.",
+        doc: "A snapshot is taken when the last one is this old, if anything has changed.",
     },
 ];
 
@@ -157,30 +152,27 @@ pub(super) const CLIENT: &[Key<ClientDraft>] = &[
         name: "MaxConnections",
         default: Given("1000"),
         kind: Kind::Count(|client| &mut client.limits.max_connections, 1..=1_000_000),
-        doc: "How many clients may be connected at a time. 16 more may inspect the cluster, but \
-              neither read nor write; any others are refused with a reason. Each connection \
-              takes a file descriptor.",
+        doc: "The limit of connected clients. Each takes a file descriptor.",
     },
     Key {
         name: "MaxValueSize",
         default: Given("1MiB"),
         kind: Kind::Size(|client| &mut client.limits.max_value_size, KIB..=LARGEST_VALUE),
-        doc: "Size of the largest value that is accepted.",
+        doc: "The size of the largest value.",
     },
     Key {
         name: "RequestTimeout",
         default: Given("5s"),
         kind: Kind::Duration(|client| &mut client.limits.request_timeout, millis(10)..=HOUR),
-        doc: "How long a request may take if it sets no deadline itself.",
+        doc: "The deadline of a request that sets none.",
     },
     Key {
         name: "MaxScriptTime",
         default: Given("2s"),
         kind: Kind::Duration(|client| &mut client.max_script_time, millis(10)..=MINUTE),
-        doc: "How much processor time Lua may take for the [scripts](redis.md#scripts) of one \
-              command or transaction, without the commands that they call. A script that needs more \
-              has no effect. All other writes wait while a script runs, and fail after the gate's \
-              `Timeout`.",
+        doc: "The processor time for the [scripts](redis.md#scripts) of one command or \
+              transaction, excluding the commands that they call. A script that exceeds it has no \
+              effect. Other writes wait meanwhile, up to the gate's `Timeout`.",
     },
 ];
 
@@ -231,10 +223,9 @@ impl NodeDraft {
 pub(super) const NODE: &[Key<NodeDraft>] = &[
     Key {
         name: "Label",
-        default: Absent("the X of [Node.X]"),
+        default: Absent("X"),
         kind: Kind::Text {
-            allowed: "the X of [Node.X]: 1..64 letters, digits, \"-\", \"_\" or \".\", not all \
-                      digits",
+            allowed: "the X of [Node.X]",
             store: |node, text| {
                 values::parse_label(text)?;
                 if text == node.label {
@@ -245,17 +236,17 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
             },
             show: |node| Some(node.label.clone()),
         },
-        doc: "The name of the node. Optional: the name of the section already gives it.",
+        doc: "Repeats the node's label.",
     },
     Key {
         name: "Id",
-        default: Absent("the N of NodeN"),
+        default: Absent("N"),
         kind: Kind::Text {
-            allowed: "the N of the line `NodeN = X`",
+            allowed: "the N of NodeN",
             store: |node, text| values::parse_node_id(text).map(|id| node.id = Some(id)),
             show: |node| node.id.map(|id| id.to_string()),
         },
-        doc: "The number of the node. Optional: [Nodes] already gives it.",
+        doc: "Repeats the node's number.",
     },
     Key {
         name: "Host",
@@ -265,7 +256,7 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
             store: |node, text| values::parse_host(text).map(|host| node.host = Some(host)),
             show: |node| node.host.clone(),
         },
-        doc: "The address at which the other nodes and the clients reach this node.",
+        doc: "Where peers and clients reach the node.",
     },
     Key {
         name: "Port",
@@ -285,28 +276,27 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
             store: |node, word| node.role = [Role::Voter, Role::Learner][word],
             show: |node| usize::from(node.role == Role::Learner),
         },
-        doc: "A `learner` receives the log and doesn't vote. This counts only when the cluster \
-              forms; afterwards the configuration in the log decides.",
+        doc: "Applies only when the cluster forms. A learner doesn't vote.",
     },
     Key {
         name: "Priority",
         default: Given("0"),
         kind: Kind::Count(|node| &mut node.priority, 0..=1000),
-        doc: "Leadership moves to the voter with the highest priority, once that has kept up for 10 \
-              election timeouts: see [a preferred leader](running.md#a-preferred-leader). Any voter \
-              may still be elected. Each node uses only the value in its own section.",
+        doc: "Leadership [moves to the voter with the highest \
+              priority](running.md#a-preferred-leader) once it has kept up for 10 election \
+              timeouts. Each node reads only its own value.",
     },
     Key {
         name: "DataDirectory",
-        default: Absent("the directory N below [Cluster] DataDirectory"),
+        default: Absent("N below [Cluster] DataDirectory"),
         kind: Kind::Text {
-            allowed: "the path of a directory",
+            allowed: "directory",
             store: |node, text| {
                 values::parse_directory(text).map(|path| node.data_directory = Some(path))
             },
             show: |node| node.data_directory.as_ref().map(|path| path.display().to_string()),
         },
-        doc: "The data directory of this node.",
+        doc: "The node's own directory.",
     },
     Key {
         name: "Listen",
@@ -316,20 +306,17 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
             store: |node, text| values::parse_listen(text).map(|at| node.listen = Some(at)),
             show: |node| node.listen.as_ref().map(Listen::to_string),
         },
-        doc: "The address that the node binds, if it isn't the one that others use: `0.0.0.0` \
-              behind NAT, for example. Without a port, Port is used.",
+        doc: "The address to bind, such as `0.0.0.0` behind NAT.",
     },
     Key {
         name: "Http",
-        default: Absent("no HTTP"),
+        default: Absent("none"),
         kind: Kind::Text {
             allowed: "HOST:PORT",
             store: |node, text| text.parse().map(|address| node.http = Some(address)),
             show: |node| node.http.as_ref().map(Address::to_string),
         },
-        doc: "The address at which the node answers [`/metrics`, `/livez` and \
-              `/readyz`](monitoring.md#http): `0.0.0.0:8111`, for example. Everybody who reaches it \
-              may read them, without TLS.",
+        doc: "Serves [metrics and health](monitoring.md#http), without TLS or login.",
     },
 ];
 

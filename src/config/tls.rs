@@ -63,68 +63,61 @@ pub(super) const TLS: &[Key<Tls>] = &[
             store: |tls, word| tls.mode = TlsMode::ALL[word],
             show: |tls| tls.mode as usize,
         },
-        doc: "`off`: no connection uses TLS. `allow`: the node accepts connections with and \
-              without TLS, and connects to other nodes without it. `prefer`: it accepts both, and \
-              connects with TLS to nodes that support it. `require`: only TLS. A reload can change \
-              the mode, so a running cluster can [switch to \
-              TLS](security.md#change-a-running-cluster) node by node.",
+        doc: "`allow` and `prefer` accept connections with and without TLS, so that a running \
+              cluster can [switch](security.md#change-a-running-cluster). With `prefer`, the node \
+              also connects with TLS where it can.",
     },
     Key {
         name: "Directory",
         default: Given("./tls"),
         kind: Kind::Directory(|tls| &mut tls.directory),
-        doc: "Where the files are: `ca.pem`, `node-N.pem` and `node-N.key` for node N, \
-              `client.pem` and `client.key` for clients, and `revoked.pem`. A relative path is \
-              relative to the working directory.",
+        doc: "Holds the files below by default, and `client.pem` and `client.key` for clients.",
     },
     Key {
         name: "Ca",
-        default: Absent("`ca.pem` in Directory"),
+        default: Absent("`ca.pem`"),
         kind: Kind::File(|tls| &mut tls.ca),
-        doc: "The certificates of one or several CAs. A certificate is valid if one of them has \
-              issued it.",
+        doc: "The certificates of the trusted CAs.",
     },
     Key {
         name: "Certificate",
-        default: Absent("`node-N.pem` in Directory"),
+        default: Absent("`node-N.pem`"),
         kind: Kind::File(|tls| &mut tls.certificate),
-        doc: "The certificate of the node that is started, followed by those of intermediate CAs, \
-              if there are any.",
+        doc: "The node's certificate, followed by any intermediate CAs.",
     },
     Key {
         name: "Key",
-        default: Absent("`node-N.key` in Directory"),
+        default: Absent("`node-N.key`"),
         kind: Kind::File(|tls| &mut tls.key),
-        doc: "The private key of that certificate. Only its owner may read the file.",
+        doc: "Its private key, which only the owner may read.",
     },
     Key {
         name: "Revoked",
-        default: Absent("`revoked.pem` in Directory, if it exists"),
+        default: Absent("`revoked.pem`, if it exists"),
         kind: Kind::File(|tls| &mut tls.revoked),
-        doc: "Lists of revoked certificates (CRLs), signed by their CAs.",
+        doc: "The CAs' revocation lists (CRLs).",
     },
     Key {
         name: "NodeNames",
         default: Absent("the names that `raft-ctl tls` writes"),
         kind: Kind::Text {
-            allowed: "names, with commas between them",
+            allowed: "comma-separated names",
             store: |tls, text| tls.names.set_nodes(text),
             show: |tls| tls.names.show_nodes(),
         },
-        doc: "Which name in a certificate of [your company's CA](security.md#your-companys-ca) is \
-              which node, such as `DNS:{host}`, `DNS:raft-{node}.example.com` or `1=CN:db-a, \
-              2=CN:db-b`. With this key, only these names and those of `UserNames` count.",
+        doc: "Maps names in certificates of [your company's CA](security.md#your-companys-ca) to \
+              nodes, such as `DNS:raft-{node}.example.com`. Then only these names and `UserNames` \
+              are accepted.",
     },
     Key {
         name: "UserNames",
-        default: Absent("with NodeNames, no certificate is a user's"),
+        default: Absent("none"),
         kind: Kind::Text {
-            allowed: "names, with commas between them",
+            allowed: "comma-separated names",
             store: |tls, text| tls.names.set_users(text),
             show: |tls| tls.names.show_users(),
         },
-        doc: "Which name is which user, such as `admin=email:ann@example.com, \
-              URI:spiffe://example.com/billing/{user}`. This needs `NodeNames`.",
+        doc: "Maps names to users, such as `admin=email:ann@example.com`. Needs `NodeNames`.",
     },
 ];
 

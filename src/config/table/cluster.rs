@@ -53,12 +53,12 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
             },
             show: |draft| Some(draft.cluster.name.clone()),
         },
-        doc: "The name of the cluster. A node refuses to talk to nodes of a cluster with \
-              another name, so two clusters stay apart when their addresses are mixed up.",
+        doc: "Nodes refuse peers with another name, which keeps clusters apart if addresses are \
+              mixed up.",
     },
     Key {
         name: "ClusterId",
-        default: Absent("random, when the cluster forms"),
+        default: Absent("random"),
         kind: Kind::Text {
             allowed: "32 hexadecimal digits, not all 0",
             store: |draft, text| {
@@ -66,21 +66,20 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
             },
             show: |draft| draft.cluster.cluster_id.map(|id| id.to_string()),
         },
-        doc: "The id that the cluster must have. A node whose directory belongs to another \
-              cluster doesn't start, and `raft-gate` and `raft-ctl` use no other cluster. With this \
-              key, a cluster forms only when all nodes are up.",
+        doc: "Nodes, gates and `raft-ctl` refuse a cluster with another id. With this key, a \
+              cluster forms only when all nodes are up.",
     },
     Key {
         name: "AutoJoin",
         default: Given("False"),
         kind: Kind::Switch(|draft| &mut draft.auto_join),
-        doc: "A node with an empty directory [joins the cluster without a \
-              command](membership.md#nodes-that-join-by-themselves): as a new member, or in place of \
-              the one whose directory was lost. Set it on all nodes.",
+        doc: "A node with an empty directory [joins by \
+              itself](membership.md#nodes-that-join-by-themselves), as a new member or as a \
+              replacement.",
     },
     Key {
         name: "MaxFeatureLevel",
-        default: Absent("the level rises once all members support it"),
+        default: Absent("no limit"),
         kind: Kind::Text {
             allowed: "a whole number from 1",
             store: |draft, text| {
@@ -91,9 +90,8 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
             },
             show: |draft| draft.max_feature_level.map(|level| level.to_string()),
         },
-        doc: "The cluster's feature level doesn't rise above this, so that you can [go back to an \
-              earlier version](compatibility.md#go-back). The lowest value of all members counts. A \
-              reload can change it. It never lowers the level.",
+        doc: "Keeps the feature level from rising further, so that you can \
+              [downgrade](compatibility.md#go-back). The lowest value among the members applies.",
     },
     Key {
         name: "MaxArchiveAge",
@@ -114,32 +112,29 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
                 MaxArchiveAge::Off => Some("off".to_owned()),
             },
         },
-        doc: "The node reports `archive_old` if the [continuous backup](continuous-backup.md) hasn't \
-              been up to date for this long. Set it when you set one up. A reload can change it.",
+        doc: "The node reports `archive_old` when the [continuous backup](continuous-backup.md) is \
+              this far behind. Set it if you have one.",
     },
     Key {
         name: "ElectionTimeout",
         default: Given("500ms"),
         kind: Kind::Duration(|draft| &mut draft.cluster.election_timeout, millis(10)..=HOUR),
-        doc: "A follower starts an election when it hears no leader for this long. So a silent \
-              leader is replaced after about that time, and one whose process has ended at once. \
-              After a failed election, a node waits a random time of up to twice this timeout. Must \
-              be at least 3 times HeartbeatInterval; 10 times is good. Set it well above the \
-              round-trip time between the hosts and the longest sync of their disks.",
+        doc: "A follower starts an election when the leader is silent for this long, or at once if \
+              the leader's process ends. It must be at least 3 times HeartbeatInterval, better 10 \
+              times. Set it well above the round-trip time and the longest disk sync.",
     },
     Key {
         name: "HeartbeatInterval",
         default: Given("50ms"),
         kind: Kind::Duration(|draft| &mut draft.cluster.heartbeat_interval, millis(1)..=MINUTE),
-        doc: "The leader sends each follower a heartbeat at least this often.",
+        doc: "The longest time between the leader's heartbeats.",
     },
     Key {
         name: "PreVote",
         default: Given("True"),
         kind: Kind::Switch(|draft| &mut draft.cluster.pre_vote),
-        doc: "A node asks the others whether it could win an election before it starts one. So \
-              a node that was cut off doesn't disrupt the cluster when it returns. Without this, \
-              every failed leader is replaced only after 1 to 2 times ElectionTimeout.",
+        doc: "A node starts an election only if it could win, so a returning node disrupts \
+              nothing. Without this, every fail-over takes 1 to 2 election timeouts.",
     },
     Key {
         name: "CheckQuorum",
@@ -151,19 +146,16 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
         name: "LeaseReads",
         default: Given("False"),
         kind: Kind::Switch(|draft| &mut draft.cluster.lease_reads),
-        doc: "While the leader holds a lease, it answers `--consistency lease` reads and those of \
-              `raft-gate` without asking a majority. This relies on clocks: their speeds may \
-              differ by at most 10 % between nodes, and none may stop, as in a paused or migrated \
-              virtual machine. Set it on all nodes. After a start, a node then waits one election \
-              timeout before it votes, and a leader whose process has ended is replaced only after \
-              that time. Needs CheckQuorum.",
+        doc: "The leader answers gates and `--consistency lease` reads without asking a majority. \
+              Clock speeds may then differ by at most 10 %, and no clock may stop, as in a paused \
+              virtual machine. Nodes wait an election timeout before they vote after a start, or \
+              replace a crashed leader. Needs CheckQuorum.",
     },
     Key {
         name: "ShutdownTimeout",
         default: Given("5s"),
         kind: Kind::Duration(|draft| &mut draft.cluster.shutdown_timeout, millis(100)..=HOUR),
-        doc: "How long a node that is told to stop may take to transfer leadership and to \
-              answer open requests.",
+        doc: "How long a stopping node may take to transfer leadership and answer open requests.",
     },
     Key {
         name: "StorageClass",
@@ -175,30 +167,27 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
             },
             show: |draft| usize::from(draft.cluster.storage_class == StorageClass::Memory),
         },
-        doc: "`FileStorage` is the durable log. `InMemoryStorage` keeps nothing across a restart: \
-              a restarted node joins as a new member.",
+        doc: "With `InMemoryStorage`, a restarted node has no data and joins as a new member.",
     },
     Key {
         name: "DataDirectory",
         default: Given("./datasets/raft"),
         kind: Kind::Directory(|draft| &mut draft.cluster.data_directory),
-        doc: "Node N keeps its files in the subdirectory N. A relative path is relative to the \
-              working directory.",
+        doc: "Node N keeps its files in the subdirectory N.",
     },
     Key {
         name: "MaxInflightBytes",
         default: Given("16MiB"),
         kind: Kind::Size(|draft| &mut draft.cluster.max_inflight_bytes, 64 * KIB..=GIB),
-        doc: "The most bytes of entries that are sent to one follower and not yet acknowledged. To \
-              use a link fully, set at least its bandwidth times its round-trip time: 16MiB are \
-              enough for 10 Gbit/s over 13 ms.",
+        doc: "The limit of unacknowledged entries per follower. To fill a link, set at least its \
+              bandwidth times its round-trip time.",
     },
     Key {
         name: "MaxBatchBytes",
         default: Given("4MiB"),
         kind: Kind::Size(|draft| &mut draft.cluster.max_batch_bytes, 64 * KIB..=256 * MIB),
-        doc: "The most bytes of entries that are written and synced together. SegmentSize must be \
-              at least 9MiB larger.",
+        doc: "The limit of entries that are synced together. SegmentSize must be at least 9MiB \
+              larger.",
     },
     Key {
         name: "MaxUnpersistedBytes",
@@ -207,21 +196,19 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
             |draft| &mut draft.cluster.max_unpersisted_bytes,
             MAX_ENTRY_BYTES as u64..=16 * GIB,
         ),
-        doc: "Bytes of entries that may wait for the disk. Above this, a leader answers `busy`. \
-              Must be at least MaxBatchBytes.",
+        doc: "If more than this waits for the disk, the leader answers `busy`. It must be at least \
+              MaxBatchBytes.",
     },
     Key {
         name: "RecentBytes",
         default: Given("64MiB"),
         kind: Kind::Size(|draft| &mut draft.cluster.recent_bytes, MIB..=64 * GIB),
-        doc: "The size of the cache of recent entries, including some overhead for each. A \
-              follower that needs older entries is served from disk, and a watch can't start at \
-              them. The cache takes at most an eighth of MaxMemory. The history of what etcd \
-              clients change may take as much again.",
+        doc: "The cache of recent entries, capped at an eighth of MaxMemory. A watch can't start \
+              at older entries. The history for etcd clients may take as much again.",
     },
     Key {
         name: "NodeCount",
-        default: Absent("the number of nodes isn't checked"),
+        default: Absent("unchecked"),
         kind: Kind::Text {
             allowed: "the number of nodes in [Nodes]",
             store: |draft, text| {
@@ -232,8 +219,7 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
             },
             show: |draft| draft.cluster.node_count.map(|count| count.to_string()),
         },
-        doc: "The number of nodes. It only guards against a forgotten node: a wrong number is \
-              an error.",
+        doc: "Guards against a forgotten node.",
     },
 ];
 
