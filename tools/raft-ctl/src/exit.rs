@@ -7,7 +7,7 @@ use std::process::ExitCode;
 pub(crate) enum Exit {
     /// Done.
     Done,
-    /// A negative answer: no such key, not swapped, unhealthy, damage found.
+    /// A negative answer: no such key, not swapped, unhealthy, states differ.
     Negative,
     /// The command line or the configuration is wrong.
     Usage,

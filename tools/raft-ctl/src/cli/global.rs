@@ -54,7 +54,8 @@ pub(crate) struct Global {
         value_delimiter = ',',
         env = "RAFT_ENDPOINTS",
         long_help = "Connect to these nodes, given as HOST:PORT,HOST:PORT, instead of those of \
-                     the configuration. One that is up is enough to find the others."
+                     the configuration. One that is up is enough to find the others. Without \
+                     --config, no file is read, so TLS needs --ca."
     )]
     pub(crate) endpoints: Vec<String>,
 
@@ -82,8 +83,8 @@ pub(crate) struct Global {
         value_name = "TIME",
         value_parser = parse::duration,
         env = "RAFT_TIMEOUT",
-        long_help = "Give up after this time [default: 5s]. A TIME is always a whole number with \
-                     ms, s, m, h or d, for example 500ms, 30s or 12h."
+        long_help = "Give up after this time, at most 1d [default: 5s]. A TIME is always a whole \
+                     number with ms, s, m, h or d, for example 500ms, 30s or 12h."
     )]
     pub(crate) timeout: Option<Duration>,
 
@@ -156,7 +157,8 @@ pub(crate) struct Global {
                      opens the session if the cluster remembers none of this name, so after that \
                      time it would take effect again. If a request may be repeated after more \
                      than an hour, or the session was closed, begin with `session open`, and use \
-                     numbers from 2 on."
+                     numbers from 2 on. RAFT_CLIENT_ID without a number is ignored, and so is \
+                     RAFT_SEQ without a session."
     )]
     pub(crate) client_id: Option<String>,
 

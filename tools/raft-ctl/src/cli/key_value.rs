@@ -87,7 +87,11 @@ Steps:       get KEY              put KEY VALUE [for TIME]
 
 An absent key has the number 0 and the version 0, and every comparison with its value is false. \
 If a value isn't a number, number(KEY) refuses the whole transaction, unless \
-an earlier condition is false already.
+an earlier condition is false already. If any step is refused, nothing is changed. In keys(PREFIX), \
+N is at most 1,000. All such conditions together may count 1,024 keys, and = counts them twice.
+
+Quoted text takes the escapes of --escaped. The TIME `session` deletes the key when the session \
+of --client-id ends.
 
 Exit code 1 if the conditions don't hold.";
 

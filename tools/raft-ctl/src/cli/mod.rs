@@ -70,7 +70,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 ///
 /// The nodes come from raft.ini (./raft.ini, else /etc/raft/raft.ini) or from
 /// --endpoints. Each global option can also be set in the environment, as
-/// RAFT_TIMEOUT=10s for --timeout.
+/// RAFT_TIMEOUT=10s for --timeout. The command line takes precedence, and an empty
+/// variable counts as unset.
 #[derive(Parser, Debug)]
 #[command(
     name = "raft-ctl",
@@ -95,8 +96,8 @@ pub(crate) fn command() -> clap::Command {
 const AFTER_HELP: &str = "\
 Exit codes:
   0  done
-  1  a negative answer: no such key, not swapped, unhealthy, damage found
-  2  the command line or the configuration is wrong
+  1  a negative answer: no such key, not swapped, unhealthy, states differ
+  2  the command line, the configuration or the input is wrong
   3  no node could be reached
   4  not done, nothing written; try again
   5  unknown whether it was done
@@ -130,7 +131,7 @@ pub(crate) enum Command {
     Cas(CasArgs),
     /// Add to a number
     ///
-    /// The value is a decimal number; a missing key counts as 0. If the outcome of a request is
+    /// The value is a decimal number of 64 bits; a missing key counts as 0. If the outcome is
     /// unknown, repeating it may add twice. To prevent that, use --client-id and --seq.
     #[command(name = "incr", visible_alias = "increment")]
     Increment(IncrementArgs),
@@ -157,6 +158,8 @@ pub(crate) enum Command {
     /// Counts keys and bytes by the first parts of the keys, all as of one entry of the log. A part
     /// ends with / or :, and keys without another part count for PREFIX itself. The values stay on
     /// the nodes: only their lengths are read.
+    ///
+    /// A collection counts with the memory that its elements take on the node.
     Du(DuArgs),
     /// Follow the changes of keys
     ///
@@ -222,6 +225,9 @@ pub(crate) enum Command {
     ///
     /// The screen is drawn again each second; q or Ctrl-C ends it. Without a terminal, or with
     /// --json, the same is printed each second until the command is interrupted.
+    ///
+    /// SYNC is the p99 of the sync latency, and CPU a share of one processor. Each node reports its
+    /// 20 busiest clients. In JSON, read_seconds and write_seconds are mean latencies.
     Top(TopArgs),
     /// Show the cluster and its keys in a browser
     ///
@@ -232,6 +238,9 @@ pub(crate) enum Command {
     /// Print the state of every node for Prometheus
     ///
     /// The output includes nodes that are down. Exit code 0 if any node answered, else 3.
+    ///
+    /// While a node is being replaced, two nodes have its number. The figures of the one that
+    /// doesn't vote then also have the label `address`.
     Metrics,
     /// Wait for a leader or for an entry to be applied
     ///
@@ -302,6 +311,9 @@ pub(crate) enum Command {
     /// The same run measures the limits of this machine (the disk of the data directory, a round
     /// trip over loopback) and prints the result as a share of them. The keys that it writes begin
     /// with "bench:" and aren't deleted.
+    ///
+    /// --check takes 16 bytes of memory for each key and thread, and no other client may write
+    /// these keys meanwhile. Exit code 1 if it finds a wrong value.
     Bench(BenchArgs),
     /// Check whether this machine is fit for a node
     #[command(subcommand)]
@@ -312,6 +324,10 @@ pub(crate) enum Command {
     /// connection. The options given here hold for all commands. At the prompt, Tab completes
     /// commands, options and keys, and Ctrl-C ends a command. The commands of a file or pipe end
     /// with the first one that fails, and with its exit code.
+    ///
+    /// The last 1,000 lines are kept in raft-ctl/history below XDG_STATE_HOME or ~/.local/state.
+    /// Lines with put, cas or txn are left out, since they may hold secrets, and so are lines that
+    /// begin with a space. Commands from a pipe can't read values from standard input.
     Shell(ShellArgs),
     /// Print a shell completion script
     ///

@@ -18,7 +18,7 @@ pub(crate) enum RepairCommand {
     },
     /// Repair the damage
     ///
-    /// If it is interrupted, nothing is worse than before, and the same command continues.
+    /// If it is interrupted, nothing is worse than before: make a new plan and apply that.
     /// Damaged files are kept with the ending .bad.
     Apply {
         /// Hash that `repair plan` has printed

@@ -14,6 +14,9 @@ pub(crate) enum SnapshotCommand {
     ///
     /// Waits until the leader has written its snapshot, which takes longer the larger the state
     /// is: --timeout is 10m here. Without a leader it fails within 5s.
+    ///
+    /// If the leader's disk is full, the command doesn't retry, since each attempt makes all nodes
+    /// write their whole state.
     Trigger,
     /// List the snapshots that the nodes keep
     ///

@@ -38,7 +38,8 @@ pub(crate) struct WatchArgs {
 const HELP: &str = "\
 COMMAND runs once for each change, in their order. Its environment holds RAFT_EVENT (put, \
 deleted or expired), RAFT_KEY, RAFT_INDEX, and after a put RAFT_VALUE and RAFT_VERSION; the \
-value is also its standard input. If COMMAND fails, the watch ends with its exit code.
+value is also its standard input. A variable is left out if it would have a zero byte or more \
+than 64 KiB. If COMMAND fails, the watch ends with its exit code.
 
 Nodes remember recent changes only. If --since is older than that, or COMMAND is too slow, \
 the exit code is 1: read the state, then watch from the entry after its read_index. If the log \
