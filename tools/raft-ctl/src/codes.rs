@@ -40,12 +40,6 @@ macro_rules! codes {
             pub(crate) const fn retry_safe(self) -> bool {
                 matches!(self.exit(), Exit::NotDone | Exit::CannotConnect)
             }
-
-            /// The meaning, as in docs/raft-ctl.md.
-            #[cfg(test)]
-            pub(crate) const fn meaning(self) -> &'static str {
-                match self { $(Code::$variant => $meaning),* }
-            }
         }
     };
 }
@@ -180,21 +174,19 @@ mod tests {
     #[test]
     fn the_page_lists_exactly_these() {
         let page = include_str!("../../../docs/raft-ctl.md");
-        for code in Code::ALL {
-            let row = format!(
-                "| `{}` | {} | {} | {} |",
-                code.name(),
-                code.exit().number(),
-                code.outcome(),
-                code.meaning()
-            );
-            assert!(page.contains(&row), "docs/raft-ctl.md lacks the line\n{row}");
+        let (_, rest) = page.split_once("### Errors\n").expect("the page has the section");
+        let (section, _) = rest.split_once("\n#").expect("another section follows");
+        let mut listed = BTreeSet::new();
+        for item in section.split("\n- **").skip(1) {
+            let (group, names) = item.split_once(":**").expect("an item begins with its group");
+            for name in names.split('`').skip(1).step_by(2) {
+                assert!(listed.insert(format!("{group}: {name}")), "{name} is listed twice");
+            }
         }
-        let rows = page.lines().filter(|line| {
-            let mut cells = line.split(" | ");
-            cells.next().is_some_and(|cell| cell.starts_with("| `"))
-                && cells.nth(1).is_some_and(|cell| ["refused", "unknown", "error"].contains(&cell))
-        });
-        assert_eq!(rows.count(), Code::ALL.len(), "docs/raft-ctl.md has codes that aren't any");
+        let codes: BTreeSet<String> = Code::ALL
+            .iter()
+            .map(|code| format!("{}, {}: {}", code.exit().number(), code.outcome(), code.name()))
+            .collect();
+        assert_eq!(listed, codes, "docs/raft-ctl.md lists other codes");
     }
 }
