@@ -1,4 +1,4 @@
-//! Compares docs/wire-protocol.md with the code.
+//! Compares docs/wire-protocol.md and tests/wire-vectors.md with the code.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use super::*;
 const PAGE: &str = include_str!("../../../docs/wire-protocol.md");
 const VECTORS: &str = include_str!("../../../tests/wire-vectors.md");
 
-/// The blocks of hexadecimal bytes on the page, by name. Text after two spaces in a line is a
+/// The blocks of hexadecimal bytes in the vectors, by name. Text after two spaces in a line is a
 /// comment.
 fn blocks() -> BTreeMap<String, Vec<u8>> {
     let mut blocks = BTreeMap::new();
-    let mut lines = PAGE.lines().chain(VECTORS.lines());
+    let mut lines = VECTORS.lines();
     while let Some(line) = lines.next() {
         let Some(name) = line.strip_prefix("```hex ") else { continue };
         let mut bytes = Vec::new();
@@ -26,7 +26,7 @@ fn blocks() -> BTreeMap<String, Vec<u8>> {
     blocks
 }
 
-/// The messages whose bytes the page must show.
+/// The messages whose bytes the vectors must show.
 fn samples() -> Vec<(&'static str, Bytes)> {
     let mut samples = vec![("entry", batch(&[(6, 811)]).bytes())];
     for (name, hello) in hellos() {
@@ -56,52 +56,49 @@ fn the_bytes_of_every_message_are_those_of_the_page() {
 
 #[test]
 fn every_kind_has_its_bytes_on_the_page() {
+    let mut items = Vec::new();
     for kind in Kind::ALL {
         let shown = frames().iter().any(|(_, _, bytes, _)| bytes[8] == *kind as u8);
         assert!(shown, "{kind}");
         let (least, most) = kind.bounds();
-        assert_row(&[
-            &format!("0x{:02x}", *kind as u8),
-            &format!("`{kind}`"),
-            &least.to_string(),
-            &most.to_string(),
-            kind.meaning(),
-        ]);
+        let length = if least == most { least.to_string() } else { format!("{least} to {most}") };
+        items.push(format!("- 0x{:02x} `{kind}` ({length}): {}", *kind as u8, kind.meaning()));
     }
-    assert_rows_under("| kind | name |", Kind::ALL.len());
+    assert_list("Frames", items);
 }
 
 #[test]
 fn every_code_is_on_the_page_as_it_is() {
-    let yes_or_no = |yes| if yes { "yes" } else { "no" };
+    let mut codes = Vec::new();
     for code in RefusalCode::ALL {
-        let number = (*code as u16).to_string();
-        let name = format!("`{}`", code.name());
-        assert_row(&[&number, &name, yes_or_no(code.retry_safe()), code.meaning()]);
+        let mark = if code.retry_safe() { "" } else { " (final)" };
+        codes.push(format!("- {} `{}`{mark}: {}", *code as u16, code.name(), code.meaning()));
         assert_eq!(RefusalCode::from_number(*code as u16), Some(*code));
     }
-    assert_rows_under("| code | name |", RefusalCode::ALL.len());
+    assert_list("Outcomes and retries", codes);
+    let mut verdicts = Vec::new();
     for code in HelloRefusal::ALL {
-        let name = format!("`{}`", code.name().unwrap());
-        assert_row(&[&code.0.to_string(), &name, yes_or_no(code.is_guard()), code.meaning()]);
+        let mark = if code.is_guard() { " (guard)" } else { "" };
+        verdicts.push(format!("- {} `{}`{mark}: {}", code.0, code.name().unwrap(), code.meaning()));
     }
-    assert_rows_under("| verdict | name |", HelloRefusal::ALL.len());
+    assert_list("The answer", verdicts);
     for consistency in [Consistency::Linearizable, Consistency::Lease, Consistency::Stale] {
-        let row = format!("| {} | `{}` |", consistency as u8, consistency.name());
-        assert!(PAGE.contains(&row), "{row}");
+        let item = format!("{} `{}`", consistency as u8, consistency.name());
+        assert!(PAGE.contains(&item), "{item}");
     }
 }
 
-fn assert_row(cells: &[&str]) {
-    let row = format!("| {} |", cells.join(" | "));
-    assert!(PAGE.lines().any(|line| line == row), "the page lacks the line\n{row}");
-}
-
-/// Checks that the table with this header has exactly so many rows.
-fn assert_rows_under(head: &str, rows: usize) {
-    let mut lines = PAGE.lines().skip_while(|line| !line.starts_with(head));
-    assert!(lines.next().is_some() && lines.next().is_some(), "the page lacks {head}");
-    assert_eq!(lines.take_while(|line| line.starts_with('|')).count(), rows, "{head}");
+/// Checks that the list under this heading has exactly these items, in any order.
+fn assert_list(heading: &str, mut items: Vec<String>) {
+    // An indented line continues an item.
+    let page = PAGE.replace("\n  ", " ");
+    let (_, section) =
+        page.split_once(&format!("# {heading}\n")).expect("the page has the section");
+    let lines = section.lines().take_while(|line| !line.starts_with('#'));
+    let mut shown: Vec<&str> = lines.filter(|line| line.starts_with("- ")).collect();
+    shown.sort_unstable();
+    items.sort_unstable();
+    assert_eq!(shown, items, "{heading}");
 }
 
 #[test]

@@ -43,11 +43,7 @@ fn messages(pages: &str) -> BTreeMap<&str, Vec<&str>> {
 #[test]
 #[ignore = "needs the git history"]
 fn every_message_has_the_bytes_that_it_had_in_a_release() {
-    let now = concat!(
-        include_str!("../../../docs/wire-protocol.md"),
-        include_str!("../../wire-vectors.md")
-    );
-    let now = messages(now);
+    let now = messages(include_str!("../../wire-vectors.md"));
     for earlier in Earlier::find_since(Release::V0_1) {
         let mut before = earlier.read("docs/wire-protocol.md");
         if earlier.release > Release::V0_1 {
