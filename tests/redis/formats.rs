@@ -1,4 +1,4 @@
-//! The bytes that docs/state-machine.md shows and describes.
+//! The bytes that tests/state-vectors.md shows and docs/state-machine.md describes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use raft_node::model::{EntryKind, Index, LogId, LogTime, Term};
 use raft_node::redis::typed_scan::{Detail, Resume, TypedScan};
 use raft_node::redis::{Batch, Call, Local, Outcome, Reply, Request, Wait, execute};
 
-const PAGE: &str = include_str!("../../docs/state-machine.md");
+const PAGE: &str = include_str!("../state-vectors.md");
 
 fn hex(digits: &str) -> Bytes {
     let pairs = digits.split_whitespace().flat_map(|word| word.as_bytes().chunks(2));

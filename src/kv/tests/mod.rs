@@ -53,7 +53,7 @@ impl Fed {
         Fed { time, ..Fed::default() }
     }
 
-    /// The example of docs/state-machine.md.
+    /// The example of tests/state-vectors.md.
     fn example() -> Fed {
         let mut fed = Fed::at(1_700_000_000 * SECOND);
         fed.put(b"user:1", b"ann");
