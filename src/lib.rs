@@ -21,8 +21,9 @@
 //!
 //! # Replicate your own state
 //!
-//! Implement a trait of [`machine`]. `embedded::Node` runs it inside your process, and `cli::run` as a program
-//! with the command line of `raft`. This example needs the features `node`, `serde` and `tokio`:
+//! Implement [`machine::Machine`], for a state in memory or on disk. `embedded::Node` runs it inside your process,
+//! and `cli` as a program with the command line of `raft`. A small state is less work as a `SerdeMachine`, like
+//! this one. The example needs the features `node`, `serde` and `tokio`:
 //!
 //! ```
 //! # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }

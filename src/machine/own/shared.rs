@@ -16,7 +16,7 @@ pub(crate) enum MachineFailure {
     )]
     Error { action: &'static str, cause: String },
     #[error(
-        "the state machine panicked when it was to {action}: {message}; what was acknowledged is on \
+        "the state machine has panicked when it was to {action}: {message}; what was acknowledged is on \
          disk: mend the machine, then start the node again"
     )]
     Panic { action: &'static str, message: String },
