@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use raft_node::machine::{Bookmark, BytesMut, Chunks, Commit, Context, Error, Machine};
 use rusqlite::Connection;
@@ -15,9 +16,12 @@ use super::sql;
 const DATABASE: &str = "db.sqlite";
 const INCOMING: &str = "incoming.sqlite";
 const CHUNK_BYTES: u64 = 1 << 20;
+const MAX_QUERY_TIME: Duration = Duration::from_secs(3);
+const STEPS_PER_CHECK: i32 = 1000;
 
-/// These would undo a whole batch, or reach tables that differ between nodes.
-const FORBIDDEN_WORDS: [&str; 4] = ["rollback", "raft_bookmark", "raft_hash", "dbstat"];
+/// These can undo a whole batch, or reach tables that differ between nodes.
+const FORBIDDEN_WORDS: [&str; 5] =
+    ["rollback", "autoincrement", "raft_bookmark", "raft_hash", "dbstat"];
 
 pub(crate) struct Sqlite {
     directory: PathBuf,
@@ -47,7 +51,8 @@ impl Machine for Sqlite {
     fn decode(command: &[u8]) -> Result<Vec<String>, Error> {
         let words: Vec<String> = serde_json::from_slice(command)?;
         let statement = words.first().ok_or("there is no statement")?.to_lowercase();
-        match FORBIDDEN_WORDS.iter().find(|word| statement.contains(**word)) {
+        let mut tokens = statement.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+        match tokens.find(|token| FORBIDDEN_WORDS.contains(token)) {
             Some(word) => Err(format!("a statement must not contain {word:?}").into()),
             None => Ok(words),
         }
@@ -90,7 +95,10 @@ impl Machine for Sqlite {
     fn query(&mut self, _: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
         let words = Sqlite::decode(query)?;
         self.db.execute_batch("PRAGMA query_only = ON")?;
+        let deadline = Instant::now() + MAX_QUERY_TIME;
+        self.db.progress_handler(STEPS_PER_CHECK, Some(move || Instant::now() > deadline))?;
         let reply = sql::run(&mut self.db, &words[0], &words[1..]);
+        self.db.progress_handler(0, None::<fn() -> bool>)?;
         self.db.execute_batch("PRAGMA query_only = OFF")?;
         out.extend_from_slice(reply?.as_bytes());
         Ok(())
@@ -99,6 +107,17 @@ impl Machine for Sqlite {
     fn hash(&mut self) -> Result<u128, Error> {
         let bytes = self.db.query_row("SELECT hash FROM raft_hash", [], |row| row.get(0))?;
         Ok(u128::from_le_bytes(bytes))
+    }
+
+    fn disk_bytes(&mut self) -> Result<u64, Error> {
+        let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+        let bytes: i64 = self.db.query_row(size, [], |row| row.get(0))?;
+        Ok(bytes.try_into()?)
+    }
+
+    fn grows(words: &Vec<String>) -> bool {
+        let statement = words[0].trim_start().to_lowercase();
+        !statement.starts_with("delete") && !statement.starts_with("drop")
     }
 
     fn snapshot(&mut self) -> Result<Chunks, Error> {

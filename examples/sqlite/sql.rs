@@ -17,7 +17,8 @@ pub(crate) fn connect(path: &Path) -> Result<Connection> {
     let db = Connection::open(path)?;
     // A commit needs no sync, since the node's log has its commands. A deferred foreign key would fail a whole batch.
     db.execute_batch(
-        "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = OFF;
+        "PRAGMA auto_vacuum = FULL; PRAGMA journal_mode = WAL;
+         PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = OFF;
          CREATE TABLE IF NOT EXISTS raft_bookmark (key BLOB PRIMARY KEY, value BLOB);
          CREATE TABLE IF NOT EXISTS raft_hash AS SELECT zeroblob(16) AS hash;",
     )?;
@@ -32,7 +33,8 @@ pub(crate) fn connect(path: &Path) -> Result<Connection> {
 /// Returns `{"Ok": rows}`, or `{"Err": text}` for a mistake of the client. Any other error is this host's.
 pub(crate) fn run(db: &mut Connection, sql: &str, parameters: &[String]) -> Result<String> {
     use ErrorCode::*;
-    db.authorizer(Some(authorize))?;
+    let is_command = !db.is_autocommit();
+    db.authorizer(Some(move |context: AuthContext<'_>| authorize(context, is_command)))?;
     let rows = rows(db, sql, parameters);
     db.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
     match rows.as_ref().err().and_then(Error::sqlite_error_code).unwrap_or(Unknown) {
@@ -44,15 +46,17 @@ pub(crate) fn run(db: &mut Connection, sql: &str, parameters: &[String]) -> Resu
 }
 
 /// Keeps clients away from the batch's transaction, and from what no snapshot has.
-fn authorize(context: AuthContext<'_>) -> Authorization {
+fn authorize(context: AuthContext<'_>, is_command: bool) -> Authorization {
     use AuthAction::*;
-    match context.action {
-        Transaction { .. } | Savepoint { .. } | Pragma { .. } | Attach { .. } => {
-            Authorization::Deny
-        }
-        Insert { .. } if context.database_name == Some("temp") => Authorization::Deny,
-        _ => Authorization::Allow,
-    }
+    let is_denied = match context.action {
+        Transaction { .. } | Savepoint { .. } | Pragma { .. } => true,
+        Attach { .. } | CreateVtable { .. } => true,
+        Insert { .. } => context.database_name == Some("temp"),
+        // It may never end, and only a query can be interrupted.
+        Recursive => is_command,
+        _ => false,
+    };
+    if is_denied { Authorization::Deny } else { Authorization::Allow }
 }
 
 fn rows(db: &Connection, sql: &str, parameters: &[String]) -> Result<Vec<Vec<Value>>> {

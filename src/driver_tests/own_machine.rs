@@ -167,7 +167,7 @@ fn a_leader_whose_machine_is_far_behind_refuses_writes_until_it_has_caught_up() 
 }
 
 #[test]
-fn a_snapshot_that_arrives_during_a_batch_is_loaded_after_it() {
+fn a_snapshot_that_arrives_during_a_batch_is_loaded_after_it_and_may_take_long() {
     let (mut cluster, leader) = cluster(often());
     let slow = leader % 3 + 1;
     cluster.executing.insert(slow);
@@ -179,6 +179,10 @@ fn a_snapshot_that_arrives_during_a_batch_is_loaded_after_it() {
     cluster.until("it installs a snapshot", |cluster| installs(cluster, slow) > 0);
     cluster.run(100);
     cluster.executing.clear();
+    cluster.files_still.insert(slow);
+    cluster.run(21_000);
+    assert_eq!(cluster.halts, []);
+    cluster.files_still.clear();
     cluster.converge();
     assert_eq!(call(&mut cluster, slow, query("notes", b"")).split(' ').count(), 300);
 }

@@ -157,6 +157,7 @@ impl Service for StoreService {
             bytes: self.machine.bytes(),
             overhead_bytes: self.store().size() - self.machine.bytes(),
             history_bytes: (self.history.bytes() + self.store().journal.bytes()) as u64,
+            disk_bytes: 0,
             has_views: self.scans.are_open(),
         }
     }

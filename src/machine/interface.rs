@@ -151,6 +151,11 @@ pub trait Machine: Send + 'static {
         0
     }
 
+    /// About how much of the state is on disk. The node keeps room for snapshots of that size.
+    fn disk_bytes(&mut self) -> Result<u64, Error> {
+        Ok(0)
+    }
+
     /// Whether a command may make the state larger. While memory or disk are full, the leader refuses those.
     fn grows(_command: &Self::Command<'_>) -> bool {
         true

@@ -113,6 +113,10 @@ impl Machine for Counter {
         Ok(Box::new([to_cbor(&self.value)].into_iter()))
     }
 
+    fn disk_bytes(&mut self) -> Result<u64, Error> {
+        Ok(self.value)
+    }
+
     fn clear(&mut self) -> Result<(), Error> {
         self.calls.note("clear");
         self.value = 0;

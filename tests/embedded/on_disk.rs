@@ -135,6 +135,33 @@ fn a_start_reads_neither_the_snapshot_nor_outlined_segments() {
     assert_eq!(start().err().unwrap().code, 65);
 }
 
+#[test]
+fn with_a_log_in_memory_the_machine_begins_empty_each_time() {
+    let hosts = Hosts::new(1);
+    for _ in 0..2 {
+        let mut options = hosts.options(1);
+        options.set.push("Cluster.StorageClass=InMemoryStorage".to_owned());
+        let node = Node::start_with(options, hosts.counter(1)).unwrap();
+        assert_eq!(increment(&mut in_session(&node)), 1);
+        node.shut_down().unwrap();
+    }
+}
+
+#[test]
+fn a_machine_that_outgrows_its_volume_gets_no_more_data() {
+    let hosts = Hosts::new(1);
+    let mut counter = hosts.counter(1);
+    counter.step = 1 << 50;
+    let node = Node::start_with(hosts.options(1), counter).unwrap();
+    let mut client = in_session(&node);
+    increment(&mut client);
+    while !eventually(|| client.status()).reasons.iter().any(|reason| reason.code == "volume_full")
+    {
+    }
+    let refusal = client.propose_bytes("counter", b"0").unwrap_err();
+    assert!(refusal.to_string().contains("volume"), "{refusal}");
+}
+
 /// Stands for a file that `Default` opens.
 static OLD_FILE: AtomicU64 = AtomicU64::new(0);
 

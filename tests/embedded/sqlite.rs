@@ -16,6 +16,8 @@ use tempfile::TempDir;
 use self::machine::Sqlite;
 use crate::{Hosts, eventually};
 
+const ENDLESS: &str = "WITH c(x) AS (SELECT 1 UNION ALL SELECT x FROM c) SELECT count(*) FROM c";
+
 fn encoded(statement: &str) -> Vec<u8> {
     serde_json::to_vec(&[statement]).expect("it is text")
 }
@@ -67,11 +69,14 @@ fn statements_that_would_differ_or_end_the_batch_are_refused() {
     };
     assert!(succeeds("CREATE TABLE t (a UNIQUE, b DEFAULT CURRENT_TIMESTAMP)"));
     assert!(succeeds("INSERT INTO t VALUES (1, 2)"));
-    assert!(succeeds("ALTER TABLE t RENAME b TO c"));
+    assert!(succeeds("ALTER TABLE t RENAME b TO rollback_at"));
     for statement in [
         "INSERT INTO t VALUES (random(), 2)",
         "INSERT INTO t (a) VALUES (3)",
         "INSERT OR ROLLBACK INTO t VALUES (1, 2)",
+        "CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT)",
+        "CREATE VIRTUAL TABLE u USING fts5(a)",
+        ENDLESS,
         "COMMIT",
         "VACUUM",
         "PRAGMA query_only = ON",
@@ -87,6 +92,7 @@ fn statements_that_would_differ_or_end_the_batch_are_refused() {
     }
     sqlite.commit(&Commit::default()).unwrap();
     let mut reply = BytesMut::new();
+    sqlite.query(&context, &encoded(ENDLESS), &mut reply).unwrap_err();
     sqlite.query(&context, &encoded("DELETE FROM t"), &mut reply).unwrap_err();
     sqlite.query(&context, &encoded("SELECT * FROM t"), &mut reply).unwrap();
     assert_eq!(reply, r#"{"Ok":[[1,2]]}"#);

@@ -48,6 +48,7 @@ mod room;
 mod scripts;
 mod secured;
 mod snapshots;
+mod sqlite;
 mod supervisor;
 mod syncs;
 mod systemd;

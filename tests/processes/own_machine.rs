@@ -40,7 +40,7 @@ fn ledger(cluster: &Cluster, words: &str) -> (bool, String) {
 
 /// Repeats a command of `raft-ctl` until it succeeds. Returns what it printed.
 #[track_caller]
-fn ctl(cluster: &Cluster, words: &str) -> String {
+pub(crate) fn ctl(cluster: &Cluster, words: &str) -> String {
     wait_for(words, || {
         let (has_worked, text) = run(&mut raft_ctl(cluster), words);
         has_worked.then_some(text)

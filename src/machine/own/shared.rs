@@ -20,6 +20,8 @@ pub(crate) enum MachineFailure {
          disk: mend the machine, then start the node again"
     )]
     Panic { action: &'static str, message: String },
+    #[error("the node has stopped using its state machine")]
+    Retired,
 }
 
 /// Nobody waits for the mutex: the driver lets only one thread at a time work on the machine.
@@ -47,7 +49,12 @@ impl<M> Shared<M> {
         guarded(action, || method(&mut machine)).inspect_err(|failure| self.fail(failure.clone()))
     }
 
-    pub(crate) fn fail(&self, failure: MachineFailure) {
+    /// Refuses all later calls.
+    pub(crate) fn retire(&self) {
+        self.fail(MachineFailure::Retired);
+    }
+
+    fn fail(&self, failure: MachineFailure) {
         self.failure.get_or_init(|| failure);
     }
 

@@ -26,6 +26,7 @@ pub(crate) struct Own<M> {
     known_hash: Option<u128>,
     /// What the machine said at the last [`Own::measure`]. The event loop reads these, since it can't ask.
     bytes: u64,
+    pub(crate) disk_bytes: u64,
     deadline: Option<LogTime>,
 }
 
@@ -37,7 +38,14 @@ impl<M> Clone for Own<M> {
 
 impl<M: Machine> Own<M> {
     pub(crate) const fn new(shared: Arc<Shared<M>>) -> Own<M> {
-        Own { shared, restored_chunk: None, known_hash: None, bytes: 0, deadline: None }
+        Own {
+            shared,
+            restored_chunk: None,
+            known_hash: None,
+            bytes: 0,
+            disk_bytes: 0,
+            deadline: None,
+        }
     }
 
     /// For a machine that was cleared, and gets a snapshot next.
@@ -48,6 +56,7 @@ impl<M: Machine> Own<M> {
     /// Asks the machine for its size and its deadline.
     pub(crate) fn measure(&mut self) -> Result<(), MachineFailure> {
         self.bytes = self.shared.call("tell its size", |machine| Ok(machine.bytes()))?;
+        self.disk_bytes = self.shared.call("tell its size", M::disk_bytes)?;
         self.deadline = self.shared.call("tell its deadline", |machine| machine.deadline())?;
         Ok(())
     }

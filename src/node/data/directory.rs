@@ -174,9 +174,11 @@ fn open_into<D: Disk>(
 ) -> Result<(Store, RecoveryReport), Exit> {
     let backup = restore.map(|path| Backup::open(&disk, path)).transpose()?;
     let options = options(config, node, random);
-    let (opened, resumed) = open_or_resume(&disk, directory, &options, &machine, sink)?;
+    // With a log in memory, each start is a new member.
+    let may_resume = config.cluster.storage_class == StorageClass::File;
+    let (opened, resumed) = open_or_resume(&disk, directory, &options, &machine, sink, may_resume)?;
     if let Some(instance) = machine.instance() {
-        own_machine::prepare(instance, &opened, &disk, directory)?;
+        own_machine::prepare(instance, &opened, &disk, directory, may_resume)?;
     }
     let has_resumed = resumed.is_some();
     let (store, report) = match opened {
@@ -226,6 +228,7 @@ fn open_or_resume<D: Disk>(
     options: &OpenOptions,
     machine: &MachineType,
     sink: Sink,
+    may_resume: bool,
 ) -> Result<(Opened<D>, Option<Machine>), Exit> {
     let open = |sink: Sink| -> Result<Opened<D>, Exit> {
         let opened =
@@ -237,7 +240,7 @@ fn open_or_resume<D: Disk>(
         Ok(opened)
     };
     let instance = match machine.instance() {
-        Some(instance) if own_machine::has_bookmark(&*instance)? => instance,
+        Some(instance) if may_resume && own_machine::has_bookmark(&*instance)? => instance,
         _ => return Ok((open(sink)?, None)),
     };
     let opened = open(|_| Box::new(Loading::Skipped))?;

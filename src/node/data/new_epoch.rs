@@ -3,7 +3,7 @@
 //!
 //! A log has no gaps, so the node applies all of it and writes the state as a snapshot at a
 //! [later index](super::continuation). The next start resets the log to that snapshot, and the other
-//! survivors receive it. A crash before the snapshot is complete changes nothing.
+//! survivors receive it. A crash before the snapshot is complete loses nothing.
 
 use super::continuation::continued_index;
 use super::directory::{Formed, exit_of};

@@ -78,8 +78,9 @@ pub(super) fn prepare<D: Disk>(
     opened: &Opened<D>,
     disk: &D,
     directory: &Path,
+    may_resume: bool,
 ) -> Result<(), Exit> {
-    if instance.bookmark().map_err(failed)?.is_some() {
+    if may_resume && instance.bookmark().map_err(failed)?.is_some() {
         instance.keep_bookmark(incarnation(opened));
     }
     if matches!(opened, Opened::Formed(recovered) if recovered.restored.applied > Index::ZERO) {
@@ -89,8 +90,12 @@ pub(super) fn prepare<D: Disk>(
     if let Opened::Unformed(_) = opened {
         return empty_hash::write(disk, directory, hash).map_err(exit_of);
     }
-    let first_hash = empty_hash::read(disk, directory).map_err(exit_of)?;
-    if first_hash.is_none_or(|first_hash| first_hash == hash) {
+    let Some(first_hash) = empty_hash::read(disk, directory).map_err(exit_of)? else {
+        // An earlier version has made the directory. A full disk must not prevent this start.
+        let _ = empty_hash::write(disk, directory, hash);
+        return Ok(());
+    };
+    if first_hash == hash {
         return Ok(());
     }
     // If all nodes made this mistake, their hashes would still agree.

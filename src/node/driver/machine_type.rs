@@ -13,7 +13,7 @@ use crate::machine::users::is_name;
 use crate::machine::{self, Bookmark, Commit, Error, Native, StateMachine};
 use crate::model::Incarnation;
 
-/// Which state machine a node runs.
+/// Which state machine a node runs. For a program's own one, this holds the machine itself.
 #[derive(Clone)]
 pub struct MachineType {
     /// `None` for the key-value store.
@@ -159,8 +159,7 @@ impl<M: machine::Machine> Instance for Shared<M> {
         }
         self.call("commit", |machine| {
             // A job may still be running. Its commit would write a new seal.
-            let cause = "its bookmark was revoked".to_owned();
-            self.fail(MachineFailure::Error { action: "go on", cause });
+            self.retire();
             machine.commit(&Commit { changes: Seal::removal(), ..Commit::default() })
         })
     }

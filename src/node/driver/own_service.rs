@@ -22,8 +22,6 @@ use crate::machine::{Commit, Error, Machine, Native};
 use crate::model::{Batch, EntryRef, Index, LogTime};
 use crate::wire::RequestBody;
 
-const DECODE: &str = "decode a command";
-
 /// What only the service of a program's own machine has. The event loop must leave `apply`, `commit`, `image` and
 /// the machine's queries to [jobs](super::machine_jobs).
 pub(crate) trait OwnMachine: Service {
@@ -148,7 +146,8 @@ impl<M: Machine> Service for OwnService<M> {
     }
 
     fn image(&self, hash: u128) -> Image {
-        // A restore may still be open. Committing it twice does no harm, and a failure ends the image's chunks.
+        // Before the node serves, a restore may be uncommitted, and a snapshot must not begin within a batch.
+        // The first job repeats this commit, which does no harm. A failure shows in the image's chunks.
         let _ = self.handle().commit();
         self.state.image_of(hash)
     }
@@ -158,7 +157,8 @@ impl<M: Machine> Service for OwnService<M> {
     }
 
     fn usage(&self) -> Usage {
-        Usage { bytes: self.state.machine.bytes(), ..Usage::default() }
+        let machine = &self.state.machine;
+        Usage { bytes: machine.bytes(), disk_bytes: machine.disk_bytes, ..Usage::default() }
     }
 
     fn check(&self, command: &[u8], _: &Limits) -> Result<u32, RequestRefusal> {
@@ -196,7 +196,8 @@ impl<M: Machine> Service for OwnService<M> {
         let id = entry.id();
         // `decode` takes no machine, so it needs a guard of its own. If panics abort, nothing is caught, and
         // `applying` lets the panic hook name the entry.
-        let apply = || guarded(DECODE, || Ok(self.state.apply(entry, &mut self.answer)));
+        let apply =
+            || guarded("decode a command", || Ok(self.state.apply(entry, &mut self.answer)));
         let outcome = daemon::applying(id, apply);
         let halt = match self.shared().check().and(outcome) {
             Ok(Ok(applied)) => {
@@ -213,7 +214,7 @@ impl<M: Machine> Service for OwnService<M> {
             Err(failure) => Halt::Panic(format!("entry {id}: {failure}")),
         };
         // The machine has got the earlier entries of this batch. Another job would give them to it again.
-        self.shared().fail(MachineFailure::Error { action: DECODE, cause: format!("entry {id}") });
+        self.shared().retire();
         Err(halt)
     }
 

@@ -220,10 +220,18 @@ pub(crate) struct Usage {
     pub(crate) bytes: u64,
     /// What the structures around the data take.
     pub(crate) overhead_bytes: u64,
+    /// What a program's own machine keeps on disk. It counts for snapshots, but takes no memory.
+    pub(crate) disk_bytes: u64,
     /// What the applied entries take that are kept for watches.
     pub(crate) history_bytes: u64,
     /// Whether scans keep earlier states.
     pub(crate) has_views: bool,
+}
+
+impl Usage {
+    pub(super) const fn total_bytes(self) -> u64 {
+        self.bytes + self.overhead_bytes + self.disk_bytes
+    }
 }
 
 /// How a command may make the state larger.

@@ -114,8 +114,7 @@ impl Driver {
         let entries = self.raft.last().index.0 - self.raft.status().base.index.0;
         let bytes = self.about.log_bytes / entries * resumed;
         let log_time = self.state().log_time();
-        let has_changes = true;
-        self.snapshots.schedule.applied(bytes as usize, has_changes, log_time);
+        self.snapshots.schedule.resumed(bytes, log_time);
     }
 
     /// Writes the pending snapshot if the log is durable up to its last entry.

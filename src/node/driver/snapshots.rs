@@ -135,7 +135,7 @@ struct DataSizes {
 
 impl DataSizes {
     const fn unchanged(usage: Usage) -> DataSizes {
-        let size = usage.bytes + usage.overhead_bytes;
+        let size = usage.total_bytes();
         DataSizes {
             present: size,
             present_payload: usage.bytes,
@@ -176,6 +176,14 @@ impl SnapshotSchedule {
         self.since.get_or_insert(log_time);
     }
 
+    /// A machine on disk has resumed, so many bytes of log after the newest snapshot.
+    pub(super) fn resumed(&mut self, log_bytes: u64, log_time: LogTime) {
+        let has_changes = true;
+        self.applied(log_bytes as usize, has_changes, log_time);
+        // Its size at that snapshot is unknown. Assume that it has grown.
+        self.data.newest = self.data.present.min(self.newest_bytes());
+    }
+
     /// A kept snapshot was lost. If none is being taken, another one is due.
     pub(crate) const fn lost(&mut self) {
         self.has_lost = self.taking.is_none();
@@ -193,7 +201,7 @@ impl SnapshotSchedule {
     }
 
     pub(crate) const fn note_data(&mut self, usage: Usage) {
-        self.data.present = usage.bytes + usage.overhead_bytes;
+        self.data.present = usage.total_bytes();
         self.data.present_payload = usage.bytes;
     }
 
@@ -226,7 +234,7 @@ impl SnapshotSchedule {
             || self.steps / 2 >= self.interval_steps()
     }
 
-    /// The size of the data in memory.
+    /// The size of the data in memory, and in a machine's own files.
     pub(super) const fn data_bytes(&self) -> u64 {
         self.data.present
     }

@@ -86,6 +86,7 @@ impl Driver {
         }
         let count = last.0.saturating_sub(applied.0) as usize;
         match self.replica.applying.next(&self.recent, count) {
+            // That is only one write to the log. A commit should cover all that wait.
             Next::Entries(_) if self.recent.holds(applied.next()) => {
                 self.recent.slices(Span { first: applied.next(), last }).collect()
             }
