@@ -117,7 +117,7 @@ fn measure(directory: &Path, time: Duration) -> io::Result<(bool, Vec<Histogram<
 }
 
 /// Why a node can't rely on a file system of this type, if it can't. This covers requirements of
-/// docs/file-formats.md and docs/running.md that can't be measured.
+/// docs/file-formats.md and docs/containers.md that can't be measured.
 fn unsupported(file_system: u32) -> Option<String> {
     // The magic numbers are those that `statfs(2)` lists.
     let (name, why) = match file_system {
