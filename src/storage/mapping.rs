@@ -24,7 +24,7 @@ pub struct Mapping {
 
 /// Stores of at least this many bytes write to the file instead of the mapping. Both fill the page
 /// cache, but a write fills it in larger pieces, which are synced faster than single pages. The
-/// measurements are in docs/file-formats.md.
+/// measurements are in docs/performance.md.
 const WRITE_FROM_BYTES: usize = 16_384;
 
 /// Zeros are written in pieces of one page, so that each page is a folio of its own in the cache. A

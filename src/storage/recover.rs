@@ -1,6 +1,6 @@
 //! Reads the whole log and decides which parts of it count. Changes nothing.
 //!
-//! The decision table is in `docs/file-formats.md`, under "What a start finds".
+//! The rules are in `docs/file-formats.md`, under "What a start finds".
 
 use std::ops::Range;
 use std::path::PathBuf;

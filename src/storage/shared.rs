@@ -17,7 +17,7 @@ const SPARES: usize = 2;
 
 /// Spares are filled with zeros while blocks are shorter than this on average. Longer ones sync
 /// little faster in a filled segment, and filling it writes everything twice. The measurements are in
-/// docs/file-formats.md.
+/// docs/performance.md.
 const LONG_BLOCK_BYTES: u64 = 32 << 10;
 
 /// A quarter of a spare is filled in one step, but at most this much.

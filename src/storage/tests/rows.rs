@@ -1,4 +1,4 @@
-//! The rows of the decision table in docs/file-formats.md.
+//! The cases under "What a start finds" in docs/file-formats.md.
 
 use super::*;
 

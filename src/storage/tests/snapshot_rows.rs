@@ -1,4 +1,4 @@
-//! The rows about snapshots in the decision table of docs/file-formats.md.
+//! The cases about snapshots under "What a start finds" in docs/file-formats.md.
 
 use super::*;
 
