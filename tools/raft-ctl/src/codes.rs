@@ -1,6 +1,6 @@
 //! The closed list of error codes: the value of `"code"` in a failure's JSON.
 //!
-//! docs/raft-ctl.md lists them too, and a test holds the two together.
+//! docs/output-formats.md lists them too, and a test holds the two together.
 
 use crate::exit::Exit;
 
@@ -173,8 +173,8 @@ mod tests {
 
     #[test]
     fn the_page_lists_exactly_these() {
-        let page = include_str!("../../../docs/raft-ctl.md");
-        let (_, rest) = page.split_once("### Errors\n").expect("the page has the section");
+        let page = include_str!("../../../docs/output-formats.md");
+        let (_, rest) = page.split_once("## Error codes\n").expect("the page has the section");
         let (section, _) = rest.split_once("\n#").expect("another section follows");
         let mut listed = BTreeSet::new();
         for item in section.split("\n- **").skip(1) {
@@ -187,6 +187,6 @@ mod tests {
             .iter()
             .map(|code| format!("{}, {}: {}", code.exit().number(), code.outcome(), code.name()))
             .collect();
-        assert_eq!(listed, codes, "docs/raft-ctl.md lists other codes");
+        assert_eq!(listed, codes, "docs/output-formats.md lists other codes");
     }
 }

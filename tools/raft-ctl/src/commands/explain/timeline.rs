@@ -14,7 +14,7 @@ use crate::commands::events::{Event, Missing, Recorded};
 /// forward from 1970. The limit keeps sums of times from overflowing.
 const MAX_SECONDS: f64 = 3.2e9;
 
-/// An event with its corrected time. docs/monitoring.md lists the events and their details.
+/// An event with its corrected time. docs/output-formats.md lists the details of each event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimedEvent<'a> {
     /// Milliseconds since 1970, by the clock of the latest leader.
