@@ -123,7 +123,8 @@ pub(super) const GATE: &[Key<Gate>] = &[
         name: "Key",
         default: Fallback::Absent("Certificate with the extension `.key`"),
         kind: Kind::File(|gate| &mut gate.key),
-        doc: "Its private key, which only the owner may read.",
+        doc: "Its private key, which only the owner may read. If root owns it, mode 640 is allowed \
+              too.",
     },
     Key {
         name: "ClientCa",

@@ -104,7 +104,7 @@ const NODES: &str = "
 ## [Nodes]
 
 `NodeN = X` gives the node with label X the number N (1..65535; gaps are allowed). There are 1 to 64
-nodes. A number belongs to a node's data: never change it, or reuse that of a removed node. A label
-has 1..64 letters, digits, `-`, `_` or `.`, not all digits. Labels must differ in more than case or
-punctuation.
+nodes. A number belongs to a node's data: never change it. Only a node with an empty directory can
+reuse the number of a removed one. A label has 1..64 letters, digits, `-`, `_` or `.`, not all
+digits. Labels must differ in more than case or punctuation.
 ";

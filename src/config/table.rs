@@ -121,8 +121,8 @@ pub(super) const SNAPSHOT: &[Key<Snapshot>] = &[
         name: "MaxLagSize",
         default: Given("128MiB"),
         kind: Kind::Size(|snapshot| &mut snapshot.max_lag_size, 0..=TIB),
-        doc: "The leader lets its log grow to this size for a lagging follower. A follower that \
-              needs more gets a snapshot.",
+        doc: "The leader lets its log grow to this size for a lagging follower or archiver. A \
+              follower that needs more gets a snapshot.",
     },
     Key {
         name: "MaxAge",
@@ -276,7 +276,8 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
             store: |node, word| node.role = [Role::Voter, Role::Learner][word],
             show: |node| usize::from(node.role == Role::Learner),
         },
-        doc: "Applies only when the cluster forms. A learner doesn't vote.",
+        doc: "Applies only when the cluster forms, or when AutoJoin adds the node. A learner \
+              doesn't vote.",
     },
     Key {
         name: "Priority",

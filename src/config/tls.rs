@@ -89,7 +89,8 @@ pub(super) const TLS: &[Key<Tls>] = &[
         name: "Key",
         default: Absent("`node-N.key`"),
         kind: Kind::File(|tls| &mut tls.key),
-        doc: "Its private key, which only the owner may read.",
+        doc: "Its private key, which only the owner may read. If root owns it, mode 640 is allowed \
+              too.",
     },
     Key {
         name: "Revoked",

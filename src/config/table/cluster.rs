@@ -148,8 +148,9 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
         kind: Kind::Switch(|draft| &mut draft.cluster.lease_reads),
         doc: "The leader answers gates and `--consistency lease` reads without asking a majority. \
               Clock speeds may then differ by at most 10 %, and no clock may stop, as in a paused \
-              virtual machine. Nodes wait an election timeout before they vote after a start, or \
-              replace a crashed leader. Needs CheckQuorum.",
+              virtual machine. A node doesn't vote for one election timeout after it starts or \
+              hears from the leader, so replacing a crashed leader takes that long. Needs \
+              CheckQuorum.",
     },
     Key {
         name: "ShutdownTimeout",
