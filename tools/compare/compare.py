@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Puts the same load on raft, etcd and Redis, in turn and several rounds, and tells the ratios.
 
-    tools/compare/compare.py --plot latency.svg    the README's table and plot, in 8 minutes
+    tools/compare/compare.py --plot latency.svg    the main figures and the plot, in 8 minutes
     tools/compare/compare.py --quick               once and briefly, to see that it works
     tools/compare/compare.py --only 1x1,64x32      only these works
     tools/compare/compare.py --only killed --systems raft --kills 100
