@@ -10,6 +10,7 @@ use super::own::{self, FromDefault, Own, Shared};
 use super::sessions::CommandRefusal;
 use super::snapshot::{LoadError, Loader, Seal};
 use super::state::Replicated;
+use super::users::{PERMISSIONS_LEVEL, PermissionChange, Role};
 use super::*;
 use crate::model::{EntryHeader, EntryKind, EntryRef, Incarnation, LogId, Term};
 
@@ -192,6 +193,23 @@ fn commit(state: &State, earlier: &State, stored: &mut BTreeMap<Vec<u8>, Vec<u8>
 fn resume(state: &State, bookmark: Bookmark) -> Option<State> {
     let seal = Seal::of(&bookmark)?;
     State::from_bookmark(state.machine.clone(), bookmark, &seal).ok()
+}
+
+#[test]
+fn a_bookmark_follows_the_roles() {
+    let mut state = empty();
+    state.common.feature_level = PERMISSIONS_LEVEL;
+    let mut stored = BTreeMap::new();
+    let added = PermissionChange::SetRole { name: "guest", role: Role::default() };
+    for (change, is_empty) in
+        [(added, false), (PermissionChange::RemoveRole { name: "guest" }, true)]
+    {
+        let earlier = state.clone();
+        state.common.permissions = Arc::new(state.permissions.changed(&change).unwrap());
+        commit(&state, &earlier, &mut stored);
+        let resumed = resume(&state, Vec::from_iter(stored.clone())).unwrap();
+        assert_eq!(resumed.permissions.is_empty(), is_empty);
+    }
 }
 
 #[test]
