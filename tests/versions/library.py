@@ -23,7 +23,15 @@ ALLOWED: dict[str, dict[str, str]] = {
         'Pages: {"path": "Drop", "args": null}': "a field is dropped in its place, which no program can tell",
     },
     "0.4.0": {},
-    "0.8.0": {},
+    "0.8.0": dict.fromkeys(
+        [
+            'Model: {"path": "Default", "args": null}',
+            "Own",
+            'Own: {"path": "Default", "args": null}',
+            'Own: {"path": "StateMachine", "args": null}',
+        ],
+        "its module, `machine::own`, was hidden, and so public only for this project's programs",
+    ),
 }
 
 

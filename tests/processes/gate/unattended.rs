@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use raft_node::model::MemberRole;
 use rustix::process::Signal;
 
 use crate::auto_join::{lose_directory, wait_for_role};
 use crate::bench::{
-    Cluster, Earlier, Process, Release, Shape, in_project, program, tool, wait_until,
+    Cluster, Earlier, Process, Release, Shape, in_project, program, tool, wait_until, wait_up_to,
 };
 use crate::members::voters;
 
@@ -19,6 +20,10 @@ const NEW_KEYS: &str = "[Cluster]\nAutoJoin = True\nMaxFeatureLevel = 9\n";
 
 /// How many further jobs must have run after each step.
 const JOBS_PER_STEP: usize = 5;
+
+/// How long BullMQ may take to notice a job whose delivery was lost with a gate. That needs two checks, 30 s apart.
+/// It skips a check while the key of the last one lives, and keys expire late after an outage.
+const STALLED_JOB_TIME: Duration = Duration::from_secs(150);
 
 struct Site {
     /// The producer and the worker. They are never restarted.
@@ -134,7 +139,8 @@ fn no_acknowledged_job_is_lost_and_nobody_types_a_command() {
 
     assert_eq!(voters(&site.cluster), [1, 2, 3, 4, 5]);
     let acknowledged = site.jobs("acknowledged");
-    // BullMQ takes up to a minute to notice a job whose answer was lost with a gate.
-    wait_until("each acknowledged job to have run", || acknowledged.is_subset(&site.jobs("ran")));
+    wait_up_to(STALLED_JOB_TIME, "each acknowledged job to have run", || {
+        acknowledged.is_subset(&site.jobs("ran")).then_some(())
+    });
     assert!(site.programs.iter_mut().all(Process::runs));
 }
