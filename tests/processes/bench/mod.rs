@@ -27,7 +27,7 @@ pub(crate) use pretender::Pretender;
 pub(crate) use process::Process;
 pub(crate) use recorder::Recorder;
 pub(crate) use tap::{Tap, Taps, Withheld};
-pub(crate) use wait::{PATIENCE, wait_for, wait_until};
+pub(crate) use wait::{PATIENCE, wait_for, wait_until, wait_up_to};
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
