@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use crate::checkout::{Checkout, assert_contains};
 
@@ -67,6 +67,13 @@ fn seeds(sweeps: &[String]) -> Vec<u64> {
     sweeps.iter().flat_map(range).collect()
 }
 
+fn interrupt(mut soak: Child) {
+    let mut kill = Command::new("sh");
+    kill.args(["-c", "kill $0", &soak.id().to_string()]);
+    assert!(kill.status().unwrap().success());
+    assert_eq!(soak.wait().unwrap().code(), Some(130));
+}
+
 #[test]
 #[ignore = "needs python3 and git"]
 fn a_soak_runs_each_piece_once_for_a_commit_and_has_fresh_seeds_for_the_next() {
@@ -92,19 +99,16 @@ fn a_soak_runs_each_piece_once_for_a_commit_and_has_fresh_seeds_for_the_next() {
 #[ignore = "needs python3 and git"]
 fn an_interrupted_soak_ends_its_piece_and_the_next_one_repeats_only_that() {
     let checkout = checkout();
-    let pieces = "tools/soak seeds-0000 seeds-0250 seeds-0500";
+    let pieces = "tools/soak --jobs=1 seeds-0000 seeds-0250 seeds-0500";
     checkout.expect("tools/soak seeds-0000", PASSED);
     checkout.expect("mkfifo target/pipe", 0);
     instead(&checkout, "sweep*", "exec cat target/pipe");
-    let mut soak = checkout.command(pieces).stdout(Stdio::null()).spawn().unwrap();
+    let soak = checkout.command(pieces).stdout(Stdio::null()).spawn().unwrap();
     // This returns once the piece is running.
     let mut pipe = fs::File::options().write(true).open(checkout.path("target/pipe")).unwrap();
     assert_contains(&checkout.expect(pieces, INCOMPLETE), "another soak is running");
 
-    let mut kill = Command::new("sh");
-    kill.args(["-c", "kill $0", &soak.id().to_string()]);
-    assert!(kill.status().unwrap().success());
-    assert_eq!(soak.wait().unwrap().code(), Some(130));
+    interrupt(soak);
     assert!(pipe.write_all(b"?").is_err(), "the piece still runs");
     let before = take_calls(&checkout, "sweep");
 
@@ -113,6 +117,24 @@ fn an_interrupted_soak_ends_its_piece_and_the_next_one_repeats_only_that() {
     let after = take_calls(&checkout, "sweep");
     assert_eq!((before.len(), after.len()), (2, 2));
     assert_eq!(before[1], after[0]);
+}
+
+#[test]
+#[ignore = "needs python3 and git"]
+fn pieces_run_side_by_side_and_an_interruption_ends_them_all_without_a_result() {
+    let checkout = checkout();
+    checkout.expect("mkfifo target/raft_scripts target/fuzzing", 0);
+    // The sixth argument is the name after `--test`.
+    instead(&checkout, "test*", "echo 'running 1 test'; exec cat target/$6");
+    let mut soak = checkout.command("tools/soak --jobs=2 tests-consensus tests-parsers");
+    let soak = soak.stdout(Stdio::null()).spawn().unwrap();
+    let open = |name| fs::File::options().write(true).open(checkout.path(name)).unwrap();
+    let pipes = ["target/raft_scripts", "target/fuzzing"].map(open);
+    interrupt(soak);
+    for mut pipe in pipes {
+        assert!(pipe.write_all(b"?").is_err(), "a piece still runs");
+    }
+    checkout.expect("tools/soak --check", INCOMPLETE);
 }
 
 #[test]

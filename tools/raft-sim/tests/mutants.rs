@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use raft_sim::mutants::{
-    Bench, DIRECTORY, Explored, Judged, Limits, Memory, Mutant, MutantResult, Refreshed, Tools,
+    Bench, DIRECTORY, Explored, Judged, Limits, Memory, Mutant, MutantError, MutantResult, Refreshed, Tools, Tree,
     needs, read_all, refresh,
 };
 use raft_sim::world::marker_names;
@@ -44,17 +44,15 @@ fn listed(name: &str) -> Vec<String> {
 #[test]
 fn every_patch_fits_the_tree() {
     deadline::start();
+    let tree = Tree::read(&root()).unwrap();
     for mutant in read_all(&root()).unwrap() {
-        let mut command = Command::new("git");
-        command.args(["apply", "--check"]).arg(&mutant.path).current_dir(root());
-        let output = command.output().unwrap();
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.success(),
-            "{}: {complaint}\nThe source around a planted bug has changed. This rewrites its patch:\n    \
-             cargo run --release -p raft-sim -- mutants --refresh",
-            mutant.path.display()
-        );
+        if let Some(why) = tree.why_unfit(&mutant).unwrap() {
+            panic!(
+                "{}: {why:?}\nIf the source around the bug has changed, this rewrites its patch:\n    \
+                 cargo run --release -p raft-sim -- mutants --refresh",
+                mutant.path.display()
+            );
+        }
     }
 }
 
@@ -63,7 +61,7 @@ fn every_patch_is_small_touches_the_product_alone_and_says_what_it_is() {
     let mutants = read_all(&root()).unwrap();
     let names: BTreeSet<_> = mutants.iter().map(|one| (&one.row, &one.name)).collect();
     assert_eq!(names.len(), mutants.len(), "each has a name of its own");
-    for Mutant { row, name, breaks, loses, path } in &mutants {
+    for Mutant { row, name, breaks, loses, path, .. } in &mutants {
         assert!(catalogue().contains(row), "{name}: there is no row {row}");
         assert!(!breaks.is_empty() && !loses.is_empty(), "{name} doesn't say what it breaks");
         let patch = fs::read_to_string(path).unwrap();
@@ -90,11 +88,9 @@ fn every_bug_that_needs_a_rare_state_is_there_and_so_is_its_marker() {
 #[test]
 fn a_bug_that_is_found_without_the_state_it_needs_is_reported() {
     let (full_name, marker) = needs().next().unwrap();
-    let (row, name) = full_name.split_once('-').unwrap();
-    let error = on_bench(&patch_to("wrong"), |bench, mutant| {
-        let mutant = Mutant { row: row.to_owned(), name: name.to_owned(), ..mutant };
-        bench.judge(&mutant, Limits { seeds: 20, jobs: 1 }).unwrap_err().to_string()
-    });
+    let tree = FakeTree::new();
+    let mutant = tree.add_bug(full_name, "false", "seed >= 3");
+    let error = tree.bench().unwrap().judge(&mutant, LIMITS).unwrap_err().to_string();
     assert!(error.contains(marker) && error.contains("seed 3"), "{error}");
 }
 
@@ -110,168 +106,223 @@ fn every_row_has_a_planted_bug_or_a_reason() {
     }
 }
 
-/// A tree whose simulator is a script. With the patch it has findings from seed 3 on, and in seed 5
-/// always.
-fn fake_tree(patch: &str) -> tempfile::TempDir {
-    deadline::start();
-    let directory = tempfile::tempdir().unwrap();
-    let root = directory.path();
-    let mutants = root.join(DIRECTORY);
-    fs::create_dir_all(&mutants).unwrap();
-    fs::write(root.join("code"), "right\n").unwrap();
-    let script = r#"#!/bin/sh
-mode=MODE
-case "$1 $2 $3" in
-"run --seed 5") exit 1;;
-run*) exit 0;;
-explore*)
-  [ MODE = right ] && exit 0
-  echo '{"scopes":[{"scope":"one","finding":null},{"scope":"two","finding":"it","script":"how"}]}'
-  exit 1;;
-esac
-first=${3%..*}
-if [ $mode = wrong ]; then seed=3; [ $first -gt 3 ] && seed=$first; else seed=5; fi
-[ $mode = broken ] && exit 2
-[ $mode = right ] && [ $first -gt 5 ] && { echo '{"findings":[]}'; exit 0; }
-echo "{\"findings\":[{\"seed\":$seed,\"text\":\"a finding\"}]}"
-exit 1
-"#;
-    fs::write(root.join("script"), script).unwrap();
-    let build = "#!/bin/sh\n[ \"$(cat code)\" = unbuildable ] && { echo 'error: no' >&2; exit 1; }\n\
-                 mkdir -p \"$CARGO_TARGET_DIR\"\nsed \"s/MODE/$(cat code)/\" script > \"$CARGO_TARGET_DIR/simulator\"\n\
-                 chmod +x \"$CARGO_TARGET_DIR/simulator\"\n";
-    fs::write(root.join("build"), build).unwrap();
-    fs::write(mutants.join("C1-a-fault.patch"), patch).unwrap();
-    for arguments in [&["init", "--quiet"][..], &["add", "--all"][..]] {
-        let status = Command::new("git").args(arguments).current_dir(root).status().unwrap();
-        assert!(status.success());
+/// The only source file of a [`FakeTree`]. Without a bug, it has a finding in seed 5 and in no scope.
+const FAKE_SIMULATOR: &str = r##"// Offsets count bytes: ä, ö, ü.
+const ALWAYS_FAILS: u64 = 5;
+
+const fn is_wrong(seed: u64) -> bool {
+    false
+}
+
+fn main() {
+    let arguments: Vec<String> = std::env::args().collect();
+    if arguments[1] == "explore" {
+        println!(r#"{{"scopes":[{{"scope":"one"}},{{"scope":"two","finding":"it","script":"how"}}]}}"#);
+        std::process::exit(is_wrong(1000).into());
     }
-    directory
+    let (first, end) = arguments[3].split_once("..").unwrap();
+    for seed in first.parse().unwrap()..end.parse().unwrap() {
+        if seed == ALWAYS_FAILS || is_wrong(seed) {
+            println!(r#"{{"findings":[{{"seed":{seed},"text":"a finding"}}]}}"#);
+            std::process::exit(1);
+        }
+    }
+}
+"##;
+
+const LIMITS: Limits = Limits { seeds: 20, jobs: 1 };
+
+/// A git repository with a tiny simulator, which the real compiler builds.
+struct FakeTree {
+    root: tempfile::TempDir,
+    work: tempfile::TempDir,
 }
 
-fn patch_to(word: &str) -> String {
-    format!(
-        "Row: C1\nBreaks: it.\nLoses: all.\n\ndiff --git a/code b/code\n--- a/code\n+++ b/code\n\
-         @@ -1 +1 @@\n-right\n+{word}\n"
-    )
+impl FakeTree {
+    fn new() -> FakeTree {
+        deadline::start();
+        let tree = FakeTree { root: tempfile::tempdir().unwrap(), work: tempfile::tempdir().unwrap() };
+        tree.git(&["init", "--quiet"]);
+        tree.add("src/lib.rs", FAKE_SIMULATOR);
+        tree
+    }
+
+    fn path(&self) -> &Path {
+        self.root.path()
+    }
+
+    fn git(&self, arguments: &[&str]) -> String {
+        let output = Command::new("git").args(arguments).current_dir(self.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let path = self.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    fn add(&self, name: &str, text: &str) {
+        self.write(name, text);
+        self.git(&["add", name]);
+    }
+
+    /// Adds a patch that replaces a text of the simulator.
+    fn add_bug(&self, name: &str, old: &str, new: &str) -> Mutant {
+        self.write("src/lib.rs", &FAKE_SIMULATOR.replace(old, new));
+        let diff = self.git(&["diff-files", "--patch"]);
+        self.write("src/lib.rs", FAKE_SIMULATOR);
+        self.add_patch(name, &diff)
+    }
+
+    fn add_patch(&self, name: &str, diff: &str) -> Mutant {
+        let (row, _) = name.split_once('-').unwrap();
+        let patch = format!("Row: {row}\nBreaks: it.\nLoses: all.\n\n{diff}");
+        self.write(&format!("{DIRECTORY}/{name}.patch"), &patch);
+        self.bug(name)
+    }
+
+    fn bug(&self, name: &str) -> Mutant {
+        read_all(self.path()).unwrap().into_iter().find(|bug| bug.full_name() == name).unwrap()
+    }
+
+    fn bench(&self) -> Result<Bench, MutantError> {
+        let script = r#"echo >>../builds && rustc src/lib.rs --out-dir "$CARGO_TARGET_DIR""#;
+        let build = ["sh", "-c", script].map(str::to_owned).to_vec();
+        Bench::prepare(self.path(), self.work.path(), Tools { build, simulator: "lib".into() })
+    }
+
+    fn judge(&self, mutant: &Mutant) -> MutantResult {
+        self.bench().unwrap().judge(mutant, LIMITS).unwrap()
+    }
+
+    fn builds(&self) -> usize {
+        fs::read_to_string(self.work.path().join("builds")).unwrap().lines().count()
+    }
 }
 
-fn fake_tools() -> Tools {
-    Tools { build: vec!["sh".to_owned(), "build".to_owned()], simulator: "simulator".into() }
-}
-
-/// Does something with the bench of a tree that has this patch.
-fn on_bench<T>(patch: &str, act: impl FnOnce(Bench, Mutant) -> T) -> T {
-    let (tree, work) = (fake_tree(patch), tempfile::tempdir().unwrap());
-    let bench = Bench::prepare(tree.path(), work.path(), fake_tools()).unwrap();
-    let result = act(bench, read_all(tree.path()).unwrap().remove(0));
-    let code = fs::read_to_string(work.path().join("tree/code")).unwrap();
-    assert_eq!(code, "right\n", "the patch is taken away again");
-    result
-}
-
-fn judge(patch: &str) -> MutantResult {
-    on_bench(patch, |bench, mutant| bench.judge(&mutant, Limits { seeds: 20, jobs: 1 }).unwrap())
+fn found(seed: u64, seeds: u64) -> MutantResult {
+    MutantResult::Found { seed, seeds, finding: "a finding".to_owned() }
 }
 
 #[test]
-fn a_planted_bug_is_found_by_a_seed_that_finds_nothing_without_it() {
-    let finding = "a finding".to_owned();
-    assert_eq!(judge(&patch_to("wrong")), MutantResult::Found { seed: 3, seeds: 4, finding });
-}
-
-#[test]
-fn an_exploration_that_shows_a_planted_bug_says_how() {
-    let explored = |patch: &str| on_bench(patch, |bench, mutant| bench.explore(&mutant).unwrap());
-    let [scope, finding, script] = ["two", "it", "how"].map(str::to_owned);
-    assert_eq!(explored(&patch_to("wrong")), Explored::Found { scope, finding, script });
-    let same = patch_to("right").replace("+1 @@\n-right\n+right\n", "+1,2 @@\n right\n+\n");
-    assert_eq!(explored(&same), Explored::NotFound);
-    assert_eq!(explored(&patch_to("unbuildable")), Explored::Unfit("error: no".to_owned()));
+fn one_build_has_all_bugs_and_each_acts_alone() {
+    let tree = FakeTree::new();
+    let early = tree.add_bug("C1-early", "false", "seed >= 3");
+    let late = tree.add_bug("C2-late", "false", "seed >= 9");
+    let with_function = "is_twelve(seed)\n}\n\nconst fn is_twelve(seed: u64) -> bool {\n    seed == 12";
+    let adding = tree.add_bug("C3-adding", "false", with_function);
+    assert_eq!(tree.judge(&early), found(3, 4));
+    assert_eq!(tree.judge(&late), found(9, 10));
+    assert_eq!(tree.judge(&adding), found(12, 13));
+    assert_eq!(tree.builds(), 1);
+    assert_eq!(tree.git(&["diff-files", "--patch"]), "", "the source itself has no bug");
 }
 
 #[test]
 fn a_seed_that_finds_something_without_the_bug_too_doesnt_count() {
-    let same = patch_to("right").replace("+1 @@\n-right\n+right\n", "+1,2 @@\n right\n+\n");
-    assert_eq!(judge(&same), MutantResult::NotFound { seeds: 20 });
+    let tree = FakeTree::new();
+    tree.add_bug("C1-hidden", "false", "seed == 5").record_seed(5).unwrap();
+    assert_eq!(tree.judge(&tree.bug("C1-hidden")), MutantResult::NotFound { seeds: 20 });
 }
 
 #[test]
-fn what_doesnt_fit_or_build_isnt_found() {
-    assert!(
-        matches!(judge(&patch_to("unbuildable")), MutantResult::NotBuilt(text) if text == "error: no")
-    );
-    let other = patch_to("wrong").replace("-right", "-something else");
-    assert!(matches!(judge(&other), MutantResult::NotApplied(text) if text.contains("code")));
+fn a_recorded_seed_is_tried_first_but_not_believed() {
+    let tree = FakeTree::new();
+    let mutant = tree.add_bug("C1-fault", "false", "seed >= 3");
+    mutant.record_seed(17).unwrap();
+    assert_eq!(tree.judge(&tree.bug("C1-fault")), found(17, 1));
+    mutant.record_seed(2).unwrap();
+    assert_eq!(tree.judge(&tree.bug("C1-fault")), found(3, 4));
+}
+
+#[test]
+fn an_exploration_that_shows_a_planted_bug_says_how() {
+    let tree = FakeTree::new();
+    let shown = tree.add_bug("C1-shown", "false", "true");
+    let hidden = tree.add_bug("C2-hidden", "false", "seed == 3");
+    let bench = tree.bench().unwrap();
+    let [scope, finding, script] = ["two", "it", "how"].map(str::to_owned);
+    assert_eq!(bench.explore(&shown).unwrap(), Explored::Found { scope, finding, script });
+    assert_eq!(bench.explore(&hidden).unwrap(), Explored::NotFound);
+}
+
+#[test]
+fn a_bug_that_cant_be_planted_is_reported_and_hinders_no_other() {
+    let tree = FakeTree::new();
+    let good = tree.add_bug("C1-good", "false", "seed >= 3");
+    let outdated = tree.add_patch("C2-outdated", &forgets_to_sync("src/lib.rs"));
+    let constant = tree.add_bug("C3-constant", "= 5", "= 1");
+    let signature = tree.add_bug("C4-signature", "seed: u64", "_: u64");
+    let no_rust = tree.add_bug("C5-no-rust", "false", "{");
+    assert_eq!(tree.judge(&good), found(3, 4));
+    assert!(matches!(tree.judge(&outdated), MutantResult::NotApplied(why) if why.contains("lib.rs")));
+    for bug in [constant, signature, no_rust] {
+        assert!(matches!(tree.judge(&bug), MutantResult::NotBuilt(why) if why.contains("lib.rs")));
+        assert!(matches!(tree.bench().unwrap().explore(&bug).unwrap(), Explored::Unfit(_)));
+    }
 }
 
 #[test]
 fn what_was_judged_is_remembered_until_sources_or_patch_or_limits_change() {
-    let tree = fake_tree(&patch_to("wrong"));
-    let mutant = read_all(tree.path()).unwrap().remove(0);
+    let tree = FakeTree::new();
+    let mutant = tree.add_bug("C1-fault", "false", "true");
     let path = tree.path().join("judged.jsonl");
     let memory = |tag: &str| Memory::open(path.clone(), tag.to_owned()).unwrap();
     let limits = |seeds| Limits { seeds, jobs: 1 };
-    let verdict = MutantResult::Found { seed: 3, seeds: 4, finding: "a finding".to_owned() };
+    let verdict = found(3, 4);
     let judged = Judged { mutant: mutant.clone(), verdict, took: Duration::from_secs(5) };
     assert_eq!(memory("one").recall(&mutant, limits(20)).unwrap(), None);
     memory("one").keep(&judged).unwrap();
     assert_eq!(memory("one").recall(&mutant, limits(20)).unwrap(), Some(judged));
     assert_eq!(memory("one").recall(&mutant, limits(3)).unwrap(), None, "it took more seeds");
     assert_eq!(memory("two").recall(&mutant, limits(20)).unwrap(), None, "other sources");
-    fs::write(&mutant.path, patch_to("unbuildable")).unwrap();
+    tree.add_bug("C1-fault", "false", "seed > 0");
     assert_eq!(memory("one").recall(&mutant, limits(20)).unwrap(), None, "another patch");
 }
 
 #[test]
-fn a_bench_that_an_earlier_run_has_left_is_set_right() {
-    let tree = fake_tree(&patch_to("wrong"));
-    let work = tempfile::tempdir().unwrap();
-    let prepare = || Bench::prepare(tree.path(), work.path(), fake_tools()).unwrap();
-    prepare();
-    let copy = work.path().join("tree");
-    let before = fs::metadata(copy.join("build")).unwrap().modified().unwrap();
-    fs::write(copy.join("code"), "wrong\n").unwrap();
-    fs::create_dir(copy.join("directory")).unwrap();
-    fs::write(copy.join("directory/file"), "").unwrap();
-    prepare();
-    assert_eq!(fs::read_to_string(copy.join("code")).unwrap(), "right\n");
+fn the_copy_follows_the_tree_and_its_other_files_are_left_alone() {
+    let tree = FakeTree::new();
+    tree.add_bug("C1-fault", "false", "true");
+    tree.add("directory/file", "");
+    tree.bench().unwrap();
+    let copy = tree.work.path().join("tree");
+    let modified = || fs::metadata(copy.join("src/lib.rs")).unwrap().modified().unwrap();
+    let before = modified();
+    tree.git(&["rm", "--force", "directory/file"]);
+    tree.bench().unwrap();
     assert!(!copy.join("directory/file").exists());
-    let after = fs::metadata(copy.join("build")).unwrap().modified().unwrap();
-    assert_eq!(before, after, "what is the same is left alone");
+    assert_eq!(modified(), before);
 }
 
 #[test]
-fn the_tree_as_it_is_is_built_again_only_after_a_change() {
-    let tree = fake_tree(&patch_to("wrong"));
-    let work = tempfile::tempdir().unwrap();
-    let simulator = work.path().join("target/simulator");
-    let prepare_builds = || {
-        Bench::prepare(tree.path(), work.path(), fake_tools()).unwrap();
-        fs::remove_file(&simulator).is_ok()
-    };
-    assert!(prepare_builds());
-    assert!(!prepare_builds());
-    fs::write(tree.path().join("code"), "unbuildable\n").unwrap();
+fn a_changed_patch_is_never_judged_by_an_earlier_build() {
+    let tree = FakeTree::new();
+    assert_eq!(tree.judge(&tree.add_bug("C1-fault", "false", "seed >= 3")), found(3, 4));
+    tree.add_bug("C1-fault", "false", "no_such_name");
     for _ in 0..2 {
-        assert!(Bench::prepare(tree.path(), work.path(), fake_tools()).is_err());
+        assert!(tree.bench().unwrap_err().to_string().contains("no_such_name"));
     }
-    fs::write(tree.path().join("code"), "right\n").unwrap();
-    assert!(prepare_builds());
+    assert_eq!(tree.judge(&tree.add_bug("C1-fault", "false", "seed >= 4")), found(4, 5));
+}
+
+/// A diff for a file with the text [`VOTE`].
+fn forgets_to_sync(file: &str) -> String {
+    format!(
+        "diff --git a/{file} b/{file}\n--- a/{file}\n+++ b/{file}\n@@ -1,5 +1,5 @@\n // Old words.\n \
+         fn vote() {{\n-    sync();\n+    forget();\n     answer();\n }}\n"
+    )
 }
 
 #[test]
 fn a_patch_of_the_gate_follows_code_that_has_moved_within_the_gate() {
-    let patch = patch_to("forget();").replace("-right", "-sync();");
-    let tree = fake_tree(&patch.replace("/code", "/tools/raft-gate/src/a.rs"));
+    let tree = FakeTree::new();
     let root = tree.path();
-    for folder in ["src", "tools/raft-gate/src"] {
-        fs::create_dir_all(root.join(folder)).unwrap();
-        fs::write(root.join(folder).join("b.rs"), "sync();\n").unwrap();
-    }
-    let added = Command::new("git").args(["add", "--all"]).current_dir(root).status().unwrap();
-    assert!(added.success());
-    let mutant = read_all(root).unwrap().remove(0);
+    let mutant = tree.add_patch("C1-fault", &forgets_to_sync("tools/raft-gate/src/a.rs"));
+    tree.add("src/b.rs", VOTE);
+    tree.add("tools/raft-gate/src/b.rs", VOTE);
     assert_eq!(refresh(root, &mutant).unwrap(), Refreshed::Rewritten);
     let patch = fs::read_to_string(&mutant.path).unwrap();
     assert!(patch.contains("+++ b/tools/raft-gate/src/b.rs\n"), "{patch}");
@@ -279,20 +330,13 @@ fn a_patch_of_the_gate_follows_code_that_has_moved_within_the_gate() {
 
 /// A tree with one product file and a patch for it. Returns the patch after a refresh.
 fn refreshed(source: &str, now: &[(&str, &str)]) -> (Refreshed, String) {
-    deadline::start();
-    let patch = "Row: C1\nBreaks: it.\nLoses: all.\n\ndiff --git a/src/a.rs b/src/a.rs\n\
-                 --- a/src/a.rs\n+++ b/src/a.rs\n@@ -1,5 +1,5 @@\n // Old words.\n fn vote() {\n\
-                 -    sync();\n+    forget();\n     answer();\n }\n";
-    let tree = fake_tree(patch);
+    let tree = FakeTree::new();
     let root = tree.path();
-    fs::create_dir(root.join("src")).unwrap();
-    fs::write(root.join("src/a.rs"), source).unwrap();
+    let mutant = tree.add_patch("C1-fault", &forgets_to_sync("src/a.rs"));
+    tree.add("src/a.rs", source);
     for (name, text) in now {
-        fs::write(root.join(name), text).unwrap();
+        tree.add(name, text);
     }
-    let added = Command::new("git").args(["add", "--all"]).current_dir(root).status().unwrap();
-    assert!(added.success());
-    let mutant = read_all(root).unwrap().remove(0);
     let result = refresh(root, &mutant).unwrap();
     if result != Refreshed::Lost("src/a.rs: sync();".to_owned()) {
         assert_eq!(refresh(root, &mutant).unwrap(), Refreshed::Fits, "it fits from then on");

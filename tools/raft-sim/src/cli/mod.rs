@@ -69,7 +69,7 @@ enum Command {
     Explore(ExploreArgs),
     /// Run a script of consensus cores, such as `explore` prints, and print what happens
     Script(ScriptArgs),
-    /// Plant known bugs into a copy of the source, one by one, and see which are found
+    /// Plant known bugs into a copy of the source, and see which are found
     Mutants(MutantsArgs),
     #[command(hide = true)]
     Worker(WorkerArgs),
@@ -147,7 +147,7 @@ pub(crate) struct MutantsArgs {
     /// Use only the bugs with this text in their name; may be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Try at most this many seeds for each bug
+    /// Try at most this many seeds for each bug, besides the one in its patch
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// Number of parallel processes
@@ -163,6 +163,9 @@ pub(crate) struct MutantsArgs {
     /// have changed
     #[arg(long)]
     resume: bool,
+    /// Write the seed that has found a bug into its patch. Later runs try that seed first
+    #[arg(long, conflicts_with_all = ["explore", "refresh"])]
+    record: bool,
     /// Explore small clusters instead of simulating seeds, for the bugs of the consensus core. The
     /// shortest scripts that show them are written to `explored` in the work directory
     #[arg(long, conflicts_with_all = ["seeds", "jobs", "resume", "refresh", "json"])]

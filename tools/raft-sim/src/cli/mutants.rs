@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use raft_sim::mutants::{
-    Bench, Explored, Judged, Limits, Memory, Mutant, MutantError, Refreshed, Tools, as_json,
-    as_text, read_all, refresh,
+    Bench, Explored, Judged, Limits, Memory, Mutant, MutantError, MutantResult, Refreshed, Tools,
+    as_json, as_text, read_all, refresh,
 };
 
 use super::output::{progress, say, written};
@@ -85,7 +85,7 @@ fn judge_all(
 ) -> Result<Vec<Judged>, MutantError> {
     let bar = progress(mutants.len() as u64, "{pos} of {len} judged  {elapsed}  {msg}");
     bar.enable_steady_tick(Duration::from_secs(1));
-    bar.set_message("builds the tree as it is");
+    bar.set_message("builds the simulator with all bugs");
     let bench = Bench::prepare(root, work, Tools::default())?;
     let memory = Memory::open(work.join("judged.jsonl"), bench.tag()?)?;
     let limits = Limits { seeds: args.seeds, jobs: args.jobs };
@@ -103,6 +103,11 @@ fn judge_all(
                 one
             }
         };
+        if args.record
+            && let MutantResult::Found { seed, .. } = one.verdict
+        {
+            one.mutant.record_seed(seed)?;
+        }
         // The table at the end repeats this.
         bar.suspend(|| eprintln!("{}", one.as_text()));
         bar.inc(1);

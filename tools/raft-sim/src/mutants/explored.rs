@@ -1,11 +1,9 @@
 //! Judges planted bugs of the consensus core by exploring small clusters.
 
-use std::fs;
-
 use serde_json::Value;
 
-use super::bench::{Bench, Unfit, failed, run};
-use super::{Mutant, MutantError};
+use super::programs::failed;
+use super::{Bench, Mutant, MutantError, Unfit};
 
 /// What an exploration has made of a planted bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,31 +19,30 @@ pub enum Explored {
     },
     /// No scope has shown it.
     NotFound,
-    /// The patch doesn't fit the tree, or the patched tree can't be built.
+    /// The patch doesn't fit the tree, or can't be put behind a switch.
     Unfit(String),
 }
 
 impl Mutant {
     /// Whether the bug is in the consensus core.
     pub fn is_of_core(&self) -> Result<bool, MutantError> {
-        let patch = fs::read_to_string(&self.path).map_err(MutantError::file(&self.path))?;
-        Ok(patch.contains("\n+++ b/src/raft/"))
+        Ok(self.files()?.iter().any(|file| file.starts_with("src/raft")))
     }
 }
 
 impl Bench {
-    /// Applies the patch, builds, explores all scopes that have names, and reverts the patch.
+    /// Explores all scopes that have names, with the bug switched on.
     pub fn explore(&self, mutant: &Mutant) -> Result<Explored, MutantError> {
-        let explored = self.plant(mutant, |simulator| {
-            let output = run(simulator, ["explore", "--json"], self.tree())?;
-            if output.status.success() {
-                return Ok(Explored::NotFound);
-            }
-            found(&output.stdout).ok_or_else(|| failed("an exploration", &output))
-        })?;
-        Ok(explored.unwrap_or_else(|unfit| match unfit {
-            Unfit::NotApplied(text) | Unfit::NotBuilt(text) => Explored::Unfit(text),
-        }))
+        if let Some(Unfit::NotApplied(why) | Unfit::NotBuilt(why)) =
+            self.original.why_unfit(mutant)?
+        {
+            return Ok(Explored::Unfit(why));
+        }
+        let output = self.run(Some(mutant), &["explore", "--json"])?;
+        if output.status.success() {
+            return Ok(Explored::NotFound);
+        }
+        found(&output.stdout).ok_or_else(|| failed("an exploration", &output))
     }
 }
 

@@ -13,7 +13,7 @@ use super::{Judged, Limits, Mutant, MutantError, MutantResult};
 #[derive(Debug)]
 pub struct Memory {
     path: PathBuf,
-    /// The version of the simulator that was built without bugs.
+    /// The tag of the simulator's sources.
     tag: String,
     known: Vec<Value>,
 }
@@ -62,7 +62,7 @@ impl Memory {
     }
 
     fn key(&self, mutant: &Mutant) -> Result<String, MutantError> {
-        let patch = fs::read_to_string(&mutant.path).map_err(MutantError::file(&mutant.path))?;
+        let patch = mutant.patch()?;
         Ok(format!("{} {patch}", self.tag))
     }
 }

@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 /// The folder of the patches, relative to the root of the tree.
 pub const DIRECTORY: &str = "tools/raft-sim/mutants";
 
+/// Begins the optional last line of a patch's head.
+const SEED_FIELD: &str = "Seed: ";
+
 /// A planted bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mutant {
@@ -19,6 +22,8 @@ pub struct Mutant {
     pub breaks: String,
     /// What a user would lose because of it.
     pub loses: String,
+    /// A seed that has found the bug. A later change of the source may have given it another world.
+    pub seed: Option<u64>,
     /// The path of the patch.
     pub path: PathBuf,
 }
@@ -61,6 +66,28 @@ impl Mutant {
         format!("{}-{}", self.row, self.name)
     }
 
+    pub(super) fn patch(&self) -> Result<String, MutantError> {
+        fs::read_to_string(&self.path).map_err(MutantError::file(&self.path))
+    }
+
+    /// The files that the patch changes.
+    pub(super) fn files(&self) -> Result<Vec<PathBuf>, MutantError> {
+        let patch = self.patch()?;
+        let names = patch.lines().filter_map(|line| line.strip_prefix("+++ b/"));
+        Ok(names.map(PathBuf::from).collect())
+    }
+
+    /// Writes a seed into the head of the patch, in place of the former one.
+    pub fn record_seed(&self, seed: u64) -> Result<(), MutantError> {
+        let patch = self.patch()?;
+        let Some((head, diff)) = patch.split_once("\n\n") else {
+            return Err(MutantError::new(self.path.display(), "no empty line follows its head"));
+        };
+        let fields: Vec<&str> = head.lines().filter(|line| !line.starts_with(SEED_FIELD)).collect();
+        let text = format!("{}\n{SEED_FIELD}{seed}\n\n{diff}", fields.join("\n"));
+        fs::write(&self.path, text).map_err(MutantError::file(&self.path))
+    }
+
     fn read(path: PathBuf) -> Result<Mutant, MutantError> {
         let text = fs::read_to_string(&path).map_err(MutantError::file(&path))?;
         let wrong = |what: String| MutantError::new(path.display(), what);
@@ -71,12 +98,14 @@ impl Mutant {
             value.ok_or_else(|| wrong(format!("its head has no line \"{name}: ...\" in its place")))
         };
         let (row, breaks, loses) = (field("Row")?, field("Breaks")?, field("Loses")?);
+        let seed = lines.find_map(|line| line.strip_prefix(SEED_FIELD)).map(str::parse);
+        let seed = seed.transpose().map_err(|_| wrong("its seed is no number".to_owned()))?;
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         let Some(name) = stem.strip_prefix(row.as_str()).and_then(|rest| rest.strip_prefix('-'))
         else {
             return Err(wrong(format!("its head says row {row}, and its name another")));
         };
-        Ok(Mutant { name: name.to_owned(), row, breaks, loses, path })
+        Ok(Mutant { name: name.to_owned(), row, breaks, loses, seed, path })
     }
 }
 

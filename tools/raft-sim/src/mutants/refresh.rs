@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::bench::{failed, output, tracked};
+use super::programs::{failed, output, tracked};
 use super::{Mutant, MutantError};
 
 /// The most lines of context on each side of a change.
@@ -36,7 +36,7 @@ struct Edit {
 
 /// Rewrites a patch if it no longer fits the tree at `root`.
 pub fn refresh(root: &Path, mutant: &Mutant) -> Result<Refreshed, MutantError> {
-    let patch = fs::read_to_string(&mutant.path).map_err(MutantError::file(&mutant.path))?;
+    let patch = mutant.patch()?;
     if fits(root, mutant)? {
         return Ok(Refreshed::Fits);
     }

@@ -19,7 +19,7 @@ pub struct Judged {
     pub mutant: Mutant,
     /// The result.
     pub verdict: MutantResult,
-    /// How long building and sweeping took.
+    /// How long the search took.
     pub took: Duration,
 }
 
@@ -98,6 +98,7 @@ mod tests {
             name: "a-fault".to_owned(),
             breaks: "it".to_owned(),
             loses: "all".to_owned(),
+            seed: None,
             path: "C1-a-fault.patch".into(),
         };
         Judged { mutant, verdict, took: Duration::from_secs(61) }
