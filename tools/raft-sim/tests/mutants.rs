@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use raft_sim::explore::named;
 use raft_sim::mutants::{
-    Bench, DIRECTORY, Explored, Judged, Limits, Memory, Mutant, MutantError, MutantResult, Refreshed, Tools, Tree,
-    needs, read_all, refresh,
+    Bench, DIRECTORY, Explored, Judged, Limits, Memory, Mutant, MutantError, MutantResult,
+    Refreshed, Tools, Tree, needs, read_all, refresh,
 };
 use raft_sim::world::marker_names;
 
@@ -61,7 +62,9 @@ fn every_patch_is_small_touches_the_product_alone_and_says_what_it_is() {
     let mutants = read_all(&root()).unwrap();
     let names: BTreeSet<_> = mutants.iter().map(|one| (&one.row, &one.name)).collect();
     assert_eq!(names.len(), mutants.len(), "each has a name of its own");
-    for Mutant { row, name, breaks, loses, path, .. } in &mutants {
+    for Mutant { row, name, breaks, loses, scope, path, .. } in &mutants {
+        let exists = |scope: &String| named().iter().any(|known| known.name == scope);
+        assert!(scope.iter().all(exists), "{name}: there is no scope {scope:?}");
         assert!(catalogue().contains(row), "{name}: there is no row {row}");
         assert!(!breaks.is_empty() && !loses.is_empty(), "{name} doesn't say what it breaks");
         let patch = fs::read_to_string(path).unwrap();
@@ -106,7 +109,7 @@ fn every_row_has_a_planted_bug_or_a_reason() {
     }
 }
 
-/// The only source file of a [`FakeTree`]. Without a bug, it has a finding in seed 5 and in no scope.
+/// The only source file of a [`FakeTree`]. Without a bug, it has a finding in seed 5 and in the scope `broken`.
 const FAKE_SIMULATOR: &str = r##"// Offsets count bytes: ä, ö, ü.
 const ALWAYS_FAILS: u64 = 5;
 
@@ -118,7 +121,7 @@ fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     if arguments[1] == "explore" {
         println!(r#"{{"scopes":[{{"scope":"one"}},{{"scope":"two","finding":"it","script":"how"}}]}}"#);
-        std::process::exit(is_wrong(1000).into());
+        std::process::exit((is_wrong(1000) || arguments.last().unwrap() == "broken").into());
     }
     let (first, end) = arguments[3].split_once("..").unwrap();
     for seed in first.parse().unwrap()..end.parse().unwrap() {
@@ -141,7 +144,8 @@ struct FakeTree {
 impl FakeTree {
     fn new() -> FakeTree {
         deadline::start();
-        let tree = FakeTree { root: tempfile::tempdir().unwrap(), work: tempfile::tempdir().unwrap() };
+        let tree =
+            FakeTree { root: tempfile::tempdir().unwrap(), work: tempfile::tempdir().unwrap() };
         tree.git(&["init", "--quiet"]);
         tree.add("src/lib.rs", FAKE_SIMULATOR);
         tree
@@ -211,7 +215,8 @@ fn one_build_has_all_bugs_and_each_acts_alone() {
     let tree = FakeTree::new();
     let early = tree.add_bug("C1-early", "false", "seed >= 3");
     let late = tree.add_bug("C2-late", "false", "seed >= 9");
-    let with_function = "is_twelve(seed)\n}\n\nconst fn is_twelve(seed: u64) -> bool {\n    seed == 12";
+    let with_function =
+        "is_twelve(seed)\n}\n\nconst fn is_twelve(seed: u64) -> bool {\n    seed == 12";
     let adding = tree.add_bug("C3-adding", "false", with_function);
     assert_eq!(tree.judge(&early), found(3, 4));
     assert_eq!(tree.judge(&late), found(9, 10));
@@ -249,6 +254,17 @@ fn an_exploration_that_shows_a_planted_bug_says_how() {
 }
 
 #[test]
+fn a_scope_counts_if_it_has_a_finding_only_with_the_bug() {
+    let tree = FakeTree::new();
+    let bug = tree.add_bug("C1-rare", "false", "seed == 1000");
+    let judge_in =
+        |scope: &str| tree.judge(&Mutant { scope: Some(scope.to_owned()), ..bug.clone() });
+    let [scope, finding] = ["two", "it"].map(str::to_owned);
+    assert_eq!(judge_in("two"), MutantResult::FoundInScope { scope, finding });
+    assert_eq!(judge_in("broken"), MutantResult::NotFound { seeds: 20 });
+}
+
+#[test]
 fn a_bug_that_cant_be_planted_is_reported_and_hinders_no_other() {
     let tree = FakeTree::new();
     let good = tree.add_bug("C1-good", "false", "seed >= 3");
@@ -257,7 +273,9 @@ fn a_bug_that_cant_be_planted_is_reported_and_hinders_no_other() {
     let signature = tree.add_bug("C4-signature", "seed: u64", "_: u64");
     let no_rust = tree.add_bug("C5-no-rust", "false", "{");
     assert_eq!(tree.judge(&good), found(3, 4));
-    assert!(matches!(tree.judge(&outdated), MutantResult::NotApplied(why) if why.contains("lib.rs")));
+    assert!(
+        matches!(tree.judge(&outdated), MutantResult::NotApplied(why) if why.contains("lib.rs"))
+    );
     for bug in [constant, signature, no_rust] {
         assert!(matches!(tree.judge(&bug), MutantResult::NotBuilt(why) if why.contains("lib.rs")));
         assert!(matches!(tree.bench().unwrap().explore(&bug).unwrap(), Explored::Unfit(_)));

@@ -29,6 +29,8 @@ pub struct Payments {
     done: Vec<Done>,
     /// The entries whose answers don't belong to the payments that they carried out.
     absurd: Vec<Index>,
+    /// The session and the number of the last payment that was requested in a session.
+    pub(crate) last_numbered: Option<(Vec<u8>, u64)>,
 }
 
 #[derive(Clone, Copy, Debug)]

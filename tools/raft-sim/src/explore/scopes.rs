@@ -67,6 +67,11 @@ fn elections(new: &Scope, led: &Scope) -> Vec<Named> {
             scope: Scope { elections: 3, ..new.clone() },
         },
         Named {
+            name: "split-votes",
+            about: "nodes whose clocks run in step, so that only chance ends a split vote",
+            scope: Scope { recovery: 5, ..new.clone() },
+        },
+        Named {
             name: "crashes",
             about: "two elections and a crash",
             scope: Scope { crashes: 1, ..new.clone() },
@@ -199,6 +204,17 @@ fn members(new: &Scope, led: &Scope) -> Vec<Named> {
                 recovery: 500,
                 setup: after("3 spare=1 pre-vote=off", &[LED, LEAVING]),
                 ..new.clone()
+            },
+        },
+        Named {
+            name: "last-voter",
+            about: "the same with two nodes, where the one that stays needs the other's vote",
+            scope: Scope {
+                elections: 2,
+                crashes: 1,
+                recovery: 1,
+                setup: after("2 pre-vote=off", &[LED, &["quietly members 1 voters=2"]]),
+                ..led.clone()
             },
         },
         Named {

@@ -80,6 +80,13 @@ pub(super) fn search<const N: usize>(
     Ok(search.report(at))
 }
 
+/// Whether this node leads, and isn't a quorum by itself.
+fn leads_other_voters(host: &Host) -> bool {
+    let (_, configuration) = host.raft().configuration();
+    let mut voters = configuration.members().iter().filter(|info| info.standing.votes());
+    host.raft().leads().is_some() && voters.any(|voter| voter.identity() != Some(host.me()))
+}
+
 impl<const N: usize> Search<N> {
     /// Adds the first state.
     fn begin(&mut self, begin: World) {
@@ -179,7 +186,7 @@ impl<const N: usize> Search<N> {
             return Ok(());
         }
         let hosts = nodes.map(|node| self.places.nodes.host(node).clone());
-        for host in hosts.iter().filter(|host| N > 1 && host.raft().leads().is_some()) {
+        for host in hosts.iter().filter(|host| leads_other_voters(host)) {
             if attempt(|| leads_alone(&mut host.clone())) != Ok(false) {
                 let text = format!("node {} leads on although nobody answers it", host.me());
                 let last = Last::Command(format!("tick {} 120ms", host.me()));

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::needs::need_of;
 use super::programs::{failed, output};
-use super::{Mutant, MutantError, Tree, Unfit, read_all, switch};
+use super::{Explored, Mutant, MutantError, Tree, Unfit, read_all, switch};
 
 /// The result of a planted bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,6 +20,13 @@ pub enum MutantResult {
         seed: u64,
         /// How many seeds were tried.
         seeds: u64,
+        /// The finding.
+        finding: String,
+    },
+    /// A scope of the explorer has a finding with the bug, and none without it.
+    FoundInScope {
+        /// The name of the scope.
+        scope: String,
         /// The finding.
         finding: String,
     },
@@ -38,7 +45,7 @@ impl MutantResult {
     /// Whether it was found.
     #[must_use]
     pub const fn is_found(&self) -> bool {
-        matches!(self, MutantResult::Found { .. })
+        matches!(self, MutantResult::Found { .. } | MutantResult::FoundInScope { .. })
     }
 }
 
@@ -111,12 +118,19 @@ impl Bench {
         tag.ok_or_else(|| failed("a sweep without bugs", &swept))
     }
 
-    /// Looks for a bug: with the seed that has found it before, and then with all within the limit.
+    /// Looks for a bug: first where its patch says, and then with all seeds within the limit.
     pub fn judge(&self, mutant: &Mutant, limits: Limits) -> Result<MutantResult, MutantError> {
         match self.original.why_unfit(mutant)? {
             Some(Unfit::NotApplied(why)) => return Ok(MutantResult::NotApplied(why)),
             Some(Unfit::NotBuilt(why)) => return Ok(MutantResult::NotBuilt(why)),
             None => {}
+        }
+        if let Some(name) = &mutant.scope
+            && let Explored::Found { scope, finding, .. } =
+                self.explore_scopes(Some(mutant), &[name])?
+            && self.explore_scopes(None, &[name])? == Explored::NotFound
+        {
+            return Ok(MutantResult::FoundInScope { scope, finding });
         }
         if let Some(known) = mutant.seed
             && let Some((seed, finding)) = self.search(mutant, only(known), 1)?

@@ -38,7 +38,16 @@ impl Bench {
         {
             return Ok(Explored::Unfit(why));
         }
-        let output = self.run(Some(mutant), &["explore", "--json"])?;
+        self.explore_scopes(Some(mutant), &[])
+    }
+
+    /// Explores the scopes with these names. Without names, it explores all.
+    pub(super) fn explore_scopes(
+        &self,
+        bug: Option<&Mutant>,
+        names: &[&str],
+    ) -> Result<Explored, MutantError> {
+        let output = self.run(bug, &[&["explore", "--json"], names].concat())?;
         if output.status.success() {
             return Ok(Explored::NotFound);
         }

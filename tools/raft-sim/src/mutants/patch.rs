@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 /// The folder of the patches, relative to the root of the tree.
 pub const DIRECTORY: &str = "tools/raft-sim/mutants";
 
-/// Begins the optional last line of a patch's head.
+/// These begin the optional lines of a patch's head.
+const SCOPE_FIELD: &str = "Scope: ";
 const SEED_FIELD: &str = "Seed: ";
 
 /// A planted bug.
@@ -22,6 +23,8 @@ pub struct Mutant {
     pub breaks: String,
     /// What a user would lose because of it.
     pub loses: String,
+    /// The scope of the explorer that finds the bug, if it is too rare for seeds.
+    pub scope: Option<String>,
     /// A seed that has found the bug. A later change of the source may have given it another world.
     pub seed: Option<u64>,
     /// The path of the patch.
@@ -98,14 +101,16 @@ impl Mutant {
             value.ok_or_else(|| wrong(format!("its head has no line \"{name}: ...\" in its place")))
         };
         let (row, breaks, loses) = (field("Row")?, field("Breaks")?, field("Loses")?);
-        let seed = lines.find_map(|line| line.strip_prefix(SEED_FIELD)).map(str::parse);
+        let optional = |field| text.lines().find_map(|line| line.strip_prefix(field));
+        let scope = optional(SCOPE_FIELD).map(str::to_owned);
+        let seed = optional(SEED_FIELD).map(str::parse);
         let seed = seed.transpose().map_err(|_| wrong("its seed is no number".to_owned()))?;
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         let Some(name) = stem.strip_prefix(row.as_str()).and_then(|rest| rest.strip_prefix('-'))
         else {
             return Err(wrong(format!("its head says row {row}, and its name another")));
         };
-        Ok(Mutant { name: name.to_owned(), row, breaks, loses, seed, path })
+        Ok(Mutant { name: name.to_owned(), row, breaks, loses, scope, seed, path })
     }
 }
 

@@ -31,6 +31,9 @@ impl Judged {
             MutantResult::Found { seed, seeds, finding } => {
                 (seeds.to_string(), format!("seed {seed}, {finding}"))
             }
+            MutantResult::FoundInScope { scope, finding } => {
+                ("-".to_owned(), format!("scope {scope}, {finding}"))
+            }
             MutantResult::NotFound { seeds } => (format!("> {seeds}"), "NOT FOUND".to_owned()),
             MutantResult::NotApplied(text) => ("-".to_owned(), format!("DOESN'T APPLY: {text}")),
             MutantResult::NotBuilt(text) => ("-".to_owned(), format!("DOESN'T BUILD: {text}")),
@@ -46,15 +49,21 @@ impl Judged {
             MutantResult::Found { seed, seeds, finding } => {
                 ("found", Some(*seed), Some(*seeds), Some(finding))
             }
+            MutantResult::FoundInScope { finding, .. } => ("found", None, None, Some(finding)),
             MutantResult::NotFound { seeds } => ("not_found", None, Some(*seeds), None),
             MutantResult::NotApplied(text) => ("not_applied", None, None, Some(text)),
             MutantResult::NotBuilt(text) => ("not_built", None, None, Some(text)),
+        };
+        let scope = match &self.verdict {
+            MutantResult::FoundInScope { scope, .. } => Some(scope),
+            _ => None,
         };
         json!({
             "row": self.mutant.row,
             "name": self.mutant.name,
             "breaks": self.mutant.breaks,
             "verdict": verdict,
+            "scope": scope,
             "seed": seed,
             "seeds": seeds,
             "text": text,
@@ -98,6 +107,7 @@ mod tests {
             name: "a-fault".to_owned(),
             breaks: "it".to_owned(),
             loses: "all".to_owned(),
+            scope: None,
             seed: None,
             path: "C1-a-fault.patch".into(),
         };

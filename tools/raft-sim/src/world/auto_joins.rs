@@ -16,7 +16,7 @@ use super::{Fault, Phase, Scenario, World, journal};
 /// How long an empty majority is watched at the end, in nanoseconds. `--form` takes a second.
 const EMPTY_MAJORITY_TIME: u64 = 5_000_000_000;
 
-/// Of a thousand starts of an empty node, how many come with the crash of another node.
+/// Of a thousand starts of an empty node, how many come with crashes of followers.
 const CRASH_PERMILLE: u64 = 300;
 
 /// Who changes the members in a world with this fault.
@@ -59,13 +59,28 @@ pub(crate) struct LeaderView {
 }
 
 impl World {
+    /// The time within which a machine has its first start. In half of the worlds with `AutoJoin`, the nodes
+    /// that wait come to a running cluster. Otherwise they compete as soon as it has formed.
+    pub(super) fn first_start_window(&self, machine: usize) -> u64 {
+        let scenario = &self.scenario;
+        let applies = scenario.has(Fault::AutoJoins) && machine >= scenario.nodes;
+        if applies && Random::stream(scenario.seed, "late applicants").coin() {
+            return scenario.time.as_nanos() as u64 / 2;
+        }
+        self.all_started_by()
+    }
+
     /// A node has started. If it isn't a member, the voters that it needs may fail just now.
     pub(super) fn trouble_an_applicant(&mut self, machine: usize) {
         let may_strike = self.may_strike(Fault::AutoJoins) && self.has_formed();
         if may_strike && self.is_no_member(machine) && self.faults.random.permille(CRASH_PERMILLE) {
-            let machines = self.machines() as u64;
-            let victim = self.faults.random.below(machines) as usize;
-            self.plan_kill(victim, self.now, Death::Killed);
+            // It takes several to leave the leader without a majority.
+            for victim in 0..self.machines() {
+                let is_follower = victim != machine && Some(victim) != self.leader();
+                if is_follower && self.faults.random.coin() {
+                    self.plan_kill(victim, self.now, Death::Killed);
+                }
+            }
         }
     }
 

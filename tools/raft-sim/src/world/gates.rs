@@ -177,6 +177,9 @@ impl Gate {
             match output {
                 Output::Dial(asked) => self.open_socket(network, asked),
                 Output::Send(connection, bytes) => {
+                    for client in &self.clients {
+                        client.check_withdrawn(connection, &bytes)?;
+                    }
                     if let Some(client) = self.caching_client_at(connection) {
                         client.receive(&bytes, context)?;
                     }

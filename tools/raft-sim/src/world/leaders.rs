@@ -58,6 +58,7 @@ impl World {
         }
         self.watch();
         self.look_at_service();
+        self.check_leases();
         for machine in 0..self.hosts.len() {
             let last = std::mem::take(&mut self.duties[machine]);
             let transfers = self.look_at_transfers(machine, &last);

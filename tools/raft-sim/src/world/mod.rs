@@ -26,6 +26,7 @@ mod journal;
 mod latecomer;
 mod leaders;
 mod leadership_transfers;
+mod leases;
 mod ledger;
 mod ledgers;
 mod line;
@@ -228,7 +229,7 @@ impl World {
         for machine in 0..world.machines() {
             world.network.borrow_mut().machines[machine].is_up = true;
             world.set_clock(machine);
-            let at = world.random.below(world.all_started_by());
+            let at = world.random.below(world.first_start_window(machine));
             world.queue.push(at, Event::Start { machine });
         }
         if let Some(spare) = spare {

@@ -131,6 +131,7 @@ impl World {
         }
         self.hosts[machine].busy_until = self.now;
         self.plan_turn(machine, self.now);
+        self.check_leases();
         self.is_seen(machine);
         self.trouble_an_applicant(machine);
     }
@@ -179,7 +180,8 @@ impl World {
         if host.process.ready.is_empty() && host.process.reports.is_empty() {
             self.steps += 1;
         }
-        if !mem::take(&mut host.process.is_in_turn) {
+        let was_paused = mem::take(&mut host.process.is_in_turn);
+        if !was_paused {
             server.begin_turn(host.process.waited);
             if let Some(length) = self.paused_now() {
                 let host = &mut self.hosts[machine];
@@ -218,6 +220,9 @@ impl World {
         self.after_turn(machine);
         if let Err(exit) = result {
             return self.ended(machine, &exit);
+        }
+        if was_paused {
+            self.check_lease_after_pause(machine);
         }
         let host = &mut self.hosts[machine];
         let Some(server) = host.server.as_mut() else { return };

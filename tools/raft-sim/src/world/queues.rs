@@ -16,6 +16,10 @@ const ANSWER_BYTES: usize = 64 << 10;
 /// A generous limit for the size of an entry without its value, including what the core adds.
 const ENTRY_BYTES: u64 = 8 << 10;
 
+/// In worlds with a long history, an answer may be longer by this: it has many of etcd's large values. So may
+/// an entry, which holds the answer to its transaction.
+const LARGE_VALUES_BYTES: u64 = 256 << 10;
+
 /// The most queries that may wait, and their total size.
 const QUERIES: usize = 1 << 16;
 const QUERY_BYTES: usize = 64 << 20;
@@ -27,13 +31,16 @@ impl World {
     /// Checks the queues of a node after one of its turns.
     pub(super) fn check_queues(&self, machine: usize) -> Result<(), Broken> {
         let Some(server) = self.hosts[machine].server.as_ref() else { return Ok(()) };
-        let frame = MAX_BULK_FRAME_BYTES as u64;
+        let large_values = if self.scenario.has_long_history() { LARGE_VALUES_BYTES } else { 0 };
+        // An entry is never cut, so a large one makes a larger frame.
+        let frame = MAX_BULK_FRAME_BYTES as u64 + large_values;
+        let answer = ANSWER_BYTES + large_values as usize;
         let window = self.scenario.max_inflight_bytes;
         let mut connections = 0;
         for unsent in server.unsent() {
             connections += 1;
             let Unsent { is_node, urgent_bytes, entry_bytes } = unsent;
-            let urgent = if is_node { URGENT_BYTES } else { URGENT_BYTES + ANSWER_BYTES };
+            let urgent = if is_node { URGENT_BYTES } else { URGENT_BYTES + answer };
             bounded("bytes unsent before entries", urgent_bytes as u64, urgent as u64)?;
             let most = if is_node { 2 * window + 2 * frame + ENTRY_BYTES } else { 0 };
             bounded("bytes of entries unsent", entry_bytes as u64, most)?;

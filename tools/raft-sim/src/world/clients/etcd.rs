@@ -49,6 +49,9 @@ const NUMBERS_PER_CLIENT: u64 = 1_000_000;
 /// A read, poll or compaction of the past goes back by fewer revisions than this.
 const MAX_REVISIONS_BACK: u64 = 300;
 
+/// The bounds of the padding with which a hundred values fill the answer to a poll.
+const LARGE_PADDING_BYTES: (u64, u64) = (8 << 10, 12 << 10);
+
 /// The bounds of a lease's time to live, in milliseconds.
 const MIN_LEASE_MS: u64 = 1000;
 const MAX_LEASE_MS: u64 = 2000;
@@ -114,13 +117,14 @@ impl EtcdClient {
         let mut rates = Random::stream(scenario.seed, "calls of etcd");
         let first_number = (index as u64 + 1) * NUMBERS_PER_CLIENT;
         // In some worlds the nodes keep more changes than one poll returns. To fill that history, values are
-        // large, nothing is compacted, and half of these worlds have no plain writes.
+        // large. Without compactions the journal serves such a poll, and after one the recent entries do.
         let has_long_history = scenario.has_long_history();
+        let never_compacts = has_long_history && rates.coin();
         EtcdClient {
             random: Random::stream(scenario.seed, &format!("calls of etcd by {index}")),
-            plain_permille: if has_long_history && rates.coin() { 0 } else { rates.spread(2, 200) },
-            compaction_permille: if has_long_history { 0 } else { rates.spread(2, 100) },
-            padding_bytes: if has_long_history { (2048, 4096) } else { (1, 64) },
+            plain_permille: rates.spread(2, 200),
+            compaction_permille: if never_compacts { 0 } else { rates.spread(2, 100) },
+            padding_bytes: if has_long_history { LARGE_PADDING_BYTES } else { (1, 64) },
             last_value_number: first_number,
             lease_id: first_number.cast_signed(),
             lease_opened_at: LogTime(0),

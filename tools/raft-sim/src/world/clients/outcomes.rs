@@ -7,6 +7,7 @@ use raft_node::model::StartNumber;
 use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
 
 use super::Client;
+use crate::check::Payments;
 use crate::world::journal;
 use crate::world::random::Random;
 use crate::world::scenario::{Fault, Scenario};
@@ -42,10 +43,14 @@ impl Outcomes {
         self.is_older && self.random.permille(400)
     }
 
-    pub(super) fn draw(&mut self) -> Ask {
-        let (client, session) = (self.random.below(self.clients), self.random.between(1, 3));
-        let (name, number) = (format!("client {client} {session}"), self.random.spread(1, 64));
-        let query = Query::Outcome { name: name.as_bytes(), number };
+    /// Asks for the outcome of any request, or of a payment. Only those have nested transactions.
+    pub(super) fn draw(&mut self, payments: &Payments) -> Ask {
+        let client = self.random.below(self.clients);
+        let session = self.random.between(1, 3);
+        let any = (format!("client {client} {session}").into_bytes(), self.random.spread(1, 64));
+        let payment = payments.last_numbered.clone().filter(|_| self.random.coin());
+        let (name, number) = payment.unwrap_or(any);
+        let query = Query::Outcome { name: &name, number };
         Ask::query(&query, Consistency::Linearizable).expect("the name is short")
     }
 }

@@ -32,7 +32,7 @@ impl Client {
             return (self.leading.draw(), Purpose::Leading);
         }
         if self.outcomes.is_next() {
-            return (self.outcomes.draw(), Purpose::Outcome);
+            return (self.outcomes.draw(&history.payments), Purpose::Outcome);
         }
         if self.uses_sessions && self.session.is_none() {
             return self.draw_opening();
@@ -40,6 +40,9 @@ impl Client {
         let time_us = now / 1000;
         if self.payments.permille(self.pays) {
             history.payments.called();
+            if let Some((name, _)) = &self.session {
+                history.payments.last_numbered = Some((name.clone(), self.number));
+            }
             let (ask, number) = self.draw_payment();
             return (ask, Purpose::Payment { number, called_us: time_us });
         }

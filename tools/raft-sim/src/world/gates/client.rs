@@ -11,14 +11,14 @@
 //! At `leave_at`, the client closes its connection, even in the middle of a pipeline. The next pipeline makes a
 //! new one. All times are in nanoseconds. In the texts of errors, which are findings, "it" is the gate.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
 
 use raft_gate::simulation::RedisGate;
 
 use super::resp::{self, Unreadable, Value};
 use super::workload;
-use crate::check::gates::{Begun, GateHistory, Operation, Outcome, Past, SubscriptionId};
+use crate::check::gates::{Begun, GateHistory, Operation, Outcome, Past, QUEUES, SubscriptionId};
 use crate::world::invariants::Broken;
 use crate::world::journal;
 use crate::world::outside::Stream;
@@ -73,6 +73,8 @@ pub(super) struct RedisClient {
     send_at: Option<u64>,
     /// When it closes its connection, if it has planned to.
     leave_at: Option<u64>,
+    /// The connections that it has closed while its `BLPOP` certainly had no job yet.
+    withdrawn: BTreeSet<u64>,
     /// When it last got a reply that shows that the cluster serves it.
     pub(super) served_at: u64,
 }
@@ -130,6 +132,7 @@ impl RedisClient {
             planned: Vec::new(),
             send_at: Some(random.below(mean_pause)),
             leave_at: None,
+            withdrawn: BTreeSet::new(),
             served_at: 0,
             random,
         }
@@ -272,6 +275,9 @@ impl RedisClient {
             // flight right now, it can't have taken a job.
             let waits = matches!(sent.begun.operation, Operation::BlockingPop { .. });
             let is_withdrawn = waits && !gate.has_batch_under_way();
+            if is_withdrawn {
+                self.withdrawn.insert(number);
+            }
             if is_incomplete || is_withdrawn {
                 context.history.end_without_effect(sent.begun.operation);
             } else {
@@ -279,6 +285,17 @@ impl RedisClient {
             }
         }
         gate.hang_up(number);
+    }
+
+    /// Fails if these bytes bring a job to a `BLPOP` that this client has given up. The count of jobs at the end
+    /// seldom shows that, since each pop of unknown outcome excuses a missing one.
+    pub(super) fn check_withdrawn(&self, connection: u64, bytes: &[u8]) -> Result<(), Broken> {
+        // No other reply has the name of a queue.
+        let is_named = |queue: &&str| String::from_utf8_lossy(bytes).contains(queue);
+        if self.withdrawn.contains(&connection) && QUEUES.iter().any(is_named) {
+            return Err("it pops a job for a client that has left".to_owned());
+        }
+        Ok(())
     }
 
     /// The gate has closed the connection. It may do that only to a subscriber that would miss a message.
