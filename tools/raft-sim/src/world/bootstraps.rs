@@ -41,6 +41,18 @@ impl World {
         if self.scenario.has(Fault::Bootstraps) { FAULT_WINDOW / 2 } else { USUAL_START_WINDOW }
     }
 
+    /// Whether the cluster has formed without this node, and keeps a place for it. The node must take that place,
+    /// even if it has a rival bootstrap entry. Where nodes move, it may never learn the others' addresses.
+    pub(super) fn has_vacancy_for(&self, machine: usize) -> bool {
+        if !self.scenario.has(Fault::Bootstraps) || self.scenario.has(Fault::Moves) {
+            return false;
+        }
+        let Some(leader) = self.leading() else { return false };
+        let (_, configuration) = leader.configuration();
+        let mut vacancies = configuration.members().iter().filter(|info| info.identity().is_none());
+        vacancies.any(|vacancy| vacancy.id == self.hosts[machine].id)
+    }
+
     /// Schedules up to three faults for the time in which the cluster forms.
     pub(super) fn plan_bootstraps(&mut self) {
         if !self.scenario.has(Fault::Bootstraps) {

@@ -13,6 +13,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use raft_node::model::{LogTime, Term};
+use raft_node::raft::Input;
+
 use super::process::Death;
 use super::queue::Event;
 use super::random::Random;
@@ -42,7 +45,7 @@ enum Kind {
     Reset,
     /// The link between the leader and one follower drops or rejects packets again and again.
     FlappingLink,
-    /// All links of the leader drop packets again and again.
+    /// All followers pause until the leader nearly gives up. Then all its links drop packets again and again.
     FlappingLeader,
 }
 
@@ -161,18 +164,31 @@ impl World {
                 let other = others[self.drills.random.below(others.len() as u64) as usize];
                 let rejects = self.drills.random.permille(500);
                 let packets = if rejects { Packets::Rejected } else { Packets::Dropped };
-                self.flap(leader, &[other], end, packets);
+                self.flap(leader, &[other], now..end, packets);
             }
-            Kind::FlappingLeader => self.flap(leader, &others, end, Packets::Dropped),
+            Kind::FlappingLeader => {
+                self.pause_nearly_too_long(&others);
+                let flaps_from = now + 2 * self.faults.election;
+                self.flap(leader, &others, flaps_from..end, Packets::Dropped);
+            }
         }
     }
 
-    /// Plans outages of the links from `machine` to `others` until `end`, with random lengths and gaps.
-    fn flap(&mut self, machine: usize, others: &[usize], end: u64, packets: Packets) {
+    /// Pauses followers so that they answer about when their leader would step down.
+    fn pause_nearly_too_long(&mut self, followers: &[usize]) {
+        let heartbeat = self.scenario.heartbeat_interval.as_nanos() as u64;
+        let until = self.now + self.faults.election - self.faults.random.below(heartbeat);
+        for follower in followers {
+            self.hosts[*follower].paused_until = until;
+        }
+    }
+
+    /// Plans outages of the links from `machine` to `others` within `time`, with random lengths and gaps.
+    fn flap(&mut self, machine: usize, others: &[usize], time: Range<u64>, packets: Packets) {
         let election = self.faults.election;
-        let mut at = self.now;
-        while at < end {
-            let until = end.min(at + self.drills.random.spread(election / 20, 3 * election));
+        let mut at = time.start;
+        while at < time.end {
+            let until = time.end.min(at + self.drills.random.spread(election / 20, 3 * election));
             self.plan_outages(machine, others, at..until, packets);
             at = until + self.drills.random.spread(election / 4, 3 * election);
         }
@@ -219,6 +235,25 @@ impl World {
         if let Some(text) = self.violation(drill, lasted) {
             let lasted = Duration::from_nanos(lasted);
             self.found(format!("drill {:?}, after {lasted:?}: {text}", drill.kind));
+        }
+    }
+
+    /// The term and the present log time of a leader whose links flap. Its log time stops and goes on again and
+    /// again. This copies the core, which would take too long in every turn of every world.
+    pub(super) fn flapping_log_time(&self, machine: usize) -> Option<(Term, LogTime)> {
+        self.drills.present.filter(|drill| drill.kind == Kind::FlappingLeader)?;
+        let term = self.hosts[machine].raft()?.leads()?;
+        let core = self.core_after(machine, self.time_at(machine), Input::Clock)?;
+        Some((term, core.log_time()))
+    }
+
+    /// Compares that with what it was before a turn. The clocks stand still in a turn, so log time must, too.
+    pub(super) fn check_log_time(&mut self, machine: usize, before: Option<(Term, LogTime)>) {
+        let Some((term_before, before)) = before else { return };
+        let Some((term, after)) = self.flapping_log_time(machine) else { return };
+        if term == term_before && after > before {
+            let jump = Duration::from_nanos(after.0 - before.0);
+            self.found(format!("node {}: its log time jumps ahead by {jump:?}", machine + 1));
         }
     }
 

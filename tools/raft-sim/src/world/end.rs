@@ -183,7 +183,7 @@ impl World {
         // refuse it.
         let moves = [Fault::Moves, Fault::Changes].iter().any(|fault| self.scenario.has(*fault));
         let is_lost = host.is_copy && moves;
-        !host.is_gone() && !is_lost && self.is_member(machine)
+        !host.is_gone() && !is_lost && (self.is_member(machine) || self.has_vacancy_for(machine))
     }
 
     /// The checks at the end.

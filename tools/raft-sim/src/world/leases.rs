@@ -66,13 +66,13 @@ impl World {
     }
 
     /// A copy of a machine's core that has just got this input. `None` if no core runs there.
-    fn core_after(&self, machine: usize, time: Time, input: Input) -> Option<Raft> {
+    pub(super) fn core_after(&self, machine: usize, time: Time, input: Input) -> Option<Raft> {
         let mut core = self.hosts[machine].raft()?.clone();
         core.handle(time, input);
         Some(core)
     }
 
-    fn time_at(&self, machine: usize) -> Time {
+    pub(super) fn time_at(&self, machine: usize) -> Time {
         self.hosts[machine].clock.get().time(self.now)
     }
 }

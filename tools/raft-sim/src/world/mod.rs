@@ -300,7 +300,11 @@ impl World {
                 self.trace.transit(self.now, &transit);
                 self.network.borrow_mut().happen(transit);
             }
-            Event::Turn { machine, turn } => self.turn(machine, turn),
+            Event::Turn { machine, turn } => {
+                let log_time = self.flapping_log_time(machine);
+                self.turn(machine, turn);
+                self.check_log_time(machine, log_time);
+            }
             Event::LogDone { machine, epoch } => self.log_done(machine, epoch),
             Event::FileDone { machine, epoch } => self.file_done(machine, epoch),
             Event::JobDone { machine, epoch } => self.job_done(machine, epoch),
