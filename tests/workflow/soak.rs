@@ -178,7 +178,7 @@ fn a_piece_that_couldnt_run_has_no_result_and_is_tried_again() {
         (
             "bug-G1-retry",
             "mutants*",
-            r#"echo '{"mutants":[{"verdict":"found","text":"SIGKILL"}]}'; exit 0"#,
+            r#"echo '{"mutants":[{"verdict":"found","text":"the process of the simulation ended"}]}'; exit 0"#,
         ),
         ("seeds-0000", "sweep*", r#"echo '{"seeds":9,"findings":[]}'; exit 0"#),
         ("scope-reads", "build*", "exit 101"),
