@@ -196,6 +196,15 @@ fn a_piece_that_couldnt_run_has_no_result_and_is_tried_again() {
 
 #[test]
 #[ignore = "needs python3 and git"]
+fn a_resumed_soak_keeps_its_time_for_fuzzing() {
+    let checkout = checkout();
+    checkout.expect("tools/soak --fuzz-seconds=7 seeds-0000", PASSED);
+    checkout.expect("tools/soak fuzz-wire", PASSED);
+    assert_contains(&take_calls(&checkout, "fuzz")[0], " -max_total_time=7 ");
+}
+
+#[test]
+#[ignore = "needs python3 and git"]
 fn no_variable_of_the_caller_narrows_a_piece() {
     let checkout = checkout();
     instead(&checkout, "test*", r#"[ -z "$FUZZ_TARGET" ] || exit 1"#);

@@ -208,7 +208,7 @@ fn members(new: &Scope, led: &Scope) -> Vec<Named> {
         },
         Named {
             name: "last-voter",
-            about: "the same with two nodes, where the one that stays needs the other's vote",
+            about: "a leader of two nodes that removes itself, and crashes",
             scope: Scope {
                 elections: 2,
                 crashes: 1,

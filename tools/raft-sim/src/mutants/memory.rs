@@ -57,7 +57,8 @@ impl Memory {
         let mut line = judged.as_json();
         line["key"] = json!(self.key(&judged.mutant)?);
         let file = OpenOptions::new().create(true).append(true).open(&self.path);
-        let written = file.and_then(|mut file| writeln!(file, "{line}"));
+        // One write, so that the lines of several processes don't mix.
+        let written = file.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()));
         written.map_err(MutantError::file(&self.path))
     }
 

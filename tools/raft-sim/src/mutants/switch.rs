@@ -20,7 +20,7 @@ pub(super) const LIBRARY_ROOT: &str = "src/lib.rs";
 pub(super) enum Change {
     /// The function has another body.
     Body { function: usize, body: String },
-    /// A new function comes before this one. Only patched bodies call it, so it needs no switch.
+    /// A new function comes before this one. It has no switch, so it must not override or shadow another.
     Addition { function: usize, text: String },
 }
 

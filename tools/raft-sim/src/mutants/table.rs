@@ -36,7 +36,7 @@ impl Judged {
             }
             MutantResult::NotFound { seeds } => (format!("> {seeds}"), "NOT FOUND".to_owned()),
             MutantResult::NotApplied(text) => ("-".to_owned(), format!("DOESN'T APPLY: {text}")),
-            MutantResult::NotBuilt(text) => ("-".to_owned(), format!("DOESN'T BUILD: {text}")),
+            MutantResult::NotBuilt(text) => ("-".to_owned(), format!("CAN'T BE PLANTED: {text}")),
         };
         let (name, took) = (self.mutant.full_name(), self.took.as_secs());
         format!("{name:NAMES$} {seeds:>7} seeds {took:>5} s\n    {}", cut(&what, WIDTH - 4))

@@ -238,8 +238,8 @@ impl World {
         }
     }
 
-    /// The term and the present log time of a leader whose links flap. Its log time stops and goes on again and
-    /// again. This copies the core, which would take too long in every turn of every world.
+    /// The term and the present log time of a leader whose links flap. Its log time stops whenever it hears
+    /// no quorum. This copies the core, which would take too long in every turn of every world.
     pub(super) fn flapping_log_time(&self, machine: usize) -> Option<(Term, LogTime)> {
         self.drills.present.filter(|drill| drill.kind == Kind::FlappingLeader)?;
         let term = self.hosts[machine].raft()?.leads()?;
@@ -247,7 +247,7 @@ impl World {
         Some((term, core.log_time()))
     }
 
-    /// Compares that with what it was before a turn. The clocks stand still in a turn, so log time must, too.
+    /// Checks that a turn hasn't advanced such a leader's log time: the clocks stand still during a turn.
     pub(super) fn check_log_time(&mut self, machine: usize, before: Option<(Term, LogTime)>) {
         let Some((term_before, before)) = before else { return };
         let Some((term, after)) = self.flapping_log_time(machine) else { return };

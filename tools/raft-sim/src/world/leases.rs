@@ -1,4 +1,4 @@
-//! Checks that a leader which answers reads without asking anybody has a right to.
+//! Checks that a leader answers reads by its lease only while the grants of a quorum last.
 //!
 //! Clients hardly ever show a wrong lease: a new leader must commit a write, and a client must read that key at
 //! the old one, all within a fraction of an election timeout. So the world asks copies of the cores instead.
@@ -29,7 +29,7 @@ impl World {
 
     /// While a leader would answer a read at once, a quorum must be bound to vote for nobody else.
     fn check_lease(&mut self, machine: usize, time: Time) {
-        if self.reads_alone(machine, time) && !self.has_bound_quorum(machine) {
+        if self.reads_alone(machine, time) && !self.has_grants_of_quorum(machine) {
             let what = "would answer a read alone, while the others may elect a leader";
             self.found(format!("node {} {what}", machine + 1));
         }
@@ -45,16 +45,15 @@ impl World {
         outputs.any(|output| matches!(output, Output::ReadAt { token: PROBE, .. }))
     }
 
-    fn has_bound_quorum(&self, leader: usize) -> bool {
+    fn has_grants_of_quorum(&self, leader: usize) -> bool {
         let (_, configuration) = self.hosts[leader].raft().expect("it leads").configuration();
-        let is_free = |voter| Some(voter) != self.ledgers.member(leader) && self.is_free(voter);
-        decides(configuration, |info: &MemberInfo| {
-            info.identity().is_some_and(|voter| !is_free(voter))
-        })
+        let me = self.ledgers.member(leader);
+        let grants = |voter| Some(voter) == me || !self.may_vote_for_another(voter);
+        decides(configuration, |info: &MemberInfo| info.identity().is_some_and(grants))
     }
 
     /// Whether a member runs without a lease grant. One that may have lost its promises isn't blamed for that.
-    fn is_free(&self, member: Member) -> bool {
+    fn may_vote_for_another(&self, member: Member) -> bool {
         let machine = usize::from(member.id.number()) - 1;
         let has_clone = self.spare.is_some_and(|spare| self.ledgers.member(spare) == Some(member));
         if self.ledgers.member(machine) != Some(member) || self.hosts[machine].may_end || has_clone

@@ -131,6 +131,7 @@ impl World {
         }
         self.hosts[machine].busy_until = self.now;
         self.plan_turn(machine, self.now);
+        // A leader may still rely on the grant of this node's previous process.
         self.check_leases();
         self.is_seen(machine);
         self.trouble_an_applicant(machine);

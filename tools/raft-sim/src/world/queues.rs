@@ -16,8 +16,8 @@ const ANSWER_BYTES: usize = 64 << 10;
 /// A generous limit for the size of an entry without its value, including what the core adds.
 const ENTRY_BYTES: u64 = 8 << 10;
 
-/// In worlds with a long history, an answer may be longer by this: it has many of etcd's large values. So may
-/// an entry, which holds the answer to its transaction.
+/// The allowance for etcd's large values, in worlds with a long history. An answer may have all of them, and an
+/// entry holds the answer to its transaction.
 const LARGE_VALUES_BYTES: u64 = 256 << 10;
 
 /// The most queries that may wait, and their total size.
