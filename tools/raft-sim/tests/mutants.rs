@@ -110,7 +110,7 @@ fn every_row_has_a_planted_bug_or_a_reason() {
 }
 
 /// The only source file of a [`FakeTree`]. Without a bug, it has a finding in seed 5 and in the scope `broken`.
-const FAKE_SIMULATOR: &str = r##"// Offsets count bytes: ä, ö, ü.
+const FAKE_SIMULATOR: &str = r##"
 const ALWAYS_FAILS: u64 = 5;
 
 const fn is_wrong(seed: u64) -> bool {

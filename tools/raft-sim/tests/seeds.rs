@@ -89,6 +89,15 @@ const LATER_REGRESSIONS: &[(u64, u64)] = &[
     (911_920, 9),
 ];
 
+/// The same with 33 kinds, of which `auto-joins` is the last.
+const WITH_AUTO_JOINS: &[(u64, u64)] = &[
+    // All members had moved before a new node had joined, and it was blamed for not finding them (by the
+    // simulator).
+    (222_056_822_548_638, 20),
+    // The same for a node that had lost its directory.
+    (222_056_822_547_710, 20),
+];
+
 /// With these faults, a founder is lost before it has told the others which levels it supports.
 const LEVEL_NEVER_RISES: &[Fault] = &[
     Fault::Delays,
@@ -136,10 +145,12 @@ fn the_same_worlds_as_ever_find_nothing() {
 
 #[test]
 fn what_was_found_once_is_not_found_again() {
-    let earlier = REGRESSIONS.iter().map(|&(seed, seconds)| (seed, seconds, &Fault::all()[..23]));
-    let later =
-        LATER_REGRESSIONS.iter().map(|&(seed, seconds)| (seed, seconds, &Fault::all()[..32]));
-    for (seed, seconds, faults) in earlier.chain(later).chain(WITH_FAULTS.iter().copied()) {
+    let mut worlds = WITH_FAULTS.to_vec();
+    for (seeds, kinds) in [(REGRESSIONS, 23), (LATER_REGRESSIONS, 32), (WITH_AUTO_JOINS, 33)] {
+        let faults = &Fault::all()[..kinds];
+        worlds.extend(seeds.iter().map(|&(seed, seconds)| (seed, seconds, faults)));
+    }
+    for (seed, seconds, faults) in worlds {
         let time = Some(Duration::from_secs(seconds));
         let choices = Choices { faults: Some(faults.to_vec()), time, ..Choices::default() };
         assert_eq!(run(&Scenario::draw(seed, &choices), false).finding, None, "seed {seed}");

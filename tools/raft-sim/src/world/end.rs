@@ -113,6 +113,9 @@ impl World {
         match self.phase {
             Phase::Healed => {
                 self.has_led |= has_leader;
+                if has_leader && self.has_waiting_applicant() {
+                    self.correct_files_of_applicants();
+                }
                 let is_mended =
                     has_leader && !self.is_to_be_mended() && !self.has_waiting_applicant();
                 let are_served = self.clients.iter().all(|it| it.answered_at > self.healed_at)
@@ -125,7 +128,11 @@ impl World {
                 } else if since > FOR_A_LEADER * election + before_a_leader && !self.has_led {
                     return self.not_back("no node leads", since);
                 } else if since > FOR_THE_REST * election + 3 * AFTERMATH + 2 * pauses {
-                    return self.not_back("not every client is served", since);
+                    let what = match are_served {
+                        true => "the members aren't repaired",
+                        false => "not every client is served",
+                    };
+                    return self.not_back(what, since);
                 }
             }
             Phase::Quiet => {

@@ -3,6 +3,7 @@
 
 use super::host::configuration;
 use super::process::Death;
+use super::queue::Event;
 use super::{Fault, World, journal};
 
 /// How many addresses are free at first if nodes move.
@@ -64,6 +65,30 @@ impl World {
         let places: Vec<usize> = self.hosts[..self.machines()].iter().map(|it| it.place).collect();
         let host = &mut self.hosts[machine];
         host.config = configuration(&self.scenario, host.number(), &places);
+    }
+
+    /// An empty node can't apply if its raft.ini has the present address of no member. After the faults, somebody
+    /// corrects such a file and restarts the node.
+    pub(super) fn correct_files_of_applicants(&mut self) {
+        for machine in 0..self.machines() {
+            let is_empty = self.is_up(machine) && self.hosts[machine].driver().is_none();
+            if is_empty && !self.knows_a_member(machine) {
+                self.note(Some(machine), || "gets the present addresses".to_owned());
+                self.tell_places(machine);
+                self.kill(machine, Death::Killed);
+                self.queue.push(self.now, Event::Start { machine });
+            }
+        }
+    }
+
+    fn knows_a_member(&self, machine: usize) -> bool {
+        let mut members =
+            (0..self.machines()).filter(|other| *other != machine && self.is_member(*other));
+        members.any(|member| {
+            let member = &self.hosts[member];
+            let known = self.hosts[machine].config.node_by_id(member.id);
+            known.is_some_and(|node| node.address().to_string() == member.address())
+        })
     }
 
     /// Adds free addresses after the present ones.
