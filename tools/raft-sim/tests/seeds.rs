@@ -96,6 +96,8 @@ const WITH_AUTO_JOINS: &[(u64, u64)] = &[
     (222_056_822_548_638, 20),
     // The same for a node that had lost its directory.
     (222_056_822_547_710, 20),
+    // A follower had room for only one chunk of a snapshot, and never caught up (the simulator's settings).
+    (222_056_822_547_841, 20),
 ];
 
 /// With these faults, a founder is lost before it has told the others which levels it supports.
