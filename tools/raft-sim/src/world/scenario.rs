@@ -240,14 +240,7 @@ impl Scenario {
         };
         // Some worlds write so much that a node that was away for a while needs a snapshot.
         let writes_much = Random::stream(seed, "values").permille(250);
-        let spares = match faults.contains(&Fault::Changes) {
-            // Of three nodes only one may be lost, so none can be removed.
-            true => {
-                let least = u64::from(faults.contains(&Fault::Wipes));
-                Random::stream(seed, "spares").between(least, 2) as usize
-            }
-            false => 0,
-        };
+        let spares = draw_spares(seed, &faults);
         let most_value_bytes = if writes_much { segment_bytes / 4 } else { 2048 };
         let may_be_long = faults.contains(&Fault::Etcd) && segment_bytes >= 64 << 10;
         let is_long = may_be_long && Random::stream(seed, "history").permille(500);
@@ -475,6 +468,16 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
         faults.dedup();
     }
     (faults, is_short)
+}
+
+/// Chooses how many nodes wait to be added.
+fn draw_spares(seed: u64, faults: &[Fault]) -> usize {
+    if !faults.contains(&Fault::Changes) {
+        return 0;
+    }
+    // Of three nodes only one may be lost, so none can be removed.
+    let least = u64::from(faults.contains(&Fault::Wipes));
+    Random::stream(seed, "spares").between(least, 2) as usize
 }
 
 /// How long these faults must last at least to have their effects.
