@@ -16,7 +16,7 @@ from pathlib import Path
 
 from engine import Spec
 from scenarios.apiserver import CORE
-from scenarios.load import expect, retry
+from scenarios.load import expect, retry, wait
 
 SLICES = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
 POLL_SECONDS = 0.3
@@ -52,12 +52,17 @@ class Pod:
                 file.write_bytes(data[item["key"]])
                 file.chmod(mode)
 
+    def claimed_directory(self, claim):
+        path = f"{CORE}/persistentvolumeclaims/{claim}"
+        # A pod that skips the scheduler can start before its claim is bound.
+        name = wait(path, lambda: self.api.call("GET", path)["spec"].get("volumeName"))
+        volume = self.api.call("GET", f"/api/v1/persistentvolumes/{name}")
+        return Path(volume["spec"]["hostPath"]["path"])
+
     def make_volume(self, volume):
         directory = self.engine.directory / self.metadata["uid"] / volume["name"]
         if source := volume.get("persistentVolumeClaim"):
-            claim = self.api.call("GET", f"{CORE}/persistentvolumeclaims/{source['claimName']}")
-            bound = self.api.call("GET", f"/api/v1/persistentvolumes/{claim['spec']['volumeName']}")
-            directory = Path(bound["spec"]["hostPath"]["path"])
+            directory = self.claimed_directory(source["claimName"])
         directory.mkdir(parents=True, exist_ok=True)
         os.chown(directory, 0, self.security["fsGroup"])
         directory.chmod(0o2775)
