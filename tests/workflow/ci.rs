@@ -34,3 +34,17 @@ fn the_quick_tests_install_nothing_and_their_failure_is_that_of_the_command() {
     assert_contains(&checkout.expect("tools/test quick", 101), "--lib --test tidy");
     assert_contains(&checkout.expect("tools/test quik", 2), "usage");
 }
+
+#[test]
+fn only_the_quick_tests_shorten_the_searches() {
+    let checkout = Checkout::with_scripts(&["tools/test"]);
+    checkout.write("tools/install-test-tools", "#!/bin/sh");
+    checkout.write("bin/id", "#!/bin/sh\necho 0");
+    checkout.write("bin/cargo", "#!/bin/sh\necho \"${FUZZ_RUNS:-all} runs: $*\"");
+    let quick = checkout.expect("tools/test quick", 0);
+    assert_contains(&quick, "120 runs");
+    assert_contains(&quick, " -- --skip=");
+    let whole = checkout.expect("tools/test", 0);
+    assert_contains(&whole, "all runs");
+    assert!(!whole.contains("--skip"), "{whole}");
+}
