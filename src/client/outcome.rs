@@ -13,7 +13,8 @@ use crate::wire::{HelloRefusal, RefusalCause, RefusalCode, ReplyBody};
 pub(super) const UNEXPECTED: Malformed =
     Malformed::Invalid { field: "answer", offset: 0, found: 0 };
 
-/// How the text of a failure begins if [`Failure::may_have_ended_node`].
+/// How the text of a failure begins if [`Failure::may_have_ended_node`]. Only the text can carry that:
+/// a new variant or field in these released types would break the programs that match on them.
 pub(super) const SUSPECT: &str = "the request may have ended a node, and isn't sent to another: ";
 
 /// A change that was applied.

@@ -163,7 +163,7 @@ impl Earlier {
         cargo.arg("--manifest-path").arg(self.folder.join(sources).join("Cargo.toml"));
         cargo.args(["--quiet", "--target-dir"]).arg(&self.folder);
         cargo.env("CARGO_BUILD_BUILD_DIR", target());
-        // The dependencies are only shared under the present profile.
+        // Must match `lto` in Cargo.toml, or cargo builds the dependencies again.
         cargo.args(["--config", "profile.dev.lto='off'"]);
         // Cargo tells builds apart by version and profile, not by folder. Without a profile for each
         // release, it would take the build of other sources for an up-to-date one of these.
