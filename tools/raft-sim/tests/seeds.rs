@@ -98,6 +98,9 @@ const WITH_AUTO_JOINS: &[(u64, u64)] = &[
     (222_056_822_547_710, 20),
     // A follower had room for only one chunk of a snapshot, and never caught up (the simulator's settings).
     (222_056_822_547_841, 20),
+    // A client kept transferring the leadership, so no leader lasted long enough to replace a member (by the
+    // simulator).
+    (61_809_345_368_016, 20),
 ];
 
 /// With these faults, a founder is lost before it has told the others which levels it supports.

@@ -126,7 +126,7 @@ pub(crate) struct Client {
     keys: u64,
     value_bytes: u64,
     think: u64,
-    transfers_leadership: bool,
+    pub(super) transfers_leadership: bool,
     /// All nodes that exist.
     nodes: Vec<NodeId>,
     pub(super) operator: Option<Operator>,

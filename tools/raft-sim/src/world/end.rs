@@ -115,6 +115,8 @@ impl World {
                 self.has_led |= has_leader;
                 if has_leader && self.has_waiting_applicant() {
                     self.correct_files_of_applicants();
+                    // A leader replaces a member only after it has itself missed it for seconds.
+                    self.clients.iter_mut().for_each(|client| client.transfers_leadership = false);
                 }
                 let is_mended =
                     has_leader && !self.is_to_be_mended() && !self.has_waiting_applicant();
