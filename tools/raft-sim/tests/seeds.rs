@@ -101,6 +101,11 @@ const WITH_AUTO_JOINS: &[(u64, u64)] = &[
     // A client kept transferring the leadership, so no leader lasted long enough to replace a member (by the
     // simulator).
     (61_809_345_368_016, 20),
+    // A leader and its successor both had a full disk, and the leader was blamed for trying again and again
+    // (by the simulator).
+    (160_884_008_046_106, 16),
+    // A leader with a small volume refused a put of etcd, which the model didn't allow (by the simulator).
+    (160_884_008_046_843, 20),
 ];
 
 /// With these faults, a founder is lost before it has told the others which levels it supports.

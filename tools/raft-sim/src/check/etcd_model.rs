@@ -10,7 +10,7 @@ use raft_node::etcd::messages::{
     DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
-use raft_node::etcd::problem::{COMPACTED, FUTURE_REVISION, LEASE_NOT_FOUND, Problem};
+use raft_node::etcd::problem::{COMPACTED, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem};
 use raft_node::etcd::{Answer, Request};
 
 use super::revisions::same;
@@ -27,6 +27,8 @@ pub(super) struct Model<'a> {
     pub(super) states: &'a [Keys],
     /// Tells whether the lease with a given id exists.
     pub(super) is_open: &'a dyn Fn(i64) -> bool,
+    /// Whether a leader's volume may be too small for more data.
+    pub(super) may_lack_space: bool,
 }
 
 impl Model<'_> {
@@ -44,14 +46,27 @@ impl Model<'_> {
         if found == Err(COMPACTED) && may_be_compacted {
             return Ok(());
         }
-        // The model needs no rollback: clients place a put with a lease first in its transaction, so
+        let before = self.keys.clone();
+        // A failure needs no rollback: clients place a put with a lease first in its transaction, so
         // nothing has changed yet if that put fails.
         let expected = request.txn.as_ref().map(|txn| self.txn(txn)).transpose();
+        if found == Err(NO_SPACE) && self.may_lack_space && self.has_grown_since(&before) {
+            self.keys = before;
+            return Ok(());
+        }
         let what = match past_revision {
             Some(revision) => format!("a read at revision {revision}"),
             None => "an answer".to_owned(),
         };
         same(&what, &found, &expected)
+    }
+
+    /// Whether a key is new or has a longer value. No other write may be refused for lack of space.
+    fn has_grown_since(&self, before: &Keys) -> bool {
+        let has_grown = |new: &KeyValue| {
+            before.get(&new.key).is_none_or(|old| new.value.len() > old.value.len())
+        };
+        self.keys.values().any(has_grown)
     }
 
     /// Runs a transaction. The only comparison that clients send is "`mod_revision` equals". As in etcd,

@@ -80,13 +80,17 @@ impl Revisions {
     }
 
     /// Replays all committed entries, which are given in order, and describes the first difference.
-    pub(crate) fn check<'a>(&self, log: impl Iterator<Item = EntryRef<'a>>) -> Result<(), String> {
+    pub(crate) fn check<'a>(
+        &self,
+        log: impl Iterator<Item = EntryRef<'a>>,
+        may_lack_space: bool,
+    ) -> Result<(), String> {
         // Index 0 is the empty state before the first entry.
         let states = vec![Keys::new()];
         let events = vec![Vec::new()];
         let mut replay = Replay { machine: Machine::new(), states, events };
         for entry in log {
-            self.check_entry(&mut replay, entry)
+            self.check_entry(&mut replay, entry, may_lack_space)
                 .map_err(|text| format!("revisions: entry {}: {text}", entry.id().index))?;
         }
         match self.latest() {
@@ -98,7 +102,12 @@ impl Revisions {
     }
 
     /// Applies the next entry, and then checks all that clients were told about that entry.
-    fn check_entry(&self, replay: &mut Replay, entry: EntryRef<'_>) -> Result<(), String> {
+    fn check_entry(
+        &self,
+        replay: &mut Replay,
+        entry: EntryRef<'_>,
+        may_lack_space: bool,
+    ) -> Result<(), String> {
         let index = entry.id().index;
         let before = replay.apply(entry)?;
         let states = &replay.states[..];
@@ -106,7 +115,7 @@ impl Revisions {
         let after = states.last().expect("it has applied an entry");
         let session = |lease| replay.machine.session(&session_name(lease));
         let is_open = |lease| session(lease).is_some_and(|found| found.lowest != CLOSED_SESSION);
-        let model = |keys| Model { keys, revision, states, is_open: &is_open };
+        let model = |keys| Model { keys, revision, states, is_open: &is_open, may_lack_space };
         let executed = self.executed(entry);
         // A write is checked with the answer in its entry, so also if its client never got that answer.
         if let Some((id, answer)) = &executed {

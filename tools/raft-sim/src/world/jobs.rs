@@ -120,7 +120,9 @@ impl World {
     fn check_revisions(&self, revisions: &Revisions) -> Result<(), Broken> {
         let driver = self.leader().and_then(|leader| self.hosts[leader].driver());
         let driver = driver.expect("the cluster has a leader when a world ends");
-        revisions.check(driver.bootstrap().batch().iter().chain(self.committed_entries()))
+        let may_lack_space = self.scenario.has(Fault::FullDisks);
+        let bootstrap = driver.bootstrap().batch();
+        revisions.check(bootstrap.iter().chain(self.committed_entries()), may_lack_space)
     }
 }
 

@@ -117,7 +117,7 @@ impl World {
         })
     }
 
-    /// Whether the log thread of a node has been busy with the same work for an election timeout.
+    /// Whether a slow or full disk has held up the log thread of a node for an election timeout.
     fn has_stalled_disk(&self, machine: usize) -> bool {
         self.hosts[machine]
             .process

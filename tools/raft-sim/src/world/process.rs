@@ -274,7 +274,7 @@ impl World {
         let at = host.disk.end().max(begins);
         let took = Duration::from_nanos(at - begins);
         host.process.log_report = Some(Report::Log(result, took));
-        host.process.log_since = Some(begins);
+        host.process.log_since.get_or_insert(begins);
         host.disk_until = host.disk_until.max(at);
         self.queue.push(at, Event::LogDone { machine, epoch: host.epoch });
         if is_reset {
@@ -312,12 +312,15 @@ impl World {
         self.steps += 1;
         self.trace.add(self.now);
         let Some(report) = host.process.log_report.take() else { return };
-        self.ledgers[machine].done(match &report {
+        let done = match &report {
             Report::Log(Ok(_), _) => Done::All,
             Report::Log(Err(error), _) if error.class() == ErrorClass::NoSpace => Done::NoRoom,
             _ => Done::Unknown,
-        });
-        host.process.log_since = None;
+        };
+        if !matches!(done, Done::NoRoom) {
+            host.process.log_since = None;
+        }
+        self.ledgers[machine].done(done);
         self.note_astray(machine);
         if let Report::Log(Ok(report), _) = &report
             && let LogDone::Written { rotated, .. } = report.done

@@ -20,6 +20,9 @@ const ENTRY_BYTES: u64 = 8 << 10;
 /// entry holds the answer to its transaction.
 const LARGE_VALUES_BYTES: u64 = 256 << 10;
 
+/// A poll's answer ends with the entry that makes it longer than this. Only a long history fills it.
+const POLLED_BYTES: usize = 1 << 20;
+
 /// The most queries that may wait, and their total size.
 const QUERIES: usize = 1 << 16;
 const QUERY_BYTES: usize = 64 << 20;
@@ -34,7 +37,8 @@ impl World {
         let large_values = if self.scenario.has_long_history() { LARGE_VALUES_BYTES } else { 0 };
         // An entry is never cut, so a large one makes a larger frame.
         let frame = MAX_BULK_FRAME_BYTES as u64 + large_values;
-        let answer = ANSWER_BYTES + large_values as usize;
+        let polled = if self.scenario.has_long_history() { POLLED_BYTES } else { 0 };
+        let answer = ANSWER_BYTES + polled + large_values as usize;
         let window = self.scenario.max_inflight_bytes;
         let mut connections = 0;
         for unsent in server.unsent() {
