@@ -106,6 +106,8 @@ const WITH_AUTO_JOINS: &[(u64, u64)] = &[
     (160_884_008_046_106, 16),
     // A leader with a small volume refused a put of etcd, which the model didn't allow (by the simulator).
     (160_884_008_046_843, 20),
+    // A follower that took long to apply a heavy entry was expected to take over (by the simulator).
+    (770_000_721, 10),
 ];
 
 /// With these faults, a founder is lost before it has told the others which levels it supports.

@@ -115,7 +115,11 @@ impl World {
             return None;
         }
         let replay_end = running().map(|host| host.process.last_at_start).max()?;
-        self.hosts.iter().position(|host| host.driver().is_some() && applied(host) >= replay_end)
+        self.hosts.iter().position(|host| {
+            // A long job, such as one that applies a heavy entry, gives a node a backlog of its own.
+            let is_free = host.driver().is_some() && host.process.job.is_none();
+            is_free && applied(host) >= replay_end
+        })
     }
 }
 
