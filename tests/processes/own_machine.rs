@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::{Archive, restore_cluster};
 use crate::bench::{
     Cluster, NOTHING_STAYS, PATIENCE, Process, Shape, assert_healthy, lead, program, raft_ctl,
-    wait_for,
+    wait_for, wait_until,
 };
 use crate::coordination::example;
 use crate::damage::damage_first_segment;
@@ -45,6 +45,28 @@ pub(crate) fn ctl(cluster: &Cluster, words: &str) -> String {
         let (has_worked, text) = run(&mut raft_ctl(cluster), words);
         has_worked.then_some(text)
     })
+}
+
+/// Makes nodes 1 to 3 remove the beginning of their logs, by killing and starting each.
+///
+/// Only whole segments are removed, and each start begins one. But a new leader may replace the last entry
+/// of the old segment. That one then stays as long as the next, so the node needs another start.
+#[track_caller]
+pub(crate) fn compact_short_logs(cluster: &mut Cluster) {
+    // Two snapshots must cover an entry. It is removed while the third one is taken.
+    const SNAPSHOTS: usize = 3;
+    let mut uncompacted = vec![1, 2, 3];
+    wait_until("the logs to be compacted", || {
+        for &id in &uncompacted {
+            cluster.node(id).kill();
+            cluster.start_node(id);
+        }
+        for _ in 0..SNAPSHOTS {
+            ctl(cluster, "snapshot trigger");
+        }
+        uncompacted.retain(|&id| cluster.wait_for_status(id).first.0 <= 1);
+        uncompacted.is_empty()
+    });
 }
 
 /// A cluster whose nodes will run the ledger.
@@ -185,15 +207,7 @@ fn a_ledger_repairs_its_log_and_gives_a_new_member_its_snapshot() {
     cluster.start_node(2);
     cluster.node(2).wait_for_output("log_repaired");
 
-    for id in 1..=3 {
-        // Each start begins a segment, and only whole segments are removed.
-        cluster.node(id).kill();
-        cluster.start_node(id);
-    }
-    wait_for("the logs to be compacted", || {
-        ctl(&cluster, "snapshot trigger");
-        (1..=3).all(|id| cluster.wait_for_status(id).first.0 > 1).then_some(())
-    });
+    compact_short_logs(&mut cluster);
     cluster.start_node_with(4, &["--join"]);
     ctl(&cluster, &format!("members add {}", place(&cluster, 4)));
     cluster.node(4).wait_for_output("snapshot_installed");

@@ -7,7 +7,7 @@ use crate::bench::{Cluster, NOTHING_STAYS, Shape, field, in_project, program, ru
 use crate::coordination::example;
 use crate::damage::damage_first_segment;
 use crate::members::place;
-use crate::own_machine::ctl;
+use crate::own_machine::{compact_short_logs, ctl};
 
 const RESUMES: &str = "the state machine resumes after entry";
 
@@ -53,15 +53,7 @@ fn a_database_outlives_a_damaged_log_a_new_member_and_a_lost_majority() {
     cluster.start_node(2);
     cluster.node(2).wait_for_output("log_repaired");
 
-    for id in 1..=3 {
-        // Each start begins a segment, and only whole segments are removed.
-        cluster.node(id).kill();
-        cluster.start_node(id);
-    }
-    wait_for("the logs to be compacted", || {
-        ctl(&cluster, "snapshot trigger");
-        (1..=3).all(|id| cluster.wait_for_status(id).first.0 > 1).then_some(())
-    });
+    compact_short_logs(&mut cluster);
     cluster.start_node_with(4, &["--join"]);
     ctl(&cluster, &format!("members add {}", place(&cluster, 4)));
     cluster.node(4).wait_for_output("snapshot_installed");
