@@ -56,7 +56,7 @@ const REGRESSIONS: &[(u64, u64)] = &[
     // A node's files were lost one after the other until it began as a new member, and what the last one
     // had was missed (by the simulator).
     (707, 18),
-    // A node that had been paused was taken to know what it had read and not handled yet (by the
+    // A node that had been paused was taken to know what it had dropped with a broken connection (by the
     // simulator).
     (2047, 266),
 ];
@@ -108,6 +108,9 @@ const WITH_AUTO_JOINS: &[(u64, u64)] = &[
     (160_884_008_046_843, 20),
     // A follower that took long to apply a heavy entry was expected to take over (by the simulator).
     (770_000_721, 10),
+    // A node was taken to know heartbeats of its own term that it had dropped with a broken connection (by
+    // the simulator).
+    (771_004_784, 251),
 ];
 
 /// With these faults, a founder is lost before it has told the others which levels it supports.

@@ -136,7 +136,10 @@ impl World {
                 _ => {}
             }
         }
-        self.learn(machine, heard, Admission::learn);
+        // With a broken connection, a node drops the frames that it has read just before the failure.
+        if !heard.contains(&Heard::ReadFailed) {
+            self.learn(machine, heard, Admission::learn);
+        }
         Ok(())
     }
 
@@ -150,11 +153,6 @@ impl World {
             if let Heard::Matches { term, commit, matches } = one {
                 let Host { process, server, .. } = &mut self.hosts[machine];
                 let driver = server.as_ref().and_then(|server| server.driver());
-                // A node that was paused for long reads more in a turn than it handles. What is of a
-                // later term than its own is still to be handled.
-                if driver.is_some_and(|driver| *term > driver.raft().term_and_leader().0) {
-                    continue;
-                }
                 let members = driver.map(|driver| driver.raft().configuration().1);
                 learn(
                     &mut process.admission,

@@ -36,6 +36,8 @@ pub(crate) enum Heard {
     TransfersLeadership,
     /// It does so because of the other node's priority.
     Prefers,
+    /// A read from another node fails.
+    ReadFailed,
     /// The node sends or receives the leader's match indexes of the members.
     Matches { term: Term, commit: Index, matches: Vec<PeerMatch> },
 }

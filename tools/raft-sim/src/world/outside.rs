@@ -12,7 +12,8 @@ use raft_node::node::{Callee, ConnectionId, Job, Outside, Workers};
 use raft_node::storage::{FileWork, LogWork};
 
 use super::clock::Clock;
-use super::ear::{Ear, Other};
+use super::ear::{Ear, Heard, Other};
+use super::journal;
 use super::network::{Network, Party, address, place_of};
 use super::random::Random;
 
@@ -66,7 +67,13 @@ impl Drop for Stream {
 
 impl Read for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.network.borrow_mut().read(self.connection, self.end, buffer)?;
+        let read = self.network.borrow_mut().read(self.connection, self.end, buffer);
+        let has_failed =
+            read.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock);
+        if has_failed && self.is_told.is_some() {
+            journal::heard(Heard::ReadFailed);
+        }
+        let count = read?;
         if let Some(ear) = &mut self.is_told {
             if let Some(machine) =
                 self.network.borrow().machine_at_other_end(self.connection, self.end)
