@@ -50,22 +50,22 @@ pub(crate) fn ctl(cluster: &Cluster, words: &str) -> String {
 /// Makes nodes 1 to 3 remove the beginning of their logs, by killing and starting each.
 ///
 /// Only whole segments are removed, and each start begins one. But a new leader may replace the last entry
-/// of the old segment. That one then stays as long as the next, so the node needs another start.
+/// of the old segment. That segment can then only be removed with the new one, which needs another start.
 #[track_caller]
 pub(crate) fn compact_short_logs(cluster: &mut Cluster) {
-    // Two snapshots must cover an entry. It is removed while the third one is taken.
-    const SNAPSHOTS: usize = 3;
-    let mut uncompacted = vec![1, 2, 3];
+    for id in 1..=3 {
+        cluster.node(id).kill();
+        cluster.start_node(id);
+    }
     wait_until("the logs to be compacted", || {
-        for &id in &uncompacted {
-            cluster.node(id).kill();
-            cluster.start_node(id);
+        for id in 1..=3 {
+            if cluster.node(id).output().contains("log_end_replaced") {
+                cluster.node(id).kill();
+                cluster.start_node(id);
+            }
         }
-        for _ in 0..SNAPSHOTS {
-            ctl(cluster, "snapshot trigger");
-        }
-        uncompacted.retain(|&id| cluster.wait_for_status(id).first.0 <= 1);
-        uncompacted.is_empty()
+        ctl(cluster, "snapshot trigger");
+        (1..=3).all(|id| cluster.wait_for_status(id).first.0 > 1)
     });
 }
 
