@@ -47,7 +47,7 @@ impl Model<'_> {
             return Ok(());
         }
         let before = self.keys.clone();
-        // A failure needs no rollback: clients place a put with a lease first in its transaction, so
+        // A missing lease needs no rollback: clients place a put with a lease first in its transaction, so
         // nothing has changed yet if that put fails.
         let expected = request.txn.as_ref().map(|txn| self.txn(txn)).transpose();
         if found == Err(NO_SPACE) && self.may_lack_space && self.has_grown_since(&before) {

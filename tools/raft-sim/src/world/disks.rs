@@ -21,9 +21,8 @@ const HARD_STATE_COPIES: [usize; 2] = [0, 32_768];
 
 impl SimulatedDisk {
     pub(crate) fn of(scenario: &Scenario, machine: usize) -> SimulatedDisk {
-        let mut random = Random::stream(scenario.seed, &format!("disk {machine}"));
-        let seed = random.next();
-        SimulatedDisk::new(seed, draw(scenario, &mut random))
+        let (seed, faults) = seed_and_faults(scenario, machine);
+        SimulatedDisk::new(seed, faults)
     }
 
     /// The disk has no more faults.
@@ -172,6 +171,19 @@ fn proven_by_blocks(blocks: &[u64]) -> u64 {
 /// Reads a little-endian number.
 fn number(file: &[u8], at: usize, bytes: usize) -> Option<u64> {
     file.get(at..at + bytes).map(super::ear::number)
+}
+
+/// Whether the disk of a machine has a limited capacity until it is healed.
+#[cfg(feature = "store")]
+pub(super) fn has_small_disk(scenario: &Scenario, machine: usize) -> bool {
+    let (_, faults) = seed_and_faults(scenario, machine);
+    faults.capacity_bytes < u64::MAX
+}
+
+fn seed_and_faults(scenario: &Scenario, machine: usize) -> (u64, DiskFaults) {
+    let mut random = Random::stream(scenario.seed, &format!("disk {machine}"));
+    let seed = random.next();
+    (seed, draw(scenario, &mut random))
 }
 
 fn draw(scenario: &Scenario, random: &mut Random) -> DiskFaults {

@@ -84,6 +84,8 @@ pub(crate) struct Process {
     pub(crate) file_report: Option<Report>,
     /// The job of the executor thread, and the term that the node led when it began.
     pub(crate) job: Option<(Job, Option<Term>)>,
+    /// Whether that job is one of those that take up to several election timeouts.
+    pub(crate) has_long_job: bool,
     /// Since when the log thread has tried its present work. Work that finds no room is tried again.
     pub(crate) log_since: Option<u64>,
     /// What it must know of the other nodes.

@@ -16,6 +16,8 @@ use raft_node::node::{Job, Report};
 #[cfg(feature = "store")]
 use super::clients::read_all;
 #[cfg(feature = "store")]
+use super::disks::has_small_disk;
+#[cfg(feature = "store")]
 use super::invariants::Broken;
 use super::queue::Event;
 use super::{Fault, Phase, World, journal};
@@ -53,6 +55,7 @@ impl World {
         // The job is kept with the term that the node leads now, or with `None` if it doesn't lead.
         let led_term = self.seen[machine].leads;
         host.process.job = Some((job, led_term));
+        host.process.has_long_job = is_long;
         self.queue.push(self.now + duration, Event::JobDone { machine, epoch: host.epoch });
     }
 
@@ -71,6 +74,7 @@ impl World {
         }
         let host = &mut self.hosts[machine];
         let Some((job, led_term)) = host.process.job.take() else { return };
+        host.process.has_long_job = false;
         self.steps += 1;
         self.trace.add(self.now);
         journal::mark("world", "a job is done");
@@ -120,7 +124,8 @@ impl World {
     fn check_revisions(&self, revisions: &Revisions) -> Result<(), Broken> {
         let driver = self.leader().and_then(|leader| self.hosts[leader].driver());
         let driver = driver.expect("the cluster has a leader when a world ends");
-        let may_lack_space = self.scenario.has(Fault::FullDisks);
+        let mut machines = 0..self.hosts.len();
+        let may_lack_space = machines.any(|machine| has_small_disk(&self.scenario, machine));
         let bootstrap = driver.bootstrap().batch();
         revisions.check(bootstrap.iter().chain(self.committed_entries()), may_lack_space)
     }

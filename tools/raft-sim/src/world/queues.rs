@@ -20,7 +20,8 @@ const ENTRY_BYTES: u64 = 8 << 10;
 /// entry holds the answer to its transaction.
 const LARGE_VALUES_BYTES: u64 = 256 << 10;
 
-/// A poll's answer ends with the entry that makes it longer than this. Only a long history fills it.
+/// A poll's answer ends with the entry that makes it longer than this, as `kv_server/polls.rs` says. Only a long
+/// history fills it.
 const POLLED_BYTES: usize = 1 << 20;
 
 /// The most queries that may wait, and their total size.

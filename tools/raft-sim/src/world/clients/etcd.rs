@@ -216,7 +216,7 @@ impl EtcdClient {
         }
         let key = self.key();
         let mut txn = TxnRequest::default();
-        // No operation comes before a put. The put fails if its lease has ended, and the model has no rollback.
+        // No operation comes before a put. The put fails if its lease has ended, and the model undoes nothing then.
         txn.success = match self.random.below(100) {
             0..40 => vec![self.put(key)],
             40..50 => vec![self.delete(key, Bytes::new())],
