@@ -111,6 +111,9 @@ const WITH_AUTO_JOINS: &[(u64, u64)] = &[
     // A node was taken to know heartbeats of its own term that it had dropped with a broken connection (by
     // the simulator).
     (771_004_784, 251),
+    // A node had moved and didn't know a new member, which needed its vote. Nobody corrected that member's
+    // raft.ini.
+    (103_147_112_543_621, 20),
 ];
 
 /// With these faults, a founder is lost before it has told the others which levels it supports.
