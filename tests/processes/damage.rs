@@ -2,12 +2,13 @@
 
 use std::fs;
 
+use raft_node::model::Index;
 use rustix::process::Signal;
 
 use crate::bench::{
-    Cluster, NOTHING_STAYS, Shape, assert_healthy, field, files, flip, lead, offset_of, wait_for,
-    wait_until,
+    Cluster, NOTHING_STAYS, Shape, assert_healthy, field, files, flip, lead, offset_of,
 };
+use crate::snapshots::{compact_logs, take_snapshot, take_snapshots_until};
 
 /// An offset in the header of a segment's first entry: after the segment's first page, the block's
 /// header, and the entry's length and checksum. A later offset might miss the entry, whose length
@@ -154,10 +155,7 @@ fn where_the_others_have_let_the_entries_go_a_snapshot_takes_their_place() {
         }
         cluster.wait_for_leader();
     }
-    wait_for("the others to let their first entries go", || {
-        let first = |id| cluster.status(id).map(|status| status.first.0);
-        (first(1)? > 1 && first(3)? > 1).then_some(())
-    });
+    compact_logs(&cluster, &[1, 3], Index(1));
     flip(&first, OFFSET);
     cluster.start_node(2);
     assert_counts(&mut cluster);
@@ -261,7 +259,7 @@ fn whichever_snapshots_are_damaged_the_node_comes_back() {
     let mut cluster = Cluster::start_with(&Shape::default(), NOTHING_STAYS);
     for what in ["one", "two", "three"] {
         write(&cluster, what);
-        cluster.ctl("snapshot trigger");
+        take_snapshot(&cluster);
         cluster.wait_until_all_have_caught_up();
         for id in 1..=3 {
             cluster.node(id).shut_down();
@@ -288,7 +286,9 @@ fn whichever_snapshots_are_damaged_the_node_comes_back() {
             write(&cluster, what);
             cluster.ctl("snapshot trigger");
         }
-        wait_until("two snapshots", || files(&cluster, 2, "snapshots", "snap").len() >= 2);
+        take_snapshots_until(&cluster, "two snapshots", || {
+            files(&cluster, 2, "snapshots", "snap").len() >= 2
+        });
         cluster.wait_until_all_have_caught_up();
     }
     assert_healthy(&cluster);

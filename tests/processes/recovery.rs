@@ -7,7 +7,7 @@ use raft_node::model::{Epoch, Index, MemberRole};
 use raft_node::wire::StatusReply;
 
 use crate::bench::{Cluster, NOTHING_STAYS, Shape, assert_contains, copy, field, wait_for};
-use crate::snapshots::{KEYS, put_many};
+use crate::snapshots::{KEYS, compact_logs, put_many};
 
 const FIVE: Shape = Shape { nodes: 5, ..Shape::USUAL };
 
@@ -145,10 +145,8 @@ fn hosts_that_share_nothing_but_a_plan_go_on_and_who_was_far_behind_is_sent_the_
         put_many(&mut pipeline, KEYS, 20_000);
         cluster.ctl("snapshot trigger");
     }
-    wait_for("node 1 to have let go what node 2 needs", || {
-        let had = cluster.status(1)?;
-        (had.first > Index(100)).then_some(())
-    });
+    // Node 1 removes the entries that node 2 needs.
+    compact_logs(&cluster, &[1], Index(100));
     settled(&cluster, &[1, 3, 4, 5]);
     let expected = cluster.client().scan();
     lose(&mut cluster, &[3, 4, 5]);

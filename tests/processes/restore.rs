@@ -4,12 +4,14 @@ use std::fs::{self, OpenOptions};
 use std::path::Path;
 
 use raft_node::kv::FEATURE_LEVEL;
+use raft_node::model::Index;
 use rustix::process::Signal;
 
 use crate::bench::{
     Cluster, Load, NOTHING_STAYS, Shape, assert_healthy, flip, number_after, raft, wait_for,
 };
 use crate::forming::{bootstrap_and_lose_third, wait_for_level};
+use crate::snapshots::compact_logs;
 
 /// A cluster with a few keys, and the file name of its backup, which lies in its directory.
 fn saved() -> (Cluster, String) {
@@ -204,11 +206,7 @@ fn an_initial_member_that_comes_when_the_log_has_let_the_beginning_go_gets_all_o
         }
         cluster.ctl("snapshot trigger");
     }
-    for id in [1, 2] {
-        wait_for("the beginning of the log to be gone", || {
-            (cluster.status(id)?.first.0 > 1).then_some(())
-        });
-    }
+    compact_logs(&cluster, &[1, 2], Index(1));
     cluster.start_node(3);
     cluster.node(3).wait_for_output("snapshot_installed");
     cluster.wait_until_all_have_caught_up();

@@ -44,7 +44,7 @@ fn name(path: &Path) -> String {
 
 /// Makes every node take a snapshot, and waits until it is the newest one of each.
 #[track_caller]
-fn take_snapshot(cluster: &Cluster) -> Index {
+pub(crate) fn take_snapshot(cluster: &Cluster) -> Index {
     take_snapshot_without(cluster, None)
 }
 
@@ -59,6 +59,26 @@ fn take_snapshot_without(cluster: &Cluster, away: Option<u16>) -> Index {
         let all = all?;
         all.iter().all(|index| *index == all[0]).then_some(all[0])
     })
+}
+
+/// Triggers snapshots until a condition holds. No fixed number will do: a trigger waits only for the leader,
+/// and a follower that still writes one snapshot leaves the next out.
+#[track_caller]
+pub(crate) fn take_snapshots_until(cluster: &Cluster, what: &str, is_done: impl Fn() -> bool) {
+    wait_for(what, || {
+        if is_done() {
+            return Some(());
+        }
+        cluster.try_ctl("snapshot trigger");
+        None
+    });
+}
+
+/// Triggers snapshots until the logs of these nodes begin after this entry. Its segment must be complete.
+#[track_caller]
+pub(crate) fn compact_logs(cluster: &Cluster, ids: &[u16], through: Index) {
+    let is_compacted = |id: &u16| cluster.status(*id).is_some_and(|status| status.first > through);
+    take_snapshots_until(cluster, "the logs to be compacted", || ids.iter().all(is_compacted));
 }
 
 /// Flips a bit in the middle of a file.
