@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use raft_node::config::{self, Config, Overrides};
-use raft_node::model::{Index, NodeId, Term};
+use raft_node::model::{Index, NodeId};
 use raft_node::node::driver::Driver;
-use raft_node::node::{Begin, Job, Readiness, Report, Server, Store};
+use raft_node::node::{Begin, Readiness, Report, Server, Store};
 use raft_node::raft::Raft;
 
 use super::admission::Admission;
@@ -15,6 +15,7 @@ use super::auto_joins::LeaderView;
 use super::bootstraps::initial_begin;
 use super::clock::Clock;
 use super::disks::DATA;
+use super::jobs::RunningJob;
 use super::network::address;
 use super::outside::Surroundings;
 use super::scenario::Scenario;
@@ -82,10 +83,7 @@ pub(crate) struct Process {
     /// The next reports of the log thread and the file thread.
     pub(crate) log_report: Option<Report>,
     pub(crate) file_report: Option<Report>,
-    /// The job of the executor thread, and the term that the node led when it began.
-    pub(crate) job: Option<(Job, Option<Term>)>,
-    /// Whether that job is one of those that take up to several election timeouts.
-    pub(crate) has_long_job: bool,
+    pub(crate) job: Option<RunningJob>,
     /// Since when the log thread has tried its present work. Work that finds no room is tried again.
     pub(crate) log_since: Option<u64>,
     /// What it must know of the other nodes.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 #[cfg(feature = "store")]
 use raft_node::kv::State;
+use raft_node::model::Term;
 use raft_node::node::{Job, Report};
 
 #[cfg(feature = "store")]
@@ -39,6 +40,15 @@ const UPSET_PERMILLE: u64 = 300;
 /// Of a thousand jobs that would end on a deposed leader, how many go on instead.
 const PROLONG_PERMILLE: u64 = 800;
 
+/// The job that an executor thread is working on.
+pub(crate) struct RunningJob {
+    job: Job,
+    /// The term that the node led when the job began.
+    led_term: Option<Term>,
+    /// Whether it takes up to several election timeouts.
+    pub(super) is_long: bool,
+}
+
 impl World {
     /// Hands a job to the executor of a machine, and schedules its end.
     pub(super) fn give_job(&mut self, machine: usize, job: Job) {
@@ -52,10 +62,8 @@ impl World {
             self.queue.push(self.now + random.below(duration / 2), Event::Upset);
         }
         let host = &mut self.hosts[machine];
-        // The job is kept with the term that the node leads now, or with `None` if it doesn't lead.
         let led_term = self.seen[machine].leads;
-        host.process.job = Some((job, led_term));
-        host.process.has_long_job = is_long;
+        host.process.job = Some(RunningJob { job, led_term, is_long });
         self.queue.push(self.now + duration, Event::JobDone { machine, epoch: host.epoch });
     }
 
@@ -73,8 +81,7 @@ impl World {
             return;
         }
         let host = &mut self.hosts[machine];
-        let Some((job, led_term)) = host.process.job.take() else { return };
-        host.process.has_long_job = false;
+        let Some(RunningJob { job, led_term, .. }) = host.process.job.take() else { return };
         self.steps += 1;
         self.trace.add(self.now);
         journal::mark("world", "a job is done");
@@ -99,7 +106,7 @@ impl World {
     /// the old one may win again before its job ends. It must then discard the result of the earlier term.
     fn draw_prolongation(&mut self, machine: usize) -> bool {
         let job = self.hosts[machine].process.job.as_ref();
-        let began_as_leader = job.is_some_and(|(_, led_term)| led_term.is_some());
+        let began_as_leader = job.is_some_and(|job| job.led_term.is_some());
         let is_deposed = began_as_leader && self.seen[machine].leads.is_none();
         is_deposed && self.phase == Phase::Faulty && self.job_times.permille(PROLONG_PERMILLE)
     }

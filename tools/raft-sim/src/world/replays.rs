@@ -117,7 +117,8 @@ impl World {
         let replay_end = running().map(|host| host.process.last_at_start).max()?;
         self.hosts.iter().position(|host| {
             // A long job, such as one that applies a heavy entry, gives a node a backlog of its own.
-            let is_free = host.driver().is_some() && !host.process.has_long_job;
+            let has_long_job = host.process.job.as_ref().is_some_and(|job| job.is_long);
+            let is_free = host.driver().is_some() && !has_long_job;
             is_free && applied(host) >= replay_end
         })
     }
