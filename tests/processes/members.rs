@@ -54,7 +54,10 @@ fn wait_until_it_is_written_down(cluster: &Cluster, id: u16, port: u16) {
     let (host, _) = cluster.address(id);
     let moved = format!("{host}:{port}");
     wait_until("the new address to be written down", || {
-        member_infos(cluster).iter().any(|member| member.address == moved)
+        // The moved node may lead, and the test doesn't ask it at its new port.
+        let mut statuses = cluster.ids().filter_map(|other| cluster.status(other));
+        let is_moved = |member: &MemberInfo| member.address == moved;
+        statuses.any(|status| status.configuration.members().iter().any(is_moved))
     });
 }
 
@@ -179,20 +182,42 @@ fn a_node_that_comes_back_elsewhere_is_found_again() {
     });
 }
 
-#[test]
-fn a_node_that_comes_back_elsewhere_finds_a_leader_that_came_while_it_was_away() {
+/// A cluster of nodes 2, 3 and 4, which node 4 leads. Node 3 is down, and of these knows only node 2.
+fn changed_while_node_3_is_down() -> Cluster {
     let mut cluster = Cluster::elected(&Shape { spares: 1, ..GROWING });
+    // A node that has joined no cluster yet would call all nodes anyway.
+    wait_for("node 3 to know a leader", || cluster.status(3)?.leader);
     cluster.node(3).kill();
     start_empty(&mut cluster, 4);
     change(&cluster, &["add", &place(&cluster, 4)]);
     change(&cluster, &["rm", "1"]);
     assert_eq!(voters(&cluster), [2, 3, 4]);
     lead(&cluster, 4);
-    // Of the present members, node 3 knows only node 2.
+    cluster
+}
+
+#[test]
+fn a_node_that_comes_back_elsewhere_finds_a_leader_that_came_while_it_was_away() {
+    let mut cluster = changed_while_node_3_is_down();
+    let port = cluster.another_port();
+    // So only node 2 can tell it of node 4.
+    let alone = cluster.only_in_a_file_of_its_own(3);
+    cluster.start_node_from(3, &alone, &["--port", &port.to_string()]);
+    wait_until_it_is_written_down(&cluster, 3, port);
+    cluster.node(2).kill();
+    cluster.client().put_until_done("by", "3 and 4");
+}
+
+#[test]
+fn a_node_that_comes_back_elsewhere_calls_a_new_member_that_needs_its_vote() {
+    let mut cluster = changed_while_node_3_is_down();
+    cluster.node(1).ends_with(6, &["was removed"]);
+    cluster.node(2).kill();
+    cluster.node(4).kill();
+    cluster.start_node(4);
     let port = cluster.another_port();
     cluster.start_node_with(3, &["--port", &port.to_string()]);
     wait_until_it_is_written_down(&cluster, 3, port);
-    cluster.node(2).kill();
     cluster.client().put_until_done("by", "3 and 4");
 }
 

@@ -31,16 +31,19 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    /// Calls the members of a new configuration, at their addresses there and in raft.ini. The
-    /// other nodes of raft.ini are called only while this node isn't a member: all members may have
-    /// been replaced while it was away.
+    /// Calls the members of a new configuration, at their addresses there and in raft.ini.
+    ///
+    /// The other nodes of raft.ini may have been added while this one was away. They are called too
+    /// while they may not know its address: if it isn't a member, or is listed at another one.
     pub(super) fn call_members(&mut self) {
         let Phase::Serving(serving) = &self.phase else { return };
         let (index, configuration) = serving.driver.raft().configuration();
         if self.state.called_as_of.replace(index) == Some(index) {
             return;
         }
-        let is_member = configuration.member(self.handshake.me().member).is_some();
+        let me = self.handshake.me();
+        let can_be_found =
+            configuration.member(me.member).is_some_and(|listed| listed.address == me.address);
         let mut members = configuration.members().to_vec();
         // A replaced member is listed twice during the change. The address of the new one is used.
         members.sort_by_key(|member| member.standing.goal().is_some());
@@ -51,7 +54,7 @@ impl<O: Outside> Server<O> {
             }
         }
         let is_listed = |id: NodeId| members.iter().any(|member| member.id == id);
-        self.calls.retain(|callee| callee.node().is_some_and(|id| is_listed(id) || !is_member));
+        self.calls.retain(|callee| callee.node().is_some_and(|id| is_listed(id) || !can_be_found));
     }
 
     /// Notes the address that member `id` gives in its hello.

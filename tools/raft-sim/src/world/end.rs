@@ -113,10 +113,6 @@ impl World {
         match self.phase {
             Phase::Healed => {
                 self.has_led |= has_leader;
-                let leader_due = FOR_A_LEADER * election + before_a_leader;
-                if !self.has_led && since > leader_due / 2 && self.scenario.has(Fault::Moves) {
-                    self.correct_files_of_unknown_members();
-                }
                 if has_leader && self.has_waiting_applicant() {
                     self.correct_files_of_applicants();
                     // A leader replaces a member only after it has itself missed it for seconds.
@@ -131,7 +127,7 @@ impl World {
                     self.phase = Phase::Quiet;
                     self.clients.iter_mut().for_each(|client| client.is_done = true);
                     self.visitors.iter_mut().for_each(|visitor| visitor.is_done = true);
-                } else if since > leader_due && !self.has_led {
+                } else if since > FOR_A_LEADER * election + before_a_leader && !self.has_led {
                     return self.not_back("no node leads", since);
                 } else if since > FOR_THE_REST * election + 3 * AFTERMATH + 2 * pauses {
                     let what = match are_served {

@@ -73,53 +73,22 @@ impl World {
         for machine in 0..self.machines() {
             let is_empty = self.is_up(machine) && self.hosts[machine].driver().is_none();
             if is_empty && !self.knows_a_member(machine) {
-                self.correct_file(machine);
+                self.note(Some(machine), || "gets the present addresses".to_owned());
+                self.tell_places(machine);
+                self.kill(machine, Death::Killed);
+                self.queue.push(self.now, Event::Start { machine });
             }
         }
-    }
-
-    /// A moved node doesn't call a member whose addition it has missed. If that member needs its vote, nobody
-    /// leads until somebody corrects the member's raft.ini.
-    pub(super) fn correct_files_of_unknown_members(&mut self) {
-        for machine in 0..self.machines() {
-            let is_out_of_touch = |other: usize| {
-                self.has_missed_addition(other, machine) && !self.knows_address(machine, other)
-            };
-            if (0..self.machines()).any(is_out_of_touch) {
-                self.correct_file(machine);
-            }
-        }
-    }
-
-    /// Whether the node on `added` counts both nodes as members, while that on `machine` doesn't know it.
-    fn has_missed_addition(&self, machine: usize, added: usize) -> bool {
-        let lists = |holder: usize, listed: usize| {
-            let (_, members) = self.hosts[holder].raft()?.configuration();
-            Some(members.member(self.ledgers.member(listed)?).is_some())
-        };
-        lists(added, added) == Some(true)
-            && lists(added, machine) == Some(true)
-            && lists(machine, added) == Some(false)
-    }
-
-    fn correct_file(&mut self, machine: usize) {
-        self.note(Some(machine), || "gets the present addresses".to_owned());
-        self.tell_places(machine);
-        self.kill(machine, Death::Killed);
-        self.queue.push(self.now, Event::Start { machine });
     }
 
     fn knows_a_member(&self, machine: usize) -> bool {
         let mut members =
             (0..self.machines()).filter(|other| *other != machine && self.is_member(*other));
-        members.any(|member| self.knows_address(machine, member))
-    }
-
-    /// Whether the raft.ini of a machine has the present address of another one.
-    fn knows_address(&self, machine: usize, other: usize) -> bool {
-        let other = &self.hosts[other];
-        let known = self.hosts[machine].config.node_by_id(other.id);
-        known.is_some_and(|node| node.address().to_string() == other.address())
+        members.any(|member| {
+            let member = &self.hosts[member];
+            let known = self.hosts[machine].config.node_by_id(member.id);
+            known.is_some_and(|node| node.address().to_string() == member.address())
+        })
     }
 
     /// Adds free addresses after the present ones.
