@@ -111,9 +111,11 @@ const WITH_AUTO_JOINS: &[(u64, u64)] = &[
     // A node was taken to know heartbeats of its own term that it had dropped with a broken connection (by
     // the simulator).
     (771_004_784, 251),
-    // A node had moved and didn't know a new member, which needed its vote. Nobody corrected that member's
-    // raft.ini.
+    // A node had moved and didn't call a new member, which needed its vote.
     (103_147_112_543_621, 20),
+    // A copy of a directory was elected. The only node that could recognise it was blamed for not following it
+    // (by the simulator).
+    (239_318_277_848_752, 16),
 ];
 
 /// With these faults, a founder is lost before it has told the others which levels it supports.

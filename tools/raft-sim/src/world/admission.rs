@@ -66,16 +66,23 @@ impl Admission {
     }
 
     /// The process admits a node. Returns why it shouldn't have.
+    pub(crate) fn admits(&mut self, party: &Party) -> Option<String> {
+        let objection = self.objection(party);
+        self.starts.insert(party.member?, (party.boot, party.start));
+        objection
+    }
+
+    /// What would be wrong if the process admitted this node.
     ///
     /// Match indexes about the very same start may be newer than its handshake. That is no reason
     /// to refuse it.
-    pub(crate) fn admits(&mut self, party: &Party) -> Option<String> {
+    pub(crate) fn objection(&self, party: &Party) -> Option<String> {
         let member = party.member?;
         let said = format!(
             "start {} of node {}, in term {} with a log up to {}",
             party.boot, member.id, party.term, party.last
         );
-        if let Some((boot, start)) = self.starts.insert(member, (party.boot, party.start))
+        if let Some(&(boot, start)) = self.starts.get(&member)
             && (party.boot < boot || party.boot == boot && party.start != start)
         {
             return Some(format!("{said}, is admitted after another start {boot}"));

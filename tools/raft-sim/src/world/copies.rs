@@ -35,6 +35,7 @@ impl World {
         let host = &mut self.hosts[machine];
         host.disk.put_back(&copy);
         host.may_end = true;
+        host.is_restored = true;
         // The copy may be from a time before the node belonged to a cluster.
         self.seen[machine] = Seen::default();
         self.ledgers[machine].lose();
@@ -167,6 +168,7 @@ impl World {
         if let Some(text) = self.hosts[machine].process.admission.admits(party) {
             return Err(format!("a copy that can be told: {text}"));
         }
+        self.hosts[other].process.admitted_as = Some(party.clone());
         let is_there = !self.hosts[other].is_gone();
         if self.hosts[other].is_copy && !self.hosts[machine].is_copy && is_there {
             journal::mark("world", "a copy that can't be told");
@@ -175,7 +177,23 @@ impl World {
         Ok(())
     }
 
-    /// Nobody could recognise the copy on this machine. It is removed, and so is the original if it
+    /// A restored directory that lacks no entry or vote keeps running, and may be elected. A member that has
+    /// seen another start rightly refuses it, and so has no leader until an operator stops the copy.
+    pub(super) fn stop_leading_copy(&mut self) {
+        let Some(leader) = self.leader().filter(|leader| self.hosts[*leader].is_restored) else {
+            return;
+        };
+        let Some(party) = &self.hosts[leader].process.admitted_as else { return };
+        let must_refuse = |machine: usize| {
+            let objection = self.hosts[machine].process.admission.objection(party);
+            objection.is_some() && self.is_up(machine) && self.is_member(machine)
+        };
+        if (0..self.machines()).any(must_refuse) {
+            self.take_away(leader);
+        }
+    }
+
+    /// A node couldn't recognise the copy on this machine. It is removed, and so is the original if it
     /// is on another machine, because nobody knows which is which. In a world with member changes,
     /// the node is added again as a new member.
     fn take_away(&mut self, machine: usize) {

@@ -9,6 +9,7 @@ use raft_node::model::{Index, NodeId};
 use raft_node::node::driver::Driver;
 use raft_node::node::{Begin, Readiness, Report, Server, Store};
 use raft_node::raft::Raft;
+use raft_node::wire::Party;
 
 use super::admission::Admission;
 use super::auto_joins::LeaderView;
@@ -60,6 +61,8 @@ pub(crate) struct Host {
     pub(crate) disk_until: u64,
     /// Whether its directory was wiped or damaged, or is a copy, so that other nodes may refuse it.
     pub(crate) may_end: bool,
+    /// Whether an older copy of its directory was put back.
+    pub(crate) is_restored: bool,
     /// Whether it runs on a copy of a directory that lacks some of its promises, or some data of
     /// the original.
     pub(crate) is_copy: bool,
@@ -88,6 +91,8 @@ pub(crate) struct Process {
     pub(crate) log_since: Option<u64>,
     /// What it must know of the other nodes.
     pub(crate) admission: Admission,
+    /// What it said of itself when another node last admitted it.
+    pub(crate) admitted_as: Option<Party>,
     /// What it knew after its last turn, if it leads and no operator changes the members.
     pub(crate) leader_view: Option<LeaderView>,
     /// What it has read from its disk and doesn't use yet.
@@ -125,6 +130,7 @@ impl Host {
             files_slow_until: 0,
             disk_until: 0,
             may_end: false,
+            is_restored: false,
             is_copy: false,
             lacks_file: false,
             astray: 0,

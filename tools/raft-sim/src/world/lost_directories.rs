@@ -187,6 +187,7 @@ impl World {
         let host = &mut self.hosts[machine];
         host.disk.wipe();
         (host.is_copy, host.may_end, host.lacks_file, host.astray) = (false, false, false, 0);
+        host.is_restored = false;
         if self.scenario.loses_members() {
             // The directory of an earlier incarnation is never restored.
             self.backups.remove(&machine);
