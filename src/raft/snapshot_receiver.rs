@@ -3,6 +3,7 @@
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::Output;
+use super::snapshot_sender::MAX_WINDOW_BYTES;
 use crate::model::{
     Body, Chunk, ChunkReply, Configuration, Index, LogId, LogTime, Member, Receipt, SnapshotId,
 };
@@ -138,7 +139,7 @@ impl Raft {
         receiving.is_wanted = true;
         let bytes = chunk.bytes.len() as u64;
         let waiting = receiving.taken - receiving.has;
-        let has_room = waiting == 0 || waiting + bytes <= self.config.max_unpersisted_bytes;
+        let has_room = waiting + bytes <= MAX_WINDOW_BYTES;
         if bytes > 0 && chunk.offset == receiving.taken && has_room && !receiving.is_loading {
             receiving.taken += bytes;
             receiving.storing += 1;

@@ -20,6 +20,10 @@ use crate::model::{
 /// How many chunks may be in flight to one member.
 const CHUNKS: u64 = 4;
 
+/// The most bytes that any leader sends beyond what a member has stored. The member must have room
+/// for them, since a dropped chunk is sent again only after an election timeout.
+pub(super) const MAX_WINDOW_BYTES: u64 = CHUNKS * MAX_CHUNK_BYTES as u64;
+
 /// After this many election timeouts without progress, the leader sends the newest snapshot instead
 /// of the one it began with. Until then that one is kept on disk. The limit keeps a member that
 /// never comes back from filling the disk.

@@ -96,8 +96,10 @@ const WITH_AUTO_JOINS: &[(u64, u64)] = &[
     (222_056_822_548_638, 20),
     // The same for a node that had lost its directory.
     (222_056_822_547_710, 20),
-    // A follower had room for only one chunk of a snapshot, and never caught up (the simulator's settings).
+    // A follower had room for only one chunk of a snapshot, and never caught up.
     (222_056_822_547_841, 20),
+    // The same without short logs.
+    (127_786_911_460_679, 20),
     // A client kept transferring the leadership, so no leader lasted long enough to replace a member (by the
     // simulator).
     (61_809_345_368_016, 20),

@@ -289,17 +289,6 @@ impl Scenario {
             },
             sync_us: (random.spread(50, 400), random.spread(400, 4000)),
         }
-        .with_room_for_chunks()
-    }
-
-    /// A follower drops the chunks of a snapshot that exceed `MaxUnpersistedBytes`, and gets them again after an
-    /// election timeout. By then a short log has moved on, so it would never catch up. raft.ini doesn't allow
-    /// such a low limit.
-    fn with_room_for_chunks(mut self) -> Scenario {
-        if self.has_short_logs {
-            self.max_unpersisted_bytes = self.max_unpersisted_bytes.max(self.max_inflight_bytes);
-        }
-        self
     }
 
     /// Creates the world of a seed for a program's own machine. It always has crashes and
