@@ -202,7 +202,8 @@ impl Raft {
     /// one is, a leader accepts no other entry.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
-        self.commit <= Index(1) && self.log.holds_only_elections()
+        // The bootstrap entry is only ever committed with a no-op, even if this node lacks that one.
+        self.commit == Index::ZERO && self.log.holds_only_elections()
     }
 
     /// How many bytes of entries are in memory, and why.

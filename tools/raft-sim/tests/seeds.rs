@@ -118,6 +118,8 @@ const WITH_AUTO_JOINS: &[(u64, u64)] = &[
     // A copy of a directory was elected. The only node that could recognise it was blamed for not following it
     // (by the simulator).
     (239_318_277_848_752, 16),
+    // A node gave up a bootstrap entry that it knew to be committed.
+    (28_103_122_443_615, 7),
 ];
 
 /// With these faults, a founder is lost before it has told the others which levels it supports.
