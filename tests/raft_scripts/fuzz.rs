@@ -14,6 +14,9 @@ use raft_sim::script::{Disk, Host, bootstrapped, config, member, member_info, sh
 
 use super::facts::Facts;
 
+/// The length of a run, before its faults end.
+const STEPS: usize = 3000;
+
 /// The random number generator splitmix64.
 pub(super) struct Random(pub(super) u64);
 
@@ -532,6 +535,11 @@ fn run(seed: u64, steps: usize) -> Facts {
 }
 
 #[test]
+fn a_second_snapshot_may_arrive_before_the_log_is_reset_for_the_first() {
+    run(28_103_122_440_050, STEPS);
+}
+
+#[test]
 fn clusters_stay_correct_whatever_goes_wrong_and_recover() {
     let from = std::env::var("FUZZ_SEED").ok().map(|seed| seed.parse().expect("a number"));
     // `tools/test quick` must ask for as many.
@@ -539,7 +547,7 @@ fn clusters_stay_correct_whatever_goes_wrong_and_recover() {
     let runs = std::env::var("FUZZ_RUNS");
     let runs = runs.map_or(default_runs, |runs| runs.parse().expect("a number"));
     let first = from.unwrap_or(1);
-    let all: Vec<Facts> = (first..first + runs).map(|seed| run(seed, 3000)).collect();
+    let all: Vec<Facts> = (first..first + runs).map(|seed| run(seed, STEPS)).collect();
     if from.is_some() {
         return;
     }

@@ -89,7 +89,12 @@ impl Disk {
     fn write(&mut self, write: &PendingWrite) {
         if let Some(base) = write.write.reset {
             assert_eq!((write.write.hard_state, write.entries.len()), (None, 0));
-            assert!(self.snapshots.iter().any(|kept| kept.id.last == base), "no such snapshot");
+            // A second snapshot may have replaced the first while this write waited.
+            let covers = |last: LogId| last == base || last.index > base.index;
+            assert!(
+                self.snapshots.iter().any(|kept| covers(kept.id.last)),
+                "no snapshot covers {base}"
+            );
             (self.base, self.entries) = (base, Vec::new());
         }
         self.hard_state = write.write.hard_state.unwrap_or(self.hard_state);
