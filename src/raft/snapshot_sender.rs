@@ -17,7 +17,7 @@ use crate::model::{
     Body, Chunk, ChunkReply, MAX_CHUNK_BYTES, Member, Message, Receipt, SnapshotId, Time,
 };
 
-/// How many chunks may be in flight to one member.
+/// How many chunks may be in flight to one member. Members rely on it, so it is part of the protocol.
 const CHUNKS: u64 = 4;
 
 /// The most bytes that any leader sends beyond what a member has stored. The member must have room

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use raft_node::model::{
     Append, AppendReply, Body, Boot, Chunk, ChunkReply, Configuration, EntryHeader, EntryKind,
-    Incarnation, Index, LogId, LogTime, Member, MemberRole, Message, PeerMatch, ReadQuestion,
-    Receipt, Round, SnapshotId, Term,
+    Incarnation, Index, LogId, LogTime, MAX_CHUNK_BYTES, Member, MemberRole, Message, PeerMatch,
+    ReadQuestion, Receipt, Round, SnapshotId, Term,
 };
 use raft_node::raft::{Config, Event, Input, Output, RoleKind, Token};
 
@@ -344,4 +344,21 @@ fn messages_that_wait_for_a_durable_term_are_bounded() {
     host.persist(1);
     host.drain(|_, _| {});
     assert!((1..1000).contains(&host.outbox.len()), "{} answers", host.outbox.len());
+}
+
+#[test]
+fn four_chunks_may_wait_for_the_disk_whatever_the_limit_for_entries() {
+    let config = Config { max_unpersisted_bytes: 100, ..config(member(1)) };
+    let mut host = Host::new(config, bootstrapped(&voters(3)));
+    host.start(1);
+    let snapshot = SnapshotId { last: LogId::new(Term(2), Index(7)), bytes: 1 << 20, hash: 0 };
+    let mut taken = 0;
+    for number in 0..10 {
+        let offset = number * MAX_CHUNK_BYTES as u64;
+        let body = Body::Piece(Chunk { snapshot, offset, bytes: vec![0; MAX_CHUNK_BYTES].into() });
+        let message = Message { from: member(2), to: member(1), term: Term(2), body };
+        host.handle(Input::Message(message));
+        host.drain(|_, output| taken += usize::from(matches!(output, Output::StoreChunk { .. })));
+    }
+    assert_eq!(taken, 4);
 }
