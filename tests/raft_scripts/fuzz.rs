@@ -515,13 +515,13 @@ impl Cluster {
     }
 }
 
-fn run(seed: u64, steps: usize) -> Facts {
+fn run(seed: u64) -> Facts {
     // If a check fails, this is the last line of the output.
     println!("FUZZ_SEED={seed}");
     let mut cluster = Cluster::new(seed);
-    for step in 0..steps {
+    for step in 0..STEPS {
         if cluster.faults.leaves_one_behind {
-            cluster.leave_behind(step * 10 / steps);
+            cluster.leave_behind(step * 10 / STEPS);
         }
         cluster.step();
         if step % 64 == 0 {
@@ -536,7 +536,7 @@ fn run(seed: u64, steps: usize) -> Facts {
 
 #[test]
 fn a_second_snapshot_may_arrive_before_the_log_is_reset_for_the_first() {
-    run(28_103_122_440_050, STEPS);
+    run(28_103_122_440_050);
 }
 
 #[test]
@@ -547,7 +547,7 @@ fn clusters_stay_correct_whatever_goes_wrong_and_recover() {
     let runs = std::env::var("FUZZ_RUNS");
     let runs = runs.map_or(default_runs, |runs| runs.parse().expect("a number"));
     let first = from.unwrap_or(1);
-    let all: Vec<Facts> = (first..first + runs).map(|seed| run(seed, STEPS)).collect();
+    let all: Vec<Facts> = (first..first + runs).map(run).collect();
     if from.is_some() {
         return;
     }
