@@ -6,7 +6,7 @@ use std::fs;
 use raft_node::model::{Member, MemberInfo, MemberRole};
 
 use crate::bench::{
-    Cluster, Load, Ran, Shape, assert_contains, assert_healthy, lead, wait_for, wait_until,
+    Cluster, GROWN, Load, Ran, Shape, assert_contains, assert_healthy, lead, wait_for, wait_until,
 };
 
 pub(crate) const GROWING: Shape = Shape { spares: 2, ..Shape::USUAL };
@@ -200,9 +200,7 @@ fn changed_while_node_3_is_down() -> Cluster {
 fn a_node_that_comes_back_elsewhere_finds_a_leader_that_came_while_it_was_away() {
     let mut cluster = changed_while_node_3_is_down();
     let port = cluster.another_port();
-    // So only node 2 can tell it of node 4.
-    let alone = cluster.only_in_a_file_of_its_own(3);
-    cluster.start_node_from(3, &alone, &["--port", &port.to_string()]);
+    cluster.start_node_with(3, &["--port", &port.to_string()]);
     wait_until_it_is_written_down(&cluster, 3, port);
     cluster.node(2).kill();
     cluster.client().put_until_done("by", "3 and 4");
@@ -216,7 +214,8 @@ fn a_node_that_comes_back_elsewhere_calls_a_new_member_that_needs_its_vote() {
     cluster.node(4).kill();
     cluster.start_node(4);
     let port = cluster.another_port();
-    cluster.start_node_with(3, &["--port", &port.to_string()]);
+    // Only this file can tell it of node 4.
+    cluster.start_node_from(3, GROWN, &["--port", &port.to_string()]);
     wait_until_it_is_written_down(&cluster, 3, port);
     cluster.client().put_until_done("by", "3 and 4");
 }

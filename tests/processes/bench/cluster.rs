@@ -15,7 +15,7 @@ use super::{Process, ctl, program, raft, raft_under};
 const USUAL: &str = "raft.ini";
 
 /// The name of the configuration that contains the spare nodes, too.
-const GROWN: &str = "grown.ini";
+pub(crate) const GROWN: &str = "grown.ini";
 
 /// No entries before a snapshot stay in the log, not even for followers that lag.
 pub(crate) const NOTHING_STAYS: &str = "[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B";

@@ -17,7 +17,7 @@ mod tap;
 mod wait;
 
 pub(crate) use client::Outcome;
-pub(crate) use cluster::{Cluster, NOTHING_STAYS, Shape, label};
+pub(crate) use cluster::{Cluster, GROWN, NOTHING_STAYS, Shape, label};
 pub(crate) use ctl::{Ran, assert_healthy, lead, raft_ctl, run, tool};
 pub(crate) use earlier::{Earlier, Release};
 pub(crate) use files::{copy, files, flip, offset_of};

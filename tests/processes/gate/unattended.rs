@@ -12,7 +12,8 @@ use rustix::process::Signal;
 
 use crate::auto_join::{lose_directory, wait_for_role};
 use crate::bench::{
-    Cluster, Earlier, Process, Release, Shape, in_project, program, tool, wait_until, wait_up_to,
+    Cluster, Earlier, GROWN, Process, Release, Shape, in_project, program, tool, wait_until,
+    wait_up_to,
 };
 use crate::members::voters;
 
@@ -116,7 +117,7 @@ fn no_acknowledged_job_is_lost_and_nobody_types_a_command() {
     }
 
     // Grow from three to five.
-    let grown = fs::read_to_string(site.cluster.directory().join("grown.ini")).unwrap();
+    let grown = fs::read_to_string(site.cluster.directory().join(GROWN)).unwrap();
     site.cluster.write_config(&grown.replace("[Cluster]\n", NEW_KEYS));
     site.cluster.start_node_of(4, &present);
     site.start_node(5, &present);
