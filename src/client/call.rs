@@ -115,11 +115,11 @@ impl Call {
                 None => Judged::End(self.run.give_up()),
             },
             (Stage::Connecting(endpoint), Event::Unopened(unopened)) => {
-                self.run.unopened(&endpoint, &unopened);
+                self.run.unopened(&endpoint, &unopened, now);
                 return self.try_next(None, finder, now);
             }
             (Stage::Connecting(endpoint), Event::TimePassed) => {
-                self.run.unopened(&endpoint, &Unopened::timed_out());
+                self.run.unopened(&endpoint, &Unopened::timed_out(), now);
                 return self.try_next(None, finder, now);
             }
             (Stage::Answering { endpoint, .. }, Event::Replied(body)) => {

@@ -491,10 +491,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// The dial or the handshake has failed. Nothing was sent, and each request notes why for its error.
     fn connecting_failed(&mut self, unopened: &Unopened) {
+        let Stage::Connecting { until } = self.stage else { unreachable!("nothing was dialed") };
         self.connection = None;
         self.stage = Stage::Searching;
         for request in &mut self.requests {
-            request.run.unopened(&self.endpoint, unopened);
+            request.run.unopened(&self.endpoint, unopened, until);
         }
     }
 

@@ -150,11 +150,16 @@ impl Run {
         }
     }
 
-    /// A connection couldn't be opened, so nothing was sent.
-    pub(super) fn unopened(&mut self, endpoint: &Endpoint, unopened: &Unopened) {
+    /// A connection couldn't be opened by `until`, so nothing was sent.
+    pub(super) fn unopened(&mut self, endpoint: &Endpoint, unopened: &Unopened, until: Time) {
         let (code, text) = match unopened {
             Unopened::Unreachable(error) => {
                 let (kind, text) = (error.kind(), error.to_string());
+                // The last dial may have had next to no time, so the attempt before it says more.
+                let is_cut_short = kind == ErrorKind::TimedOut && until >= self.deadline;
+                if is_cut_short && self.knows_more_than_silence_of(endpoint) {
+                    return;
+                }
                 return self.note(endpoint, AttemptResult::Unreachable { kind, text });
             }
             Unopened::Refused { code, text } => (*code, text.clone()),
@@ -162,6 +167,12 @@ impl Run {
         };
         self.unwelcome = Some(Reason::Door { code, text: format!("{endpoint}: {text}") });
         self.note(endpoint, AttemptResult::Unwelcome(text));
+    }
+
+    /// After silence, a dial that times out is believed: the node is probably frozen.
+    fn knows_more_than_silence_of(&self, endpoint: &Endpoint) -> bool {
+        let last = self.tried.iter().find(|attempt| attempt.endpoint.address == endpoint.address);
+        last.is_some_and(|attempt| attempt.result != AttemptResult::Silent)
     }
 
     /// A node has accepted the connection. Returns how long it may take to answer, or `None` if the
@@ -375,11 +386,11 @@ impl Run {
 
     fn note(&mut self, endpoint: &Endpoint, result: AttemptResult) {
         // The deadline cuts the last attempt short, so its silence says nothing new.
-        let is_cut_short = matches!(
+        let is_timeout = matches!(
             result,
             AttemptResult::Silent | AttemptResult::Unreachable { kind: ErrorKind::TimedOut, .. }
         );
-        self.overloaded.take_if(|(node, _)| node.address == endpoint.address && !is_cut_short);
+        self.overloaded.take_if(|(node, _)| node.address == endpoint.address && !is_timeout);
         self.tried.retain(|attempt| attempt.endpoint.address != endpoint.address);
         self.tried.push(Attempt { endpoint: endpoint.clone(), result });
     }

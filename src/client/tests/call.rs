@@ -1,5 +1,6 @@
 //! The rules of one request, with events from the test instead of a socket.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use super::asked::{
@@ -442,4 +443,26 @@ fn the_refusal_of_a_leader_that_has_ended_since_is_no_reason() {
         None => read.happens(connection_refused()),
     });
     assert_eq!(reason, Reason::NoLeader);
+}
+
+#[test]
+fn a_dial_that_the_deadline_cuts_short_does_not_hide_that_the_port_is_closed() {
+    let too_little = Duration::from_millis(1);
+    let enough = Duration::from_secs(2);
+    for (left, expected) in
+        [(too_little, ErrorKind::ConnectionRefused), (enough, ErrorKind::TimedOut)]
+    {
+        let mut read = asked(read());
+        (1..=3).for_each(|_| read.happens(connection_refused()));
+        read.now = read.now + (TIMEOUT - left);
+        read.happens(Event::TimePassed);
+        let port = read.connects_to();
+        while read.until().is_some() {
+            read.waits();
+        }
+        let failure = read.failure();
+        let attempt = failure.tried().iter().find(|attempt| attempt.endpoint.address.port == port);
+        let result = &attempt.unwrap().result;
+        assert!(matches!(result, AttemptResult::Unreachable { kind, .. } if *kind == expected));
+    }
 }

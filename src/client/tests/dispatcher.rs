@@ -1,11 +1,12 @@
 //! The dispatcher with several requests, at times that the test chooses.
 
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpStream};
 use std::thread;
 use std::time::Duration;
 
 use super::fake::{FakeNode, Reaction};
-use crate::client::{Ask, Dispatcher, Endpoint, Failure, Greeting, Options};
+use crate::client::{Ask, AttemptResult, Dispatcher, Endpoint, Failure, Greeting, Options};
 use crate::model::{Index, LogTime, StartNumber, Time};
 use crate::wire::{Consistency, LISTENING_PING, ReplyBody, RequestBody};
 
@@ -37,6 +38,24 @@ fn a_request_that_is_about_to_time_out_does_not_cut_the_handshake_short() {
     assert!(matches!(dispatcher.take_ended(), Some(("status", Err(_)))));
     assert!(dispatcher.send(at(9000)).is_none() && dispatcher.take_ended().is_none());
     assert!(dispatcher.is_connecting());
+}
+
+#[test]
+fn a_dial_that_the_deadline_cuts_short_does_not_hide_that_the_port_is_closed() {
+    for (dialed_at, expected) in [(8999, ErrorKind::ConnectionRefused), (7000, ErrorKind::TimedOut)]
+    {
+        let (_node, mut dispatcher) = two_requests(Time::ZERO);
+        dispatcher.send(Time::ZERO).unwrap();
+        dispatcher.dialed(Err(ErrorKind::ConnectionRefused.into()));
+        assert!(dispatcher.send(Time::ZERO).is_none(), "it pauses");
+        dispatcher.time_passed(at(dialed_at));
+        dispatcher.send(at(dialed_at)).unwrap();
+        dispatcher.dialed(Err(ErrorKind::TimedOut.into()));
+        dispatcher.time_passed(at(9000));
+        let failure = dispatcher.take_ended().unwrap().1.unwrap_err();
+        let result = &failure.tried()[0].result;
+        assert!(matches!(result, AttemptResult::Unreachable { kind, .. } if *kind == expected));
+    }
 }
 
 #[test]
