@@ -200,6 +200,7 @@ fn changed_while_node_3_is_down() -> Cluster {
 fn a_node_that_comes_back_elsewhere_finds_a_leader_that_came_while_it_was_away() {
     let mut cluster = changed_while_node_3_is_down();
     let port = cluster.another_port();
+    // Its file doesn't name node 4, so it must learn of it from node 2.
     cluster.start_node_with(3, &["--port", &port.to_string()]);
     wait_until_it_is_written_down(&cluster, 3, port);
     cluster.node(2).kill();
