@@ -169,6 +169,16 @@ fn an_overloaded_host_is_named() {
     wait_for_cause(&cluster, &[], "because its host was overloaded: it waited ");
 }
 
+/// Starts all nodes, and lets no two of them elect a leader before the last one runs.
+fn start_together(cluster: &mut Cluster) {
+    for id in cluster.ids() {
+        cluster.start_node(id);
+        wait_for("the node to answer", || cluster.status(id));
+        cluster.node(id).signal(Signal::STOP);
+    }
+    cluster.ids().for_each(|id| cluster.node(id).signal(Signal::CONT));
+}
+
 #[test]
 fn a_restart_of_all_nodes_is_named() {
     let (mut cluster, _) = start();
@@ -177,8 +187,9 @@ fn a_restart_of_all_nodes_is_named() {
         (Signal::TERM, "all nodes were told to stop, and were started again"),
         (Signal::KILL, "all nodes ended without shutting down, as when the power fails"),
     ] {
+        cluster.wait_until_all_have_caught_up();
         cluster.end_all(signal);
-        cluster.start_all();
+        start_together(&mut cluster);
         cluster.wait_for_leader();
         wait_for_cause(&cluster, &[], cause);
     }

@@ -148,29 +148,32 @@ impl<'a> LeaderChange<'a> {
         self.new.is_some_and(|new| new.leader == node && new.term == term)
     }
 
-    /// The events of a node from the start of the old leader's term until it learned of the new leader.
-    pub(super) fn events_since_old_term(&self, node: u16) -> &'a [TimedEvent<'a>] {
+    /// The events of a node until it learned of the new leader.
+    pub(super) fn events_until_new_leader(&self, node: u16) -> &'a [TimedEvent<'a>] {
         let events = self.timeline.events_of(node);
+        let last = self.new.and_then(|new| {
+            events
+                .iter()
+                .position(|event| event.names_leader_of(new.term) || event.term() > new.term)
+        });
+        last.map_or(events, |last| &events[..=last])
+    }
+
+    /// The same, without the events before the old leader's term.
+    pub(super) fn events_since_old_term(&self, node: u16) -> &'a [TimedEvent<'a>] {
+        let events = self.events_until_new_leader(node);
         let first =
             self.old.and_then(|old| events.iter().position(|event| event.term() >= old.term));
-        let last = self.new.and_then(|new| {
-            events.iter().position(|event| {
-                let names_new_leader = event.term() == new.term && event.is("leader");
-                names_new_leader || event.term() > new.term
-            })
-        });
-        let start = first.unwrap_or(0);
-        let end = last.map_or(events.len(), |last| last + 1);
-        &events[start..end.max(start)]
+        &events[first.unwrap_or(0)..]
     }
 
     /// Those of these events that came after the node last began to follow the old leader. Earlier ones
     /// may report trouble from which the cluster had recovered.
     pub(super) fn events_since_following(&self, node: u16) -> &'a [TimedEvent<'a>] {
         let events = self.events_since_old_term(node);
-        let old_term = self.old.map(|old| old.term);
-        let last_follow =
-            events.iter().rposition(|event| event.is("leader") && Some(event.term()) == old_term);
+        let last_follow = self
+            .old
+            .and_then(|old| events.iter().rposition(|event| event.names_leader_of(old.term)));
         &events[last_follow.map_or(0, |index| index + 1)..]
     }
 

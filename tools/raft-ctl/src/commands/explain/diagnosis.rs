@@ -70,19 +70,26 @@ impl<'a> LeaderChange<'a> {
         let window = last_led_at..=self.end();
         let events = self.timeline.events_of(node).iter();
         // A start doesn't count if the node has followed the old leader again after it.
-        let last_sign = events.filter(|event| window.contains(&event.at)).rfind(|event| {
-            let follows_old_leader = event.is("leader") && event.term() == old.term;
-            event.is("node_started") || follows_old_leader
-        });
+        let last_sign = events
+            .filter(|event| window.contains(&event.at))
+            .rfind(|event| event.is("node_started") || event.names_leader_of(old.term));
         let was_started_again = last_sign.is_some_and(|event| event.is("node_started"));
         let is_still_down = self.new.is_none() && self.timeline.is_down(node);
         was_started_again || is_still_down
     }
 
-    /// The first event with which a node announced its end.
+    /// The first event with which a node announced its end. It may lie in an earlier term, if the node
+    /// was still down at the old leader's last event.
     fn stop_event(&self, node: u16) -> Option<&'a TimedEvent<'a>> {
-        let events = self.events_since_following(node);
-        events.iter().find(|event| event.is("stopping") || event.is("stopped"))
+        let old = self.old?;
+        let last_led_at = self.events_while_leading().last()?.at;
+        let events = self.events_until_new_leader(node);
+        let search_from = events.iter().rposition(|event| {
+            let starts_before_loss = event.is("node_started") && event.at < last_led_at;
+            starts_before_loss || event.names_leader_of(old.term)
+        });
+        let since_then = &events[search_from.unwrap_or(0)..];
+        since_then.iter().find(|event| event.is("stopping") || event.is("stopped"))
     }
 
     /// The node's `stop_event`, if that has an exit code other than 0.

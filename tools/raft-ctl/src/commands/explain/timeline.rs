@@ -52,6 +52,11 @@ impl<'a> TimedEvent<'a> {
         self.is("role") && self.role() == role
     }
 
+    /// Whether the event says that its author has just learned who leads in this term.
+    pub(super) fn names_leader_of(&self, term: u64) -> bool {
+        self.is("leader") && self.term() == term
+    }
+
     /// Whether the event is about the author's connection to this node.
     pub(super) fn has_peer(&self, peer: u16) -> bool {
         self.node("peer") == Some(peer)

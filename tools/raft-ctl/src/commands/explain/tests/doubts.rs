@@ -304,3 +304,37 @@ fn with_closed_port(node: u16) -> Missing {
     let reason = CONNECTION_REFUSED.to_owned();
     Missing { node: Some(node), name: format!("node {node}"), reason, is_port_closed: true }
 }
+
+const STARTED: &str = "\"node_started\"";
+const STOPPED: &str = "\"stopped\",\"code\":0";
+
+/// Node 3 records these events in term 1, one a second, and misses term 2. Its leader and node 1 shut
+/// down. Then all three are started again.
+fn restart_after_a_missed_term(events_of_node_3: &[&str]) -> Recorded {
+    let seconds = (1..).zip(events_of_node_3);
+    let mut events: Vec<Event> =
+        seconds.map(|(second, json)| event(3, second, (1, "follower"), json)).collect();
+    events.extend(elected(10));
+    events.push(event(1, 10, (2, "follower"), "\"leader\",\"leader\":2"));
+    events.extend([1, 2].map(|node| event(node, 11, (0, ""), STOPPED)));
+    events.extend([1, 2, 3].map(|node| event(node, 20, (0, ""), STARTED)));
+    events.push(event(2, 21, (3, "leader"), WON));
+    events.extend([1, 3].map(|node| event(node, 21, (3, "follower"), "\"leader\",\"leader\":2")));
+    after_an_election(events)
+}
+
+#[test]
+fn a_node_that_shut_down_in_an_earlier_term_is_not_said_to_have_crashed() {
+    restart_after_a_missed_term(&[STOPPED]).says("all nodes were told to stop");
+    let failed = "\"stopped\",\"code\":1,\"reason\":\"a sync failed\"";
+    restart_after_a_missed_term(&[failed]).says("node 3 said: a sync failed");
+}
+
+#[test]
+fn the_shutdown_of_an_earlier_process_does_not_show_how_the_last_one_ended() {
+    let mut list = restart_after_a_missed_term(&[STOPPED, STARTED]);
+    list.says("node 3 ended without shutting down");
+    // The same if no event of node 3 reaches the term that it has missed.
+    list.events.retain(|event| event.node.number() != 3 || event.term != Some(3));
+    list.says("node 3 ended without shutting down");
+}
