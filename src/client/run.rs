@@ -171,8 +171,12 @@ impl Run {
 
     /// After silence, a dial that times out is believed: the node is probably frozen.
     fn knows_more_than_silence_of(&self, endpoint: &Endpoint) -> bool {
+        self.last_result_at(endpoint).is_some_and(|result| *result != AttemptResult::Silent)
+    }
+
+    fn last_result_at(&self, endpoint: &Endpoint) -> Option<&AttemptResult> {
         let last = self.tried.iter().find(|attempt| attempt.endpoint.address == endpoint.address);
-        last.is_some_and(|attempt| attempt.result != AttemptResult::Silent)
+        last.map(|attempt| &attempt.result)
     }
 
     /// A node has accepted the connection. Returns how long it may take to answer, or `None` if the
@@ -303,9 +307,7 @@ impl Run {
         if let Some((_, reason)) = self.overloaded.take() {
             return reason;
         }
-        let at_leader =
-            self.tried.iter().find(|attempt| attempt.endpoint.address == leader.address);
-        match at_leader.map(|attempt| &attempt.result) {
+        match self.last_result_at(&leader) {
             Some(AttemptResult::Silent) => Reason::TimedOut(self.timeout),
             // The time was over before the leader could be asked.
             None if !self.fixed => Reason::TimedOut(self.timeout),

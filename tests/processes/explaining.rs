@@ -174,7 +174,7 @@ fn start_together(cluster: &mut Cluster) {
     for id in cluster.ids() {
         cluster.start_node(id);
         wait_for("the node to answer", || cluster.status(id));
-        cluster.node(id).signal(Signal::STOP);
+        cluster.node(id).freeze();
     }
     cluster.ids().for_each(|id| cluster.node(id).signal(Signal::CONT));
 }

@@ -185,6 +185,11 @@ impl<'a> LeaderChange<'a> {
         })
     }
 
+    /// The time of the old leader's last event while it led.
+    pub(super) fn last_led_at(&self) -> Option<i64> {
+        self.events_while_leading().last().map(|event| event.at)
+    }
+
     /// The candidacy of the new leader. Without a new leader, the first candidacy of any node.
     pub(super) fn candidacy(&self) -> Option<Candidacy<'a>> {
         match self.new {

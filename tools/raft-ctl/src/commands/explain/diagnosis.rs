@@ -29,7 +29,7 @@ impl<'a> LeaderChange<'a> {
 
     /// A majority of the nodes, with the leader among them, has ended: a restart, or a power failure.
     fn most_nodes_ended(&self, old: &Leadership) -> Option<Cause> {
-        let last_led_at = self.events_while_leading().last()?.at;
+        let last_led_at = self.last_led_at()?;
         let ended: Vec<u16> =
             self.timeline.nodes().filter(|node| self.has_ended(*node, old, last_led_at)).collect();
         if !ended.contains(&old.leader) {
@@ -82,7 +82,7 @@ impl<'a> LeaderChange<'a> {
     /// was still down at the old leader's last event.
     fn stop_event(&self, node: u16) -> Option<&'a TimedEvent<'a>> {
         let old = self.old?;
-        let last_led_at = self.events_while_leading().last()?.at;
+        let last_led_at = self.last_led_at()?;
         let events = self.events_until_new_leader(node);
         let search_from = events.iter().rposition(|event| {
             let starts_before_loss = event.is("node_started") && event.at < last_led_at;
@@ -110,7 +110,7 @@ impl<'a> LeaderChange<'a> {
     /// The leader's own events show that it ended or stood still, but no follower has missed it: it had
     /// none, or all of them had failed.
     fn leader_ended_unnoticed(&self, old: &Leadership) -> Option<Cause> {
-        let last_led_at = self.events_while_leading().last()?.at;
+        let last_led_at = self.last_led_at()?;
         let trouble =
             self.timeline.inactivity(old.leader, Span { from: last_led_at, to: self.end() })?;
         let writes_stopped_at = match trouble {
