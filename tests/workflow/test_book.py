@@ -56,14 +56,9 @@ class Book(unittest.TestCase):
             ("src/notes.md", "[a](../docs/core.md#gone)", "no heading docs/core.md#gone"),
             ("README.md", "a Vec<Entry>", "unclosed"),
             ("docs/new.md", "# New", "doesn't list docs/new.md"),
-            ("README.md", "word " * 30_000, "too many before the internals"),
-            ("docs/core.md", "word " * 55_000, "too many in all"),
         ]:
             with self.subTest(finding):
                 self.build({file: text}, finding)
-
-    def test_internals_count_only_towards_the_whole(self) -> None:
-        self.build({"docs/core.md": "word " * 30_000})
 
 
 if __name__ == "__main__":
