@@ -149,7 +149,7 @@ impl Pool {
         };
         let next_seed = self.plan.seed_after(seed);
         self.workers[place] = next_seed.map(|next| self.spawn(place, next)).transpose()?;
-        Ok(Some((seed, Told { finding: Some(finding), ..Told::default() })))
+        Ok(Some((seed, Told { finding: Some(finding), is_unfinished: true, ..Told::default() })))
     }
 
     /// Starts a worker that begins with this seed.

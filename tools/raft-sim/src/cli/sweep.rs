@@ -29,6 +29,8 @@ struct Sum {
     /// How often each marker was reached, and in how many seeds.
     markers: BTreeMap<String, (u64, u64)>,
     findings: Vec<(u64, String)>,
+    /// The seeds among them whose simulation died or timed out.
+    unfinished: Vec<u64>,
     /// Seeds for which not everything could be decided, each with the number of checks that were
     /// given up.
     undecided: Vec<(u64, usize)>,
@@ -96,6 +98,9 @@ impl Sum {
         }
         if told.undecided > 0 {
             self.undecided.push((seed, told.undecided));
+        }
+        if told.is_unfinished {
+            self.unfinished.push(seed);
         }
         if let Some(finding) = told.finding {
             self.findings.push((seed, finding.replace('\n', "; ")));
@@ -170,8 +175,13 @@ impl Sum {
     }
 
     fn json(&self) -> String {
-        let finding =
-            |(seed, text): &(u64, String)| format!("{{\"seed\":{seed},\"text\":{}}}", quote(text));
+        let finding = |(seed, text): &(u64, String)| {
+            let is_unfinished = self.unfinished.contains(seed);
+            format!(
+                "{{\"seed\":{seed},\"text\":{},\"is_unfinished\":{is_unfinished}}}",
+                quote(text)
+            )
+        };
         let findings: Vec<String> = self.findings.iter().map(finding).collect();
         let given_up =
             |(seed, checks): &(u64, usize)| format!("{{\"seed\":{seed},\"checks\":{checks}}}");

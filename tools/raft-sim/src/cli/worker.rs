@@ -23,6 +23,8 @@ pub(super) struct Told {
     /// How often each marker was reached.
     pub(super) markers: BTreeMap<String, u64>,
     pub(super) finding: Option<String>,
+    /// Whether the finding is only that the simulation died or timed out. The machine may be the cause.
+    pub(super) is_unfinished: bool,
     /// When it was found, in simulated time, if the simulation could still tell.
     pub(super) found_at: Option<Duration>,
 }
@@ -46,6 +48,7 @@ pub(super) fn work(args: &WorkerArgs) -> u8 {
                 .map(|(name, count)| (name.into(), count))
                 .collect(),
             finding: outcome.finding.as_ref().map(ToString::to_string),
+            is_unfinished: false,
             found_at: outcome.finding.map(|finding| finding.at),
         });
     }

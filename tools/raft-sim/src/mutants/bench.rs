@@ -223,7 +223,8 @@ fn check_need(mutant: &Mutant, seed: u64, without_bug: &Output) -> Result<(), Mu
     Err(MutantError::new(mutant.path.display(), what))
 }
 
-/// The lowest seed with a finding in a sweep.
+/// The lowest seed with a finding in a sweep. A simulation that died or timed out is an error: no check has
+/// judged it, and the machine may be the cause.
 fn finding_of(swept: &Output) -> Result<Option<(u64, String)>, MutantError> {
     if swept.status.success() {
         return Ok(None);
@@ -231,7 +232,12 @@ fn finding_of(swept: &Output) -> Result<Option<(u64, String)>, MutantError> {
     let unreadable = || failed("a sweep", swept);
     let told: Value = serde_json::from_slice(&swept.stdout).map_err(|_| unreadable())?;
     let findings = told["findings"].as_array().ok_or_else(unreadable)?;
-    let read =
-        |finding: &Value| Some((finding["seed"].as_u64()?, finding["text"].as_str()?.to_owned()));
-    findings.iter().filter_map(read).min().map(Some).ok_or_else(unreadable)
+    let first = findings.iter().min_by_key(|finding| finding["seed"].as_u64());
+    let first = first.ok_or_else(unreadable)?;
+    let seed = first["seed"].as_u64().ok_or_else(unreadable)?;
+    let text = first["text"].as_str().ok_or_else(unreadable)?;
+    if first["is_unfinished"] == true {
+        return Err(MutantError::new(format!("seed {seed}"), format!("no verdict, since {text}")));
+    }
+    Ok(Some((seed, text.to_owned())))
 }
