@@ -51,6 +51,7 @@ impl Model<'_> {
         // nothing has changed yet if that put fails.
         let expected = request.txn.as_ref().map(|txn| self.txn(txn)).transpose();
         if found == Err(NO_SPACE) && self.may_lack_space && self.has_grown_since(&before) {
+            crate::world::journal::mark_case("refuses a put of etcd for lack of space");
             self.keys = before;
             return Ok(());
         }

@@ -392,6 +392,7 @@ impl Client {
         // A client that seldom calls may hear nothing else.
         if result.as_ref().is_err_and(Failure::is_by_end_of_session) && self.workload.is_none() {
             self.answered_at = now;
+            journal::mark_case("tells a client that its session has ended");
         }
         match (purpose, result) {
             (Purpose::Opening, Ok(ReplyBody::Answer { log_time, .. })) => {

@@ -65,6 +65,9 @@ impl World {
         let Host { id, place, config, begin, .. } = &self.hosts[machine];
         let (id, place, config, begin) = (*id, *place, config.clone(), begin.clone());
         let host = &mut self.hosts[spare];
+        if host.is_copy && host.id != id {
+            journal::mark_case("has copies of two nodes on one machine");
+        }
         host.disk.put_back(&copy);
         (host.id, host.config, host.begin, host.state) = (id, config, begin, State::Off);
         (host.is_copy, host.may_end) = (true, true);
@@ -140,6 +143,8 @@ impl World {
         // With a broken connection, a node drops the frames that it has read just before the failure.
         if !heard.contains(&Heard::ReadFailed) {
             self.learn(machine, heard, Admission::learn);
+        } else if heard.iter().any(|one| matches!(one, Heard::Matches { .. })) {
+            journal::mark_case("drops heartbeats with a connection");
         }
         Ok(())
     }
@@ -189,6 +194,7 @@ impl World {
             objection.is_some() && self.is_up(machine) && self.is_member(machine)
         };
         if (0..self.machines()).any(must_refuse) {
+            journal::mark_case("elects a copy that a member refuses");
             self.take_away(leader);
         }
     }
@@ -218,6 +224,9 @@ impl World {
     /// A machine doesn't return.
     pub(super) fn gone(&mut self, machine: usize, reason: String) {
         self.hosts[machine].state = State::Gone(reason);
+        if self.scenario.loses_members() {
+            journal::mark_case("ends for good while members change");
+        }
         if let Some(member) = self.ledgers.member(machine).filter(|_| !self.hosts[machine].is_copy)
         {
             self.operators().for_each(|operator| operator.sees_no_more(member));

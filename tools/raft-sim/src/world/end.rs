@@ -9,6 +9,7 @@ use raft_node::node::driver::Driver;
 use super::clients::Client;
 use super::host::{Host, State};
 use super::invariants::Seen;
+use super::journal;
 use super::network::Weather;
 use super::process::Death;
 use super::queue::Event;
@@ -118,6 +119,9 @@ impl World {
                 self.has_led |= has_leader;
                 if has_leader && self.has_waiting_applicant() {
                     self.correct_files_of_applicants();
+                    if self.clients.iter().any(|client| client.transfers_leadership) {
+                        journal::mark_case("has transfers while an applicant waits");
+                    }
                     // A leader replaces a member only after it has itself missed it for seconds.
                     self.clients.iter_mut().for_each(|client| client.transfers_leadership = false);
                 }

@@ -76,6 +76,11 @@ pub(crate) fn mark(event: &'static str, reason: &'static str) {
     PAGE.with_borrow_mut(|page| *page.markers.entry((event, reason)).or_default() += 1);
 }
 
+/// The same for a marker of [`super::cases`].
+pub(crate) fn mark_case(name: &'static str) {
+    mark("case", name);
+}
+
 impl Log for Writer {
     fn enabled(&self, _: &Metadata<'_>) -> bool {
         true

@@ -1,5 +1,6 @@
 //! An initial member that crashes before it has stored the bootstrap entry, and returns much later.
 
+use super::journal;
 use super::process::Death;
 use super::queue::Event;
 use super::random::Random;
@@ -49,6 +50,7 @@ impl World {
         let until = self.now + left / 1000 * share;
         self.note(Some(machine), || "crashes before it has stored the founding entry".to_owned());
         self.latecomer = Some(Latecomer { machine, share, until: Some(until) });
+        journal::mark_case("has a founder that comes late");
         self.kill_if_alive(machine, Death::Killed);
         self.queue.push(until, Event::Start { machine });
     }

@@ -57,6 +57,7 @@ impl World {
             return;
         }
         self.watch();
+        self.mark_cases();
         self.look_at_service();
         self.check_leases();
         for machine in 0..self.hosts.len() {
@@ -92,6 +93,9 @@ impl World {
         let term = raft.leads()?;
         // After a pause, timeouts wait for the second turn, and the next pause may come before that.
         if host.paused_until.max(host.busy_until) > self.now {
+            if leads_alone(raft, term, election).is_some() {
+                journal::mark_case("is paused while it leads alone");
+            }
             return None;
         }
         if let Some(text) = leads_alone(raft, term, election) {
@@ -107,6 +111,9 @@ impl World {
         // A leader with a stalled disk tries again and again, until another node can store its entries.
         // So does one that replays its log.
         let has_cause = is_stalled && !is_still || replays(host);
+        if is_stalled && !is_still && successor.is_some() {
+            journal::mark_case("hands over while the other disks stall too");
+        }
         let is_same = successor.is_some() && successor == last.successor && !has_cause;
         Some(Duties {
             transfers: Vec::new(),
@@ -162,6 +169,9 @@ impl World {
             let looks = before.filter(|it| (it.snapshot, it.has) == (snapshot, has));
             let looks = looks.map_or(0, |it| it.looks + 1);
             transfers.push(SnapshotTransfer { term, to: peer.member, snapshot, has, looks });
+            if looks * look_interval >= patience {
+                journal::mark_case("has a stalled snapshot transfer");
+            }
             given_up = given_up.or(before.copied().filter(|before| {
                 let was_moving = before.has > 0 && before.looks * look_interval < patience;
                 snapshot.last.index > before.snapshot.last.index

@@ -3,6 +3,7 @@
 
 use raft_node::storage::LogWork;
 
+use super::journal;
 use super::queue::Event;
 use super::{Fault, World};
 
@@ -13,6 +14,7 @@ impl World {
         let successor = self.hosts[machine].raft().and_then(|raft| raft.status().transferring);
         let Some(successor) = successor.filter(|_| self.may_strike(Fault::Cuts)) else { return };
         if self.faults.random.permille(300) {
+            journal::mark_case("asks a successor too late");
             let election = self.faults.election;
             let until = self.now + self.faults.random.spread(election, 4 * election);
             self.cut(machine, usize::from(successor.id.number()) - 1, until);

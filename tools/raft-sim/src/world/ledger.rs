@@ -1,6 +1,7 @@
 //! What each node has on its disk: what its log thread was given and has reported as done. The
 //! ledger is kept outside the node, so a wrong belief of the node doesn't change it.
 
+use super::journal;
 use std::collections::{BTreeMap, VecDeque};
 
 use raft_node::model::{Batch, HardState, Index, LogId, Member, Term, TermRun};
@@ -114,6 +115,12 @@ impl Ledger {
 
     /// The process has ended. Its work in progress may have been done or not.
     pub(crate) fn end(&mut self) {
+        if let Some(Given::Write { hard_state: Some(state), .. }) = &self.given
+            && state.vote.is_some()
+            && state.vote != self.vote(state.term)
+        {
+            journal::mark_case("ends before its vote is durable");
+        }
         self.done(Done::Unknown);
     }
 
@@ -209,6 +216,7 @@ impl Ledger {
     /// Entries after `keep` may have been replaced.
     fn may_be_cut(&mut self, keep: LogId) {
         if keep.index < self.last.index {
+            journal::mark_case("may or may not have replaced entries");
             self.cut(keep);
             self.last = keep;
         }

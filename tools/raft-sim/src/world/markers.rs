@@ -122,7 +122,8 @@ const MARKERS: &[(&str, &str, &str)] = &[
 /// All markers with their names in the tables: first those of the nodes, then those of the disks.
 pub(crate) fn all() -> impl Iterator<Item = (Mark, &'static str)> {
     let nodes = MARKERS.iter().map(|(event, part, name)| ((*event, *part), *name));
-    nodes.chain(DiskMark::ALL.iter().map(|mark| (("disk", mark.name()), mark.name())))
+    let cases = super::cases::MARKERS.iter().map(|name| (("case", *name), *name));
+    nodes.chain(cases).chain(DiskMark::ALL.iter().map(|mark| (("disk", mark.name()), mark.name())))
 }
 
 /// The marker of an event, if it has one: the one with the longest reason that fits.

@@ -4,6 +4,7 @@
 mod admission;
 mod auto_joins;
 mod bootstraps;
+mod cases;
 mod clients;
 mod clock;
 mod configurations;
@@ -22,7 +23,7 @@ mod host;
 mod interruptions;
 mod invariants;
 mod jobs;
-mod journal;
+pub(crate) mod journal;
 mod latecomer;
 mod leaders;
 mod leadership_transfers;

@@ -73,6 +73,7 @@ impl World {
         for machine in 0..self.machines() {
             let is_empty = self.is_up(machine) && self.hosts[machine].driver().is_none();
             if is_empty && !self.knows_a_member(machine) {
+                journal::mark_case("has an applicant that knows no address");
                 self.note(Some(machine), || "gets the present addresses".to_owned());
                 self.tell_places(machine);
                 self.kill(machine, Death::Killed);

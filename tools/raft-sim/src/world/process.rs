@@ -286,6 +286,7 @@ impl World {
 
     fn give_file_work(&mut self, machine: usize, work: FileWork) {
         let delay = self.delay_of_files(machine, &work) + self.delay_of_replay(machine, &work);
+        self.mark_large_chunk(&work);
         if matches!(work, FileWork::RemoveThrough { .. }) {
             self.lets_go(machine);
         }
@@ -484,6 +485,9 @@ impl World {
             }
             Exit::Disk(text) => {
                 journal::mark("world", "ended by a disk error");
+                if !self.ledgers[machine].has_begun() {
+                    journal::mark_case("has a disk error before it is a member");
+                }
                 self.scenario.has(Fault::DiskErrors)
                     || self.scenario.has(Fault::FullDisks) && text.contains("no room for")
                     || may_end

@@ -119,6 +119,9 @@ impl World {
             // A long job, such as one that applies a heavy entry, gives a node a backlog of its own.
             let has_long_job = host.process.job.as_ref().is_some_and(|job| job.is_long);
             let is_free = host.driver().is_some() && !has_long_job;
+            if has_long_job {
+                journal::mark_case("can't take over because of a long job");
+            }
             is_free && applied(host) >= replay_end
         })
     }

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 
 use super::{MAX_RETRY_NANOS, Network, Party, SHORTEST_RETRY, Transit};
+use crate::world::journal;
 
 impl Network {
     /// Carries out a network event.
@@ -157,6 +158,7 @@ impl Network {
             return self.fail(number, direction, ErrorKind::TimedOut);
         }
         (pipe.is_finished, pipe.end_held, pipe.unacknowledged_since) = (false, false, None);
+        journal::mark_case("loses the end of a connection behind a cut");
         self.leave_unnoticed(number, direction);
     }
 

@@ -1,0 +1,63 @@
+//! The markers of states in which a seed once had a finding. tests/seeds/cases.txt pins a seed for each.
+
+use raft_node::model::Index;
+use raft_node::storage::FileWork;
+
+use super::{World, journal};
+
+pub(super) const MARKERS: &[&str] = &[
+    "ends before its vote is durable",
+    "may or may not have replaced entries",
+    "has copies of two nodes on one machine",
+    "elects a copy that a member refuses",
+    "drops heartbeats with a connection",
+    "loses the end of a connection behind a cut",
+    "has a founder that comes late",
+    "is paused while it leads alone",
+    "hands over while the other disks stall too",
+    "has a stalled snapshot transfer",
+    "asks a successor too late",
+    "tells a client that its session has ended",
+    "has an applicant that knows no address",
+    "has transfers while an applicant waits",
+    "can't take over because of a long job",
+    "refuses a put of etcd for lack of space",
+    "has moved and missed a change of members",
+    "has committed only the founding entry",
+    "is a member that can't be called",
+    "receives chunks beyond its limit for entries",
+    "has a disk error before it is a member",
+    "ends for good while members change",
+];
+
+impl World {
+    /// Marks the states that no fault or check comes across.
+    pub(super) fn mark_cases(&self) {
+        for (machine, host) in self.hosts.iter().enumerate() {
+            let Some(raft) = host.raft() else { continue };
+            let (index, members) = raft.configuration();
+            let listed = self.ledgers.member(machine).and_then(|me| members.member(me));
+            let has_moved = listed.is_some_and(|listed| listed.address != host.address());
+            let is_behind = self.seen.iter().any(|other| other.configuration > index);
+            if has_moved && is_behind {
+                journal::mark_case("has moved and missed a change of members");
+            }
+            if raft.commit() == Index(1) {
+                journal::mark_case("has committed only the founding entry");
+            }
+            if self.network.borrow().machines[machine].is_walled {
+                journal::mark_case("is a member that can't be called");
+            }
+        }
+    }
+
+    /// Marks a chunk of a snapshot that leaves no room for a second one within `MaxUnpersistedBytes`.
+    pub(super) fn mark_large_chunk(&self, work: &FileWork) {
+        if let FileWork::StoreChunk { offset, bytes, .. } = work
+            && *offset > 0
+            && 2 * bytes.len() as u64 > self.scenario.max_unpersisted_bytes
+        {
+            journal::mark_case("receives chunks beyond its limit for entries");
+        }
+    }
+}
