@@ -212,9 +212,9 @@ fn a_benchmark_whose_cluster_goes_away_has_no_result() {
 #[test]
 fn a_node_outside_the_cluster_cannot_be_given_leadership() {
     let cluster = FakeCluster::start(Mood::Refusing(RefusalCode::NoTarget));
-    check(cluster.ctl("transfer-leader 9 --json"), 2, "usage", "error")
+    check(cluster.ctl("-t 1s transfer-leader 9 --json"), 2, "usage", "error")
         .says("node 9 isn't a member");
-    check(cluster.ctl("transfer-leader --json"), 4, "no_target", "refused");
+    check(cluster.ctl("-t 1s transfer-leader --json"), 4, "no_target", "refused");
 }
 
 #[test]

@@ -9,18 +9,25 @@ use crate::support::{FakeCluster, Mood, program, raft_ctl};
 #[test]
 fn who_waits_is_told_whom_the_command_tries() {
     let nobody = ["-e", "127.0.0.1:1,127.0.0.1:2", "-t", "2s"];
-    for (command, notice) in [
+    let cases = [
         (&["get", "k"][..], "no answer yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
         (&["put", "k", "v"], "no answer yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
         (&["watch"], "no answer yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
         (&["members", "rm", "1"], "no leader yet; asking 127.0.0.1:1, 127.0.0.1:2\n"),
-    ] {
+    ];
+    let check = |command: &[&str], notice: &str| {
         let arguments = [&nobody[..], command].concat();
         let ran = raft_ctl(&arguments, b"").exits(3);
         assert!(ran.err.starts_with(&format!("{notice}error: ")), "{command:?}: {}", ran.err);
         let ran = raft_ctl(&[&arguments[..], &["--json"]].concat(), b"");
         assert!(ran.err.starts_with("error: "), "{command:?}: {}", ran.err);
-    }
+    };
+    // Each waits for its whole timeout.
+    std::thread::scope(|scope| {
+        for (command, notice) in cases {
+            scope.spawn(move || check(command, notice));
+        }
+    });
 }
 
 #[test]
