@@ -1,7 +1,10 @@
 //! Checks the structure of the source: which module may depend on which, how long files and
 //! functions may be, and what may be used only in certain places.
 
+#[path = "tidy/imports.rs"]
 mod imports;
+#[path = "tidy/of_tests.rs"]
+mod of_tests;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,6 +15,7 @@ use imports::{Import, imports, module_of};
 /// Each module of the library, each program, and the modules that it may depend on. All other
 /// dependencies are forbidden.
 const DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("allocator", &[]),
     ("model", &[]),
     ("raft", &["model"]),
     ("wire", &["model"]),
@@ -95,7 +99,19 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     // Only its tests use `lua`, in the place of a node.
     (
         "raft-gate",
-        &["model", "wire", "kv", "redis", "etcd", "lua", "config", "tls", "daemon", "client"],
+        &[
+            "allocator",
+            "model",
+            "wire",
+            "kv",
+            "redis",
+            "etcd",
+            "lua",
+            "config",
+            "tls",
+            "daemon",
+            "client",
+        ],
     ),
     // The load generator for etcd: a separate package that uses nothing of this one.
     ("compare", &[]),
@@ -166,8 +182,9 @@ impl Source {
     fn new(path: &str, text: &str) -> Source {
         let parts: Vec<&str> = path.split('/').collect();
         let module = match parts[..] {
-            ["src", module, _, ..] | ["tools", module, ..] => module,
-            _ => "root",
+            ["src", "lib.rs" | "main.rs"] => "root",
+            ["src" | "tools", module, ..] => module.trim_end_matches(".rs"),
+            _ => panic!("{path} is no source of the product"),
         };
         Source { path: path.to_owned(), module: module.to_owned(), text: text.to_owned() }
     }
@@ -181,8 +198,12 @@ impl Source {
     }
 }
 
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are in the repository")
+}
+
 fn sources() -> Vec<Source> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let mut found = Vec::new();
     for folder in ["src", "tools"] {
         collect(&root.join(folder), &mut found);
@@ -333,6 +354,7 @@ fn a_forbidden_dependency_is_found_however_it_is_written() {
             "use crate::{\n    model,\n    kv,\n};",
             ":3: raft may not depend on kv",
         ),
+        ("src/replay.rs", "use crate::kv;", "replay may not depend on kv"),
         ("src/raft/log.rs", "use crate::*;", "may not import the whole library"),
         ("src/raft/log.rs", "use crate as all;", "may not import the whole library"),
         ("tools/raft-ctl/src/a.rs", "use raft_node::{kv, node};", "may not depend on node"),
@@ -376,15 +398,11 @@ fn an_import_of_a_higher_part_is_found_however_it_is_written() {
 }
 
 #[test]
-fn every_module_has_its_dependencies_listed() {
-    let mut modules: Vec<String> = sources().into_iter().map(|source| source.module).collect();
-    modules.dedup();
-    let unknown: Vec<String> = modules
-        .into_iter()
-        .filter(|module| module != "root" && !DEPENDENCIES.iter().any(|(known, _)| known == module))
-        .map(|module| format!("{module} isn't in DEPENDENCIES"))
-        .collect();
-    report(&unknown);
+fn every_module_has_a_rule_and_every_rule_a_module() {
+    let sources = sources();
+    let modules: BTreeSet<&str> = sources.iter().map(|source| source.module.as_str()).collect();
+    let listed = DEPENDENCIES.iter().map(|(module, _)| *module).chain(["root"]);
+    assert_eq!(modules, listed.collect(), "DEPENDENCIES must list exactly the modules");
 }
 
 #[test]
@@ -461,61 +479,9 @@ fn nothing_is_left_unfinished_and_sources_are_ascii() {
     report(&findings);
 }
 
-#[test]
-fn the_readme_and_ci_have_the_same_test_command() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let read = |name| fs::read_to_string(root.join(name)).expect("the file is there");
-    let (readme, script) = (read("README.md"), read(".ci/run"));
-    for text in [readme, script] {
-        assert!(text.lines().any(|line| line == "tools/test"), "{text}");
-    }
-}
-
-/// What a test that calls this can't do without.
-const NEEDS: &[(&str, &str)] = &[
-    ("Earlier::find", "the git history"),
-    ("Image::mount", "root"),
-    ("Python::start", "redis-py"),
-    ("Redis::start", "redis-server"),
-    ("Twin::start", "redis-server"),
-    (" python()", "redis-py"),
-    ("(python()", "redis-py"),
-    ("run_scenario(", "etcdctl"),
-    ("run_scenario(\"apiserver\")", "kube-apiserver"),
-    ("new(\"redis-cli\")", "redis-cli"),
-    ("new(\"strace\")", "strace"),
-];
-
-#[test]
-fn a_test_that_needs_something_is_ignored_for_that_reason_and_none_skips_itself() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (mut found, mut findings) = (Vec::new(), Vec::new());
-    ["src", "tests", "tools"].iter().for_each(|folder| collect(&root.join(folder), &mut found));
-    for path in found.iter().filter(|path| !path.ends_with("tidy.rs")) {
-        let text = fs::read_to_string(path).expect("a source is readable UTF-8");
-        let mut find = |what: String| findings.push(format!("{}: {what}", path.display()));
-        if text.contains("\"not tested") || text.contains("\"skipped:") {
-            find("a test passes without having checked anything".to_owned());
-        }
-        let mut ignores = text.lines().filter(|line| line.trim_start().starts_with("#[ignore"));
-        if let Some(line) = ignores.find(|line| !line.starts_with("#[ignore = \"needs ")) {
-            find(format!("{line} isn't at the top level, or doesn't say what the test needs"));
-        }
-        for test in text.split("\n#[test]\n").skip(1).filter_map(|it| it.split("\n}\n").next()) {
-            let first = test.lines().next().unwrap_or_default();
-            for (_, need) in NEEDS.iter().filter(|(call, _)| test.contains(call)) {
-                if !(first.starts_with("#[ignore") && first.contains(need)) {
-                    find(format!("{first} lacks #[ignore = \"needs {need}\"]"));
-                }
-            }
-        }
-    }
-    report(&findings);
-}
-
 /// The names in the first column of the table below this heading of docs/monitoring.md.
 fn documented_events(heading: &str) -> Vec<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let page = fs::read_to_string(root.join("docs/monitoring.md")).expect("the page is there");
     let (_, section) = page.split_once(heading).expect("the page has the section");
     let (table, _) = section.split_once("\n##").expect("another section follows");
@@ -539,34 +505,6 @@ fn every_documented_event_is_logged_somewhere() {
         for event in events {
             if !writers.iter().any(|source| source.text.contains(&format!("\"{event}\""))) {
                 findings.push(format!("docs/monitoring.md: nothing of {modules:?} logs {event}"));
-            }
-        }
-    }
-    report(&findings);
-}
-
-#[test]
-fn no_test_sleeps_instead_of_waiting_for_a_condition() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut found = Vec::new();
-    collect(&root.join("tests"), &mut found);
-    let mut findings = Vec::new();
-    for path in found {
-        let name = path.display().to_string();
-        if name.ends_with("tidy.rs") {
-            continue;
-        }
-        let text = fs::read_to_string(&path).expect("a test is readable UTF-8");
-        for (number, line) in text.lines().enumerate() {
-            let reasons = [
-                "// polls",
-                "// delays a link",
-                "// pauses a process",
-                "// is the work of a slow machine",
-            ];
-            let is_meant = reasons.iter().any(|reason| line.contains(reason));
-            if line.contains("thread::sleep") && !is_meant {
-                findings.push(format!("{name}:{}: a sleep", number + 1));
             }
         }
     }

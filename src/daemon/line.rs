@@ -5,6 +5,7 @@
 
 use std::fmt::{self, Display, Write as _};
 use std::io::{self, Write};
+use std::time::SystemTime;
 
 use crate::model::NodeId;
 use clap::ValueEnum;
@@ -33,6 +34,11 @@ pub enum Speaker {
     },
     /// A process that isn't a node.
     Process,
+}
+
+/// The present time in UTC, with milliseconds.
+pub(super) fn timestamp() -> impl Display {
+    humantime::format_rfc3339_millis(SystemTime::now())
 }
 
 /// Writes a line for people: time, level, node, term, role, event, then `key=value` for each pair.

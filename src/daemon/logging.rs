@@ -63,7 +63,7 @@ impl Log {
             if is_calm && is_node && line::is_routine(record) {
                 return Ok(());
             }
-            let time = out.timestamp_millis();
+            let time = line::timestamp();
             out.write_all(queue.priority(record.level()).as_bytes())?;
             match (format, &speaker) {
                 _ if record.target() == TO_TERMINAL => writeln!(out, "{}", record.args()),

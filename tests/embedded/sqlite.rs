@@ -123,7 +123,7 @@ fn a_database_survives_restarts_and_the_loss_of_its_files() {
 
 #[test]
 fn the_example_has_at_most_300_lines() {
-    let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/sqlite")).unwrap();
+    let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/sqlite")).unwrap();
     let texts = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap());
     assert!(texts.map(|text| text.lines().count()).sum::<usize>() <= 300);
 }

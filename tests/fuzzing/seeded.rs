@@ -32,7 +32,7 @@ fn chosen_targets() -> Vec<Target> {
 
 /// The folder of the package for libFuzzer.
 fn fuzz_folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz")
 }
 
 /// The stored inputs of a target, in the order of their names.

@@ -1,4 +1,4 @@
-//! The README's two commands, `tools/run` and `tools/test`, what follows them there, and the tutorial.
+//! `tools/run`, what follows it in the README, and the tutorial.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,9 @@ use std::{env, fs};
 use rustix::process::{Signal, kill_process_group};
 use tempfile::TempDir;
 
-use crate::bench::{Process, Ran, deadline, in_project, program, run, tool, wait_until};
+use crate::bench::{
+    Process, Ran, assert_contains, deadline, in_project, program, run, tool, wait_until,
+};
 
 const README: &str = include_str!("../../README.md");
 const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
@@ -21,11 +23,10 @@ impl Checkout {
     fn new() -> Checkout {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"));
         let checkout = Checkout(directory.expect("a directory can be made"));
-        for folder in ["bin", "src", "target", "tests", "tools"] {
+        for folder in ["bin", "target", "tools"] {
             fs::create_dir(checkout.path(folder)).expect("a directory can be made");
         }
-        let tools = ["tools/run", "tools/test", "tools/install-test-tools", "tools/conda-install"];
-        for file in tools.into_iter().chain(["raft.ini"]) {
+        for file in ["tools/run", "raft.ini"] {
             let original = in_project(file);
             symlink(original, checkout.path(file)).expect("a link can be made");
         }
@@ -112,18 +113,21 @@ fn press_ctrl_c(terminal: &mut Process) {
 }
 
 #[test]
-#[ignore = "needs root, ss and redis-cli"]
+#[ignore = "needs root and redis-cli"]
 fn the_readme_and_the_tutorial_work_on_one_machine() {
     let machine = Machine::new();
     let (mut run, next) = machine.run();
     let printed = machine.output(&format!("cd /\n{next}"));
     assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 2, "{printed}");
 
-    let ["tools/run\n", usage, "tools/test\n"] = blocks(README)[..] else {
+    let ["tools/run\n", usage, "cargo test\n", redis] = blocks(README)[..] else {
         panic!("the README has other commands now: {:?}", blocks(README))
     };
-    let printed = machine.output(usage);
+    // Five debug builds beside other tests can't take the full load.
+    let usage = usage.replace("bench put", "bench put --clients 2 --depth 2");
+    let printed = machine.output(&(usage + redis));
     assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 2, "{printed}");
+    assert_contains(&printed, &[r#"put   "greeting" = "hello""#, "put  5 nodes", "  throughput "]);
 
     let (tutorial, _) = TUTORIAL.split_once("## Three hosts").expect("it has this heading");
     let ["tools/run\n", first, kill, stop] = blocks(tutorial)[..] else {
@@ -144,7 +148,7 @@ fn the_readme_and_the_tutorial_work_on_one_machine() {
 }
 
 #[test]
-#[ignore = "needs root, ss, python3, redis-cli and etcdctl"]
+#[ignore = "needs root, python3, redis-cli and etcdctl"]
 fn the_tutorial_works_on_three_hosts() {
     let gate = tool("raft-gate");
     let mut script = program(Path::new("python3"));
@@ -154,7 +158,7 @@ fn the_tutorial_works_on_three_hosts() {
 }
 
 #[test]
-#[ignore = "needs root, ss, redis-server and redis-cli"]
+#[ignore = "needs root, redis-server and redis-cli"]
 fn a_gate_whose_port_is_in_use_gets_another_and_nodes_are_not_started_twice() {
     let machine = Machine::new();
     let mut redis = machine.terminal("redis", "exec redis-server --port 6390 --save ''");
@@ -168,95 +172,6 @@ fn a_gate_whose_port_is_in_use_gets_another_and_nodes_are_not_started_twice() {
     assert!(output.contains("the nodes run already") && !output.contains("is ready"), "{output}");
     assert!(machine.output(&next).ends_with("\nhello\n"), "{next}");
     press_ctrl_c(&mut run);
-}
-
-/// A clone in which `tools/test` finds only mock programs, and none of these.
-fn checkout_without(missing: &[&str]) -> Checkout {
-    let checkout = Checkout::new();
-    let script = fs::read_to_string(checkout.path("tools/install-test-tools"));
-    let script = script.expect("it is there");
-    let wanted = script.lines().filter_map(|line| Some(line.split_once("  command -v ")?.1));
-    let wanted = wanted.filter_map(|rest| rest.split(' ').next());
-    for name in
-        wanted.chain(["python3", "kube-apiserver", "weed"]).filter(|name| !missing.contains(name))
-    {
-        checkout.write_script(&format!("bin/{name}"), "");
-    }
-    checkout.write_script("bin/valkey-server", "echo Valkey server v=9.1.0");
-    for name in ["bash", "dirname", "grep", "rm", "sed"] {
-        let path = env::var("PATH").expect("there is one");
-        let real = env::split_paths(&path).map(|folder| folder.join(name)).find(|it| it.exists());
-        symlink(real.expect("Linux has it"), checkout.path("bin").join(name)).expect("a link");
-    }
-    fs::create_dir_all(checkout.path("target/python/bin")).expect("a directory can be made");
-    checkout.write_script("target/python/bin/pip", "");
-    checkout.write_script("bin/cargo", "echo cargo \"$@\"");
-    checkout.write_script("bin/id", "echo 0");
-    checkout
-}
-
-fn run_tests(checkout: &Checkout) -> (i32, String) {
-    let ran = run(program(&checkout.path("tools/test")).env("PATH", checkout.path("bin")));
-    (ran.code, ran.all())
-}
-
-#[test]
-fn the_test_command_names_what_it_cannot_install_and_runs_nothing() {
-    let checkout = checkout_without(&["strace", "etcd"]);
-    let (code, output) = run_tests(&checkout);
-    assert_eq!(code, 1, "{output}");
-    assert!(output.ends_with(": strace etcd-server\n") && !output.contains("cargo"), "{output}");
-
-    checkout.write_script("bin/id", "echo 1000");
-    let (code, output) = run_tests(&checkout);
-    assert!(code == 1 && output.contains("need root, and sudo is missing"), "{output}");
-}
-
-#[test]
-fn the_test_command_installs_kube_apiserver_once_or_says_how_to_get_it() {
-    let checkout = checkout_without(&["kube-apiserver"]);
-    let (code, output) = run_tests(&checkout);
-    assert!(code == 1 && output.contains("or micromamba, conda or mamba"), "{output}");
-
-    checkout.write_script("bin/conda", "exit 1");
-    let (code, output) = run_tests(&checkout);
-    assert!(code == 1 && output.contains("couldn't install kubernetes-server"), "{output}");
-
-    let install = "/bin/mkdir -p \"$5/bin\" && /bin/cp bin/jq \"$5/bin/kube-apiserver\"";
-    checkout.write_script("bin/micromamba", install);
-    assert_eq!(run_tests(&checkout).0, 0);
-    checkout.write_script("bin/micromamba", "exit 1");
-    assert_eq!(run_tests(&checkout).0, 0);
-}
-
-#[test]
-fn the_test_command_runs_the_ignored_tests_too_and_fails_with_them() {
-    let checkout = checkout_without(&[]);
-    let all = "cargo test --locked --workspace --no-fail-fast -- --include-ignored\n";
-    assert_eq!(run_tests(&checkout), (0, all.to_owned()));
-    checkout.write_script("bin/cargo", "exit 101");
-    assert_eq!(run_tests(&checkout).0, 101);
-}
-
-#[test]
-fn a_user_installs_through_sudo_and_runs_only_the_tests_that_need_root_through_it() {
-    let checkout = checkout_without(&["strace"]);
-    checkout.write_script("bin/id", "echo 1000");
-    checkout.write_script("bin/apt-get", "exit 1");
-    let install = "case $3 in *'install_packages strace') /bin/ln -s jq bin/strace; esac";
-    checkout.write_script("bin/sudo", install);
-    let tests =
-        "#[ignore = \"needs root\"]\nfn mounts() {}\n#[ignore = \"needs jq\"]\nfn other() {}\n";
-    fs::write(checkout.path("tests/some.rs"), tests).expect("a file can be written");
-    let (code, output) = run_tests(&checkout);
-    assert_eq!(code, 0, "{output}");
-    let runs: Vec<&str> = output.lines().filter(|line| line.starts_with("cargo")).collect();
-    let [of_user, of_root] = runs[..] else { panic!("{output}") };
-    assert!(of_user.ends_with("--no-fail-fast -- --include-ignored --skip=mounts"), "{of_user}");
-    assert!(of_root.contains("sudo") && of_root.ends_with("-- --ignored mounts"), "{of_root}");
-
-    checkout.write_script("bin/cargo", "case $* in *--skip*) exit 101; esac");
-    assert_eq!(run_tests(&checkout).0, 101);
 }
 
 #[test]

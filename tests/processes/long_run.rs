@@ -3,9 +3,11 @@
 use std::fs;
 use std::process::Command;
 
-use crate::bench::{assert_contains, run, tool};
+use crate::bench::{assert_contains, in_project, number_after, run, tool};
 
-/// Its verdict isn't asserted, since that depends on the speed of the machine.
+/// The bounds that a run of seconds may miss: times, and growth before it has levelled off.
+const MAY_BE_MISSED: [&str; 3] = ["longest wait", "start until", "its growth"];
+
 #[test]
 #[ignore = "needs python3"]
 fn the_long_run_restarts_each_node_three_times_and_plots_what_it_has_measured() {
@@ -13,14 +15,22 @@ fn the_long_run_restarts_each_node_three_times_and_plots_what_it_has_measured() 
     let directory = tempfile::tempdir().unwrap();
     let plot = directory.path().join("plot.svg");
     let mut command = Command::new("python3");
-    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/compare/long_run.py"));
+    command.arg(in_project("tools/compare/long_run.py"));
     command.args(["--gib", "0.005", "--minutes", "0.1", "--no-limit"]);
     command.arg("--programs").arg(gate.parent().unwrap());
     command.arg("--directory").arg(directory.path());
     command.arg("--plot").arg(&plot);
-    let output = run(&mut command).all();
+    let ran = run(&mut command);
+    let output = ran.all();
 
-    assert_contains(&output, &["failed requests", "start until ready"]);
+    assert_contains(&output, &["start until ready"]);
+    assert_eq!(number_after(&output, "failed requests"), 0, "{output}");
+    let missed: Vec<&str> = output.lines().filter(|line| line.ends_with("MISSED")).collect();
+    for line in &missed {
+        assert!(MAY_BE_MISSED.iter().any(|bound| line.starts_with(bound)), "{output}");
+    }
+    assert_eq!(ran.code, i32::from(!missed.is_empty()), "{output}");
+    assert_eq!(ran.errors, "");
     for node in 1..=3 {
         assert_eq!(output.matches(&format!("node {node} restarted")).count(), 3, "{output}");
     }

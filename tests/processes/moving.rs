@@ -90,7 +90,7 @@ fn seconds_left(cluster: &Cluster, key: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcdctl"]
 fn etcd_and_its_file_arrive_with_their_leases() {
     let cluster = collections::start();
     let etcd = Etcd::new(&cluster, false);
@@ -129,7 +129,7 @@ fn etcd_and_its_file_arrive_with_their_leases() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcdctl"]
 fn etcd_is_followed_through_a_restart_until_the_switch() {
     let cluster = collections::start();
     let mut etcd = Etcd::new(&cluster, false);
@@ -164,7 +164,7 @@ fn etcd_is_followed_through_a_restart_until_the_switch() {
 }
 
 #[test]
-#[ignore = "needs etcd and openssl"]
+#[ignore = "needs etcd, etcdctl and openssl"]
 fn etcd_is_read_with_tls_and_a_password_that_is_never_printed() {
     let cluster = collections::start();
     let mut shell = Command::new("sh");

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::{Archive, restore_cluster};
 use crate::bench::{
     Cluster, NOTHING_STAYS, PATIENCE, Process, Shape, assert_healthy, lead, program, raft_ctl,
-    wait_for, wait_until,
+    tool, wait_for, wait_until,
 };
 use crate::coordination::example;
 use crate::damage::damage_first_segment;
@@ -153,7 +153,7 @@ fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
     assert_eq!(client.propose::<Ledger>(&transfer).unwrap().answer, Ok(()));
     assert_eq!(balances(&cluster), "ann 70\nbob 130\n");
 
-    cluster.start_node_of(leader, env!("CARGO_BIN_EXE_raft").as_ref());
+    cluster.start_node_of(leader, &tool("raft"));
     assert_eq!(cluster.node(leader).wait(), 78);
     cluster.node(leader).wait_for_output("was written by the state machine");
     cluster.start_node(leader);

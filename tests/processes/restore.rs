@@ -216,7 +216,7 @@ fn an_initial_member_that_comes_when_the_log_has_let_the_beginning_go_gets_all_o
 
 #[test]
 fn an_old_backup_gets_the_present_feature_level_although_an_initial_member_is_lost() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/versions/0.1/backup.snap");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/versions/0.1/backup.snap");
     let mut cluster = Cluster::new(&Shape::default());
     bootstrap_and_lose_third(&mut cluster, &["--restore", file]);
     wait_for_level(&cluster, FEATURE_LEVEL);

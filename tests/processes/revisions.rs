@@ -81,11 +81,10 @@ fn a_recovered_cluster_continues_above_what_the_lost_majority_has_acknowledged()
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn with_a_node_of_a_release_all_continue_right_after_the_backup() {
-    let programs = Earlier::find(Release::V0_8);
-    programs.build();
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/versions/0.8-released/backup.snap");
+    let programs = Earlier::built(Release::V0_8);
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/versions/0.8-released/backup.snap");
     let mut cluster = Cluster::new(&Shape::default());
     cluster.start_node_with(1, &["--restore", file]);
     cluster.start_node_with(2, &["--restore", file]);

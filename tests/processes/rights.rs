@@ -224,7 +224,7 @@ fn exchange(gate: &Gate, port: u16, request: &str, lines: usize) -> (String, Str
 #[test]
 fn the_nodes_learn_what_a_gate_refuses_with_the_address_of_its_client() {
     let cluster = start();
-    let flags = ["--require-login", "--token-file", "dashboard.token", "--timeout", "50s"];
+    let flags = ["--require-login", "--token-file", "dashboard.token"];
     let mut gate = Gate::start_with(&cluster, &flags);
     let bot = token(&cluster, "bot");
     let post = |path: &str, token: &str, body: &str| {

@@ -80,7 +80,7 @@ def main() -> None:
     command += ["bash", "-euo", "pipefail", "-c", BEFORE + commands() + AFTER, "tutorial"]
     command += [os.path.abspath(sys.argv[1]), str(PAGE.parents[1] / "raft.ini")]
     # No answer comes too late only because the machine is busy.
-    patience = ["RAFT_TIMEOUT", "RAFT_GATE_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
+    patience = ["RAFT_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
     variables = {"PATH": os.environ["PATH"], **dict.fromkeys(patience, "60s")}
     with tempfile.TemporaryDirectory() as homes:
         try:

@@ -542,7 +542,6 @@ fn a_second_snapshot_may_arrive_before_the_log_is_reset_for_the_first() {
 #[test]
 fn clusters_stay_correct_whatever_goes_wrong_and_recover() {
     let from = std::env::var("FUZZ_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    // `tools/test quick` must ask for as many.
     let default_runs = if from.is_some() { 1 } else { 120 };
     let runs = std::env::var("FUZZ_RUNS");
     let runs = runs.map_or(default_runs, |runs| runs.parse().expect("a number"));

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use raft_sim::script;
 
 fn scripts() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
     let read = |folder| std::fs::read_dir(folder).expect("the folder of scripts is there");
     let mut found: Vec<PathBuf> = read(folder.join("planted"))
         .chain(read(folder))

@@ -97,8 +97,10 @@ impl Twin {
         let socket = directory.path().join("socket");
         let mut command = Command::new("redis-server");
         command.args(["--port", "0", "--save", "", "--unixsocket"]).arg(&socket);
-        let child =
-            command.stdout(Stdio::null()).spawn().expect("tools/test installs redis-server");
+        let child = command
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("tools/install-test-tools installs redis-server");
         let deadline = Instant::now() + Duration::from_secs(60);
         let stream = loop {
             match UnixStream::connect(&socket) {

@@ -14,7 +14,7 @@ impl Checkout {
         crate::deadline::start();
         let checkout = Checkout(tempfile::tempdir().unwrap());
         for script in scripts {
-            let original = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
+            let original = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(script);
             checkout.write(script, &fs::read_to_string(original).unwrap());
         }
         checkout

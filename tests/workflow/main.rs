@@ -6,4 +6,6 @@ mod checkout;
 mod ci;
 #[path = "../deadline/mod.rs"]
 mod deadline;
+mod features;
 mod soak;
+mod test_command;

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::checkout::{Checkout, assert_contains};
 
-/// Stands for cargo and for raft-sim. It notes each call, and finds nothing unless `target/instead` acts first.
+/// Stands for cargo, tools/test and raft-sim. It notes each call, and finds nothing unless `target/instead` acts first.
 const MOCK: &str = r#"#!/bin/sh
 echo "$*" >>target/calls
 . target/instead
@@ -16,7 +16,8 @@ case "$*" in
 explore*) echo '{"scopes":[{"finding":null,"is_complete":true,"states":9}]}' ;;
 sweep*) echo '{"seeds":250,"findings":[],"undecided":[]}' ;;
 mutants*) echo '{"mutants":[{"verdict":"found","seed":3,"text":"lost"}]}' ;;
-test*) echo 'test result: ok. 4 passed; 0 failed' ;;
+test* | --full*) echo 'test result: ok. 4 passed; 0 failed' ;;
+containers) printf 'Ran 9 tests in 1s\n\nOK\n' >&2 ;;
 fuzz*) echo 'Done 77 runs in 601 second(s)' >&2 ;;
 esac
 "#;
@@ -29,6 +30,8 @@ fn checkout() -> Checkout {
     let checkout = Checkout::with_scripts(&["tools/soak", "tools/release", ".gitignore"]);
     checkout.write("bin/cargo", MOCK);
     checkout.write("target/sim/raft-sim", MOCK);
+    checkout.write("tools/test", MOCK);
+    checkout.write("tools/containers/test", "#!/bin/sh\nexec tools/test containers");
     checkout.write("target/instead", "");
     checkout.write("tools/install-test-tools", "#!/bin/sh\n");
     checkout.write("tools/build-for-packages", "#!/bin/sh\necho builds \"$@\"\nexit 42");
@@ -79,7 +82,7 @@ fn interrupt(mut soak: Child) {
 fn a_soak_runs_each_piece_once_for_a_commit_and_has_fresh_seeds_for_the_next() {
     let checkout = checkout();
     let summary = checkout.expect("tools/soak", PASSED);
-    for (kind, passed) in [("seeds", 20), ("scope", 3), ("tests", 5), ("fuzz", 1), ("bug", 2)] {
+    for (kind, passed) in [("seeds", 20), ("scope", 3), ("tests", 6), ("fuzz", 1), ("bug", 2)] {
         assert_contains(&summary, &format!("\n{kind:7} {passed:7}       0        0 "));
     }
     let first_seeds = BTreeSet::from_iter(seeds(&take_calls(&checkout, "sweep")));
@@ -158,6 +161,7 @@ fn a_miss_or_a_finding_fails_the_soak_for_good() {
         ),
         ("tests-properties", "test*", "'test kv::twin ... FAILED'", "kv::twin"),
         ("tests-etcd", "test*", "'running 1 test'", "a test has crashed or hung"),
+        ("tests-containers", "containers", "'Ran 9 tests in 1s\n\nFAILED' >&2", "9 tests, FAILED"),
         ("fuzz-wire", "fuzz*", "'Test unit written to crash-1' >&2", "the input is in crash-1"),
     ] {
         instead(&checkout, call, &format!("echo {output}; exit 1"));
@@ -165,7 +169,7 @@ fn a_miss_or_a_finding_fails_the_soak_for_good() {
         assert_contains(&checkout.expect(&format!("tools/soak {piece}"), FAILED), &failure);
     }
     checkout.write("target/instead", "");
-    assert_eq!(checkout.expect("tools/soak", FAILED).matches("\nFAILED ").count(), 7);
+    assert_eq!(checkout.expect("tools/soak", FAILED).matches("\nFAILED ").count(), 8);
     checkout.expect("tools/soak --check", FAILED);
 }
 
@@ -175,11 +179,7 @@ fn a_piece_that_couldnt_run_has_no_result_and_is_tried_again() {
     let checkout = checkout();
     for (piece, call, action) in [
         ("bug-C1-vote", "mutants*", "exit 2"),
-        (
-            "bug-G1-retry",
-            "mutants*",
-            r#"echo '{"mutants":[{"verdict":"found","text":"the process of the simulation ended"}]}'; exit 0"#,
-        ),
+        ("tests-full", "--full*", "echo 'running 1 test'; exit 2"),
         ("seeds-0000", "sweep*", r#"echo '{"seeds":9,"findings":[]}'; exit 0"#),
         ("scope-reads", "build*", "exit 101"),
         ("tests-etcd", "test*", "echo 'test result: ok. 0 passed'; exit 0"),

@@ -142,7 +142,7 @@ impl Recorder {
         builder.format(move |out, record| match is_recorded(record) {
             true if ongoing.continues(Instant::now(), record) => Ok(()),
             true => {
-                let time = out.timestamp_millis();
+                let time = line::timestamp();
                 line::json(out, &time, &speaker, record)
             }
             false => Ok(()),

@@ -14,11 +14,16 @@ struct Stored {
     logs: Vec<PathBuf>,
 }
 
+/// Puts the recorded archive of version 1 into the cluster's directory.
+pub(crate) fn unpack_archive(cluster: &Cluster) {
+    let packed = in_project("tests/versions/archive-1.tar.gz");
+    run(Command::new("tar").arg("-xf").arg(packed).current_dir(cluster.directory())).expect(0);
+}
+
 impl Stored {
     fn unpack() -> Stored {
         let cluster = Cluster::new(&Shape::LONE);
-        let packed = in_project("tests/versions/archive-1.tar.gz");
-        run(Command::new("tar").arg("-xf").arg(packed).current_dir(cluster.directory())).expect(0);
+        unpack_archive(&cluster);
         let directory = cluster.directory().join("archive");
         Stored { bases: files_in(&directory, ".snap"), logs: files_in(&directory, ".log"), cluster }
     }

@@ -1,6 +1,6 @@
 //! The continuous backup, as docs/continuous-backup.md describes it.
 
-mod damage;
+pub(crate) mod damage;
 mod s3;
 mod standby;
 
@@ -198,7 +198,7 @@ fn an_entry_that_is_never_committed_is_never_archived() {
 #[test]
 fn an_operator_finds_a_flushall_and_gets_one_prefix_back_into_the_running_cluster() {
     let cluster = Cluster::elected(&Shape::LONE);
-    let gate = Gate::start_with(&cluster, &["--allow-flush", "--timeout", "50s"]);
+    let gate = Gate::start_with(&cluster, &["--allow-flush"]);
     let archive = Archive::local();
     let _archiver = archive.follow(&cluster, "");
     archive.wait_until_complete(&cluster);

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{Process, ctl, program, raft, raft_under};
+use super::{Process, program, raft, raft_under};
 
 /// The name of the configuration that the cluster is formed with.
 const USUAL: &str = "raft.ini";
@@ -70,8 +70,6 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// A cluster whose nodes haven't been started yet.
     pub(crate) fn new(shape: &Shape) -> Cluster {
-        // The tools are built now, while no node runs and nothing has a time limit.
-        ctl::tool("raft-ctl");
         let Shape { name, election_timeout, cluster, .. } = shape;
         let settings = format!(
             "Name = {name}\nElectionTimeout = {election_timeout}\nHeartbeatInterval = 50ms\n\
@@ -80,7 +78,7 @@ impl Cluster {
         Cluster::with_settings(shape.nodes, shape.spares, &settings)
     }
 
-    /// The same without the settings and the tools of the tests, as benchmarks need it. `settings`
+    /// The same without the settings of the tests, as benchmarks need it. `settings`
     /// has lines of `[Cluster]`, then any further sections. All other keys keep their defaults.
     pub(crate) fn with_settings(initial_members: u16, spares: u16, settings: &str) -> Cluster {
         let directory = tempfile::Builder::new()

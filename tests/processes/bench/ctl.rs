@@ -1,10 +1,10 @@
-//! The tools, which are other packages' binaries.
+//! The programs, which are other packages' binaries.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use super::{Cluster, PATIENCE, Process, deadline, program, wait_until};
+use super::{Cluster, PATIENCE, Process, cargo, deadline, in_project, program, wait_until};
 
 /// The exit code of a program, and what it has printed.
 #[derive(Debug)]
@@ -96,42 +96,36 @@ pub(crate) fn assert_healthy(cluster: &Cluster) {
     });
 }
 
-/// Cargo, without the variables that it sets for the tests. The build of `ring` looks at them: it would run
-/// again here, and once more with the next command of a developer, each time with all that depends on it.
-pub(crate) fn cargo() -> Command {
-    let mut cargo = Command::new(env!("CARGO"));
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_MANIFEST_")
-            || text.starts_with("CARGO_PKG_")
-            || text == "OUT_DIR"
-        {
-            cargo.env_remove(&name);
-        }
-    }
-    cargo
-}
-
-/// The path of a program of another package: `raft-ctl` or `raft-gate`. A test run of one package
-/// doesn't build the binaries of others, so this builds them first. That takes no time if they are up
-/// to date, but may take minutes if not: call this before anything that has a time limit.
+/// The path of `raft`, `raft-ctl` or `raft-gate`. A test run of one package doesn't build the binaries
+/// of others, so this builds them first. That takes no time if they are up to date, but may take minutes
+/// if not: call this before anything that has a time limit.
 pub(crate) fn tool(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     deadline::start();
-    let folder = FOLDER.get_or_init(|| {
-        let folder = Path::new(env!("CARGO_BIN_EXE_raft")).parent().expect("it is in a folder");
-        let target = folder.parent().expect("the folder of a profile is in the target directory");
-        let mut cargo = cargo();
-        cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
-        cargo.args(["build", "--quiet", "--bin", "raft-ctl", "--bin", "raft-gate"]);
-        // With these, the dependencies have the same features as for the tests, and aren't built again.
-        cargo.args(["--workspace", "--examples"]);
-        cargo.arg("--target-dir").arg(target);
-        if folder.ends_with("release") {
-            cargo.arg("--release");
-        }
-        run(&mut cargo).expect(0);
-        folder.to_owned()
-    });
-    folder.join(name)
+    FOLDER
+        .get_or_init(if cfg!(debug_assertions) { debug_programs } else { release_programs })
+        .join(name)
+}
+
+fn debug_programs() -> PathBuf {
+    // With the examples, the dependencies have the same features as for the tests, and aren't built again.
+    build_programs("--examples");
+    target().join("debug")
+}
+
+/// Builds the programs that users run, and returns their folder.
+pub(crate) fn release_programs() -> PathBuf {
+    build_programs("--release");
+    target().join("release")
+}
+
+fn build_programs(option: &str) {
+    let mut cargo = cargo::command();
+    cargo.current_dir(in_project("")).args(["build", "--quiet", "--bins", option]);
+    run(cargo.arg("--target-dir").arg(target())).expect(0);
+}
+
+/// Cargo's target directory.
+pub(super) fn target() -> &'static Path {
+    Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("it is in the target directory")
 }

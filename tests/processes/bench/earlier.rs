@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use super::{Cluster, ctl, deadline, run};
+use super::ctl::{self, target};
+use super::{Cluster, deadline, in_project, run};
 
 /// A released version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -17,16 +18,20 @@ pub(crate) enum Release {
     V0_4,
     /// The first one with collections, etcd's gRPC, and a library for own state machines.
     V0_8,
+    /// The first one with the continuous backup, `AutoJoin` and state machines on disk.
+    V0_9,
 }
 
 impl Release {
-    const ALL: [Release; 3] = [Release::V0_1, Release::V0_4, Release::V0_8];
+    const ALL: [Release; 4] = [Release::V0_1, Release::V0_4, Release::V0_8, Release::V0_9];
+    const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
 
     const fn commit(self) -> &'static str {
         match self {
             Release::V0_1 => "f7046d5d12263bd6c9f055720d5de40f7875a688",
             Release::V0_4 => "3cd7f9986fc99274f79c1402ffe719fea3ffdcdb",
             Release::V0_8 => "0e3cd9fd72015823e36284ca184ecfa7352c01dc",
+            Release::V0_9 => "f7ab92365d1b7bc1246c5a8759dd253ef32c925d",
         }
     }
 
@@ -35,6 +40,7 @@ impl Release {
             Release::V0_1 => 1,
             Release::V0_4 => 5,
             Release::V0_8 => 9,
+            Release::V0_9 => 10,
         }
     }
 }
@@ -49,7 +55,7 @@ pub(crate) struct Earlier {
 impl Earlier {
     /// Unpacks the sources if they aren't there yet. That needs the git history, which an archive or
     /// a shallow clone lacks.
-    pub(crate) fn find(release: Release) -> &'static Earlier {
+    fn find(release: Release) -> &'static Earlier {
         static FOUND: OnceLock<[Earlier; Release::ALL.len()]> = OnceLock::new();
         deadline::start();
         // The output of a failed test then names the release.
@@ -62,16 +68,28 @@ impl Earlier {
         Release::ALL.into_iter().filter(move |release| *release >= first).map(Earlier::find)
     }
 
-    /// Builds its programs, which takes minutes the first time.
-    pub(crate) fn build(&self) {
-        let packages = ["raft-node", "raft-ctl", "raft-gate"];
-        let mut cargo = self.cargo("sources", &["build", "--bins"]);
-        for package in &packages[..if self.release == Release::V0_1 { 2 } else { 3 }] {
-            cargo.args(["--package", package]);
+    /// A release whose programs are built, which takes minutes the first time.
+    pub(crate) fn built(release: Release) -> &'static Earlier {
+        let earlier = Earlier::find(release);
+        earlier.build();
+        earlier
+    }
+
+    /// The newest release, built. Under `tools/test --full`, all releases from this one on.
+    pub(crate) fn built_since(first: Release) -> impl Iterator<Item = &'static Earlier> {
+        let is_full = std::env::var_os("FULL_TESTS").is_some();
+        let first = if is_full { first } else { Release::NEWEST };
+        Earlier::find_since(first).inspect(|earlier| earlier.build())
+    }
+
+    fn build(&self) {
+        let programs =
+            [("raft-node", "raft"), ("raft-ctl", "raft-ctl"), ("raft-gate", "raft-gate")];
+        let mut cargo = self.cargo("sources", &["build", "--workspace"]);
+        for (package, program) in &programs[..if self.release == Release::V0_1 { 2 } else { 3 }] {
+            cargo.args(["--bin", program]);
             // Compiling them is most of the time, and they needn't be fast.
-            for setting in ["opt-level=0", "debug=0"] {
-                cargo.args(["--config", &format!("profile.dev.package.{package}.{setting}")]);
-            }
+            cargo.args(["--config", &format!("profile.dev.package.{package}.opt-level=0")]);
         }
         run(&mut cargo).expect(0);
     }
@@ -79,7 +97,7 @@ impl Earlier {
     /// Compiles its examples with the present library, and the `raft-ctl` of version 0.1. The tools of
     /// later releases use much of what any version may change.
     pub(crate) fn check_programs(&self) {
-        let (root, mixed) = (Path::new(env!("CARGO_MANIFEST_DIR")), self.folder.join("programs"));
+        let (root, mixed) = (in_project(""), self.folder.join("programs"));
         let sources = self.folder.join("sources");
         fs::create_dir_all(mixed.join("tools")).expect("a directory can be made");
         // Cargo may write to this file.
@@ -106,36 +124,6 @@ impl Earlier {
         run(&mut cargo).expect(0);
     }
 
-    /// Compares its library with the present one. Fails if a program that uses it would have to change.
-    /// Only one test may call this, because all calls use one directory.
-    pub(crate) fn compare_library(&self) {
-        let (root, shared) =
-            (Path::new(env!("CARGO_MANIFEST_DIR")), target().join("releases/library"));
-        let features = match self.release {
-            Release::V0_1 => "",
-            Release::V0_4 => "tls",
-            Release::V0_8 => "serde,server,tokio",
-        };
-        let described =
-            [("before.json", self.folder.join("sources")), ("now.json", root.to_owned())];
-        let described = described.map(|(name, sources)| {
-            let mut cargo = ctl::cargo();
-            cargo.current_dir(sources).args(["rustdoc", "--quiet", "--package", "raft-node"]);
-            cargo.args(["--lib", "--no-default-features", "--features", features]);
-            cargo.arg("--target-dir").arg(&shared);
-            cargo.args(["--", "--output-format", "json", "--document-hidden-items"]);
-            cargo.args(["--cap-lints", "allow", "-Zunstable-options"]);
-            // Otherwise only a nightly compiler describes a library in JSON.
-            run(cargo.env("RUSTC_BOOTSTRAP", "1")).expect(0);
-            // Cargo gives each description the same name.
-            let description = self.folder.join(name);
-            fs::rename(shared.join("doc/raft_node.json"), &description).expect("it was written");
-            description
-        });
-        run(Command::new("python3").arg(root.join("tests/versions/library.py")).args(described))
-            .expect(0);
-    }
-
     /// The text of one of its files.
     pub(crate) fn read(&self, path: &str) -> String {
         fs::read_to_string(self.folder.join("sources").join(path)).expect("it had this file")
@@ -156,15 +144,16 @@ impl Earlier {
 
     /// Cargo in one of the folders. It shares the dependencies that are already built.
     fn cargo(&self, sources: &str, arguments: &[&str]) -> Command {
-        let mut cargo = ctl::cargo();
+        let mut cargo = super::cargo::command();
         // In the sources of 0.8, cargo would find other flags for the C compiler. It would build the shared `ring`
         // and mimalloc again, and so would the next command of a developer, with all that depends on them.
         cargo.current_dir(&self.folder).args(arguments);
         cargo.arg("--manifest-path").arg(self.folder.join(sources).join("Cargo.toml"));
         cargo.args(["--quiet", "--target-dir"]).arg(&self.folder);
         cargo.env("CARGO_BUILD_BUILD_DIR", target());
-        // Must match `lto` in Cargo.toml, or cargo builds the dependencies again.
-        cargo.args(["--config", "profile.dev.lto='off'"]);
+        // Must match Cargo.toml, or cargo builds the dependencies again.
+        cargo.args(["--config", "profile.dev.lto='off'", "--config", "profile.dev.debug=false"]);
+        cargo.env("CARGO_INCREMENTAL", "0");
         // Cargo tells builds apart by version and profile, not by folder. Without a profile for each
         // release, it would take the build of other sources for an up-to-date one of these.
         let units = 200 + self.release as u32;
@@ -178,10 +167,6 @@ impl Earlier {
     }
 }
 
-fn target() -> &'static Path {
-    Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("it is in the target directory")
-}
-
 fn unpack(release: Release) -> Earlier {
     let folder = target().join("releases").join(&release.commit()[..8]);
     let sources = folder.join("sources");
@@ -189,7 +174,7 @@ fn unpack(release: Release) -> Earlier {
         let (archive, unpacked) = (folder.join("sources.tar"), folder.join("unpacked"));
         fs::create_dir_all(&unpacked).expect("a directory can be made");
         let mut git = Command::new("git");
-        git.current_dir(env!("CARGO_MANIFEST_DIR"));
+        git.current_dir(in_project(""));
         git.args(["archive", "--output"]).arg(&archive).arg(release.commit());
         let archived = git.output();
         assert!(

@@ -1,5 +1,6 @@
 //! Helpers for tests with real processes. The benchmarks with real processes include them, too.
 
+mod cargo;
 mod client;
 mod cluster;
 mod ctl;
@@ -18,7 +19,7 @@ mod wait;
 
 pub(crate) use client::Outcome;
 pub(crate) use cluster::{Cluster, GROWN, NOTHING_STAYS, Shape, label};
-pub(crate) use ctl::{Ran, assert_healthy, lead, raft_ctl, run, tool};
+pub(crate) use ctl::{Ran, assert_healthy, lead, raft_ctl, release_programs, run, tool};
 pub(crate) use earlier::{Earlier, Release};
 pub(crate) use files::{copy, files, flip, offset_of};
 pub(crate) use image::Image;
@@ -63,7 +64,8 @@ pub(crate) fn number_after(text: &str, name: &str) -> u64 {
 
 /// The path of a file of this repository.
 pub(crate) fn in_project(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
+    tests.parent().expect("the tests are in the repository").join(path)
 }
 
 /// The binary under test, started by a program that gets it as its last argument.
@@ -75,7 +77,7 @@ pub(crate) fn raft_under(starter: &[&str]) -> Command {
 
 /// The binary under test.
 pub(crate) fn raft() -> Command {
-    program(Path::new(env!("CARGO_BIN_EXE_raft")))
+    program(&tool("raft"))
 }
 
 /// A program of this project, without the environment variables that choose a configuration.

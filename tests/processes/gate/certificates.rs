@@ -4,7 +4,7 @@ use std::process::Command;
 
 use raft_node::client::{Access, Client, Failure};
 
-use super::{Gate, PATIENT};
+use super::Gate;
 use crate::bench::{Cluster, Earlier, Ran, Release, Shape, assert_contains, run, wait_until};
 
 /// Makes the CA of the clients, another CA, and certificates. `$1` is the gate's address.
@@ -59,7 +59,7 @@ fn etcdctl((cluster, gate): (&Cluster, &Gate), certificate: &str, line: &str) ->
 }
 
 #[test]
-#[ignore = "needs etcd and openssl"]
+#[ignore = "needs etcdctl and openssl"]
 fn a_certificate_names_the_user_of_etcdctl() {
     let cluster = Cluster::elected(&Shape::LONE);
     let mut shell = Command::new("sh");
@@ -67,8 +67,7 @@ fn a_certificate_names_the_user_of_etcdctl() {
     run(shell.current_dir(cluster.directory())).expect(0);
     let [.., cat] = add_users(&cluster);
     cluster.configure("[Gate]\nCertificate = gate.pem\nClientCa = ca.pem\nRequireLogin = True");
-    let mut gate =
-        Gate::start_with(&cluster, &[&PATIENT[..], &["--token-file", "gate.token"]].concat());
+    let mut gate = Gate::start_with(&cluster, &["--token-file", "gate.token"]);
     gate.process.wait_for_output("cluster_serves");
     let ctl = |certificate, line: &str| etcdctl((&cluster, &gate), certificate, line);
     let refused = |certificate, line: &str, text| {
@@ -108,7 +107,7 @@ fn a_certificate_names_the_user_of_etcdctl() {
 }
 
 #[test]
-#[ignore = "needs etcd and openssl"]
+#[ignore = "needs etcdctl and openssl"]
 fn with_client_names_only_the_listed_certificates_are_users() {
     let cluster = Cluster::elected(&Shape::LONE);
     let mut shell = Command::new("sh");
@@ -117,7 +116,7 @@ fn with_client_names_only_the_listed_certificates_are_users() {
     add_users(&cluster);
     cluster.configure("[Gate]\nCertificate = gate.pem\nClientCa = ca.pem");
     let flags = ["--token-file", "gate.token", "--client-names", "bot=CN:No Such User"];
-    let mut gate = Gate::start_with(&cluster, &[&PATIENT[..], &flags].concat());
+    let mut gate = Gate::start_with(&cluster, &flags);
     gate.process.wait_for_output("cluster_serves");
     assert_ne!(etcdctl((&cluster, &gate), "cat", "put cat/1 v --command-timeout=1s").code, 0);
     gate.process.wait_for_output("has CN:cat, which ClientNames in [Gate] doesn't list");
@@ -161,10 +160,9 @@ fn only_an_admin_acts_as_another_user_and_only_while_it_is_one() {
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn nodes_of_a_release_refuse_to_act_for_another_user_and_the_calls_of_etcd() {
-    let programs = Earlier::find(Release::V0_4);
-    programs.build();
+    let programs = Earlier::built(Release::V0_4);
     let mut cluster = Cluster::new(&Shape::LONE);
     cluster.start_node_of(1, &programs.raft());
     cluster.client().put_until_done("a", "b");

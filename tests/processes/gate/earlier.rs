@@ -8,12 +8,14 @@ use raft_node::kv::FEATURE_LEVEL;
 use redis::{RedisResult, Value};
 
 use super::etcd::Client;
-use super::{Gate, PATIENT, ask};
-use crate::bench::{Cluster, Earlier, Release, Shape, field, lead, run, tool, wait_until};
+use super::{Gate, ask};
+use crate::bench::{
+    Cluster, Earlier, Release, Shape, assert_contains, field, lead, run, tool, wait_until,
+};
 use crate::collections::{self, ALL_TYPES, export, import};
 use crate::forming::wait_for_level;
 use crate::upgrade::assert_same_state;
-use crate::upgrade::interfaces::{assert_kept, fields};
+use crate::upgrade::interfaces::{PATIENT, assert_kept, fields};
 
 /// "app/leased" in base64.
 const KEY: &str = "YXBwL2xlYXNlZA==";
@@ -134,7 +136,7 @@ fn start(programs: &Earlier) -> (Cluster, [(&'static str, String); 2]) {
 }
 
 fn start_gate(cluster: &Cluster, path: &Path) -> Gate {
-    Gate::start_of(cluster, path, &[&PATIENT[..], &["--require-login"]].concat())
+    Gate::start_of(cluster, path, &["--require-login"])
 }
 
 /// Restarts a node with the present version.
@@ -145,10 +147,9 @@ fn restart(cluster: &mut Cluster, id: u16) {
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn sessions_and_leases_of_users_go_on_through_an_upgrade() {
-    let programs = Earlier::find(Release::V0_4);
-    programs.build();
+    let programs = Earlier::built(Release::V0_4);
     let (mut cluster, [bot, cat]) = start(programs);
     let old_gate = start_gate(&cluster, &programs.raft_gate());
     // Two users share the session and the lease, which level 5 allows. Their connections stay open.
@@ -212,23 +213,26 @@ fn use_gate(gate: &Gate, rounds: &mut u64) {
 #[test]
 #[ignore = "needs the git history"]
 fn gates_of_both_versions_serve_collections_and_scripts_throughout_an_upgrade() {
-    for programs in Earlier::find_since(Release::V0_8) {
-        programs.build();
+    for programs in Earlier::built_since(Release::V0_8) {
         let mut cluster = Cluster::new(&Shape { election_timeout: "2s", ..Shape::default() });
         for id in cluster.ids() {
             cluster.start_node_of(id, &programs.raft());
         }
         wait_for_level(&cluster, programs.release.feature_level());
         let paths = [programs.raft_gate(), tool("raft-gate")];
-        let gates = paths.map(|path| Gate::start_of(&cluster, &path, &PATIENT));
+        let gates = paths.map(|path| Gate::start_of(&cluster, &path, &[]));
         let mut rounds = 0;
         let [_, present_gate] = &gates;
         let mut client = present_gate.connect();
         let newer_commands = ["CLIENT TRACKING ON", "CONFIG SET notify-keyspace-events KEA"];
         for id in cluster.ids() {
             for command in newer_commands {
-                let refusal = ask::<()>(&mut client, command).unwrap_err().to_string();
-                assert!(refusal.contains("must be upgraded"), "{refusal}");
+                let reply = ask::<()>(&mut client, command);
+                if programs.release >= Release::V0_9 {
+                    assert_eq!(reply, Ok(()));
+                } else {
+                    assert_contains(&reply.unwrap_err().to_string(), &["must be upgraded"]);
+                }
             }
             gates.iter().for_each(|gate| use_gate(gate, &mut rounds));
             restart(&mut cluster, id);
@@ -265,11 +269,10 @@ const NUMBERED: &[(&str, Value)] = &[
 #[test]
 #[ignore = "needs the git history"]
 fn a_numbered_command_gets_its_first_reply_through_a_gate_of_either_version() {
-    for programs in Earlier::find_since(Release::V0_8) {
-        programs.build();
+    for programs in Earlier::built_since(Release::V0_8) {
         let cluster = Cluster::elected(&Shape::LONE);
         let paths = [programs.raft_gate(), tool("raft-gate")];
-        let [old, present] = paths.map(|path| Gate::start_of(&cluster, &path, &PATIENT));
+        let [old, present] = paths.map(|path| Gate::start_of(&cluster, &path, &[]));
         for (session, gates) in [("forth", [&old, &present]), ("back", [&present, &old])] {
             let mut clients = gates.map(Gate::connect);
             for (number, (command, reply)) in (1..).zip(NUMBERED) {
@@ -283,13 +286,12 @@ fn a_numbered_command_gets_its_first_reply_through_a_gate_of_either_version() {
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn an_old_gate_reads_a_collection_as_an_empty_value() {
-    let programs = Earlier::find(Release::V0_4);
-    programs.build();
+    let programs = Earlier::built(Release::V0_4);
     let cluster = collections::start();
     import(&cluster, ALL_TYPES).expect(0);
-    let gate = Gate::start_of(&cluster, &programs.raft_gate(), &PATIENT);
+    let gate = Gate::start_of(&cluster, &programs.raft_gate(), &[]);
     let mut client = gate.connect();
     for key in ["hash", "list", "set", "zset", "stream"] {
         assert_eq!(ask(&mut client, &format!("GET {key}")), Ok(Some(String::new())));
@@ -334,6 +336,9 @@ const ROUTES_OF_0_8: &[(&str, &str)] = &[
     ("POST /v3/election/resign", r#"{"leader":{"name":"Yg==","key":"Yi85","lease":"9"}}"#),
 ];
 
+/// Those of version 0.9 that answer with one message.
+const ROUTES_OF_0_9: &[(&str, &str)] = &[("POST /v3/maintenance/defragment", "{}")];
+
 /// The names at the beginning of lines of metrics or of `INFO`.
 fn names(text: &str) -> BTreeSet<&str> {
     let lines = text.lines().filter(|line| line.starts_with(char::is_lowercase));
@@ -350,12 +355,11 @@ fn commands(client: &mut redis::Connection) -> String {
 #[test]
 #[ignore = "needs the git history"]
 fn the_gate_keeps_its_commands_routes_and_metrics() {
-    for programs in Earlier::find_since(Release::V0_4) {
-        programs.build();
+    for programs in Earlier::built_since(Release::V0_4) {
         // Each has a cluster of its own, since both grant the same leases.
         let both = [programs.raft_gate(), tool("raft-gate")].map(|path| {
             let cluster = Cluster::start(&Shape::LONE);
-            let gate = Gate::start_of(&cluster, &path, &PATIENT);
+            let gate = Gate::start_of(&cluster, &path, &[]);
             wait_until("the gate", || gate.output().contains("cluster_serves"));
             (gate, cluster)
         });
@@ -367,8 +371,13 @@ fn the_gate_keeps_its_commands_routes_and_metrics() {
                 client.answer()
             })
         };
-        let later_routes = if programs.release >= Release::V0_8 { ROUTES_OF_0_8 } else { &[] };
-        for (route, body) in ROUTES.iter().chain(later_routes) {
+        let added = [
+            (Release::V0_4, ROUTES),
+            (Release::V0_8, ROUTES_OF_0_8),
+            (Release::V0_9, ROUTES_OF_0_9),
+        ];
+        let known = added.iter().filter(|(since, _)| *since <= programs.release);
+        for (route, body) in known.flat_map(|(_, routes)| *routes) {
             let [before, now] = answers(route, body);
             assert!(!before.contains("\"error\""), "{route}: {before}");
             assert_kept(&format!("{route}: {now}"), &fields(&before), &fields(&now));
@@ -382,6 +391,12 @@ fn the_gate_keeps_its_commands_routes_and_metrics() {
         });
         assert_kept("a watch", &fields(&before), &fields(&now));
 
+        if programs.release >= Release::V0_9 {
+            for check in ["GET /livez", "GET /readyz"] {
+                let [before, now] = answers(check, "");
+                assert_eq!(before, now, "{check}");
+            }
+        }
         let [before, now] = answers("GET /metrics", "");
         assert_kept("/metrics", &names(&before), &names(&now));
         for command in ["RAFT.METRICS", "INFO everything"] {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::{Gate, PATIENT, ask, kill_leaders, start};
+use super::{Gate, ask, kill_leaders, start};
 use crate::bench::{
     Cluster, Shape, assert_contains, field, lead, wait_for, wait_for_more, wait_until,
 };
@@ -153,7 +153,7 @@ fn transactions_of_etcd_clients_take_effect_once_while_leaders_are_killed() {
 
 #[test]
 fn leases_and_watches_of_etcd_clients_survive_the_leader() {
-    let (mut cluster, gate) = start(&PATIENT);
+    let (mut cluster, gate) = start(&[]);
     let mut client = Client::connect(&gate);
     let granted = client.ask("lease/grant", r#"{"TTL":"60"}"#);
     let lease = field(&granted, "ID").expect("it was granted").to_owned();
@@ -197,7 +197,7 @@ fn leases_and_watches_of_etcd_clients_survive_the_leader() {
 
 #[test]
 fn a_gate_goes_on_when_the_cluster_has_forgotten_its_sessions() {
-    let (cluster, gate) = start(&PATIENT);
+    let (cluster, gate) = start(&[]);
     let mut client = Client::connect(&gate);
     put_counter(&mut client);
     let mut admin = cluster.patient_client();
@@ -296,7 +296,7 @@ fn a_watch_outlives_any_time_without_a_leader_unless_it_requires_one() {
 
 #[test]
 fn the_leader_and_the_gate_that_answers_are_members() {
-    let (cluster, alone) = start(&PATIENT);
+    let (cluster, alone) = start(&[]);
     let mut client = Client::connect(&alone);
     let status = client.ask_for("leader", "maintenance/status", "{}");
     let members = client.ask("cluster/member/list", "{}");
@@ -321,7 +321,7 @@ fn changes_by_redis_clients_and_operators_have_history_among_the_keys_of_etcd() 
     const KEY: &str = r#""key":"L2E=""#;
     const VALUE: &str = r#""value":"b25l""#;
     const RANGE: &str = r#""key":"Lw==","range_end":"MA==""#;
-    let (cluster, gate) = start(&PATIENT);
+    let (cluster, gate) = start(&[]);
     let mut etcd = Client::connect(&gate);
     let written = revision(&etcd.ask_for("revision", "kv/put", &format!("{{{KEY},{VALUE}}}")));
     ask::<()>(&mut gate.connect(), "SET /redis value").unwrap();

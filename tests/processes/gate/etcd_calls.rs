@@ -6,7 +6,7 @@ use std::thread;
 use raft_node::kv::Operation;
 
 use super::etcd::Client;
-use super::{Gate, PATIENT, cluster_with_gate, kill_leaders, start};
+use super::{Gate, cluster_with_gate, kill_leaders, start};
 use crate::bench::{
     Cluster, Outcome, Shape, assert_contains, field, wait_for, wait_for_more, wait_until,
 };
@@ -85,7 +85,7 @@ fn there_is_an_alarm_while_the_cluster_has_no_memory() {
     let mut cluster = Cluster::new(&Shape::LONE);
     cluster.reconfigure("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
     cluster.start_all();
-    let gate = Gate::start_with(&cluster, &PATIENT);
+    let gate = Gate::start(&cluster);
     let mut client = Client::connect(&gate);
     let none = wait_for("an answer", || {
         Some(client.ask("maintenance/alarm", "{}")).filter(|it| it.contains("revision"))

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{PATIENT, in_project};
+use super::in_project;
 use crate::bench::{program, run, tool};
 
 const LOG_LINES: usize = 60;
@@ -15,7 +15,7 @@ fn run_scenario(name: &str) -> String {
     let mut script = program(Path::new("python3"));
     script.arg(in_project("tools/raft-gate/checks/etcd_programs.py")).args([name, "--rounds=1"]);
     script.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
-    let ran = run(script.env("TMPDIR", temporary.path()).env("RAFT_GATE_TIMEOUT", PATIENT[1]));
+    let ran = run(script.env("TMPDIR", temporary.path()));
     // A scenario that fails leaves its directory.
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let files = entries(temporary.path()).flat_map(|it| entries(&it.path())).map(|it| it.path());

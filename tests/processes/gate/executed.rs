@@ -7,7 +7,7 @@ use std::time::Duration;
 use redis::{Commands, RedisResult};
 use rustix::process::{Signal, kill_process};
 
-use super::{Gate, PATIENT, ask, cluster_with_gate, start};
+use super::{Gate, ask, cluster_with_gate, start};
 use crate::bench::{Cluster, Shape, wait_for_more, wait_until};
 use crate::changing::Tapped;
 use crate::scripts::interpreter_of;
@@ -56,7 +56,7 @@ fn what_reads_and_writes_a_counter_succeeds_while_another_gate_keeps_changing_it
 
 #[test]
 fn a_script_a_transaction_and_a_long_pop_are_repeated_at_another_leader_and_gate() {
-    let (mut cluster, gate) = start(&PATIENT);
+    let (mut cluster, gate) = start(&[]);
     let jobs = [b'a', b'b', b'c'].map(|letter| vec![letter; 100_000]);
     let _: u64 = gate.connect().rpush("jobs", &jobs).unwrap();
     let send_all = |gate: &Gate| {
@@ -82,7 +82,7 @@ fn a_script_a_transaction_and_a_long_pop_are_repeated_at_another_leader_and_gate
 #[test]
 fn the_gate_logs_what_a_script_logs() {
     let cluster = Cluster::elected(&Shape::LONE);
-    let mut gate = Gate::start_with(&cluster, &[PATIENT[0], PATIENT[1], "--log", "debug"]);
+    let mut gate = Gate::start_with(&cluster, &["--log", "debug"]);
     assert_eq!(ask(&mut gate.connect(), "EVAL redis.log(redis.LOG_WARNING,'hello') 0"), Ok(()));
     gate.process.wait_for_outputs(&["script_log", "LOG_WARNING", "hello"]);
 }

@@ -8,7 +8,7 @@ use redis::{RedisResult, Value};
 use rustix::process::Signal;
 
 use super::etcd::Client;
-use super::{Gate, PATIENT, ask, cluster_with_gate, in_project, python, start};
+use super::{Gate, ask, cluster_with_gate, in_project, python, start};
 use crate::bench::{
     Cluster, Image, PATIENCE, Process, Ran, Shape, Taps, assert_contains, label, lead, run,
     wait_until,
@@ -180,7 +180,7 @@ fn a_gate_is_an_unhealthy_member_while_only_its_node_has_a_full_disk() {
 
 #[test]
 fn a_gate_is_ready_as_long_as_its_commands_wait_for_an_election() {
-    let (mut cluster, gate) = start(&PATIENT);
+    let (mut cluster, gate) = start(&[]);
     gate.wait_until_writable();
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();

@@ -6,7 +6,7 @@ use raft_node::kv::{Action, TransactionBuilder};
 use rustix::process::Signal;
 
 use super::etcd::Client;
-use super::{Gate, PATIENT, cluster_with_gate, start};
+use super::{Gate, cluster_with_gate, start};
 use crate::bench::{Shape, assert_contains, field, wait_for, wait_until};
 
 /// In base64: "job", the range of its candidates, and the keys of those with the leases 1 and 26.
@@ -114,7 +114,7 @@ fn of_simultaneous_grants_of_one_id_one_succeeds() {
 
 #[test]
 fn waiters_get_a_lock_in_their_order_also_after_an_election() {
-    let (mut cluster, gate) = start(&PATIENT);
+    let (mut cluster, gate) = start(&[]);
     let (mut client, mut waiters) = (Client::connect(&gate), Vec::new());
     for lease in [1, 2, 3, 26] {
         grant(&mut client, lease, 3600);

@@ -41,9 +41,6 @@ use crate::bench::{
 /// How many successes each round waits for, before and after it kills the leader.
 const CHANGES: u64 = 100;
 
-/// With these flags, no answer of a gate is late only because the machine is busy.
-pub(crate) const PATIENT: [&str; 2] = ["--timeout", "50s"];
-
 /// A gate for a cluster. Dropping it ends the process.
 pub(crate) struct Gate {
     pub(crate) process: Process,
@@ -54,7 +51,7 @@ pub(crate) struct Gate {
 
 impl Gate {
     pub(crate) fn start(cluster: &Cluster) -> Gate {
-        Gate::start_with(cluster, &PATIENT)
+        Gate::start_with(cluster, &[])
     }
 
     pub(crate) fn start_with(cluster: &Cluster, arguments: &[&str]) -> Gate {
@@ -70,7 +67,7 @@ impl Gate {
     fn start_under(cluster: &Cluster, starter: &[&str]) -> Gate {
         let mut command = Command::new(starter[0]);
         command.args(&starter[1..]).arg(tool("raft-gate"));
-        Gate::launch(cluster, command, &PATIENT)
+        Gate::launch(cluster, command, &[])
     }
 
     fn launch(cluster: &Cluster, mut command: Command, arguments: &[&str]) -> Gate {
@@ -96,7 +93,7 @@ impl Gate {
     }
 }
 
-/// A cluster that has a leader, and a patient gate.
+/// A cluster that has a leader, and a gate with its defaults.
 pub(crate) fn cluster_with_gate(shape: &Shape) -> (Cluster, Gate) {
     let cluster = Cluster::elected(shape);
     let gate = Gate::start(&cluster);
@@ -183,7 +180,7 @@ fn python() -> PathBuf {
     let python = if own.exists() { own } else { "python3".into() };
     let has_client = Command::new(&python).args(["-c", "import redis"]).output();
     let has_client = has_client.is_ok_and(|output| output.status.success());
-    assert!(has_client, "this test needs redis-py; tools/test installs it");
+    assert!(has_client, "this test needs redis-py; tools/install-test-tools installs it");
     python
 }
 
@@ -302,7 +299,7 @@ fn scripts_that_clients_send_at_once_take_effect_once_while_leaders_are_killed()
 #[test]
 #[ignore = "needs redis-cli"]
 fn redis_cli_reads_what_it_has_written_after_the_leader_is_killed() {
-    let (mut cluster, gate) = start(&PATIENT);
+    let (mut cluster, gate) = start(&[]);
     let redis_cli = |words: &[&str]| {
         let mut command = Command::new("redis-cli");
         command.args(["-h", &gate.host.to_string(), "-p", &gate.port.to_string()]);
@@ -322,7 +319,7 @@ fn redis_cli_reads_what_it_has_written_after_the_leader_is_killed() {
 #[test]
 #[ignore = "needs redis-py"]
 fn a_holder_that_was_paused_for_longer_than_its_lock_is_refused() {
-    let (_cluster, gate) = start(&PATIENT);
+    let (_cluster, gate) = start(&[]);
     let python = python();
     let example = in_project("examples/redis_lock.py");
     let mut command = Command::new(python);

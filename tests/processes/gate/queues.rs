@@ -6,8 +6,8 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use super::{Gate, PATIENT, ask, cluster_with_gate, in_project, python};
-use crate::bench::{Cluster, Shape, program, run, tool, wait_until};
+use super::{Gate, ask, cluster_with_gate, in_project, python};
+use crate::bench::{Cluster, Shape, program, release_programs, run, tool, wait_until};
 
 const LOG_LINES: usize = 300;
 
@@ -22,7 +22,7 @@ fn demonstrate(library: &str, store: &str) -> String {
     demo.args(["--jobs=200", "--faults=2", "--linger=0", "--keep"]);
     demo.args(["--libraries", library, "--stores", store]);
     demo.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
-    let ran = run(demo.env("TMPDIR", temporary.path()).env("RAFT_GATE_TIMEOUT", PATIENT[1]));
+    let ran = run(demo.env("TMPDIR", temporary.path()));
     for kept in fs::read_dir(temporary.path()).expect("it is there").flatten() {
         let log = fs::read_to_string(kept.path().join("log")).unwrap_or_default();
         let skipped = log.lines().count().saturating_sub(LOG_LINES);
@@ -45,13 +45,13 @@ fn each_job_of_celery_runs_once_and_its_result_arrives() {
 }
 
 #[test]
-#[ignore = "needs BullMQ"]
+#[ignore = "needs BullMQ and redis-py"]
 fn each_job_of_bullmq_runs_once() {
     assert_eq!(demonstrate("bullmq", "raft"), "bullmq raft 1 1 200 0 0 0 0 0 0");
 }
 
 #[test]
-#[ignore = "needs BullMQ and redis-server"]
+#[ignore = "needs BullMQ, redis-py and redis-server"]
 fn jobs_also_flow_through_the_two_fail_overs_of_redis() {
     // What Redis loses or repeats is a matter of chance.
     let row = demonstrate("bullmq", "redis");
@@ -86,9 +86,28 @@ fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &
 }
 
 #[test]
+#[ignore = "needs BullMQ and --full"]
+fn bullmq_drains_a_backlog_within_all_default_limits_of_a_release_build() {
+    let programs = release_programs();
+    let mut cluster = Cluster::new(&Shape::USUAL);
+    cluster.program = programs.join("raft");
+    cluster.start_all();
+    drain_without_an_election(
+        &cluster,
+        &Gate::start_of(&cluster, &programs.join("raft-gate"), &[]),
+    );
+}
+
+/// A debug build needs about as long as a script may take by default.
+#[test]
 #[ignore = "needs BullMQ"]
-fn bullmq_drains_a_backlog_of_delayed_jobs_within_the_default_limits_of_size() {
-    let (_cluster, gate) = cluster_with_gate(&UNHURRIED);
+fn bullmq_drains_a_backlog_within_the_default_limits_of_size() {
+    let (cluster, gate) = cluster_with_gate(&Shape { cluster: UNHURRIED.cluster, ..Shape::STEADY });
+    drain_without_an_election(&cluster, &gate);
+}
+
+fn drain_without_an_election(cluster: &Cluster, gate: &Gate) {
+    let term = cluster.wait_for_leading().term;
     let mut connection = gate.connect();
     fill(&mut connection, |transaction, id| {
         transaction.hset(format!("bull:jobs:{id}"), "data", "{}").zadd("bull:jobs:delayed", id, 1);
@@ -99,9 +118,10 @@ fn bullmq_drains_a_backlog_of_delayed_jobs_within_the_default_limits_of_size() {
     let mut node = program(Path::new("node"));
     node.current_dir(in_project("examples/queues"));
     node.args(["-e", drain, &format!("redis://{}:{}", gate.host, gate.port)]);
-    // On a busy machine, a script may be ended because it has got no processor. Then it has done nothing.
-    wait_until("the queue to be drained", || run(&mut node).code == 0);
+    run(&mut node).expect(0);
     assert_eq!(ask(&mut connection, "KEYS *"), Ok(vec!["bull:jobs:meta".to_owned()]));
+    cluster.wait_until_all_have_caught_up();
+    assert_eq!(cluster.wait_for_leading().term, term);
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn compare(script: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs etcd and python3"]
+#[ignore = "needs etcd and redis-py"]
 fn the_gate_answers_json_as_a_real_etcd_does() {
     compare("compare_etcd.py");
 }

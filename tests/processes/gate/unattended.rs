@@ -89,10 +89,9 @@ impl Site {
 }
 
 #[test]
-#[ignore = "needs BullMQ and the git history"]
+#[ignore = "needs BullMQ, the git history and --full"]
 fn no_acknowledged_job_is_lost_and_nobody_types_a_command() {
-    let release = Earlier::find(Release::V0_8);
-    release.build();
+    let release = Earlier::built(Release::V0_8);
     let mut site = Site::start(&release.raft());
     let present = site.cluster.program.clone();
 

@@ -25,7 +25,7 @@ pub(super) fn start(gate: &Path) -> (Cluster, Gate, [String; 2]) {
     assert_eq!(cluster.ctl("user whoami"), "admin\n");
     fs::write(cluster.directory().join("bot.token"), &tokens[0]).expect("a file can be written");
     assert_eq!(cluster.ctl("user whoami --token-file bot.token"), "bot\n");
-    let flags = ["--require-login", "--cert", "tls/user-gate.pem", "--timeout", "20s"];
+    let flags = ["--require-login", "--cert", "tls/user-gate.pem"];
     let gate = Gate::start_of(&cluster, gate, &flags);
     (cluster, gate, tokens)
 }
@@ -39,8 +39,7 @@ fn users_may_use_only_their_own_keys_also_while_leaders_are_killed() {
 #[test]
 #[ignore = "needs redis-py and the git history"]
 fn users_may_use_only_their_own_keys_through_the_gate_of_a_release() {
-    for programs in Earlier::find_since(Release::V0_4) {
-        programs.build();
+    for programs in Earlier::built_since(Release::V0_4) {
         use_own_keys(&programs.raft_gate());
     }
 }

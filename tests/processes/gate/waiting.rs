@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::{Gate, PATIENT, cluster_with_gate, start, users};
+use super::{Gate, cluster_with_gate, start, users};
 use crate::bench::{Cluster, Shape, number_after, tool, wait_for_more, wait_until};
 
 /// A client that can send a command without reading its reply.
@@ -187,7 +187,7 @@ fn no_message_is_lost_or_doubled_by_a_killed_or_a_paused_leader() {
 #[test]
 fn subscribers_are_counted_over_both_gates() {
     let cluster = Cluster::elected(&Shape::LONE);
-    let gates = [(); 2].map(|()| Gate::start_with(&cluster, &PATIENT));
+    let gates = [(); 2].map(|()| Gate::start(&cluster));
     let [mut one, mut other, mut asker] = [0, 1, 1].map(|at| Client::new(&gates[at]));
     assert_eq!(one.ask("SUBSCRIBE c"), "subscribe c 1");
     assert_eq!(one.ask("SSUBSCRIBE c"), "ssubscribe c 1");

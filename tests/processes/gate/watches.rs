@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use super::etcd::Client;
-use super::{Gate, PATIENT, ask, kill_leaders, start, users};
+use super::{Gate, ask, kill_leaders, start, users};
 use crate::bench::{assert_contains, field, tool, wait_for_more};
 
 /// The key "a", and the keys that begin with it.
@@ -50,7 +50,7 @@ fn expect_versions(stream: &mut Client, last: u64) {
 
 #[test]
 fn all_watches_of_a_stream_get_each_change_once_while_leaders_are_killed() {
-    let (mut cluster, gate) = start(&PATIENT);
+    let (mut cluster, gate) = start(&[]);
     let other = Gate::start_with(&cluster, &[]);
     let (mut writer, put) = (Client::connect(&gate), format!("{{{KEY}}}"));
     let first = writer.ask_for("revision", "kv/put", &put);
@@ -75,7 +75,7 @@ fn all_watches_of_a_stream_get_each_change_once_while_leaders_are_killed() {
 
 #[test]
 fn a_change_of_a_redis_client_is_reported_with_the_previous_value_where_etcd_has_written() {
-    let (_cluster, gate) = start(&PATIENT);
+    let (_cluster, gate) = start(&[]);
     let [mut client, mut stream] = [&gate; 2].map(Client::connect);
     client.ask_for("revision", "kv/put", &format!(r#"{{{KEY},"value":"MQ=="}}"#));
     let watch = create(&format!(r#"{KEY},"prev_kv":true"#));
@@ -98,7 +98,7 @@ fn a_change_of_a_redis_client_is_reported_with_the_previous_value_where_etcd_has
 
 #[test]
 fn a_watch_of_the_longest_key_catches_up_together_with_another() {
-    let (_cluster, gate) = start(&PATIENT);
+    let (_cluster, gate) = start(&[]);
     let [mut client, mut stream] = [&gate; 2].map(Client::connect);
     let longest = format!(r#""key":"{}YQ==""#, "YWFh".repeat(1365));
     let put = client.ask_for("revision", "kv/put", &format!("{{{longest}}}"));

@@ -13,10 +13,9 @@ fn assert_calls_node_3_without_tls(cluster: &mut Cluster) {
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn a_cluster_with_a_node_of_version_0_1_changes_to_tls_without_a_failed_request() {
-    let programs = Earlier::find(Release::V0_1);
-    programs.build();
+    let programs = Earlier::built(Release::V0_1);
     let mut cluster = Cluster::new(&SHAPE);
     certify(&cluster, &Authority::new("CA"));
     for id in cluster.ids() {

@@ -9,14 +9,14 @@ use redis::Commands;
 use super::certificates::DAY;
 use super::ending::seconds;
 use super::*;
-use crate::gate::{Gate, PATIENT};
+use crate::gate::Gate;
 
 const LONE: Shape = Shape { nodes: 1, ..SHAPE };
 
 impl Gate {
     /// Starts a gate, and waits until it has reached the cluster.
     fn serving(cluster: &Cluster, flags: &[&str]) -> Gate {
-        let mut gate = Gate::start_with(cluster, &[&PATIENT, flags].concat());
+        let mut gate = Gate::start_with(cluster, flags);
         gate.process.wait_for_output("cluster_serves");
         gate
     }

@@ -1,11 +1,14 @@
-//! What programs and scripts could use of a release is still there: its library, its messages, its
+//! What programs and scripts could use of a release is still there: its examples, its messages, its
 //! command lines and the names in its monitoring.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use crate::archive::damage::unpack_archive;
 use crate::bench::{Cluster, Earlier, Release, Shape, program, run, tool, wait_until};
-use crate::gate::PATIENT;
+
+/// With these flags, `raft-ctl` doesn't give up only because the machine is busy.
+pub(crate) const PATIENT: [&str; 2] = ["--timeout", "50s"];
 
 /// Checks that everything of a release is still there, and that there was something.
 #[track_caller]
@@ -16,15 +19,9 @@ pub(crate) fn assert_kept(what: &str, before: &BTreeSet<&str>, now: &BTreeSet<&s
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn programs_that_were_written_for_a_release_compile() {
     Earlier::find_since(Release::V0_1).for_each(Earlier::check_programs);
-}
-
-#[test]
-#[ignore = "needs the git history"]
-fn the_library_has_everything_that_a_release_had() {
-    Earlier::find_since(Release::V0_1).for_each(Earlier::compare_library);
 }
 
 /// The examples of messages on these pages, by name: their bytes as hexadecimal digits.
@@ -111,9 +108,8 @@ fn compare_options(programs: [&Path; 2], command: &[&str]) -> usize {
 #[test]
 #[ignore = "needs the git history"]
 fn the_programs_keep_their_commands_and_options() {
-    for earlier in Earlier::find_since(Release::V0_1) {
-        earlier.build();
-        compare_options([&earlier.raft(), Path::new(env!("CARGO_BIN_EXE_raft"))], &[]);
+    for earlier in Earlier::built_since(Release::V0_1) {
+        compare_options([&earlier.raft(), &tool("raft")], &[]);
         let ctl = earlier.raft().with_file_name("raft-ctl");
         let commands = compare_options([&ctl, &tool("raft-ctl")], &[]);
         assert!(commands > 50, "only {commands} commands were found");
@@ -169,10 +165,22 @@ const LATER_QUESTIONS: &[&str] =
 /// Those that version 0.8 has added.
 const QUESTIONS_OF_0_8: &[&str] = &["history greeting", "get greeting --at 1"];
 
-/// The questions whose answers may change with a slow sync between two runs.
-const TELL_OF_SLOW_SYNCS: [&str; 5] = ["status", "health", "metrics", "events", "explain"];
+/// Those that version 0.9 has added.
+const QUESTIONS_OF_0_9: &[&str] = &[
+    "report",
+    "get --escaped greeting",
+    "backup ls archive",
+    "backup log archive",
+    "backup export archive",
+    "backup verify archive",
+    "backup restore archive restored.snap --force",
+];
 
-/// Releases retry this on a lone node until their timeout, so they get a short one. On a busy machine,
+/// The questions whose answers may change with a slow sync between two runs.
+const TELL_OF_SLOW_SYNCS: [&str; 6] =
+    ["status", "health", "metrics", "events", "explain", "report"];
+
+/// Releases before 0.9 retry this on a lone node until their timeout, so they get a short one. On a busy machine,
 /// that may end before any answer.
 const USES_WHOLE_TIMEOUT: &str = "transfer-leader";
 
@@ -184,8 +192,7 @@ pub(crate) fn fields(json: &str) -> BTreeSet<&str> {
 #[test]
 #[ignore = "needs the git history"]
 fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
-    for programs in Earlier::find_since(Release::V0_1) {
-        programs.build();
+    for programs in Earlier::built_since(Release::V0_1) {
         let cluster = Cluster::start(&Shape::LONE);
         cluster.client().put_until_done("greeting", "hello");
         let mut changes = vec!["--client-id job --seq 1 incr counted"];
@@ -197,6 +204,10 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
         if programs.release >= Release::V0_8 {
             changes.push("role set operator --monitor --backup");
             questions.extend(QUESTIONS_OF_0_8);
+        }
+        if programs.release >= Release::V0_9 {
+            unpack_archive(&cluster);
+            questions.extend(QUESTIONS_OF_0_9);
         }
         let old = |line: &str| {
             let timeout =

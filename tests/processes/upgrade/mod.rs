@@ -131,11 +131,10 @@ fn restart(cluster: &mut Cluster, old: &Old<'_>, id: u16, version: Version, lead
 #[test]
 #[ignore = "needs the git history"]
 fn a_cluster_is_upgraded_node_by_node_and_new_commands_wait_for_the_last_node() {
-    Earlier::find_since(Release::V0_1).for_each(upgrade);
+    Earlier::built_since(Release::V0_1).for_each(upgrade);
 }
 
 fn upgrade(programs: &Earlier) {
-    programs.build();
     // The same leader must stay while a request is tried.
     let mut cluster = Cluster::new(&Shape { election_timeout: "2s", ..Shape::default() });
     cluster.configure(NOTHING_STAYS);
@@ -184,10 +183,15 @@ fn upgrade(programs: &Earlier) {
     load.stop_and_check(&cluster);
     cluster.wait_until_all_have_caught_up();
 
-    // From now on, an old node refuses to start, and changes nothing.
     cluster.node(1).shut_down();
     cluster.start_node_of(1, &programs.raft());
-    assert_eq!(cluster.node(1).wait(), 78);
+    if programs.release.feature_level() < FEATURE_LEVEL {
+        // From now on, an old node refuses to start, and changes nothing.
+        assert_eq!(cluster.node(1).wait(), 78);
+    } else {
+        assert_same_state(&cluster);
+        cluster.node(1).shut_down();
+    }
     cluster.start_node(1);
     cluster.wait_until_all_have_caught_up();
 }
@@ -195,8 +199,7 @@ fn upgrade(programs: &Earlier) {
 #[test]
 #[ignore = "needs the git history"]
 fn initial_members_of_two_versions_begin_with_the_level_of_the_older_one() {
-    for programs in Earlier::find_since(Release::V0_1) {
-        programs.build();
+    for programs in Earlier::built_since(Release::V0_1) {
         let mut cluster = Cluster::new(&Shape::default());
         cluster.start_node(1);
         cluster.start_node(2);
@@ -213,10 +216,11 @@ fn initial_members_of_two_versions_begin_with_the_level_of_the_older_one() {
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn a_node_that_does_not_know_the_feature_level_is_not_added() {
-    for programs in Earlier::find_since(Release::V0_1) {
-        programs.build();
+    let releases = Earlier::find_since(Release::V0_1).map(|earlier| earlier.release);
+    let outdated = releases.filter(|release| release.feature_level() < FEATURE_LEVEL);
+    for programs in outdated.map(Earlier::built) {
         let mut cluster = Cluster::new(&Shape::default());
         cluster.start_node_with(1, &["--form"]);
         cluster.start_node_with(2, &["--form"]);
@@ -233,10 +237,9 @@ fn a_node_that_does_not_know_the_feature_level_is_not_added() {
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn an_old_client_gets_no_answer_that_it_cannot_read() {
-    let programs = Earlier::find(Release::V0_1);
-    programs.build();
+    let programs = Earlier::built(Release::V0_1);
     let cluster = Cluster::start(&Shape::LONE);
     wait_until("the new commands", || newest(&cluster).is_none());
     let (mut inner, mut outer) = (TransactionBuilder::default(), TransactionBuilder::default());
@@ -254,10 +257,9 @@ fn an_old_client_gets_no_answer_that_it_cannot_read() {
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn an_old_client_reads_a_collection_as_an_empty_value() {
-    for programs in [Release::V0_1, Release::V0_4].map(Earlier::find) {
-        programs.build();
+    for programs in [Release::V0_1, Release::V0_4].map(Earlier::built) {
         let cluster = collections::start();
         import(&cluster, ALL_TYPES).expect(0);
         let old = Old { programs, changes: 0 };

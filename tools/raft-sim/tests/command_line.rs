@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
+#[path = "../../../tests/processes/bench/cargo.rs"]
+mod cargo;
 #[path = "../../../tests/deadline/mod.rs"]
 mod deadline;
 
@@ -127,6 +129,24 @@ fn a_seed_that_ends_its_process_is_a_finding_and_the_sweep_goes_on() {
     let output = limited.args(arguments).output().unwrap();
     let ended = text(&output.stdout).matches("the process of the simulation ended").count();
     assert_eq!((output.status.code(), ended), (Some(1), 2), "{}", text(&output.stdout));
+    assert_eq!(text(&output.stdout).matches("\"is_unfinished\":true").count(), 2);
+}
+
+#[test]
+#[ignore = "needs --full"]
+fn a_seed_leads_to_the_same_course_of_events_in_an_optimized_build() {
+    let trace_of = |output: Output| {
+        assert!(output.status.success(), "{output:?}");
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        report["trace"].as_str().unwrap().to_owned()
+    };
+    for seed in ["400", "401", "402", "403"] {
+        let arguments = ["run", "--seed", seed, "--time", "4s", "--json"];
+        let mut optimized = cargo::command();
+        optimized.args(["run", "--quiet", "--profile=sim", "--package=raft-sim", "--"]);
+        optimized.args(arguments);
+        assert_eq!(trace_of(run(&arguments)), trace_of(optimized.output().unwrap()), "seed {seed}");
+    }
 }
 
 /// Whether a process handles interruptions.

@@ -1,4 +1,4 @@
-// Makes the picture of the README: node screenshot.js PROGRAMS FILE
+// Makes the picture in the manual: node screenshot.js PROGRAMS FILE
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { Cluster, startBrowser } from "./cluster.js";

@@ -27,7 +27,7 @@ fn start() -> (Gate, PathBuf) {
     symlink(PROGRAM, path.join("gate")).unwrap();
     let mut command = Command::new(path.join("gate"));
     command.args(["--redis", "127.0.0.1:0", "--etcd", "127.0.0.1:0", "--redis-socket", "socket"]);
-    command.args(["--timeout", "50s"]).env_clear().current_dir(&path);
+    command.env_clear().current_dir(&path);
     (Gate::spawn(command, directory).serving(), path)
 }
 

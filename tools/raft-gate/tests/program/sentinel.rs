@@ -62,7 +62,7 @@ fn a_gate_without_a_leader_names_nobody_and_dismisses_only_hosts_that_have_asked
 
 #[test]
 fn no_client_can_publish_an_event_of_sentinel() {
-    let mut gate = Gate::start(&cluster().0, &["--timeout", "50s"]).serving();
+    let mut gate = Gate::start(&cluster().0, &[]).serving();
     let mut subscriber = gate.connect();
     subscriber.send("SUBSCRIBE +switch-master news\n");
     while subscriber.line() != ":2" {}

@@ -1,0 +1,1 @@
+//! Has no code. Its Cargo.toml says what it is for.

@@ -1,0 +1,59 @@
+//! Worlds that are run for every change: some fixed ones, and those that once had a finding.
+//! `tools/soak` runs fresh ones.
+
+mod cases;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use raft_sim::world::{Choices, Outcome, Scenario, run};
+
+/// The worlds in tests are short.
+fn short() -> Choices {
+    Choices { time: Some(Duration::from_secs(4)), ..Choices::default() }
+}
+
+fn run_short(seed: u64) -> Outcome {
+    let scenario = Scenario::draw(seed, &short());
+    catch_unwind(AssertUnwindSafe(|| run(&scenario, false))).unwrap_or_else(|_| {
+        panic!("replay it with: raft-sim replay --seed {seed} --time 4000ms");
+    })
+}
+
+fn finds_nothing(seed: u64) -> Outcome {
+    let outcome = run_short(seed);
+    if let Some(finding) = &outcome.finding {
+        panic!("{finding}\nreplay it with: raft-sim replay --seed {seed} --time 4000ms");
+    }
+    outcome
+}
+
+#[test]
+fn the_same_worlds_as_ever_find_nothing() {
+    let executes = |outcome: &Outcome| outcome.markers.contains_key("executes a batch");
+    let with_batches = (0..24).map(finds_nothing).filter(executes).count();
+    assert!(with_batches >= 5, "only {with_batches} of them run the executor");
+}
+
+#[test]
+fn a_seed_leads_to_the_same_course_of_events_each_time() {
+    for seed in 100..106 {
+        let (first, second) = (run_short(seed), run_short(seed));
+        assert_eq!((first.hash, first.steps), (second.hash, second.steps), "seed {seed}");
+    }
+}
+
+#[test]
+fn different_seeds_lead_to_different_courses() {
+    assert_ne!(run_short(200).hash, run_short(201).hash);
+}
+
+#[test]
+fn clients_are_served_and_entries_committed_where_nothing_goes_wrong() {
+    let choices = Choices { faults: Some(Vec::new()), ..short() };
+    for seed in 300..304 {
+        let outcome = run(&Scenario::draw(seed, &choices), false);
+        assert!(outcome.finding.is_none(), "{:?}", outcome.finding);
+        assert!(outcome.answered > 20 && outcome.commits > 10, "{outcome:?}");
+    }
+}
