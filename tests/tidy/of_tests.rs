@@ -73,6 +73,17 @@ fn cargo_knows_every_test_and_benchmark() {
 }
 
 #[test]
+fn the_library_of_every_release_is_compiled() {
+    let source = read("tests/library/lib.rs");
+    for folder in fs::read_dir(root().join("tests/versions")).unwrap() {
+        let name = folder.unwrap().file_name().into_string().unwrap();
+        if name == "0.1" || name.ends_with("-released") {
+            assert!(source.contains(&format!("/{name}/library.txt")), "{name} is missing");
+        }
+    }
+}
+
+#[test]
 fn a_test_that_needs_something_is_ignored_for_that_reason_and_none_skips_itself() {
     let mut findings = Vec::new();
     for (file, text) in files(&["src", "tests", "tools"]) {

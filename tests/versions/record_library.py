@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records the promised library of a release as Rust code, which tests/library.rs compiles.
+"""Records the promised library of a release as Rust code, which tests/library/lib.rs compiles.
 
     record_library.py RUSTDOC.json tests/versions/VERSION
 
@@ -151,20 +151,21 @@ class Library:
             yield f"fn f{parameters}(a: {name}) -> impl {demanded}{conditions} {{ a }}"
 
     def own_implementation(self, path: str, trait: Json, with_defaults: bool) -> str:
-        """Implements a trait for a type that has nothing but its supertraits."""
+        """Implements a trait with types that have nothing but the bounds that it asks for."""
+        conditions = [f"Self: {self.syntax.bounds(trait['bounds'])}"]
         members = []
         for member in self.visible(trait["items"]):
             kind, body = kind_of(member["inner"])
             name = member["name"]
             if kind == "assoc_type":
-                members.append(f"type {name}{self.syntax.parameter_names(body['generics'])} = u64;")
+                members.append(f"type {name}{self.syntax.parameter_names(body['generics'])} = Z;")
+                conditions.append(f"Z: {self.syntax.bounds(body['bounds'])}")
             elif kind == "assoc_const" and (with_defaults or not body["value"]):
                 members.append(f"const {name}: {self.syntax.type(body['type'])} = any();")
             elif kind == "function" and (with_defaults or not body["has_body"]):
                 signature = self.syntax.method_signature(body["sig"])
                 members.append(self.function([body["generics"]], signature, "any()", f"fn {name}"))
-        supertraits = self.syntax.bounds(trait["bounds"])
-        return f"struct A<Z>(Z); impl<Z> {path} for A<Z> where Self: {supertraits} {{ {' '.join(members)} }}"
+        return f"struct A<Z>(Z); impl<Z> {path} for A<Z> where {', '.join(conditions)} {{ {' '.join(members)} }}"
 
 
 def main() -> None:

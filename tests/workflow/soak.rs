@@ -30,6 +30,7 @@ fn checkout() -> Checkout {
     let checkout = Checkout::with_scripts(&["tools/soak", "tools/release", ".gitignore"]);
     checkout.write("bin/cargo", MOCK);
     checkout.write("target/sim/raft-sim", MOCK);
+    checkout.write("bin/sudo", "#!/bin/sh\n");
     checkout.write("tools/test", MOCK);
     checkout.write("tools/containers/test", "#!/bin/sh\nexec tools/test containers");
     checkout.write("target/instead", "");

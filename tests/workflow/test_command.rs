@@ -40,7 +40,6 @@ fn checkout_without(missing: &[&str]) -> Checkout {
     mock(&checkout, "bin/unshare", "[ $(id) = 0 ] || [ $SUDO_USER ]");
     mock(&checkout, "bin/valkey-server", "echo Valkey server v=9.1.0");
     mock(&checkout, "target/python/bin/pip", "");
-    mock(&checkout, "target/python/bin/python", "");
     mock(&checkout, "tools/apt-install", "cp bin/jq bin/$1");
     let tests =
         TESTS.map(|(name, needs)| format!("#[ignore = \"needs {needs}\"]\nfn {name}() {{}}\n"));

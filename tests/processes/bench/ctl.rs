@@ -102,27 +102,24 @@ pub(crate) fn assert_healthy(cluster: &Cluster) {
 pub(crate) fn tool(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     deadline::start();
-    FOLDER
-        .get_or_init(if cfg!(debug_assertions) { debug_programs } else { release_programs })
-        .join(name)
-}
-
-fn debug_programs() -> PathBuf {
     // With the examples, the dependencies have the same features as for the tests, and aren't built again.
-    build_programs("--examples");
-    target().join("debug")
+    let build = || match cfg!(debug_assertions) {
+        true => build_programs("debug", &["--examples"]),
+        false => build_programs("release", &["--examples", "--release"]),
+    };
+    FOLDER.get_or_init(build).join(name)
 }
 
 /// Builds the programs that users run, and returns their folder.
 pub(crate) fn release_programs() -> PathBuf {
-    build_programs("--release");
-    target().join("release")
+    build_programs("release", &["--release"])
 }
 
-fn build_programs(option: &str) {
+fn build_programs(folder: &str, options: &[&str]) -> PathBuf {
     let mut cargo = cargo::command();
-    cargo.current_dir(in_project("")).args(["build", "--quiet", "--bins", option]);
+    cargo.current_dir(in_project("")).args(["build", "--quiet", "--bins"]).args(options);
     run(cargo.arg("--target-dir").arg(target())).expect(0);
+    target().join(folder)
 }
 
 /// Cargo's target directory.

@@ -152,7 +152,7 @@ fn what_was_sent_before_the_signal_is_answered_and_the_sessions_are_closed() {
 /// redis-py would send all of it again to the next gate.
 #[test]
 fn a_pipeline_that_is_half_sent_at_the_signal_is_answered_to_its_end() {
-    let mut gate = Gate::start(&cluster().0, &["--timeout", "50s"]).serving();
+    let mut gate = Gate::start(&cluster().0, &[]).serving();
     let (mut long, mut cut, mut idle) = (gate.connect(), gate.connect(), gate.connect());
     long.send(&format!("INCR counter\nEXISTS {}\n", "key ".repeat(500)));
     assert_eq!([long.line(), long.line()], [":1", ":0"]);
