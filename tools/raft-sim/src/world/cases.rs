@@ -13,7 +13,7 @@ pub(super) const MARKERS: &[&str] = &[
     "drops heartbeats with a connection",
     "loses the end of a connection behind a cut",
     "has a founder that comes late",
-    "is paused while it leads alone",
+    "is paused for long as leader",
     "hands over while the other disks stall too",
     "has a stalled snapshot transfer",
     "asks a successor too late",

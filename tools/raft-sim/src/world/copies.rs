@@ -8,7 +8,6 @@
 use raft_node::model::Configuration;
 use raft_node::wire::Party;
 
-use super::World;
 use super::admission::{Admission, Told};
 use super::ear::Heard;
 use super::host::{Host, State};
@@ -16,6 +15,7 @@ use super::invariants::{Broken, Seen};
 use super::journal;
 use super::process::Death;
 use super::queue::Event;
+use super::{Fault, World};
 use crate::disk::SimulatedDisk;
 
 impl World {
@@ -224,7 +224,7 @@ impl World {
     /// A machine doesn't return.
     pub(super) fn gone(&mut self, machine: usize, reason: String) {
         self.hosts[machine].state = State::Gone(reason);
-        if self.scenario.loses_members() {
+        if self.scenario.has(Fault::Changes) {
             journal::mark_case("ends for good while members change");
         }
         if let Some(member) = self.ledgers.member(machine).filter(|_| !self.hosts[machine].is_copy)

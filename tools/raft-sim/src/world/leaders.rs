@@ -93,8 +93,8 @@ impl World {
         let term = raft.leads()?;
         // After a pause, timeouts wait for the second turn, and the next pause may come before that.
         if host.paused_until.max(host.busy_until) > self.now {
-            if leads_alone(raft, term, election).is_some() {
-                journal::mark_case("is paused while it leads alone");
+            if host.paused_until > self.now + 2 * self.faults.election {
+                journal::mark_case("is paused for long as leader");
             }
             return None;
         }
