@@ -14,8 +14,8 @@ from pathlib import Path
 
 from rust_syntax import Json, Syntax, as_static, kind_of
 
-# src/lib.rs promises these modules. A client with TLS also needs the types in these files.
-MODULES = {"cli", "client", "config", "embedded", "kv", "machine", "model", "wire"}
+# src/lib.rs promises these modules. Of `tls`, a client needs only the types in these files.
+MODULES = {"cli", "client", "config", "embedded", "kv", "machine", "model", "tls", "wire"}
 TLS_FILES = {"src/tls/certificate.rs", "src/tls/credentials.rs", "src/tls/files.rs"}
 # No stable program can rely on these.
 IGNORED_TRAITS = {"Drop", "Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
@@ -44,7 +44,7 @@ class Library:
         return [item for item in items if item and not has_attribute(item, "doc(hidden)")]
 
     def walk(self, module: Json, prefix: str) -> Iterator[tuple[str, Json, bool]]:
-        """Each path in the documented modules, with its item and whether that is hidden."""
+        """Each path in the promised modules, with its item and whether that is hidden."""
         for entry in map(self.item, module["inner"]["module"]["items"]):
             use = entry["inner"].get("use")
             item = self.item((use or entry)["id"])
@@ -54,12 +54,12 @@ class Library:
             is_hidden = has_attribute(entry, "doc(hidden)") or has_attribute(item, "doc(hidden)")
             if "module" not in item["inner"]:
                 yield path, item, is_hidden
-            elif not is_hidden:
+            elif not is_hidden and path.split("::")[0] in MODULES:
                 yield from self.walk(item, prefix if use and use["is_glob"] else f"{path}::")
 
     def lines(self) -> Iterator[str]:
         for path, item in self.items:
-            if path.split("::")[0] in MODULES or item["span"]["filename"] in TLS_FILES:
+            if not path.startswith("tls::") or item["span"]["filename"] in TLS_FILES:
                 yield f"use raft_node::{path};"
                 yield from self.uses(self.syntax.own_paths[item["id"]], item)
 
@@ -177,7 +177,7 @@ def main() -> None:
     for code in dict.fromkeys(Library(json.loads(description.read_text())).lines()):
         line = f"const _: () = {{ {code} }};"
         if Syntax.NAMELESS in code:
-            print(f"left out, since a type has no documented path: {code}")
+            print(f"left out, since a type has no promised path: {code}")
         elif line not in known:
             lines.append(f"{line}\n")
     file.write_text("".join(lines))
