@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::time::Duration;
-use std::{env, fs};
+use std::{env, fs, thread};
 
 use raft_sim::world::{Choices, Fault, Scenario, marker_names, run};
 
@@ -68,15 +68,19 @@ fn parse_faults(text: &str) -> Option<Vec<Fault>> {
 #[test]
 fn each_pinned_seed_reaches_its_case_and_finds_nothing() {
     let text = fs::read_to_string(FILE).unwrap();
-    let updates = env::var_os("UPDATE_GOLDEN").is_some();
-    let mut missed = Vec::new();
-    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let case = Case::parse(line).unwrap_or_else(|| panic!("a wrong word or marker: {line}"));
-        let is_reached = case.is_reached_by(case.seed) || updates && case.pin_again();
-        if !is_reached {
-            missed.push(line);
-        }
+    let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let parse =
+        |line| Case::parse(line).unwrap_or_else(|| panic!("a wrong word or marker: {line}"));
+    let mut missed: Vec<Case<'_>> = thread::scope(|scope| {
+        let cases = lines.map(parse);
+        let runs =
+            cases.map(|case| scope.spawn(|| (!case.is_reached_by(case.seed)).then_some(case)));
+        Vec::from_iter(runs).into_iter().filter_map(|run| run.join().unwrap()).collect()
+    });
+    if env::var_os("UPDATE_GOLDEN").is_some() {
+        missed.retain(|case| !case.pin_again());
     }
+    let missed = Vec::from_iter(missed.iter().map(|case| case.line));
     assert!(missed.is_empty(), "UPDATE_GOLDEN=1 looks for seeds that reach these: {missed:#?}");
 }
 
