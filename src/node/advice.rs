@@ -2,6 +2,8 @@
 
 use std::io;
 
+use rustix::io::Errno;
+
 use crate::storage::{COME_IN_ANEW, StorageError};
 
 /// The error, what it means for a node that stops because of it, and what to do.
@@ -11,6 +13,12 @@ pub(super) fn with_advice(error: &StorageError) -> String {
             "; everything that the node acknowledged was synced before. Look at the kernel's log: if \
              the disk failed, the kernel may have mounted it read-only, so repair or replace it. \
              Otherwise mount it writable. Then start the node again"
+                .to_owned()
+        }
+        StorageError::Disk { source, .. } if lacks_descriptors(source) => {
+            "; the node ran out of file descriptors, and stops: everything that it acknowledged was \
+             synced before. Raise the limit of open files (LimitNOFILE, or the host's fs.file-max), \
+             then start the node again"
                 .to_owned()
         }
         StorageError::Disk { .. } => {
@@ -32,6 +40,10 @@ pub(super) fn with_advice(error: &StorageError) -> String {
         _ => String::new(),
     };
     format!("{error}{advice}")
+}
+
+fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Whether an operation failed only because of the path that it was given. Then the disk is fine.

@@ -294,6 +294,20 @@ impl Journal {
         event!(self, target, Warn, by_seconds = by_seconds, repeated = suppressed; "clock_set");
     }
 
+    /// Logs that the node has turned a client away, because it has as many as it may have.
+    pub(crate) fn clients_full(&mut self, now: Time) {
+        if let Some(suppressed) = self.repeats.allow(now, "clients_full", self.role) {
+            event!(self, WIRE, Warn, repeated = suppressed; "clients_full");
+        }
+    }
+
+    /// Logs that the system has no descriptor or memory for another connection.
+    pub(crate) fn accept_failed(&mut self, now: Time, reason: &str) {
+        if let Some(suppressed) = self.repeats.allow(now, "accept_failed", self.role) {
+            event!(self, WIRE, Warn, reason = reason, repeated = suppressed; "accept_failed");
+        }
+    }
+
     pub(crate) fn client_gone(&self, remote: SocketAddr, reason: &str) {
         event!(self, WIRE, Debug, address = remote.to_string(), reason = reason; "client_gone");
     }

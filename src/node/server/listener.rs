@@ -50,6 +50,7 @@ impl<O: Outside> Server<O> {
                     // are available again. So the node tries again after a while.
                     self.state.accepts = false;
                     self.state.deadlines.set(Due::Accepting, self.now + NO_DESCRIPTOR);
+                    self.journal.accept_failed(self.now, &error.to_string());
                     let reason = format!("a connection couldn't be accepted: {error}");
                     self.journal.dropped(Level::Warn, self.now, None, None, &reason);
                 }

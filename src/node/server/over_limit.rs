@@ -31,6 +31,7 @@ impl<O: Outside> Server<O> {
         request: Request,
     ) -> Result<bool, Closed> {
         if self.is_full() {
+            self.journal.clients_full(self.now);
             let refusal =
                 RequestRefusal::TooManyClients { max: self.config.client.max_connections };
             self.send(id, |out| {
