@@ -1,5 +1,6 @@
 //! `raft-ctl explain` names the cause after trouble of each kind.
 
+mod advice;
 mod misleading;
 mod scripts;
 
@@ -24,6 +25,13 @@ fn wait_for_cause(cluster: &Cluster, directories: &[PathBuf], cause: &str) -> St
         let is_said = text.lines().any(|line| !line.starts_with(' ') && line.contains(cause));
         is_said.then_some(text)
     })
+}
+
+/// Waits until `explain` says this anywhere. Returns all that it says.
+#[track_caller]
+fn wait_for_words(cluster: &Cluster, words: &str) -> String {
+    let said = || Some(cluster.try_ctl("explain --all --since 1h").out);
+    wait_for(words, || said().filter(|text| text.contains(words)))
 }
 
 /// A cluster whose nodes have all found each other, and its leader. That stays until the test causes
@@ -208,17 +216,6 @@ fn a_leader_that_was_removed_is_named_although_its_events_are_missing() {
     change(&cluster, &["rm", &leader.to_string()]);
     let cause = format!("node {leader}, the leader, was removed from the cluster's voters");
     wait_for_cause(&cluster, &[], &cause);
-}
-
-#[test]
-fn a_leader_that_lost_its_directory_is_named_with_the_command_that_helps() {
-    let (mut cluster, leader) = start();
-    cluster.node(leader).kill();
-    fs::remove_dir_all(cluster.data_directory(leader)).expect("it can be removed");
-    cluster.start_node(leader);
-    let cause = format!("node {leader}, the leader, came back without its data directory");
-    let text = wait_for_cause(&cluster, &[], &cause);
-    assert!(text.contains(&format!("`raft-ctl members replace {leader}`")), "{text}");
 }
 
 #[test]

@@ -4,16 +4,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::{slow_down_disk, start, wait_for_cause};
+use super::{slow_down_disk, start, wait_for_cause, wait_for_words};
 use crate::bench::{Cluster, Load, Shape, Withheld, lead, wait_for, wait_until};
 use crate::changing::Tapped;
-
-/// Waits until `explain` says this anywhere. Returns all that it says.
-#[track_caller]
-fn wait_for_words(cluster: &Cluster, words: &str) -> String {
-    let said = || Some(cluster.try_ctl("explain --all --since 1h").out);
-    wait_for(words, || said().filter(|text| text.contains(words)))
-}
 
 /// Lets a trouble last for this long.
 fn let_it_last(time: Duration) {

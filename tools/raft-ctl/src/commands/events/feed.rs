@@ -6,7 +6,7 @@ use std::mem;
 use std::time::UNIX_EPOCH;
 
 use super::source::{self, Source};
-use super::{Event, Missing, Recorded};
+use super::{Event, FullLeader, Missing, Recorded};
 use crate::commands::nodes::{Node, Nodes, in_parallel};
 use crate::context::Context;
 use crate::error::CliError;
@@ -22,6 +22,7 @@ pub(crate) struct Feed {
     by_node: BTreeMap<u16, NodeEvents>,
     /// The nodes whose events couldn't be fetched in the last update.
     missing: Vec<Missing>,
+    full_leader: Option<FullLeader>,
 }
 
 /// The events of one node so far, and the connection that fetches further ones.
@@ -83,7 +84,11 @@ impl Feed {
 
         let mut missing: Vec<Missing> = nodes.nodes.iter().filter_map(missing_if_silent).collect();
         missing.extend(sources.filter_map(Source::missing));
-        let has_changed = has_new_events || has_lost_member || missing != self.missing;
+        let full_leader = FullLeader::among(nodes);
+        let has_room_changed = full_leader.is_some() != self.full_leader.is_some();
+        self.full_leader = full_leader;
+        let has_changed =
+            has_new_events || has_room_changed || has_lost_member || missing != self.missing;
         self.missing = missing;
         self.by_node.append(&mut silent);
         Ok(has_changed.then(|| self.recorded()))
@@ -97,6 +102,7 @@ impl Feed {
             missing: self.missing.clone(),
             running: self.by_node.keys().copied().filter(|node| !is_missing(node)).collect(),
             hanging: self.missing.iter().filter_map(Missing::hanging_node).collect(),
+            full_leader: self.full_leader,
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) use self::event::example;
 pub(super) use self::feed::Feed;
 use self::source::Source;
 pub(super) use self::story::{Step, steps};
-use super::nodes::{Nodes, in_parallel};
+use super::nodes::{Node, Nodes, in_parallel};
 use crate::cli::{EventsArgs, Global};
 use crate::context::Context;
 use crate::error::CliError;
@@ -53,6 +53,25 @@ pub(crate) struct Recorded {
     pub(crate) running: HashSet<u16>,
     /// The nodes that don't answer, although their processes may be there.
     pub(crate) hanging: HashSet<u16>,
+    pub(crate) full_leader: Option<FullLeader>,
+}
+
+/// A leader whose status says that it has no room for another client. No event tells whether that lasts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FullLeader {
+    pub(crate) node: u16,
+    pub(crate) seen_at: SystemTime,
+}
+
+impl FullLeader {
+    fn among(nodes: &Nodes) -> Option<FullLeader> {
+        let mut statuses = nodes.nodes.iter().filter_map(Node::status);
+        let status = statuses.find(|status| {
+            let is_full = status.reasons.iter().any(|reason| reason.code == "clients_full");
+            is_full && status.leader == Some(status.node.id)
+        })?;
+        Some(FullLeader { node: status.node.id.number(), seen_at: SystemTime::now() })
+    }
 }
 
 /// A node or a directory whose events are missing.
@@ -135,6 +154,7 @@ pub(super) fn gather(
     }
     let in_directories: HashSet<u16> = events.iter().map(|event| event.node.number()).collect();
 
+    let full_leader = cluster.as_ref().and_then(|(_, nodes)| FullLeader::among(nodes));
     let mut sources = Vec::new();
     if let Some((context, nodes)) = cluster {
         sources.extend(nodes.nodes.into_iter().map(|node| Source::of(node, context)));
@@ -151,7 +171,7 @@ pub(super) fn gather(
     let answering = sources.iter().filter(|source| source.answers());
     let running = answering.filter_map(|source| source.node).collect();
     let hanging = sources.iter().filter_map(|source| source.missing()?.hanging_node()).collect();
-    Ok((Recorded { events, missing, running, hanging }, sources))
+    Ok((Recorded { events, missing, running, hanging, full_leader }, sources))
 }
 
 pub(super) fn run(args: &EventsArgs, global: Global, out: &mut Output) -> Result<Exit, CliError> {

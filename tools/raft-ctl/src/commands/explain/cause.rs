@@ -39,6 +39,8 @@ pub(super) enum CauseCode {
     SlowDisk,
     FullDisk,
     FullMemory,
+    /// The leader turned new clients away.
+    FullConnections,
     SlowCommand,
     SlowScript,
     /// A program's own state machine.

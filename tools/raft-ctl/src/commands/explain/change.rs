@@ -106,7 +106,9 @@ fn is_over(timeline: &Timeline<'_>, latest: &Leadership) -> bool {
     let has_evidence = !own_events.is_empty()
         || !timeline.missing().is_empty()
         || timeline.nodes().any(|node| timeline.is_running(node));
-    let is_gone = has_stepped_down(own_events) || !timeline.is_running(latest.leader);
+    let is_gone = has_stepped_down(own_events)
+        || has_restarted(own_events)
+        || !timeline.is_running(latest.leader);
     let is_still_followed = timeline
         .nodes()
         .filter(|node| *node != latest.leader && timeline.is_running(*node))
@@ -123,6 +125,13 @@ fn has_stepped_down(events: &[TimedEvent<'_>]) -> bool {
         let takes_other_role = event.is("role") && event.role() != "leader";
         takes_other_role || event.is("stopped")
     })
+}
+
+/// Whether a node hasn't led since its last start. An emptied one has no earlier events.
+fn has_restarted(events: &[TimedEvent<'_>]) -> bool {
+    let last_sign =
+        events.iter().rfind(|event| event.is("node_started") || event.role() == "leader");
+    last_sign.is_some_and(|event| event.is("node_started"))
 }
 
 /// Whether, by its last word on that, a node follows the leader of this term or a later one.

@@ -92,6 +92,9 @@ impl LeaderChange<'_> {
         leader: u16,
         silence: Span,
     ) -> Option<Condition> {
+        if let Some(condition) = self.identity_condition(follower, silence) {
+            return Some(condition);
+        }
         if let Some(trouble) = self.timeline.inactivity(follower, silence) {
             return Some(trouble.condition());
         }
@@ -123,14 +126,8 @@ impl LeaderChange<'_> {
     /// Tries the causes that an event states, and then infers one from the leader's connections.
     fn why_leader_was_silent(&self, leader: u16, silence: &Silence) -> Cause {
         let span = silence.span;
-        if let Some(refused_at) = self.refused_as_wiped(leader, span.from) {
-            let message = format!(
-                "{} came back without its data directory, so the others have refused it since {}: \
-                 put the directory back, or run `raft-ctl members replace {leader}`",
-                the_leader(leader),
-                time_of_day(refused_at)
-            );
-            return Cause::of_node(CauseCode::Wiped, leader, message);
+        if let Some(cause) = self.identity_cause(leader, span.from) {
+            return cause;
         }
         let departure = self.departure(leader, span);
         // Its disk isn't considered: a leader with a slow or full disk still sends heartbeats.
@@ -150,8 +147,7 @@ impl LeaderChange<'_> {
         } else if kept_running {
             self.network_cause(leader, &[silence.follower], span)
         } else if seemed_to_have_ended {
-            // The follower saw at least that the process had ended. `departure` may also say why.
-            departure.max(Departure::PortClosed).cause(leader)
+            departure.with_closed_port().cause(leader)
         } else {
             departure.cause(leader)
         }
@@ -170,6 +166,10 @@ impl LeaderChange<'_> {
         match (trouble, departure) {
             // The leader told the others that it was ending, but didn't store its last events.
             (Trouble::Killed { .. }, Departure::Stopped | Departure::Failed) => {
+                departure.cause(leader)
+            }
+            // Only its closed port suggests that it has ended, and that may be another host's.
+            (Trouble::Killed { restarted_at: None }, Departure::Displaced) => {
                 departure.cause(leader)
             }
             // The kernel would have closed the connections of a process that was simply killed.
@@ -222,8 +222,11 @@ impl LeaderChange<'_> {
         let window = silence.end_of_first_third()..=self.end() + REACTION_MILLIS;
         let leader_was_active =
             self.timeline.events_of(leader).iter().any(|event| window.contains(&event.at));
-        let followers_were_active =
-            followers.iter().all(|node| self.timeline.inactivity(*node, silence).is_none());
+        let followers_were_active = followers.iter().all(|&node| {
+            let first_event = self.timeline.events_of(node).first();
+            let has_events_of_then = first_event.is_some_and(|first| first.at <= silence.from);
+            has_events_of_then && self.timeline.inactivity(node, silence).is_none()
+        });
 
         let the_leader = the_leader(leader);
         let followers = node_list(followers);
@@ -265,8 +268,8 @@ impl LeaderChange<'_> {
 /// The followers took the leader for ended, but it has recorded later events.
 fn port_refused_cause(leader: u16, silence: Span) -> Cause {
     let message = format!(
-        "{} kept running, but its port refused connections, as when a firewall rejects them or a \
-         proxy has ended",
+        "{} kept running, but its port refused connections, as when a firewall rejects them, a \
+         proxy has ended, or another host has the same IP address",
         the_leader(leader)
     );
     Cause::of_node(CauseCode::Network, leader, message).since(silence.from)

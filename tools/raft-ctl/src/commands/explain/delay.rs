@@ -95,13 +95,18 @@ impl LeaderChange<'_> {
 
     /// A sentence that says until when writes will fail. It is for a cluster that still has no
     /// leader.
-    pub(super) fn outlook(&self) -> &'static str {
+    pub(super) fn outlook(&self) -> String {
+        if let Some(advice) = self.timeline.advice_for_lost_majority() {
+            return advice;
+        }
         let voters = self.timeline.voters_at(self.end());
         let running = voters.iter().filter(|node| self.timeline.is_running(**node));
-        if is_majority(running.count(), voters.len()) {
+        let able_to_vote = running.filter(|node| !self.timeline.lacks_its_data(**node));
+        if is_majority(able_to_vote.count(), voters.len()) {
             "A majority of the voters is up, but writes fail until it has elected a leader."
+                .to_owned()
         } else {
-            "Writes fail until a majority of the voters is up."
+            "Writes fail until a majority of the voters is up.".to_owned()
         }
     }
 }

@@ -3,7 +3,6 @@
 use super::cause::{Cause, CauseCode};
 use super::change::LeaderChange;
 use super::span::Span;
-use super::timeline::TimedEvent;
 use super::words::the_leader;
 
 /// How long before a span of interest a connection may have ended, and still count.
@@ -15,8 +14,12 @@ const LOOK_BACK_MILLIS: i64 = 1000;
 pub(super) enum Departure {
     /// They stayed open, or nothing is known of them.
     Silent,
+    /// They were reset. Any host with the node's address does that to connections that it doesn't know.
+    Reset,
     /// They were closed without a reason. The end of a process does that, but so does a proxy.
     Closed,
+    /// None was closed, but nothing listened at its port. The end of a process would have closed some.
+    Displaced,
     /// They were closed, and then nothing listened at its port, as when a process has ended.
     PortClosed,
     /// The node said that it is stopping, but not that it was told to.
@@ -32,8 +35,17 @@ impl Departure {
             "the other side says: the node has stopped" => Departure::Stopped,
             "the other side says: the node is stopping" => Departure::Failed,
             "the other side has closed the connection" => Departure::Closed,
-            _ if reason.starts_with("Connection reset") => Departure::Closed,
+            _ if reason.starts_with("Connection reset") => Departure::Reset,
             _ => Departure::Silent,
+        }
+    }
+
+    /// Adds the fact that the node's process no longer listened at its address.
+    pub(super) fn with_closed_port(self) -> Departure {
+        match self {
+            Departure::Silent | Departure::Reset => Departure::Displaced,
+            Departure::Closed => Departure::PortClosed,
+            clearer => clearer,
         }
     }
 
@@ -48,7 +60,13 @@ impl Departure {
                 CauseCode::Killed,
                 "ended without shutting down: it was killed or crashed, as far as the others can tell",
             ),
-            Departure::Closed => (
+            Departure::Displaced => (
+                CauseCode::Unreachable,
+                "vanished from its address without closing its connections; the events don't show \
+                 whether another host has the same IP address, a firewall rejects connections, or its \
+                 host has restarted",
+            ),
+            Departure::Reset | Departure::Closed => (
                 CauseCode::Unreachable,
                 "lost its connections; the events don't show whether it has ended, or something \
                  else has closed them",
@@ -82,24 +100,10 @@ impl LeaderChange<'_> {
                 is_port_closed |= event.finds_port_closed(node);
             }
         }
-        if departure == Departure::Closed && is_port_closed {
-            return Departure::PortClosed;
+        if departure != Departure::Silent && is_port_closed {
+            return departure.with_closed_port();
         }
         departure
-    }
-
-    /// When another node first refused the lost leader because that had come back without its data
-    /// directory. A node that has accepted the leader in between doesn't count.
-    pub(super) fn refused_as_wiped(&self, leader: u16, lost_at: i64) -> Option<i64> {
-        let is_refusal = |event: &TimedEvent<'_>| event.text("reason").contains("refused, wiped:");
-        let refusal_by = |witness: u16| {
-            let first_contact = self.timeline.events_of(witness).iter().find(|event| {
-                let is_contact = event.is("connected") || is_refusal(event);
-                event.at > lost_at && is_contact && event.has_peer(leader)
-            })?;
-            is_refusal(first_contact).then_some(first_contact.at)
-        };
-        self.timeline.nodes().filter_map(refusal_by).min()
     }
 
     /// Whether `node` is no voter in the last configuration before the new leader.

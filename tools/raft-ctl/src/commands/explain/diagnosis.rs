@@ -4,6 +4,7 @@ use super::cause::{Cause, CauseCode};
 use super::change::{LeaderChange, Leadership};
 use super::condition::{Condition, describe_all};
 use super::departure::Departure;
+use super::descriptors;
 use super::span::Span;
 use super::timeline::TimedEvent;
 use super::trouble::Trouble;
@@ -54,7 +55,8 @@ impl<'a> LeaderChange<'a> {
         // One error is quoted, if possible the leader's.
         let first_error = || ended.iter().find_map(|node| self.fatal_error(*node));
         if let Some(error) = self.fatal_error(old.leader).or_else(first_error) {
-            message += &format!("; node {} said: {}", error.author(), error.text("reason"));
+            let reason = descriptors::corrected(error.text("reason"));
+            message += &format!("; node {} said: {reason}", error.author());
         }
 
         // If the leader was the last to end, writes had stopped when it lost its quorum.

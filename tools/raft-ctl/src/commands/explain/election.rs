@@ -211,7 +211,7 @@ impl LeaderChange<'_> {
 
     /// What the change meant for clients.
     fn describe_writes(&self, stopped_millis: Option<i64>) -> Option<String> {
-        let Some(new) = self.new else { return Some(self.outlook().to_owned()) };
+        let Some(new) = self.new else { return Some(self.outlook()) };
         match stopped_millis {
             Some(0) => None,
             Some(millis) => Some(format!("Writes stopped for {}.", duration(millis))),

@@ -8,20 +8,25 @@
 //!   help of `transfer.rs`, `contact.rs`, `silence.rs` and `departure.rs`. `election.rs`, `votes.rs` and
 //!   `delay.rs` describe its course.
 //! - A [`Pause`] of writes under one leader: because of the leader itself (`pause.rs`), its followers
-//!   (`stall.rs`), slow scripts (`execution.rs`), or full memory (`memory.rs`).
+//!   (`stall.rs`), slow scripts (`execution.rs`), full memory (`memory.rs`), or too many clients
+//!   (`connections.rs`).
 //!
 //! Both ask `trouble.rs` what was wrong with a node, and `links.rs` what was wrong between two.
+//! `identity.rs` knows whether a node still has the data of the member with its number.
 
 mod cause;
 mod change;
 mod condition;
+mod connections;
 mod contact;
 mod delay;
 mod departure;
+mod descriptors;
 mod diagnosis;
 mod election;
 mod execution;
 mod heartbeat;
+mod identity;
 mod links;
 mod memory;
 mod pause;
@@ -266,9 +271,10 @@ fn explain_from(timeline: &Timeline<'_>, elections: Vec<Election>, start: i64) -
     // The earlier ones were needed until now, since they may explain a stall that ends after `start`.
     leader_pauses.retain(|pause| pause.span.from >= start);
     let memory_shortages = memory::shortages(timeline, start);
+    let connection_shortages = connections::shortages(timeline, start);
 
     let mut incidents: Vec<Incident> = elections.into_iter().map(Incident::Election).collect();
-    for pauses in [leader_pauses, slow_executions, stalls, memory_shortages] {
+    for pauses in [leader_pauses, slow_executions, stalls, memory_shortages, connection_shortages] {
         incidents.extend(pauses.into_iter().map(Incident::Pause));
     }
     incidents.sort_by_key(Incident::at);

@@ -15,6 +15,7 @@ pub(super) fn warnings(timeline: &Timeline<'_>, start: i64) -> Vec<String> {
         warnings.extend(stuck_disk(timeline, node, start));
     }
     warnings.extend(timeline.heartbeat_warnings());
+    warnings.extend(timeline.identity_warnings());
     warnings
 }
 

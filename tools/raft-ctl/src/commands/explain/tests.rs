@@ -42,7 +42,7 @@ impl Recorded {
         running.retain(|node| missing.iter().all(|missing| missing.node != Some(*node)));
         let hanging = missing.iter().filter_map(Missing::hanging_node).collect();
         missing.retain(|missing| missing.node.is_none_or(|node| !recorded.contains(&node)));
-        Recorded { events, missing, running, hanging }
+        Recorded { events, missing, running, hanging, full_leader: None }
     }
 
     fn incidents(&self, scope: Scope) -> Vec<Incident> {

@@ -155,6 +155,12 @@ impl<'a> Timeline<'a> {
         self.recorded.running.contains(&node)
     }
 
+    /// When the node was asked, if it then led and had no room for another client.
+    pub(super) fn leads_without_room_at(&self, node: u16) -> Option<i64> {
+        let full = self.recorded.full_leader.filter(|full| full.node == node)?;
+        Some(millis_since_1970(full.seen_at))
+    }
+
     /// Whether the node doesn't answer now, although its process may exist.
     pub(super) fn is_hanging(&self, node: u16) -> bool {
         self.recorded.hanging.contains(&node)

@@ -3,6 +3,7 @@
 use super::cause::{Cause, CauseCode};
 use super::change::{LeaderChange, Leadership};
 use super::departure::Departure;
+use super::descriptors;
 use super::diagnosis::SHUTDOWN_MILLIS;
 use super::span::Span;
 use super::words::the_leader;
@@ -155,13 +156,19 @@ impl LeaderChange<'_> {
         });
         match report {
             Some(bad_read) if bad_read.is("bad_read") => {
-                format!("can't read all of its data: {}", bad_read.text("detail"))
+                format!(
+                    "can't read all of its data: {}",
+                    descriptors::corrected(bad_read.text("detail"))
+                )
             }
             Some(stopped) => {
                 let code = stopped.number("code").unwrap_or_default();
-                format!("ended with code {code}: {}", stopped.text("reason"))
+                format!(
+                    "ended with code {code}: {}",
+                    descriptors::corrected(stopped.text("reason"))
+                )
             }
-            None => "found an error in its data".to_owned(),
+            None => "couldn't go on; no event says why".to_owned(),
         }
     }
 }

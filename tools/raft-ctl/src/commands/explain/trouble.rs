@@ -2,6 +2,7 @@
 
 use super::cause::{Cause, CauseCode};
 use super::condition::Condition;
+use super::descriptors;
 use super::span::{ONGOING, Span};
 use super::timeline::{TimedEvent, Timeline};
 use super::words::{duration, the_leader, time_of_day};
@@ -256,7 +257,7 @@ impl Trouble<'_> {
                 format!("{node} was told to stop{}", restart(restarted_at))
             }
             Trouble::Failed { exit_code, reason, .. } => {
-                format!("{node} ended with code {exit_code}: {reason}")
+                format!("{node} ended with code {exit_code}: {}", descriptors::corrected(reason))
             }
             Trouble::Standstill(standstill) => format!("{node} {}", standstill.describe()),
             Trouble::FullDisk(full) if full.is_ongoing() => {

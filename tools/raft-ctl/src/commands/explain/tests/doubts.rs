@@ -338,3 +338,33 @@ fn the_shutdown_of_an_earlier_process_does_not_show_how_the_last_one_ended() {
     list.events.retain(|event| event.node.number() != 3 || event.term != Some(3));
     list.says("node 3 ended without shutting down");
 }
+
+#[test]
+fn followers_whose_events_begin_later_do_not_prove_that_the_network_failed() {
+    let lost = r#""quorum_lost","seconds":1,"silent":"2, 3""#;
+    let steps_down = event(1, 10, (1, "follower"), r#""role""#);
+    let mut list = after_an_election(vec![event(1, 10, (1, "leader"), lost), steps_down]);
+    list.events.retain(|event| event.node.number() == 1);
+    list.events.extend([2, 3].map(|node| event(node, 20, (0, "forming"), r#""node_started""#)));
+    list.says("the events don't show why").never_says("network");
+}
+
+#[test]
+fn an_empty_process_beside_a_running_member_does_not_show_that_data_is_lost() {
+    let refusal = r#""connection_dropped","peer":3,"reason":"refused, wiped: node 3 is ...""#;
+    let mut list = after_an_election(vec![event(1, 10, (1, "leader"), refusal)]);
+    list.never_says("lacks its data");
+    list.events.retain(|event| event.node.number() != 3);
+    list.events.push(event(3, 9, (0, "forming"), r#""node_started""#));
+    list.says("Node 3 lacks its data");
+}
+
+#[test]
+fn an_earlier_version_that_blames_its_disk_for_descriptors_is_corrected() {
+    let reason = "can't open log: Too many open files (os error 24); the disk failed";
+    let stopped = format!(r#""stopped","code":74,"reason":"{reason}""#);
+    let mut list = after_an_election(vec![event(1, 10, (1, "leader"), &stopped)]);
+    list.events.extend(elected(11));
+    list.running.remove(&1);
+    list.says("LimitNOFILE").never_says("disk");
+}
