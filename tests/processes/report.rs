@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::process::Command;
 
 use raft_node::storage::EVENT_FILES;
 use rustix::process::Signal;
@@ -89,6 +90,49 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
     check_report(&cluster, "report --token-file bot.token", &["the events of node 1: "], &secrets);
     cluster.node(1).shut_down();
     check_report(&cluster, "report data/1", &wanted, &secrets);
+}
+
+/// Runs a report that may fail. Returns all that it prints.
+#[track_caller]
+fn assert_no_part_of(secret: &str, command: &mut Command) -> String {
+    const PART: usize = 16;
+    let printed = run(command).all() + &run(command.arg("--json")).all();
+    for word in secret.split_whitespace().filter(|word| word.len() >= PART) {
+        assert!(!printed.contains(&word[..PART]), "{command:?} prints {printed}");
+    }
+    printed
+}
+
+#[test]
+fn a_secret_in_place_of_a_path_is_neither_in_the_report_nor_in_its_errors() {
+    const VARIABLES: &str = "TLS_KEY TLS_CERTIFICATE TLS_CA TLS_REVOKED TLS_DIRECTORY GATE_KEY \
+        GATE_CERTIFICATE GATE_CLIENTCA CLUSTER_DATADIRECTORY CA CERT CERT_KEY TOKEN_FILE TIMEOUT";
+    let cluster = Cluster::secured(&Shape::LONE, "require");
+    let pem = fs::read_to_string(cluster.directory().join("tls/node-1.key")).unwrap();
+    let body: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    let token = "5e".repeat(32);
+    let report = || cluster.ctl_command("report");
+    for secret in [&pem, &pem.replace('\n', " "), &body, &token] {
+        for variable in VARIABLES.split(' ') {
+            assert_no_part_of(secret, report().env(format!("RAFT_{variable}"), secret));
+        }
+        assert_no_part_of(secret, report().args(["--cert-key", secret]));
+        assert_no_part_of(secret, report().arg(secret));
+    }
+    let printed = assert_no_part_of(&pem, report().env("RAFT_TLS_KEY", &pem));
+    assert_contains(&printed, &["environment RAFT_TLS_KEY: error", "--check-config"]);
+    cluster.configure(&format!("Key = {pem}"));
+    assert_no_part_of(&pem, &mut report());
+}
+
+#[test]
+fn a_secret_that_a_node_quotes_as_a_path_is_withheld() {
+    let mut cluster = Cluster::secured(&Shape::LONE, "require");
+    let secret = private_keys(&cluster).swap_remove(1);
+    let data = cluster.directory().join(format!("key {secret}"));
+    cluster.start_node_with(1, &["--data", data.to_str().unwrap()]);
+    wait_until("an event with the path", || cluster.try_ctl("events").out.contains(&secret[..16]));
+    assert_no_part_of(&secret, &mut cluster.ctl_command("report"));
 }
 
 #[test]

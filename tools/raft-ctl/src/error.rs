@@ -105,6 +105,18 @@ impl CliError {
         self
     }
 
+    /// Passes the message and the hint through `text`, and each detail through `detail`, which may drop it.
+    pub(crate) fn rewritten(
+        mut self,
+        text: impl Fn(&str) -> String,
+        detail: impl Fn(&str) -> Option<String>,
+    ) -> CliError {
+        self.message = text(&self.message);
+        self.hint = self.hint.as_deref().map(text);
+        self.details = self.details.iter().map(String::as_str).filter_map(detail).collect();
+        self
+    }
+
     pub(crate) fn code(&self) -> Code {
         self.code
     }

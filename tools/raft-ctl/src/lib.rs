@@ -73,6 +73,15 @@ pub fn run() -> ExitCode {
 
 /// Prints help, the version, or what is wrong with the command line.
 fn report_unparsed(error: &clap::Error, arguments: &[OsString]) -> Exit {
+    if error.use_stderr() && arguments.iter().any(|argument| argument == "report") {
+        // clap takes a private key for an unknown option, and quotes it.
+        let quoting = CliError::command_line(error);
+        let redacted = commands::report::redacted_error(quoting.clone());
+        if redacted != quoting {
+            redacted.report(wants_json(arguments));
+            return Exit::Usage;
+        }
+    }
     // clap quotes arguments and variables as they are, between its own styles. So its styled output
     // is used only if none of them could control the terminal. Otherwise the text is printed with
     // escapes. A failure to print is ignored throughout, since nothing else could be done about it.

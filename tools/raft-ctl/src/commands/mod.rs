@@ -31,7 +31,7 @@ mod reading;
 mod recover;
 mod repair;
 mod replies;
-mod report;
+pub(crate) mod report;
 mod scan;
 mod session;
 mod shell;

@@ -1,10 +1,11 @@
 //! `report`: everything that a bug report needs, without keys, values or secrets.
 //!
 //! It never asks for keys, users or entries of the log. `redact.rs` removes the texts through which they
-//! could still get in.
+//! could still get in, and all that is printed passes `secrets.rs`.
 
 mod redact;
 mod scrape;
+mod secrets;
 
 use std::collections::BTreeMap;
 use std::env::consts::ARCH;
@@ -14,6 +15,7 @@ use std::time::SystemTime;
 use raft_node::config::Loaded;
 use serde::Serialize;
 
+pub(crate) use self::redact::error as redacted_error;
 use super::events::{self, Event, Recorded};
 use super::health::{self, Reason};
 use super::nodes::{Nodes, in_parallel};
@@ -54,6 +56,15 @@ struct Report {
 }
 
 pub(super) fn run(args: &ReportArgs, global: Global, out: &mut Output) -> Result<Exit, CliError> {
+    let report = collect(args, global).map_err(redact::error)?;
+    match out.is_json() {
+        true => print_json(&report, out)?,
+        false => report.print(out)?,
+    }
+    Ok(Exit::Done)
+}
+
+fn collect(args: &ReportArgs, global: Global) -> Result<Report, CliError> {
     let context = events::context_for(global, &args.directories)?;
     let cluster = context.as_ref().map(|context| (context, Nodes::ask(context)));
     let kernel = fs::read_to_string(KERNEL_RELEASE).unwrap_or_default();
@@ -70,11 +81,7 @@ pub(super) fn run(args: &ReportArgs, global: Global, out: &mut Output) -> Result
     }
     let (recorded, _sources) = events::gather(cluster, &args.directories)?;
     report.add_events(recorded);
-    match out.is_json() {
-        true => out.json(&report)?,
-        false => report.print(out)?,
-    }
-    Ok(Exit::Done)
+    Ok(report)
 }
 
 impl Report {
@@ -130,7 +137,7 @@ impl Report {
         section("Status", &self.overview, out)?;
         if let Some(status) = &self.status {
             out.line("")?;
-            out.json(status)?;
+            print_json(status, out)?;
         }
         section("Explanation", &explain::lines(&self.explain, &[]), out)?;
         section("Settings on this machine", &self.settings, out)?;
@@ -147,5 +154,10 @@ fn section(title: &str, lines: &[String], out: &mut Output) -> Result<(), CliErr
     if !lines.is_empty() {
         out.line(format!("\n## {title}\n"))?;
     }
-    lines.iter().try_for_each(|line| out.line(line))
+    lines.iter().try_for_each(|line| out.line(secrets::withhold(line)))
+}
+
+fn print_json(value: &impl Serialize, out: &mut Output) -> Result<(), CliError> {
+    let json = serde_json::to_string(value).expect("the report can be serialized");
+    out.json_text(&secrets::withhold_in_json(&json))
 }

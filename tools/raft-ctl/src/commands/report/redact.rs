@@ -3,13 +3,17 @@
 //! A text of an event stays only if it is listed here. So the events of other versions, and those of a
 //! program that embeds a node, can't reveal anything either.
 
+use std::path::Path;
+
 use raft_node::daemon::exit::BUG;
 use serde_json::Value;
 
+use super::secrets;
 use crate::commands::events::Event;
+use crate::error::CliError;
 
 /// Takes the place of a text.
-const WITHHELD: &str = "(withheld)";
+pub(super) const WITHHELD: &str = "(withheld)";
 
 /// Details, and the events in which they quote neither a client nor the content of a file.
 ///
@@ -30,7 +34,7 @@ const HARMLESS: &[(&str, &str)] = &[
         "reason",
         "connection_dropped events_not_stored host_not_found http_off leader_silent \
          message_dropped no_room_for_snapshot no_room_to_receive no_spare not_listening role \
-         transfer vote_refused",
+         transfer vote_refused accept_failed",
     ),
     ("address", "auto_join_begun connected connection_dropped http_off listening not_listening"),
     ("cause", "interpreter_ended"),
@@ -53,6 +57,9 @@ const HARMLESS: &[(&str, &str)] = &[
 /// has failed.
 const HARMLESS_EXITS: [u64; 9] = [0, 6, 70, 71, 74, 75, 76, 130, 143];
 
+/// The settings that name a file of TLS.
+const TLS_FILES: [&str; 5] = ["Ca", "Certificate", "ClientCa", "Key", "Revoked"];
+
 /// The exit code for damaged data.
 const CORRUPT: u64 = 65;
 
@@ -63,9 +70,11 @@ pub(super) fn event(event: &mut Event) {
     for (detail, value) in &mut event.details {
         match (&*value, exit_code) {
             (Value::Null | Value::Bool(_) | Value::Number(_), _) => {}
-            (Value::String(_), None) if is_harmless(&event.name, detail) => {}
+            (Value::String(text), None) if is_harmless(&event.name, detail) => {
+                *value = secrets::withhold(text).into();
+            }
             (Value::String(reason), Some(code)) if detail == "reason" => {
-                *value = reason_of_exit(code, reason).into();
+                *value = secrets::withhold(&reason_of_exit(code, reason)).into();
             }
             _ => *value = WITHHELD.into(),
         }
@@ -91,12 +100,24 @@ fn reason_of_exit(code: u64, reason: &str) -> String {
     if is_panic { format!("{place} {WITHHELD}") } else { WITHHELD.to_owned() }
 }
 
-/// A line of the configuration. `Key` names a file, but may have been given the private key itself.
+/// A line of the configuration. A setting that names no existing file may have been given its content.
 pub(super) fn setting(line: &str) -> String {
     match line.split_once(" = ") {
-        Some((name, _)) if name.ends_with("Key") => format!("{name} = {WITHHELD}"),
+        Some((name, path)) if TLS_FILES.contains(&name) && !Path::new(path).exists() => {
+            format!("{name} = {WITHHELD}")
+        }
         _ => line.to_owned(),
     }
+}
+
+/// An error that is printed in place of the report. Its details quote settings and lines of raft.ini, so only
+/// their places stay.
+pub(crate) fn error(error: CliError) -> CliError {
+    let place_of = |detail: &str| {
+        let (place, _message) = detail.split_once(": error: ")?;
+        Some(format!("{}: error: {WITHHELD}", secrets::withhold(place)))
+    };
+    error.rewritten(secrets::withhold, place_of)
 }
 
 #[cfg(test)]
