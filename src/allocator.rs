@@ -1,4 +1,4 @@
-//! The setting of mimalloc that keeps `raft` and `raft-gate` within their limits of memory.
+//! The settings that keep `raft` and `raft-gate` within their limits of memory.
 //!
 //! mimalloc keeps memory that is freed in its arenas for a second. The buffers of long replies differ in size,
 //! so one rarely reuses the memory of another, and a few of them would take a process beyond its limit. Blocks
@@ -7,8 +7,14 @@
 //! That needs `unsafe`, because the crate has no safe function for options, and the other ways don't work.
 //! mimalloc reads its environment variables before `main` could set them. A flag for the C compiler would need
 //! a configuration of cargo, which `cargo install --git` ignores.
+//!
+//! mimalloc also asks for transparent huge pages in its arenas, and assumes that they have 2 MiB. On Arm they
+//! have 32 MiB if the kernel's pages have 16 KiB, and 512 MiB if those have 64 KiB. The process would grow in
+//! such steps, so it turns huge pages off there.
 
 use std::ffi::{c_int, c_long};
+use std::fs::File;
+use std::io::Read;
 
 use mimalloc::MiMalloc;
 
@@ -18,7 +24,14 @@ const ARENA_MAX_OBJECT_SIZE: c_int = 45;
 /// The largest block that may come from an arena: 16 MiB.
 const MAX_KEPT_BLOCK_KIB: c_long = 16 << 10;
 
+/// `MI_UNIX_LARGE_PAGE_SIZE` in mimalloc, and the size of ordinary pages that goes with it.
+const USUAL_HUGE_PAGE_BYTES: u64 = 2 << 20;
+const USUAL_PAGE_BYTES: c_int = 4 << 10;
+
+const HUGE_PAGE_SIZE_FILE: &str = "/sys/kernel/mm/transparent_hugepage/hpage_pmd_size";
+
 unsafe extern "C" {
+    safe fn getpagesize() -> c_int;
     fn mi_option_get(option: c_int) -> c_long;
     fn mi_option_set(option: c_int, value: c_long);
 }
@@ -36,4 +49,37 @@ pub fn return_large_blocks(_: &MiMalloc) {
             mi_option_set(ARENA_MAX_OBJECT_SIZE, MAX_KEPT_BLOCK_KIB);
         }
     }
+}
+
+/// Makes a program call `limit_huge_pages` before `main`. Rust's runtime allocates earlier than `main` runs, and
+/// that could already take a huge page.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! limit_huge_pages_at_start {
+    () => {
+        // The section holds pointers to C functions. This one needs nothing of Rust's runtime.
+        #[used]
+        #[unsafe(link_section = ".init_array")]
+        static LIMIT_HUGE_PAGES: extern "C" fn() = $crate::allocator::limit_huge_pages;
+    };
+}
+
+/// Turns transparent huge pages off if they are larger than mimalloc assumes. It must not allocate.
+pub extern "C" fn limit_huge_pages() {
+    let are_too_large = match huge_page_bytes() {
+        Some(bytes) => bytes > USUAL_HUGE_PAGE_BYTES,
+        None => getpagesize() > USUAL_PAGE_BYTES,
+    };
+    if are_too_large {
+        // If a sandbox forbids this, the process only takes more memory.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+}
+
+fn huge_page_bytes() -> Option<u64> {
+    let mut buffer = [0; 32];
+    let mut file = File::open(HUGE_PAGE_SIZE_FILE).ok()?;
+    let length = file.read(&mut buffer).ok()?;
+    let text = str::from_utf8(&buffer[..length]).ok()?;
+    text.trim().parse().ok()
 }

@@ -10,6 +10,8 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
+raft_node::limit_huge_pages_at_start!();
+
 fn main() -> ExitCode {
     raft_node::allocator::return_large_blocks(&ALLOCATOR);
     #[cfg(feature = "lua")]

@@ -22,6 +22,7 @@ mod forming;
 mod fresh_machine;
 mod gate;
 mod histories;
+mod huge_pages;
 mod import;
 mod inspection;
 mod leader;

@@ -5,6 +5,8 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+raft_node::limit_huge_pages_at_start!();
+
 fn main() -> ExitCode {
     raft_node::allocator::return_large_blocks(&ALLOCATOR);
     raft_gate::run()
