@@ -2,7 +2,7 @@
 //! with it.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -67,6 +67,38 @@ fn the_copy_for_singletons_follows_the_files_of_clients_and_has_no_others() {
     let before = inode();
     fs::remove_file(from.join("revoked.pem")).unwrap();
     update(&all[..3]);
+    assert_eq!(inode(), before);
+}
+
+#[test]
+fn the_copy_for_the_gate_has_all_files_but_the_keys_of_nodes_and_the_ca() {
+    deadline::start();
+    let host = tempfile::tempdir().unwrap();
+    let [config, from, to] = ["raft.ini", "tls", "copy"].map(|name| host.path().join(name));
+    let hidden = ["node-1.key", "node-1.key.old", "ca.key", "company/host.key"];
+    let shown = ["ca.pem", "client.key", "gate-node-1.key", "company/any name"];
+    fs::create_dir_all(from.join("company")).unwrap();
+    for name in hidden.iter().chain(&shown) {
+        fs::write(from.join(name), name).unwrap();
+    }
+    symlink("company", from.join("live")).unwrap();
+    let update = |settings: &str| {
+        fs::write(&config, settings.replace("FROM", from.to_str().unwrap())).unwrap();
+        let mut script = Command::new(packaged("raft-gate/raft-gate-tls"));
+        assert!(script.args([&from, &to, &config]).status().unwrap().success());
+    };
+    let is_copied = |name: &str| fs::read(to.join(name)).ok() == fs::read(from.join(name)).ok();
+    let inode = || to.join("client.key").metadata().unwrap().ino();
+
+    update("[Gate]\nCertificate = FROM/node-1.pem\n");
+    assert!(is_copied("node-1.key"), "the gate was given this key");
+    let before = inode();
+    fs::write(from.join("ca.pem"), "renewed").unwrap();
+    fs::remove_file(from.join("gate-node-1.key")).unwrap();
+    update("[Tls]\nkey: FROM/live/host.key\n[Gate]\n");
+    assert_eq!(hidden.map(|name| to.join(name).exists()), [false; 4]);
+    assert_eq!(shown.map(is_copied), [true; 4]);
+    assert!(is_copied("live/any name"));
     assert_eq!(inode(), before);
 }
 
