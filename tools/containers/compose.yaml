@@ -1,10 +1,13 @@
 # Three nodes on one machine, each with a gate. See docs/containers.md.
-name: raft
+# Another name makes another cluster, with volumes of its own.
+name: ${RAFT_CLUSTER_NAME:-raft}
 
 x-node: &node
   image: ${IMAGE:-localhost/raft:latest}
   environment:
     RAFT_NODES: raft-1=raft-1:3111,raft-2=raft-2:3111,raft-3=raft-3:3111
+    RAFT_CLUSTER_NAME: ${RAFT_CLUSTER_NAME:-raft}
+    RAFT_CLUSTER_FORMCLUSTER: ${RAFT_CLUSTER_FORMCLUSTER:-yes}
     RAFT_CLUSTER_AUTOJOIN: "True"
     RAFT_CLUSTER_DATADIRECTORY: /var/lib/raft
     # The rest of mem_limit is for the gate and the kernel.
@@ -17,8 +20,8 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   healthcheck:
-    # Both the node and its gate are ready.
-    test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:8111/readyz", "http://127.0.0.1:2379/readyz"]
+    # Both the node and its gate are ready. Docker may set http_proxy, and this wget ignores no_proxy.
+    test: [CMD, wget, -q, -Y, "off", -O, /dev/null, "http://127.0.0.1:8111/readyz", "http://127.0.0.1:2379/readyz"]
     interval: 5s
     timeout: 5s
     start_period: 1m

@@ -2,13 +2,21 @@
 
 import json
 import shutil
+import tarfile
 from functools import partial
 from pathlib import Path
 
-from engine import CONTAINERS, EngineTest, Spec, redis, run
+from engine import CONTAINERS, IMAGE, EngineTest, Spec, redis, run
 from scenarios.load import retry
 
 DATA = "/var/lib/raft"
+# Nothing listens there.
+PROXY = {"http_proxy": "http://127.0.0.1:3128", "no_proxy": "127.0.0.1"}
+
+
+def compose_config(*variables):
+    words = ["env", *variables, "docker-compose", "config", "--format=json"]
+    return json.loads(run(*words, cwd=CONTAINERS))
 
 
 class Image(EngineTest):
@@ -27,16 +35,22 @@ class Image(EngineTest):
         self.assertEqual(retry("a read", lambda: redis(second, "get", "answer")), "42")
         self.assertEqual(redis(second, "get", "greeting"), "hello")
 
+    def test_it_becomes_an_archive_for_docker_load(self):
+        path = self.directory / "raft.tar"
+        run("skopeo", "copy", f"oci:{IMAGE}:latest", f"docker-archive:{path}:localhost/raft:latest")
+        with tarfile.open(path) as archive:
+            [manifest] = json.load(archive.extractfile("manifest.json"))
+        self.assertEqual(manifest["RepoTags"], ["localhost/raft:latest"])
+
 
 class Compose(EngineTest):
     def setUp(self):
-        config = run("docker-compose", "config", "--format=json", cwd=CONTAINERS)
-        self.services = json.loads(config)["services"]
+        self.services = compose_config()["services"]
         self.containers = {}
 
     def start(self, name):
         service = self.services[name]
-        spec = Spec(service["command"], service["environment"])
+        spec = Spec(service["command"], service["environment"] | PROXY)
         for volume in service["volumes"]:
             spec.mounts[volume["target"]] = self.engine.volume(volume["source"], volume["target"])
         self.containers[name] = self.engine.start(name, spec)
@@ -58,3 +72,10 @@ class Compose(EngineTest):
         self.up("raft-1")
         for container in self.containers.values():
             self.assertEqual(retry("a read", partial(redis, container, "get", "greeting")), "hello")
+
+    def test_a_name_makes_another_cluster_with_other_volumes(self):
+        for name, variables in {"raft": [], "billing": ["RAFT_CLUSTER_NAME=billing"]}.items():
+            config = compose_config(*variables)
+            self.assertEqual(config["volumes"]["data-1"]["name"], f"{name}_data-1")
+            for service in config["services"].values():
+                self.assertEqual(service["environment"]["RAFT_CLUSTER_NAME"], name)
