@@ -16,6 +16,8 @@ listenAddress: 0.0.0.0
 settings:
   Cluster:
     AutoJoin: true
+    # Set this once the cluster has formed.
+    # FormCluster: false
 
 node:
   # Before you lower this, remove the nodes with `raft-ctl members rm`.
@@ -23,6 +25,7 @@ node:
   storage:
     # Choose one with ext4 or XFS. If this is empty, Kubernetes uses its default class.
     className: ""
+    # To raise this later, follow docs/containers.md.
     size: 10Gi
   resources:
     requests:
@@ -35,6 +38,8 @@ node:
   topologyKey: kubernetes.io/hostname
   # How long a node may take to read or repair its data.
   startupSeconds: 1800
+  # New pods mount their volumes but run no node, as `raft-ctl recover` needs it.
+  maintenance: false
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
@@ -110,6 +115,7 @@ serviceMonitor:
   interval: 15s
   labels: {}
 
+# On OpenShift, set the three ids to null.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001

@@ -21,6 +21,8 @@ from scenarios.load import expect, retry, wait
 SLICES = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
 POLL_SECONDS = 0.3
 MAX_THREADS = 32
+# Ids like those that OpenShift gives a pod without any.
+ASSIGNED_IDS = {"runAsUser": 1000730000, "runAsGroup": 1000730000, "fsGroup": 1000730000}
 # A kubelet doesn't verify the certificate of a pod.
 UNVERIFIED = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 UNVERIFIED.check_hostname = False
@@ -35,7 +37,7 @@ class Pod:
         self.name = self.metadata["name"]
         self.spec = manifest["spec"]
         [self.definition] = self.spec["containers"]
-        self.security = self.spec["securityContext"]
+        self.security = ASSIGNED_IDS | self.spec["securityContext"]
         self.deleted = threading.Event()
         self.container = None
 

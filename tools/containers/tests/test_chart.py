@@ -8,7 +8,7 @@ from functools import partial
 
 from control_plane import HOSTS, ControlPlane
 from engine import CONTAINERS, ROOT, EngineTest, redis, run
-from kubelet import Kubelet, Pod
+from kubelet import ASSIGNED_IDS, Kubelet, Pod
 from scenarios.apiserver import CORE
 from scenarios.load import Failed, Load, eventually, retry, wait
 from scenarios.web import Refused
@@ -17,6 +17,7 @@ APPS = "/apis/apps/v1/namespaces/default"
 BATCH = "/apis/batch/v1/namespaces/default"
 VALUES = "image.repository=localhost/raft,gate.drainSeconds=1"
 EXIT_REMOVED = 6
+WRITES = 20
 
 
 class Chart(EngineTest):
@@ -136,6 +137,64 @@ class Chart(EngineTest):
             eventually(f"the end of {name}", nodes[name].container.exit_code, EXIT_REMOVED)
         self.apply("node.replicas=3")
         self.settle(voters=3)
+
+    def write_keys(self):
+        for number in range(WRITES):
+            retry("a write", partial(self.ctl, f"put key-{number} value"))
+
+    def assert_keys_are_kept(self):
+        self.settle(voters=3)
+        self.assertEqual(retry("a read", lambda: redis(self.gate(), "dbsize")), str(WRITES))
+
+    def test_a_lost_majority_is_recovered_in_maintenance(self):
+        self.apply()
+        self.settle(voters=3)
+        retry("the transfer", lambda: self.ctl("transfer-leader 1"))
+        self.write_keys()
+        self.apply("settings.Cluster.FormCluster=false")
+        self.settle(voters=3)
+        nodes = self.nodes()
+        for name in ["raft-2", "raft-3"]:
+            nodes[name].container.stop(signal.SIGKILL)
+        wait("an exhausted budget", lambda: not self.may_evict("raft-1"))
+
+        self.apply("node.maintenance=true")
+        for name in ["raft-2", "raft-3"]:
+            self.api.call("DELETE", f"{CORE}/persistentvolumeclaims/data-{name}")
+        self.replace_all(nodes)
+        nodes = self.nodes()
+        plan = json.loads(self.ctl("--json recover plan /var/lib/raft/1"))
+        self.ctl(f"recover apply --plan {plan['hash']} /var/lib/raft/1")
+        self.apply("node.maintenance=false")
+        self.replace_all(nodes)
+        self.assert_keys_are_kept()
+
+    def replace_all(self, old_pods):
+        """Unlike replace_pods, this works while an update replaces some of them."""
+        self.api.call("DELETE", f"{CORE}/pods?labelSelector=app.kubernetes.io/component=node")
+        gone = set(old_pods.values())
+        wait("new pods", lambda: len(set(self.nodes().values()) - gone) == len(gone))
+
+    def test_with_assigned_ids_the_data_outlives_a_new_size_and_a_new_installation(self):
+        self.add_tls_secret()
+        no_ids = [f"podSecurityContext.{key}=null" for key in ASSIGNED_IDS]
+        values = ["tls.secretName=raft-tls", *no_ids]
+        self.apply(*values, "node.storage.size=5Gi")
+        self.settle(voters=3)
+        self.write_keys()
+        nodes = self.nodes()
+        self.assertEqual(nodes["raft-1"].security["runAsUser"], ASSIGNED_IDS["runAsUser"])
+
+        self.api.call("DELETE", f"{APPS}/statefulsets/raft?propagationPolicy=Orphan")
+        wait("its end", lambda: not self.api.call("GET", f"{APPS}/statefulsets")["items"])
+        self.apply("node.storage.size=10Gi")
+        self.settle(voters=3)
+        self.assertEqual(self.nodes(), nodes)
+
+        self.plane.helm("uninstall", "raft")
+        wait("the end of all pods", lambda: not self.api.call("GET", f"{CORE}/pods")["items"])
+        self.apply(*values)
+        self.assert_keys_are_kept()
 
     def test_with_issued_certificates_clients_and_monitors_reach_the_pods(self):
         self.apply("tls.issuerRef.name=ca", "gate.tls.enabled=true", "serviceMonitor.enabled=true")

@@ -1,5 +1,6 @@
 """What the chart makes of its values."""
 
+import re
 import unittest
 
 from engine import CONTAINERS, run
@@ -27,6 +28,21 @@ class Values(unittest.TestCase):
         manifests = render("--set-json=settings.Storage.MaxMemory=1000000000")
         self.assertIn('RAFT_STORAGE_MAXMEMORY value: "1000000000"', manifests)
         self.assertNotIn("MiB", manifests)
+
+    def test_installations_share_no_address_and_keep_the_identity_of_existing_volumes(self):
+        addresses = []
+        for release, namespace in [("raft", "live"), ("raft", "staging"), ("other", "live")]:
+            words = ["helm", "template", release, *CHART, f"--namespace={namespace}"]
+            manifests = run(*words)
+            self.assertEqual(manifests, run(*words, "--is-upgrade"))
+            self.assertRegex(manifests, r'RAFT_CLUSTER_NAME\s+value: "raft"')
+            self.assertNotIn("CLUSTERID", manifests)
+            addresses += set(re.findall(r"=([a-z][\w.-]+:3111)", manifests))
+        self.assertEqual(len(set(addresses)), 9)
+
+    def test_a_switch_that_is_off_reaches_the_nodes(self):
+        manifests = render("--set=settings.Cluster.FormCluster=false")
+        self.assertIn('RAFT_CLUSTER_FORMCLUSTER value: "false"', manifests)
 
     def test_wrong_values_are_refused(self):
         errors = {

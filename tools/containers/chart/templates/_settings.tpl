@@ -10,7 +10,11 @@
 {{ $mebibytes }}MiB
 {{- end }}
 
-{{/* The value of RAFT_NODES. The label of a node is the name of its pod. */}}
+{{/*
+The value of RAFT_NODES. The label of a node is the name of its pod. The addresses have release and namespace, by which
+nodes tell installations apart. A generated Name or ClusterId would lock out existing volumes, and a template can't
+know whether there are any: under `helm template`, each run is an installation, and `lookup` finds nothing.
+*/}}
 {{- define "raft.nodes" -}}
 {{- $name := include "raft.name" . -}}
 {{- $nodes := list -}}

@@ -40,14 +40,21 @@ spec:
       {{- include "raft.podSpec" $component | nindent 6 }}
       containers:
         - name: node
+          ports:
+            - {name: raft, containerPort: 3111}
+            - {name: http, containerPort: 8111}
+          {{- if .Values.node.maintenance }}
+          # Without a handler, the first process of a container ignores SIGTERM.
+          command: [sh, -c, "trap 'exit 0' TERM; while true; do sleep 1; done"]
+          # The pod is never ready. So no rolling update goes on to stop the other nodes.
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+          {{- else }}
           command:
             - raft
             - --node=$(POD_NAME)
             - --listen={{ .Values.listenAddress }}:3111
             - --http={{ .Values.listenAddress }}:8111
-          ports:
-            - {name: raft, containerPort: 3111}
-            - {name: http, containerPort: 8111}
           # This page answers once the node has read its data.
           startupProbe:
             httpGet: {path: /metrics, port: http}
@@ -55,6 +62,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: {{ div .Values.node.startupSeconds 2 }}
           {{- include "raft.probes" (dict "port" "http" "scheme" "HTTP") | nindent 10 }}
+          {{- end }}
           {{- include "raft.container" $component | nindent 10 }}
             - name: data
               mountPath: /var/lib/raft
