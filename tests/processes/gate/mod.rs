@@ -6,6 +6,7 @@ pub(crate) mod etcd;
 mod etcd_calls;
 mod etcd_programs;
 mod executed;
+mod feature_level;
 mod health;
 mod large_replies;
 mod leases;

@@ -11,8 +11,11 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 use raft_node::client::{Access, Client, Failure, Options, Reason};
+use raft_node::kv::FEATURE_LEVEL;
 use raft_node::model::{Configuration, MemberRole};
-use raft_node::wire::{Consistency, Intent, NodeQuestion, RefusalCause, RefusalCode, StatusReply};
+use raft_node::wire::{
+    Consistency, Intent, NodeQuestion, RefusalCause, RefusalCode, StatusReply, StatusRole,
+};
 
 use self::continuity::Continuity;
 pub(crate) use self::health::{Health, Obstacle};
@@ -27,8 +30,12 @@ pub(crate) const ETCD_LEVEL: u32 = raft_node::etcd::LEVEL;
 /// The pause between two probes of the cluster.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The shorter pause after a failed probe, so that the gate soon notices a new leader.
+/// The shorter pause after a failed probe, and while the feature level can still rise. So the gate soon
+/// notices a new leader or level.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long the leader of a new cluster may take to propose the first feature level.
+const FIRST_LEVEL_TIME: Duration = Duration::from_secs(5);
 
 /// How often the gate asks whether its own user is an admin. Roles change while it runs.
 const ADMIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,8 +50,8 @@ pub(crate) struct Cluster {
     needed_level: u32,
     /// The highest feature level that a node has told.
     level: AtomicU32,
-    /// Whether that level is too low for some commands.
-    is_outdated: AtomicBool,
+    /// Whether a leader has told the level.
+    knows_level: AtomicBool,
     /// The first 63 bits of the cluster's id, or [`UNKNOWN_ID`].
     id: AtomicU64,
     /// How many voters are a majority; 0 until a leader has told its members.
@@ -65,6 +72,11 @@ impl Cluster {
         Cluster { needed_level, ..Cluster::default() }
     }
 
+    /// A cluster whose feature level the gate needn't ask for.
+    pub(crate) fn at_level(needed_level: u32, level: u32) -> Cluster {
+        Cluster { level: level.into(), knows_level: true.into(), ..Cluster::new(needed_level) }
+    }
+
     /// A number that identifies the cluster. It has 63 bits, and is 0 until a node has told it.
     pub(crate) fn id(&self) -> u64 {
         self.id.load(Ordering::Relaxed)
@@ -73,6 +85,24 @@ impl Cluster {
     /// Whether a node has told this feature level, or a higher one.
     pub(crate) fn has_level(&self, level: u32) -> bool {
         self.level.load(Ordering::Relaxed) >= level
+    }
+
+    pub(crate) fn knows_level(&self) -> bool {
+        self.knows_level.load(Ordering::Acquire)
+    }
+
+    /// Takes the id and the feature level from the status of a node that has just answered a read as the leader.
+    pub(crate) fn learn_level(&self, status: &StatusReply) {
+        self.id.store(id_in(status), Ordering::Relaxed);
+        // The level never falls, but a node reports a lower one until it has applied its log.
+        self.level.fetch_max(status.feature_level, Ordering::Relaxed);
+        if status.feature_level > 0 || stays_without_level(status) {
+            self.knows_level.store(true, Ordering::Release);
+        }
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.knows_level() && !self.has_level(self.needed_level)
     }
 
     /// How many nodes sync a write before it is acknowledged, if that is known.
@@ -119,7 +149,7 @@ impl Cluster {
                         anonymous.check(&mut client);
                     }
                     audit::report(&mut client);
-                    thread::sleep(PAUSE);
+                    thread::sleep(if self.has_level(FEATURE_LEVEL) { PAUSE } else { RETRY_PAUSE });
                 }
                 Err(obstacle) => {
                     self.health.note_failure(obstacle, deadline);
@@ -144,25 +174,23 @@ impl Cluster {
         let status = check_leader(client, continuity).and_then(|()| client.status());
         let status = status.map_err(|failure| Obstacle::of_failure(&failure, client))?;
         self.majority.store(majority_of(&status.configuration), Ordering::Relaxed);
+        self.learn_level(&status);
         let Some(obstacle) = Obstacle::of_leader(&status) else { return Ok(status) };
-        // Reads still work. So the gate still needs the cluster's id and level, and has denials to report.
-        self.update_level(id_in(&status), status.feature_level);
+        // Reads still work. So the gate still has denials to report.
         audit::report(client);
         Err(obstacle)
     }
 
-    /// Takes the id and the feature level from the leader's status, and logs if the cluster's state differs
-    /// from `told`. Returns the state that is logged now.
+    /// Logs if the cluster's state differs from `told`. Returns the state that is logged now.
     fn note_status(&self, status: &StatusReply, expected: Option<&str>, told: Told) -> Told {
+        if !self.knows_level() {
+            return told;
+        }
         let name = status.cluster_name.as_str();
-        let level = self.update_level(id_in(status), status.feature_level);
+        let level = self.level.load(Ordering::Relaxed);
         let is_outdated = level < self.needed_level;
-        let was_outdated = self.is_outdated.swap(is_outdated, Ordering::Relaxed);
         let state = if is_outdated { Told::Outdated } else { Told::Serves };
-        // The level of a new cluster rises with its first entries, so the gate warns only when two probes
-        // in a row find it too low.
-        let is_newly_outdated = is_outdated && !was_outdated;
-        if state == told || is_newly_outdated {
+        if state == told {
             return told;
         }
         if is_outdated {
@@ -177,19 +205,9 @@ impl Cluster {
         state
     }
 
-    /// Stores the id and the level that a node has reported, and returns the cluster's level. That never
-    /// falls, but a node that has just started reports a lower one until it has applied its log.
-    fn update_level(&self, id: u64, reported: u32) -> u32 {
-        let previous_id = self.id.swap(id, Ordering::Relaxed);
-        let known = if previous_id == id { self.level.load(Ordering::Relaxed) } else { 0 };
-        let level = reported.max(known);
-        self.level.store(level, Ordering::Relaxed);
-        level
-    }
-
     /// What to do if the cluster is too old.
     pub(crate) fn advice(&self) -> Option<&'static str> {
-        self.is_outdated.load(Ordering::Relaxed).then_some(MUST_BE_UPGRADED)
+        self.is_outdated().then_some(MUST_BE_UPGRADED)
     }
 
     /// If an outdated cluster has refused a request that it doesn't know, replaces the refusal's text by
@@ -217,6 +235,12 @@ fn majority_of(configuration: &Configuration) -> usize {
     };
     let voters = count(MemberRole::votes_in_outgoing).min(count(MemberRole::votes_in_incoming));
     voters / 2 + 1
+}
+
+/// Whether a cluster at level 0 isn't just new. Before version 0.5, an absent member keeps it there.
+fn stays_without_level(status: &StatusReply) -> bool {
+    let has_had_time = status.role == StatusRole::Leader && status.role_for >= FIRST_LEVEL_TIME;
+    has_had_time && status.applied == status.last
 }
 
 /// The first 63 of the 128 bits of the cluster's id.
@@ -280,15 +304,16 @@ fn check_leader(client: &mut Client, continuity: &mut Continuity) -> Result<(), 
     // linearizable read. This one needs no permission.
     match client.known_users(&[]) {
         // Nodes before version 0.3 know no users.
-        Err(Failure::Refused(refused))
-            if matches!(refused.reason, Reason::Node { code: RefusalCode::Unsupported, .. }) =>
-        {
-            Ok(())
-        }
+        Err(failure) if is_unsupported(&failure) => Ok(()),
         known => known
             .map(|seen| continuity.answered(seen.read_index))
             .inspect_err(|failure| continuity.failed(failure)),
     }
+}
+
+pub(crate) fn is_unsupported(failure: &Failure) -> bool {
+    let Failure::Refused(refused) = failure else { return false };
+    matches!(refused.reason, Reason::Node { code: RefusalCode::Unsupported, .. })
 }
 
 /// Closes these sessions, so that the cluster no longer remembers them. The result disconnects when
@@ -326,18 +351,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_has_just_started_does_not_make_the_cluster_look_old() {
-        let cluster = Cluster::new(ETCD_LEVEL);
-        assert_eq!(cluster.update_level(7, 0), 0);
-        assert_eq!(cluster.update_level(7, ETCD_LEVEL), ETCD_LEVEL);
-        assert_eq!(cluster.update_level(7, 0), ETCD_LEVEL);
-        assert_eq!(cluster.update_level(8, 1), 1, "another cluster may be older");
-    }
-
-    #[test]
     fn an_old_cluster_is_not_the_reason_why_a_user_lacks_a_permission() {
-        let cluster = Cluster::new(ETCD_LEVEL);
-        cluster.is_outdated.store(true, Ordering::Relaxed);
+        let cluster = Cluster::at_level(ETCD_LEVEL, 1);
         let explained = |text: &str| {
             let reason = Reason::Node { code: RefusalCode::Unsupported, text: text.to_owned() };
             let refused = Refused { reason, tried: Vec::new() };

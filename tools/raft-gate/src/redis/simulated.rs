@@ -124,7 +124,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         let mut dispatchers = || Dispatchers::seeded(options, random.random(), lookout.clone());
         RedisGate {
             gate,
-            cluster: Cluster::new(REDIS_LEVEL),
+            cluster: Cluster::at_level(REDIS_LEVEL, REDIS_LEVEL),
             dials: Dials { requested: RefCell::default(), socket_type: PhantomData },
             upstreams: Pool::with(dispatchers(), &greeting.clone().with(access), Token(0)),
             links: Links::with(dispatchers(), &greeting),

@@ -20,6 +20,7 @@ use std::iter::successors;
 use bytes::Bytes;
 use raft_node::kv::{MAX_STEPS, TransactionBuilder};
 use raft_node::model::Time;
+use raft_node::redis::report::ReportRequest;
 use raft_node::redis::{self, Reply, Script};
 
 use super::calls::{After, Job};
@@ -65,6 +66,8 @@ pub(crate) struct Batch {
     pub(crate) transaction: TransactionBuilder,
     /// What is sent otherwise.
     pub(crate) calls: redis::Batch,
+    /// The report that `calls` asks for if the nodes turn out to support that.
+    pub(crate) wanted_report: ReportRequest,
     /// One for each command, in the order in which they were added.
     pub(super) slots: Vec<Slot>,
     /// Whether nothing else may be added.

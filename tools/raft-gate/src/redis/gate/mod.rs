@@ -318,8 +318,8 @@ impl Gate {
         batch.calls.wall = self.now.wall;
         batch.calls.seed = self.random.random();
         batch.calls.wants_log = !batch.calls.scripts.is_empty() && answers::logs_scripts();
-        let slow_after = self.parameters.slow_after();
-        batch.calls.report = self.nodes_report.then_some(ReportRequest { slow_after });
+        batch.wanted_report = ReportRequest { slow_after: self.parameters.slow_after() };
+        batch.calls.report = self.nodes_report.then_some(batch.wanted_report);
         Work::Batch(batch)
     }
 

@@ -14,6 +14,9 @@
 //! | changes, while the connection's own session is usable | `Work` |
 //! | changes otherwise | `ReadLogTime`, `OpenSession`, `Work` |
 //! | a command of `RAFT.ONCE`, whose client chooses session and number | `ReadClientSession`, `Work` |
+//!
+//! The encoding of a batch depends on the cluster's feature level. Until the gate knows that, `FindLeader` and
+//! `ReadLevel` precede these requests.
 
 use std::time::Duration;
 
@@ -21,12 +24,14 @@ use mio::Token;
 use raft_node::client::rules::{Ask, Greeting, Numbering, Session};
 use raft_node::client::{Access, Dispatcher, Failure, Reason, Refused, Seen};
 use raft_node::daemon;
-use raft_node::kv::{Answer, MAX_COMMAND_BYTES};
+use raft_node::kv::{Answer, MAX_COMMAND_BYTES, UserQuery};
 use raft_node::model::{Index, LogTime, Malformed, Time};
+use raft_node::redis::report::REPORTS_LEVEL;
 use raft_node::wire::{Consistency, LONG_CALLS_LEVEL, RefusalCode, ReplyBody};
 
 use super::dialer::Dialer;
 use super::transport::{Dialed, Dispatchers, Io, Transport};
+use crate::cluster::is_unsupported;
 use crate::redis::gate::{Batch, Kind, Work};
 
 /// A session that was idle for this long is replaced by a new one, because the cluster may have evicted it.
@@ -35,6 +40,9 @@ const MAX_SESSION_IDLE: Duration = Duration::from_secs(600);
 
 /// The shortest timeout of a request, even if its work has used up its time while it was queued.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The pause before a new cluster is asked for its feature level again.
+const LEVEL_PAUSE: Duration = Duration::from_millis(5);
 
 /// Which work a connection carries. That never changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,7 +83,9 @@ pub(crate) struct Upstream<T: Transport = Dialer> {
 /// Which request of a piece of work the dispatcher has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// A request that prepares a session. Nothing of the work itself was sent.
+    /// None until this time, because the leader is about to apply the cluster's first feature level.
+    AwaitingLevel { until: Time },
+    /// A request that prepares the work. Nothing of the work itself was sent.
     Preparing,
     /// The request with the work itself.
     Submitted,
@@ -84,6 +94,10 @@ enum Phase {
 /// What a request is for. The dispatcher returns this tag with the outcome, and it decides the next step.
 #[derive(Debug)]
 pub(super) enum Purpose {
+    /// A read that only the leader answers. The next request goes to the same node.
+    FindLeader,
+    /// Reads that node's status, for the feature level.
+    ReadLevel,
     /// Reads the cluster's log time. A session is identified by its name and the log time of its opening.
     ReadLogTime,
     /// Opens this session, which then becomes the connection's own.
@@ -196,7 +210,10 @@ impl<T: Transport> Upstream<T> {
 
     /// When [`Upstream::time_passed`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.dispatcher.timer()
+        match self.phase {
+            Phase::AwaitingLevel { until } => Some(until),
+            Phase::Preparing | Phase::Submitted => self.dispatcher.timer(),
+        }
     }
 
     /// Lets `withdraw` remove commands from the batch under way, as long as that has certainly had no
@@ -226,6 +243,27 @@ impl<T: Transport> Upstream<T> {
         assert!(self.is_idle(), "it carries one piece of work at a time");
         self.work = Some(work);
         self.last_used = io.now;
+        self.prepare_level(io)
+    }
+
+    /// Asks for the cluster's feature level if a batch needs it and has the time. Otherwise continues the work.
+    fn prepare_level(&mut self, io: &Io<'_, T>) -> Option<Ended> {
+        let is_late = self.work.as_ref().is_some_and(|work| work.deadline() <= io.now);
+        if io.cluster.knows_level() || self.batch().is_none() || is_late {
+            return self.prepare_session(io);
+        }
+        let ask = Ask::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Lease);
+        self.submit(Ok(ask), Purpose::FindLeader, io)
+    }
+
+    /// Submits the first request for the session that the work needs, or else the work itself.
+    fn prepare_session(&mut self, io: &Io<'_, T>) -> Option<Ended> {
+        // The gate may have learned the level since it sealed the batch.
+        if let Some(Work::Batch(batch)) = &mut self.work
+            && io.cluster.has_level(REPORTS_LEVEL)
+        {
+            batch.calls.report = Some(batch.wanted_report);
+        }
         if let Some(Batch { once: Some((session_name, _)), .. }) = self.batch() {
             let ask = Session::ask(session_name);
             return self.submit(ask, Purpose::ReadClientSession, io);
@@ -257,6 +295,10 @@ impl<T: Transport> Upstream<T> {
 
     /// Continues after the [deadline](Upstream::deadline) has come.
     pub(crate) fn time_passed(&mut self, io: &Io<'_, T>) -> Option<Ended> {
+        if let Phase::AwaitingLevel { .. } = self.phase {
+            self.phase = Phase::Preparing;
+            return self.prepare_level(io);
+        }
         self.dispatcher.time_passed(io.now);
         self.advance(io)
     }
@@ -269,6 +311,19 @@ impl<T: Transport> Upstream<T> {
             io.dialer.dial(self.pool_index, self.dial_attempt, dial.address, within);
         }
         match self.dispatcher.take_ended()? {
+            (Purpose::FindLeader, Ok(_)) => self.submit(Ok(Ask::status()), Purpose::ReadLevel, io),
+            // Nodes before version 0.3 don't know that read.
+            (Purpose::FindLeader, Err(failure)) if is_unsupported(&failure) => {
+                self.submit(Ok(Ask::status()), Purpose::ReadLevel, io)
+            }
+            (Purpose::ReadLevel, Ok(ReplyBody::Status(status))) => {
+                io.cluster.learn_level(&status);
+                if io.cluster.knows_level() {
+                    return self.prepare_session(io);
+                }
+                self.phase = Phase::AwaitingLevel { until: io.now + LEVEL_PAUSE };
+                None
+            }
             (Purpose::ReadLogTime, Ok(ReplyBody::Answer { log_time, .. })) => {
                 let session = Session::new(&self.own_session.name(), log_time);
                 self.submit(session.open(), Purpose::OpenSession(session), io)
@@ -286,7 +341,7 @@ impl<T: Transport> Upstream<T> {
                 Purpose::ReadLogTime | Purpose::OpenSession(_) | Purpose::ReadClientSession,
                 Err(failure),
             ) => self.end_work(Err(self.refusal_of_unsent_work(failure)), io),
-            // This is the outcome of the work itself.
+            // This is the outcome of the work itself, or the failure of a read for the level.
             (_, result) => self.end_work(result, io),
         }
     }

@@ -1,0 +1,100 @@
+//! A gate that meets a new cluster uses the cluster's feature level from its first command on.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use raft_node::wire::{FrameReader, Incoming, Purpose, ReplyBody};
+use redis::Value;
+
+use super::{Gate, ask};
+use crate::bench::{Cluster, Shape, assert_contains};
+
+/// How many statuses show a new leader that has yet to set the level.
+const EARLY_STATUSES: usize = 20;
+
+/// Starts a proxy for node 1 that prolongs the moment before a new cluster has its level.
+fn start_proxy(cluster: &Cluster) -> SocketAddr {
+    let node = cluster.address(1);
+    let address = SocketAddr::new(node.0, cluster.another_port());
+    let listener = TcpListener::bind(address).unwrap();
+    let statuses = Arc::new(AtomicUsize::new(0));
+    thread::spawn(move || {
+        for gate in listener.incoming().flatten() {
+            let Ok(node) = TcpStream::connect(node) else { return };
+            let mut from = gate.try_clone().unwrap();
+            let mut to = node.try_clone().unwrap();
+            thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
+            let statuses = Arc::clone(&statuses);
+            thread::spawn(move || forward_replies(node, gate, &statuses));
+        }
+    });
+    address
+}
+
+fn forward_replies(
+    mut node: TcpStream,
+    mut gate: TcpStream,
+    statuses: &AtomicUsize,
+) -> io::Result<()> {
+    let mut reader = FrameReader::calling(Purpose::Client);
+    let mut is_accepted = false;
+    let mut buffer = [0; 4096];
+    while let length @ 1.. = node.read(&mut buffer)? {
+        reader.fill(&mut &buffer[..length], length)?;
+        let mut out = BytesMut::new();
+        if !is_accepted && let Some(answer) = reader.answer().unwrap() {
+            answer.encode(&mut out);
+            is_accepted = true;
+        }
+        while is_accepted && let Some(frame) = reader.frame().unwrap() {
+            let Ok(Incoming::Reply(mut reply)) = frame.decode() else { return Ok(()) };
+            if let ReplyBody::Status(status) = &mut reply.body
+                && statuses.fetch_add(1, Ordering::Relaxed) < EARLY_STATUSES
+            {
+                status.feature_level = 0;
+                status.role_for = Duration::ZERO;
+            }
+            reply.encode(&mut out);
+        }
+        gate.write_all(&out)?;
+    }
+    Ok(())
+}
+
+fn info(gate: &Gate, section: &str) -> String {
+    ask(&mut gate.connect(), &format!("INFO {section}")).unwrap()
+}
+
+#[test]
+fn a_command_waits_for_the_level_that_the_leader_is_about_to_apply() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let proxy = start_proxy(&cluster).to_string();
+    let mut gate = Gate::start_with(&cluster, &["--endpoints", &proxy]);
+    assert_eq!(ask(&mut gate.connect(), "GET missing"), Ok(None::<String>));
+    assert_contains(&info(&gate, "stats"), &["keyspace_misses:1"]);
+    gate.process.wait_for_output("cluster_serves");
+    assert!(!gate.output().contains("cluster_outdated"));
+}
+
+#[test]
+fn commands_that_have_waited_for_the_cluster_get_its_level() {
+    let mut cluster = Cluster::new(&Shape::LONE);
+    // The commands must outlast the start of the node.
+    let gate = Gate::start_with(&cluster, &["--timeout", "60s"]);
+    let clients = ["GET missing\r\n", "CLIENT TRACKING ON\r\n"].map(|line| {
+        let mut client = gate.connect();
+        client.send_packed_command(line.as_bytes()).unwrap();
+        client
+    });
+    // The gate reads those commands before it answers a later client.
+    assert_eq!(ask(&mut gate.connect(), "PING"), Ok(()));
+    cluster.start_node(1);
+    let replies = clients.map(|mut client| client.recv_response());
+    assert_eq!(replies, [Ok(Value::Nil), Ok(Value::Okay)]);
+    assert_contains(&info(&gate, "stats"), &["keyspace_misses:1"]);
+}
