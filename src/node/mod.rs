@@ -19,6 +19,7 @@ mod server;
 
 pub use crate::daemon::{ONE_REQUEST, TO_TERMINAL};
 pub use bootstrap::Begin;
+pub(crate) use bootstrap::may_be_undecided;
 pub use connections::connection::{Callee, ConnectionId};
 pub use data::directory::{BlankStore, Formed, Store, open_on};
 pub use data::own_machine::INCONSISTENT_MACHINE;
