@@ -7,6 +7,7 @@ mod announcements;
 mod child;
 mod events;
 mod gate;
+mod own_cluster;
 mod plan;
 mod readiness;
 mod search;
@@ -160,6 +161,7 @@ impl Supervisor<'_> {
                 Ok(Event::Signal(SIGUSR2)) => self.upgrade_gate(),
                 Ok(Event::Signal(signal)) => self.signalled(signal),
                 Ok(Event::Found(found)) => self.found(&found),
+                Ok(Event::OwnCluster(cluster)) => self.launch_gate(cluster),
                 Ok(Event::Reported(pid, report)) => self.reported(pid, &report),
                 Ok(Event::LogEnded(pid)) => {
                     if let Some(child) = self.child(pid) {

@@ -128,6 +128,31 @@ fn a_gate_is_restarted_until_it_works_and_its_node_runs_on() {
 }
 
 #[test]
+fn a_gate_uses_the_cluster_of_its_node_while_the_other_hosts_run_an_empty_one() {
+    let mut host = Host::new(&Shape::USUAL);
+    host.cluster.start_all();
+    host.cluster.client().put_until_done("owner", "payments");
+    host.cluster.wait_until_all_have_caught_up();
+    host.cluster.end_all(Signal::KILL);
+    for id in host.cluster.ids() {
+        host.cluster.start_node_with(id, &["--data", &format!("unmounted-{id}")]);
+    }
+    host.cluster.client().put_until_done("owner", "nobody");
+    host.cluster.wait_until_all_have_caught_up();
+
+    // The volumes are mounted in turn. The short timeout is for the command that must fail.
+    host.cluster.node(1).shut_down();
+    host.cluster.wait_for_successor(1);
+    let mut supervisor = host.start(raft(), "-n 1 --gate --set Gate.Timeout=1s");
+    supervisor.wait_for_output("serving redis=");
+    assert_eq!(host.ask("GET owner").ok(), None);
+    host.cluster.node(2).kill();
+    host.cluster.start_node(2);
+    host.wait_for_answer("GET owner", "payments");
+    supervisor.shut_down();
+}
+
+#[test]
 fn the_gate_is_upgraded_through_its_supervisor() {
     let host = Host::new(&Shape::LONE);
     let mut supervisor = host.serve(raft());

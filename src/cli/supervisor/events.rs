@@ -10,12 +10,15 @@ use signal_hook::iterator::Signals;
 
 use super::readiness::Readiness;
 use super::search::LocalNodes;
+use crate::model::ClusterId;
 
 pub(super) enum Event {
     /// A signal arrived.
     Signal(i32),
     /// The search for the nodes of this host is finished.
     Found(LocalNodes),
+    /// The node's data directory was read, so its gate can start.
+    OwnCluster(Option<ClusterId>),
     /// A child has sent these lines of sd_notify(3).
     Reported(Pid, String),
     /// All output of a child is written to the log.

@@ -1,14 +1,17 @@
 //! Starts the gate, and restarts it. A gate keeps no data, so its end needn't cost the cluster a node.
 
 use std::process::ExitStatus;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use log::{error, info, log, warn};
 use rustix::process::Signal;
 
-use super::Supervisor;
 use super::child::{Child, Stage};
+use super::events::Event;
+use super::{Supervisor, own_cluster};
 use crate::cli::exit;
+use crate::model::ClusterId;
 
 /// What its lines in the log begin with.
 const LABEL: &str = "gate";
@@ -34,13 +37,28 @@ impl Supervisor<'_> {
 
     /// Starts the gate, if one is wanted and none runs.
     pub(super) fn start_gate(&mut self) {
+        let Some(directory) = self.plan.node_directory() else { return self.launch_gate(None) };
+        // A thread reads the directory, so that a stalled disk doesn't keep signals from being handled.
+        let to = self.sender.clone();
+        let read = move || {
+            // This fails only if the supervisor has ended.
+            let _ = to.send(Event::OwnCluster(own_cluster::read(&directory)));
+        };
+        if let Err(error) = thread::Builder::new().name("own cluster".to_owned()).spawn(read) {
+            error!(reason = "no thread can be started", error:%; "not_started");
+            self.gate_failed(exit::UNAVAILABLE);
+        }
+    }
+
+    /// Starts the process of a gate that uses only this cluster, or else the first one that serves it.
+    pub(super) fn launch_gate(&mut self, cluster: Option<ClusterId>) {
         let Some(program) = &self.plan.gate else { return };
         if self.gate.child.is_some() || self.is_stopping() {
             return;
         }
         self.gate.due = None;
         let lines = self.log.lines_of(self.plan.loaded.config.nodes.len(), LABEL);
-        match Child::start(self.plan.gate_command(program), lines, &self.sender) {
+        match Child::start(self.plan.gate_command(program, cluster), lines, &self.sender) {
             Ok(child) => {
                 info!(process = child.pid.as_raw_pid(); "gate_started");
                 self.gate.child = Some(child);

@@ -6,8 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::cli::arguments::Arguments;
-use crate::config::{Loaded, Node};
+use crate::config::{Loaded, Node, StorageClass};
 use crate::daemon::{self, LogFormat};
+use crate::model::ClusterId;
+
+/// Overrides `ClusterId` in raft.ini.
+const CLUSTER_ID_VARIABLE: &str = "RAFT_CLUSTER_CLUSTERID";
 
 /// What the supervisor runs.
 pub(crate) struct Plan<'a> {
@@ -43,8 +47,19 @@ impl Plan<'_> {
         Ok(command)
     }
 
-    pub(super) fn gate_command(&self, program: &Path) -> Command {
+    /// The data directory of the only node, if that keeps its data in files.
+    pub(super) fn node_directory(&self) -> Option<PathBuf> {
+        let config = &self.loaded.config;
+        let node = self.node.as_ref()?;
+        (config.cluster.storage_class == StorageClass::File).then(|| config.data_directory(node))
+    }
+
+    /// The command of a gate that is bound to this cluster, unless the configuration names one.
+    pub(super) fn gate_command(&self, program: &Path, cluster: Option<ClusterId>) -> Command {
         let mut command = self.command(program);
+        if let Some(cluster) = self.loaded.config.cluster.cluster_id.or(cluster) {
+            command.env(CLUSTER_ID_VARIABLE, cluster.to_string());
+        }
         // It may be set for `raft-ctl`, and lead to another cluster.
         command.env_remove("RAFT_ENDPOINTS");
         command

@@ -1,0 +1,33 @@
+//! Finds the cluster to which the gate of `--gate` is bound: the one in its node's data directory.
+//!
+//! Otherwise the gate would stay with the first cluster that serves it. That may be an empty one, which the
+//! other hosts have formed while their volumes weren't mounted. The node itself can't be asked, because it
+//! answers only after it has read its data.
+
+use std::path::Path;
+
+use crate::model::{BootstrapEntry, ClusterId, Index};
+use crate::node::may_be_undecided;
+use crate::storage::{Inspection, RealDisk};
+
+/// The cluster of this data directory. `None` if the node has yet to choose one, or if the directory can't be
+/// read, which the node reports.
+pub(super) fn read(directory: &Path) -> Option<ClusterId> {
+    let inspection = Inspection::open(RealDisk, directory).ok()?;
+    let (cluster, _) = inspection.meta().ok()?.identity.cluster?;
+    (!may_be_given_up(&inspection)).then_some(cluster)
+}
+
+/// Whether the cluster is so new that the node may still leave it for a competing one.
+fn may_be_given_up(inspection: &Inspection<RealDisk>) -> bool {
+    // This check saves reading a long log.
+    if inspection.snapshots().is_ok_and(|snapshots| !snapshots.is_empty()) {
+        return false;
+    }
+    let mut is_undecided = true;
+    let read = inspection.entries(BootstrapEntry::ID.index, Index(u64::MAX), &mut |entry| {
+        is_undecided = may_be_undecided(entry.header.id);
+        is_undecided
+    });
+    read.is_ok() && is_undecided
+}
