@@ -222,6 +222,7 @@ fn name(request: &RequestBody) -> &'static str {
                 NodeQuestion::Archive { report: None } => "health",
                 NodeQuestion::Archive { .. } => "backup follow",
                 NodeQuestion::Clients => "top",
+                NodeQuestion::Sightings => "status",
             }
         }
         RequestBody::Read { query, .. } if Lookup::decode(query).is_ok() => "get",
@@ -309,6 +310,7 @@ fn examples() -> Vec<RequestBody> {
         NodeQuestion::Events { from: 0 },
         levels,
         NodeQuestion::Clients,
+        NodeQuestion::Sightings,
         NodeQuestion::LogLevels { set: Some(String::new()) },
         NodeQuestion::Permits(Intent::Transfer),
         NodeQuestion::Report(Vec::new()),
@@ -516,7 +518,7 @@ fn a_node_may_only_fetch_what_it_has_lost() {
     names.dedup();
     let (fetches, of_all) = (
         ["repair", "snapshot ls", "snapshot save"],
-        ["--dry-run", "a gate's report of refusals", "health"],
+        ["status", "--dry-run", "a gate's report of refusals", "health"],
     );
     assert_eq!(names, [&["ping", "status", "user whoami"][..], &fetches, &of_all].concat());
 }

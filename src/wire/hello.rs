@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::chunk::SNAPSHOT_BYTES;
 use super::handshake::{HEADER_BYTES, after_header, begin, seal};
-use super::{HelloRefusal, fields};
+use super::{HelloRefusal, Sighting, fields};
 use crate::model::{
     Boot, ByteReader, ClusterId, Epoch, Incarnation, Index, LogId, Malformed, Member, NodeId,
     SnapshotId, StartNumber, Term,
@@ -46,6 +46,9 @@ const APPLICATION: u16 = 6;
 /// The tag of the field that tells an applicant where the leader is.
 const LEADER: u16 = 7;
 
+/// The tag of the field that tells where the sender sees the other members.
+const SIGHTINGS: u16 = 8;
+
 /// A node with an empty directory asks to become a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Application {
@@ -69,6 +72,7 @@ pub(crate) struct Tags {
     pub(crate) application: Option<Application>,
     /// The leader that the sender follows, and its address.
     pub(crate) leader: Option<(NodeId, String)>,
+    pub(crate) sightings: Vec<Sighting>,
 }
 
 const PEER: u8 = 1;
@@ -447,6 +451,12 @@ fn put_tagged(party: &Party, tags: &Tags, out: &mut BytesMut) {
         out.put_u16_le(leader.number());
         fields::put_short_text(address, out);
     }
+    if !tags.sightings.is_empty() {
+        let list = Sighting::encode_list(&tags.sightings);
+        out.put_u16_le(SIGHTINGS);
+        out.put_u16_le(list.len() as u16);
+        out.put_slice(&list);
+    }
 }
 
 /// Reads the tagged fields.
@@ -470,6 +480,7 @@ fn take_tagged(party: &mut Party, reader: &mut ByteReader<'_>) -> Result<Tags, M
                 let address = fields::short_text(&mut value, "address of the leader")?;
                 tags.leader = leader.zip(Some(address));
             }
+            SIGHTINGS => tags.sightings = Sighting::decode_list(&mut value)?,
             _ => return Ok(()),
         }
         value.finish()

@@ -27,6 +27,7 @@ mod polled;
 mod reader;
 mod reply;
 mod request;
+mod sighting;
 mod status;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -54,6 +55,7 @@ pub use request::{Consistency, Request, RequestBody};
 pub use status::{Awaited, HealthReason, PeerReport, StatusReply, StatusRole, StorageKind};
 
 pub(crate) use hello::Claim;
+pub(crate) use sighting::Sighting;
 
 // For this project's programs and tests.
 #[doc(hidden)]

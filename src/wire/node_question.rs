@@ -13,6 +13,7 @@ const CLIENTS: u8 = 66;
 const PERMITS: u8 = 67;
 const REPORT: u8 = 68;
 const ARCHIVE: u8 = 69;
+const SIGHTINGS: u8 = 70;
 
 /// The most incidents of a report.
 #[doc(hidden)]
@@ -46,6 +47,9 @@ pub enum NodeQuestion {
     /// The node's [`ArchiveState`]. An archiver sends its report with this.
     #[doc(hidden)]
     Archive { report: Option<ArchiveReport> },
+    /// At which IP addresses the node sees the members that have host names.
+    #[doc(hidden)]
+    Sightings,
 }
 
 /// How far an archiver has got.
@@ -155,6 +159,7 @@ impl NodeQuestion {
                 out.put_u64_le(report.map_or(0, |report| report.last.0));
             }
             NodeQuestion::Clients => out.put_u8(CLIENTS),
+            NodeQuestion::Sightings => out.put_u8(SIGHTINGS),
             NodeQuestion::Permits(intent) => {
                 out.put_u8(PERMITS);
                 intent.encode(out);
@@ -183,6 +188,7 @@ impl NodeQuestion {
                 NodeQuestion::Archive { report: age.map(|age| ArchiveReport { age, last }) }
             }
             CLIENTS => NodeQuestion::Clients,
+            SIGHTINGS => NodeQuestion::Sightings,
             PERMITS => NodeQuestion::Permits(Intent::decode(&mut reader)?),
             REPORT => {
                 let incidents = (0..reader.u8("incidents")?).map(|_| Incident::decode(&mut reader));

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use super::frame::FrameHeader;
 use super::handshake::Handshake;
 use super::hello::Tags;
-use super::{Foreign, Frame, Hello, HelloAnswer, Purpose, Traffic, WireError};
+use super::{Foreign, Frame, Hello, HelloAnswer, Purpose, Sighting, Traffic, WireError};
 
 /// The buffer space for the first read of a connection. It doubles when a read fills it.
 const FIRST_READ_BYTES: usize = 4 << 10;
@@ -214,6 +214,11 @@ impl FrameReader {
     #[cfg(feature = "node")]
     pub(crate) const fn leader(&self) -> Option<&(crate::model::NodeId, String)> {
         self.tags.leader.as_ref()
+    }
+
+    /// Where the other side sees the other members, if it is a node that has accepted a hello.
+    pub(crate) fn sightings(&self) -> &[Sighting] {
+        &self.tags.sightings
     }
 
     /// The name of the other side's state machine, if it is a node that doesn't run the key-value store.

@@ -1,5 +1,5 @@
 //! When and where the node calls other nodes: one attempt at a time for each, with growing pauses
-//! after failures.
+//! after failures. Only a call to where another member sees the node doesn't wait for the attempt under way.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,6 +20,11 @@ const URGENT_PAUSE: Duration = Duration::from_millis(2);
 /// The time between two urgent calls of a node, so that connections that end at once don't make this
 /// node spin.
 const URGENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pauses before the calls to where another member sees a node. The first gives the node's name a head
+/// start. They are few, because the IP address may be that of a proxy, or pass to another host.
+const SIGHTING_PAUSES: [Duration; 3] =
+    [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(3)];
 
 /// Who has reported a node's address, the most reliable source first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -55,9 +60,34 @@ struct Call {
     reached_at: Option<SocketAddr>,
     /// The earliest time for the next urgent call.
     urgent_from: Time,
+    sighted: Option<Sighted>,
+}
+
+/// The next call to where another member sees the node.
+#[derive(Clone, Copy, Debug)]
+struct Sighted {
+    address: SocketAddr,
+    due: Time,
+    /// How many such calls precede it.
+    earlier_calls: usize,
+}
+
+impl Sighted {
+    fn after(earlier_calls: usize, address: SocketAddr, now: Time) -> Option<Sighted> {
+        let pause = SIGHTING_PAUSES.get(earlier_calls)?;
+        Some(Sighted { address, due: now + *pause, earlier_calls })
+    }
 }
 
 impl Call {
+    fn due(&self) -> Option<Time> {
+        let regular = match self.state {
+            State::Due(at) => Some(at),
+            State::LookingUp | State::Called(_) => None,
+        };
+        regular.into_iter().chain(self.sighted.map(|sighted| sighted.due)).min()
+    }
+
     fn address(&self) -> Option<&Address> {
         let mut distinct: Vec<&Address> = Vec::new();
         for address in self.addresses.values() {
@@ -96,6 +126,7 @@ impl Calls {
             pause: SHORTEST_PAUSE,
             reached_at: None,
             urgent_from: Time::ZERO,
+            sighted: None,
         });
         if call.addresses.get(&source) == Some(address) {
             return;
@@ -119,17 +150,35 @@ impl Calls {
     }
 
     pub(crate) fn due(&self, now: Time) -> Option<Callee> {
-        let due = |call: &Call| matches!(call.state, State::Due(at) if at <= now);
+        let due = |call: &Call| call.due().is_some_and(|at| at <= now);
         self.calls.iter().find(|(_, call)| due(call)).map(|(callee, _)| *callee)
     }
 
     /// When the next call is due.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let due = |call: &Call| match call.state {
-            State::Due(at) => Some(at),
-            _ => None,
-        };
-        self.calls.values().filter_map(due).min()
+        self.calls.values().filter_map(Call::due).min()
+    }
+
+    /// Another member sees the node at this address, and this one has no connection to it.
+    pub(crate) fn sighted(&mut self, callee: Callee, address: SocketAddr, now: Time) {
+        if let Some(call) = self.calls.get_mut(&callee) {
+            call.sighted = Sighted::after(0, address, now);
+        }
+    }
+
+    /// The node is connected, so it needn't be called where others see it.
+    pub(crate) fn forget_sighting(&mut self, callee: Callee) {
+        if let Some(call) = self.calls.get_mut(&callee) {
+            call.sighted = None;
+        }
+    }
+
+    /// The address at which another member sees the node, if a call there is due.
+    pub(crate) fn take_sighted(&mut self, callee: Callee, now: Time) -> Option<SocketAddr> {
+        let call = self.calls.get_mut(&callee)?;
+        let sighted = call.sighted.filter(|sighted| sighted.due <= now)?;
+        call.sighted = Sighted::after(sighted.earlier_calls + 1, sighted.address, now);
+        Some(sighted.address)
     }
 
     /// Notes that the host name is being looked up.
@@ -289,6 +338,26 @@ mod tests {
         }
         assert!(calls.was_reached_at(callee, address));
         assert!(!calls.was_reached_at(callee, SocketAddr::from(([127, 0, 0, 1], 3111))));
+    }
+
+    #[test]
+    fn a_sighting_gets_a_few_calls_although_the_call_by_name_hangs() {
+        let (mut calls, callee) = calls();
+        let address = SocketAddr::from(([127, 0, 0, 2], 3111));
+        let mut now = Time::ZERO;
+        calls.called(callee, ConnectionId(1));
+        calls.sighted(callee, address, now);
+        for pause in SIGHTING_PAUSES {
+            assert_eq!(calls.take_sighted(callee, now), None);
+            now = now + pause;
+            assert_eq!(calls.deadline(), Some(now));
+            assert_eq!(calls.take_sighted(callee, now), Some(address));
+        }
+        assert_eq!(calls.deadline(), None);
+
+        calls.sighted(callee, address, now);
+        calls.forget_sighting(callee);
+        assert_eq!(calls.deadline(), None);
     }
 
     #[test]

@@ -60,6 +60,13 @@ impl Links {
         was_for_sending.then_some(next)
     }
 
+    /// One connection to each member: the one that this node has made, if there is one.
+    pub(crate) fn one_each(&self) -> impl Iterator<Item = (Member, &Link)> {
+        self.members.iter().filter_map(|(member, links)| {
+            Some((*member, links.iter().max_by_key(|link| link.is_called)?))
+        })
+    }
+
     pub(crate) fn all_to(&self, member: Member) -> impl Iterator<Item = ConnectionId> {
         self.members.get(&member).into_iter().flatten().map(|link| link.connection)
     }

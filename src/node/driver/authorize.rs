@@ -314,7 +314,7 @@ fn authorize_query(
             NodeQuestion::LogLevels { .. } => {
                 authorize_intent(requester, &Intent::SetLogLevels, machine)
             }
-            NodeQuestion::Archive { report: None } => Ok(()),
+            NodeQuestion::Archive { report: None } | NodeQuestion::Sightings => Ok(()),
             NodeQuestion::Archive { .. } => {
                 requester.privileged(Privilege::Backup, "report a backup")
             }

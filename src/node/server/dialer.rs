@@ -86,7 +86,8 @@ impl<O: Outside> Server<O> {
 
     pub(super) fn call(&mut self, callee: Callee) {
         let Some(address) = self.calls.address(callee).cloned() else { return };
-        let found = self.calls.next_address(callee);
+        let sighted = self.calls.take_sighted(callee, self.now);
+        let found = sighted.or_else(|| self.calls.next_address(callee));
         let found = found.or_else(|| {
             self.calls.looking_up(callee);
             self.outside.look_up(callee, &address)

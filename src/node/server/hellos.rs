@@ -82,6 +82,9 @@ impl<O: Outside> Server<O> {
             matches!(&checked, Err(refused) if refused.code == HelloRefusal::AUTHENTICATION);
         let mut tags = self.tags(hello.purpose);
         tags.leader = self.leader_for_applicant(id);
+        if checked.is_ok() {
+            tags.sightings = self.sightings();
+        }
         if is_unidentified {
             (answer.party.cluster, answer.party.member) = (None, None);
             (answer.party.epoch, answer.party.last) = (Epoch::ZERO, LogId::ORIGIN);
@@ -112,7 +115,7 @@ impl<O: Outside> Server<O> {
             priority: self.priority.told,
             max_feature_level: self.max_feature_level,
             application: self.own_application(),
-            leader: None,
+            ..Tags::default()
         }
     }
 
@@ -368,6 +371,7 @@ impl<O: Outside> Server<O> {
             return self.offer_bootstrap(id);
         }
         self.heard_address(member.id, &party.address);
+        self.take_sightings(id, member.id);
         let (boot, address, supports) = (party.boot, party.address.clone(), party.features.highest);
         let link = Link { connection: id, is_called, boot, address, supports, max_memory };
         for old in self.state.links.add(member, link.clone()) {

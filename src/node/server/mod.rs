@@ -28,6 +28,7 @@ mod questions;
 mod refusals;
 mod reload;
 mod shutdown;
+mod sightings;
 mod teardown;
 mod tls;
 

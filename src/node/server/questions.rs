@@ -8,7 +8,7 @@ use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::driver::{ClientId, DriverInput};
 use crate::node::outside::Outside;
 use crate::node::server::phase::Phase;
-use crate::wire::NodeQuestion;
+use crate::wire::{NodeQuestion, Sighting};
 
 /// The most clients that an answer lists.
 const LISTED_CLIENTS: usize = 20;
@@ -20,7 +20,10 @@ impl<O: Outside> Server<O> {
         request: u64,
         question: &NodeQuestion,
     ) {
-        let mut answer = self.outside.tell(question);
+        let mut answer = match question {
+            NodeQuestion::Sightings => Ok(Sighting::encode_list(&self.sightings()).into()),
+            _ => self.outside.tell(question),
+        };
         match (question, &mut answer) {
             (NodeQuestion::Clients, Ok(lines)) => {
                 lines.extend(self.busiest_clients(client).into_bytes());

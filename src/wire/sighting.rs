@@ -1,0 +1,80 @@
+//! Where a node sees the other members. A cache of DNS may give a member's old IP address for a long time.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use bytes::{BufMut, BytesMut};
+
+use super::fields;
+use crate::model::{Boot, ByteReader, Malformed, Member};
+
+/// The longest list, which leaves room for the rest of an answer to a hello.
+const MAX_LIST_BYTES: usize = 5 << 10;
+
+/// The other end of a node's connection to a member. Behind NAT or a proxy, nobody may reach it there.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Sighting {
+    pub(crate) member: Member,
+    pub(crate) boot: Boot,
+    /// The address in the member's hello, as `name:port`.
+    pub(crate) address: String,
+    pub(crate) ip: IpAddr,
+}
+
+impl Sighting {
+    /// Encodes as many as fit into [`MAX_LIST_BYTES`].
+    pub(crate) fn encode_list(sightings: &[Sighting]) -> BytesMut {
+        let mut out = BytesMut::new();
+        for sighting in sightings {
+            let before = out.len();
+            sighting.encode(&mut out);
+            if out.len() > MAX_LIST_BYTES {
+                out.truncate(before);
+            }
+        }
+        out
+    }
+
+    /// Reads sightings until the reader is empty.
+    pub(crate) fn decode_list(reader: &mut ByteReader<'_>) -> Result<Vec<Sighting>, Malformed> {
+        let mut sightings = Vec::new();
+        while reader.left() > 0 {
+            sightings.push(Sighting {
+                member: fields::member(reader, ["sighted node", "sighted incarnation"])?,
+                boot: Boot(fields::counter(reader, "sighted boot")?),
+                address: fields::short_text(reader, "sighted address")?,
+                ip: Ipv6Addr::from_bits(reader.u128("sighted IP address")?).to_canonical(),
+            });
+        }
+        Ok(sightings)
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        let ip = match self.ip {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+            IpAddr::V6(ip) => ip,
+        };
+        fields::put_member(self.member, out);
+        out.put_u64_le(self.boot.0);
+        fields::put_short_text(&self.address, out);
+        out.put_u128_le(ip.to_bits());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Incarnation, NodeId};
+
+    #[test]
+    fn a_long_list_is_cut_between_two_sightings() {
+        for ip in ["10.0.0.7", "fd00::7"] {
+            let member = Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(5) };
+            let address = format!("{}:3111", "n".repeat(200));
+            let sighting = Sighting { member, boot: Boot(3), address, ip: ip.parse().unwrap() };
+            let all = vec![sighting; 64];
+            let bytes = Sighting::encode_list(&all);
+            assert_eq!(Sighting::decode_list(&mut ByteReader::new(&bytes)).unwrap(), all[..20]);
+            assert!(Sighting::decode_list(&mut ByteReader::new(&bytes[..30])).is_err());
+        }
+    }
+}
