@@ -19,9 +19,9 @@ use super::socket::Paced;
 use super::{AttemptResult, Done, Failure, Lost, Options, Reason, Seen, Setup};
 use crate::config::Address;
 use crate::kv::{Answer, Query};
-use crate::model::{Configuration, Index, Malformed, NodeId, SnapshotId, Term, Time};
+use crate::model::{ByteReader, Configuration, Index, Malformed, NodeId, SnapshotId, Term, Time};
 use crate::wire::{
-    EventPage, KeptSnapshot, LogPart, LogQuestion, NodeQuestion, ReplyBody, StatusReply,
+    EventPage, KeptSnapshot, LogPart, LogQuestion, NodeQuestion, ReplyBody, Sighting, StatusReply,
 };
 
 /// A connection that was idle for longer is checked before something is sent on it.
@@ -139,6 +139,17 @@ impl Client {
             ReplyBody::Answer { answer, .. } => Ok(answer),
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
         }
+    }
+
+    /// Asks the node where it sees the other members now. Each handshake tells that too, but all nodes may
+    /// move during one connection.
+    #[doc(hidden)]
+    pub fn update_routes(&mut self) -> Result<(), Failure> {
+        let answer = self.ask_node(&NodeQuestion::Sightings)?;
+        let sightings = Sighting::decode_list(&mut ByteReader::new(&answer))
+            .map_err(|error| Failure::refused(Reason::Answer(error), Vec::new()))?;
+        self.dispatcher.greeting.routes().learn(&sightings);
+        Ok(())
     }
 
     /// Reads a page of the events that the node has recorded. `from` is 0, or where the page before

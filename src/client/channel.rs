@@ -6,12 +6,13 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 
 use super::Access;
+use super::routes::Routes;
 use crate::kv::{Command, FEATURE_LEVEL, Query};
 use crate::model::{Boot, Epoch, LogId, NodeId, StartNumber, Term};
 use crate::wire::{
     Addressed, Authentication, Consistency, FillEnd, FrameReader, Hello, HelloAnswer, Incoming,
-    PROTOCOL, Party, Purpose, Reply, Request, RequestBody, VersionRange, WireError, encode_read,
-    encode_write,
+    PROTOCOL, Party, Purpose, Reply, Request, RequestBody, Sighting, VersionRange, WireError,
+    encode_read, encode_write,
 };
 
 /// What a client says in the handshake.
@@ -61,6 +62,10 @@ impl Greeting {
         &self.access
     }
 
+    pub(super) const fn routes(&self) -> &Routes {
+        &self.access.home.as_ref().expect("each greeting has a home").routes
+    }
+
     /// The part that decides which nodes the client trusts.
     pub(super) fn without_claim(&self) -> Greeting {
         Greeting { access: self.access.clone().without_claim(), ..self.clone() }
@@ -71,7 +76,7 @@ impl Greeting {
         self.cluster == other.cluster && self.access == other.access
     }
 
-    fn hello(&self, node: Option<NodeId>, authentication: Authentication) -> Hello {
+    fn hello(&self, to: Addressed, authentication: Authentication) -> Hello {
         Hello {
             party: Party {
                 protocol: PROTOCOL,
@@ -88,7 +93,7 @@ impl Greeting {
                 address: String::new(),
                 restores: None,
             },
-            to: Addressed { id: node, incarnation: None },
+            to,
             purpose: Purpose::Client,
             authentication,
         }
@@ -153,17 +158,18 @@ impl Channel {
     /// Creates a channel. Its first output is the handshake, addressed to this node if it is known.
     #[must_use]
     pub fn new(greeting: &Greeting, node: Option<NodeId>) -> Channel {
-        Channel::authenticated(greeting, node, Authentication::default())
+        let to = Addressed { id: node, incarnation: None };
+        Channel::authenticated(greeting, to, Authentication::default())
     }
 
     /// Like [`Channel::new`], with a proof of who the client is.
     pub(super) fn authenticated(
         greeting: &Greeting,
-        node: Option<NodeId>,
+        to: Addressed,
         authentication: Authentication,
     ) -> Channel {
         let mut output = BytesMut::new();
-        greeting.hello(node, authentication).encode(&mut output);
+        greeting.hello(to, authentication).encode(&mut output);
         let reader = FrameReader::calling(Purpose::Client);
         Channel { reader, greeted: false, output, scratch: Vec::new() }
     }
@@ -171,6 +177,11 @@ impl Channel {
     /// Whether the node has answered the handshake.
     pub(super) const fn is_greeted(&self) -> bool {
         self.greeted
+    }
+
+    /// Where the node saw the other members when it answered the handshake.
+    pub(super) fn sightings(&self) -> &[Sighting] {
+        self.reader.sightings()
     }
 
     /// Adds a change to the output.

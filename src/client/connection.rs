@@ -11,7 +11,7 @@ use super::{Access, AccessError, AttemptResult};
 use crate::model::NodeId;
 #[cfg(feature = "tls")]
 use crate::tls;
-use crate::wire::{FillEnd, HelloRefusal, Party, Polled, Reply, Verdict, WireError};
+use crate::wire::{Addressed, FillEnd, HelloRefusal, Party, Polled, Reply, Verdict, WireError};
 
 /// The most bytes that are read before the replies in them are processed.
 pub(super) const READ_BYTES: usize = 256 << 10;
@@ -57,13 +57,23 @@ impl<S: Read + Write> Connection<S> {
         socket: S,
         address: IpAddr,
     ) -> Result<Connection<S>, AccessError> {
+        Connection::begin_to(greeting, Addressed { id: node, incarnation: None }, socket, address)
+    }
+
+    /// Like [`Connection::begin`], for a node whose incarnation may be known too.
+    pub(super) fn begin_to(
+        greeting: &Greeting,
+        to: Addressed,
+        socket: S,
+        address: IpAddr,
+    ) -> Result<Connection<S>, AccessError> {
         // Otherwise the handshake would load a changed file, and the connection be outdated at once.
         greeting.access().refresh();
         let (access, revision) = (greeting.access().clone(), greeting.access().revision());
-        let stream = Stream::new(greeting, node, socket)?;
+        let stream = Stream::new(greeting, to.id, socket)?;
         let is_private = !stream.is_plain() || address.to_canonical().is_loopback();
         let authentication = access.authentication(is_private)?;
-        let channel = Channel::authenticated(greeting, node, authentication);
+        let channel = Channel::authenticated(greeting, to, authentication);
         Ok(Connection { channel, stream, access, revision, node: None, has_replied: false })
     }
 
@@ -142,7 +152,7 @@ impl<S: Read + Write> Connection<S> {
             let event = self.channel.next_event();
             match event.map_err(|error| Broken::Lost(Lost::Malformed(error)))? {
                 Some(ChannelEvent::Greeted(answer)) => match answer.verdict {
-                    Verdict::Accepted { .. } => self.node = Some(answer.party),
+                    Verdict::Accepted { .. } => self.note_acceptance(answer.party),
                     Verdict::Refused { code, text, .. } => {
                         return Err(Broken::Refused { code, text });
                     }
@@ -154,6 +164,13 @@ impl<S: Read + Write> Connection<S> {
                 Some(ChannelEvent::Goodbye(text)) => return Err(Broken::Lost(Lost::Goodbye(text))),
                 None => return Ok(None),
             }
+        }
+    }
+
+    fn note_acceptance(&mut self, node: Party) {
+        self.node = Some(node);
+        if let Some(home) = &self.access.home {
+            home.routes.learn(self.channel.sightings());
         }
     }
 

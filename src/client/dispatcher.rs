@@ -13,14 +13,14 @@
 //!                '-- an attempt fails, or no request is left
 //! ```
 
+mod connecting;
 mod detached;
 mod request;
 mod silence;
 
 use std::collections::VecDeque;
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::mem::take;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,7 @@ use super::call::Next;
 use super::connection::{Broken, Connection, Lost, ReplyReader, Unopened};
 use super::lookout::{Lookout, ThreadLookout};
 use super::reopening::is_left_out;
+use super::routes::Route;
 use super::run::{Judged, Retry, Run};
 use super::{Access, Ask, Doubt, Endpoint, Failure, Finder, Greeting, Options};
 use crate::config::Address;
@@ -57,6 +58,10 @@ pub struct Dispatcher<S, T> {
     pub(super) finder: Finder,
     /// The node of the connection, or the one that is being dialed.
     endpoint: Endpoint,
+    /// The way by which it was dialed.
+    route: Route,
+    /// The other way to it, after that one has failed. The next search takes it.
+    fallback: Option<Route>,
     /// `Some` from [`Dispatcher::dialed`] on, so the handshake may still be under way.
     pub(super) connection: Option<Connection<S>>,
     /// A request has timed out on the connection, which is closed once it owes no more replies. The
@@ -143,6 +148,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         Dispatcher {
             finder: Finder::new(options.endpoints.clone(), options.fixed, seed),
             endpoint: options.endpoints[0].clone(),
+            route: Route::direct(&options.endpoints[0]),
+            fallback: None,
             silence: Silence::new(lookout),
             options,
             greeting,
@@ -300,22 +307,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         None
     }
 
-    /// Takes the socket of the last [`Dial`], and the address that it is connected to.
-    pub fn dialed(&mut self, socket: io::Result<(S, IpAddr)>) {
-        if !self.is_connecting() {
-            return;
-        }
-        // A ping on the earlier connection will never be answered.
-        self.silence.is_pinged = false;
-        let begun = socket.map_err(Unopened::Unreachable).and_then(|(socket, address)| {
-            Ok(Connection::begin(&self.greeting, self.endpoint.node, socket, address)?)
-        });
-        match begun {
-            Ok(connection) => self.connection = Some(connection),
-            Err(unopened) => self.connecting_failed(&unopened),
-        }
-    }
-
     /// Reads until the socket would block, and processes the replies.
     pub fn read(&mut self) {
         let mut reader = ReplyReader::until_blocked();
@@ -468,12 +459,12 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         let latest = self.requests.iter().max_by_key(|request| request.run.deadline)?;
         match latest.run.next(self.retry.take(), &mut self.finder, now) {
             Some(Next::Connect { endpoint, until }) => {
-                let is_open = endpoint.address == self.endpoint.address && self.is_usable();
+                let is_same = endpoint.address == self.endpoint.address;
+                let is_open = is_same && self.is_usable();
+                let fallback = self.fallback.take().filter(|_| is_same);
                 self.endpoint = endpoint;
                 if !is_open {
-                    self.connection = None;
-                    self.stage = Stage::Connecting { until };
-                    return Some(Dial { address: self.endpoint.address.clone(), until });
+                    return Some(self.dial(fallback, until));
                 }
                 self.stage = Stage::Sending;
                 self.write_waiting(now);
@@ -487,16 +478,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             }
         }
         None
-    }
-
-    /// The dial or the handshake has failed. Nothing was sent, and each request notes why for its error.
-    fn connecting_failed(&mut self, unopened: &Unopened) {
-        let Stage::Connecting { until } = self.stage else { unreachable!("nothing was dialed") };
-        self.connection = None;
-        self.stage = Stage::Searching;
-        for request in &mut self.requests {
-            request.run.unopened(&self.endpoint, unopened, until);
-        }
     }
 
     /// Begins an attempt for each request that waits: adds it to the output of the connection.

@@ -134,6 +134,11 @@ impl Finder {
         self.next = None;
     }
 
+    /// There is another way to the node that couldn't be reached, so it is asked again at once.
+    pub(super) fn again(&mut self, endpoint: &Endpoint) {
+        self.next = Some(endpoint.clone());
+    }
+
     /// The node that was asked can't do it now but may soon: it is asked again after this pause.
     pub(super) fn busy(&mut self, endpoint: &Endpoint) -> Duration {
         self.next = Some(endpoint.clone());

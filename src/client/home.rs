@@ -3,21 +3,26 @@
 
 use std::sync::{Arc, OnceLock};
 
+use super::routes::Routes;
 use crate::model::{BootstrapEntry, ClusterId};
 use crate::wire::ReplyBody;
 
 /// The id of a client's cluster: the configured one, or that of the first cluster that has served it.
 /// Clones share it. Nodes of other clusters refuse a hello that names it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Home(Arc<OnceLock<ClusterId>>);
+pub(super) struct Home {
+    id: Arc<OnceLock<ClusterId>>,
+    /// The ways to the cluster's nodes.
+    pub(super) routes: Routes,
+}
 
 impl Home {
     pub(super) fn at(cluster: ClusterId) -> Home {
-        Home(Arc::new(cluster.into()))
+        Home { id: Arc::new(cluster.into()), routes: Routes::default() }
     }
 
     pub(super) fn id(&self) -> Option<ClusterId> {
-        self.0.get().copied()
+        self.id.get().copied()
     }
 
     /// Makes this cluster the client's own, if it has none yet and the reply shows that the cluster
@@ -31,7 +36,7 @@ impl Home {
             _ => false,
         };
         if has_committed {
-            self.0.get_or_init(|| cluster);
+            self.id.get_or_init(|| cluster);
         }
     }
 }

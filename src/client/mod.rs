@@ -67,6 +67,7 @@ mod permissions;
 mod pipeline;
 mod proposals;
 mod reopening;
+mod routes;
 pub mod rules;
 mod run;
 mod session;

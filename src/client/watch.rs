@@ -7,6 +7,7 @@ use super::call::Event;
 use super::clock::Clock;
 use super::finder::Finder;
 use super::options::LATE;
+use super::routes::Route;
 use super::socket::Paced;
 use super::{
     Broken, Connection, Endpoint, EventDetails, Greeting, Lost, Options, Setup, Told, Unopened,
@@ -251,19 +252,24 @@ impl Watch {
 
     fn connect(&mut self, endpoint: &Endpoint, until: Time) -> WatchNext {
         self.connection = None;
-        match self.handshake(endpoint, self.clock.instant(until)) {
+        let route = self.greeting.routes().first(endpoint);
+        match self.handshake(&route, self.clock.instant(until)) {
             Ok(connection) => {
                 let node = self.connection.insert(connection).node.as_ref();
                 let cluster = node.and_then(|node| Some((node.cluster?, node.epoch)));
                 self.rules.connected(&mut self.finder, self.clock.now(), cluster)
             }
-            Err(unopened) => self.handle(Event::Unopened(unopened)),
+            Err(unopened) => {
+                // The next round takes the other way.
+                self.greeting.routes().failed(endpoint, &route);
+                self.handle(Event::Unopened(unopened))
+            }
         }
     }
 
-    fn handshake(&self, to: &Endpoint, deadline: Instant) -> Result<Connection<Paced>, Unopened> {
-        let (socket, address) = Paced::dial(&to.address, deadline)?;
-        let mut connection = Connection::begin(&self.greeting, to.node, socket, address)?;
+    fn handshake(&self, route: &Route, deadline: Instant) -> Result<Connection<Paced>, Unopened> {
+        let (socket, address) = Paced::dial(&route.address, deadline)?;
+        let mut connection = Connection::begin_to(&self.greeting, route.to, socket, address)?;
         connection.flush(deadline).map_err(Broken::from)?;
         let accepted = connection.receive(deadline, |connection| {
             connection.next_reply()?;

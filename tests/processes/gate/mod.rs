@@ -18,6 +18,7 @@ mod real_etcd;
 mod resuming;
 mod scans;
 mod several;
+mod stale_names;
 mod unattended;
 mod users;
 mod volume;

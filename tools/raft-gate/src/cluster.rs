@@ -3,6 +3,7 @@
 mod continuity;
 mod health;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
@@ -175,6 +176,10 @@ impl Cluster {
         let status = status.map_err(|failure| Obstacle::of_failure(&failure, client))?;
         self.majority.store(majority_of(&status.configuration), Ordering::Relaxed);
         self.learn_level(&status);
+        if has_host_names(&status.configuration) {
+            // Older nodes refuse this, and are then reached only by their names.
+            drop(client.update_routes());
+        }
         let Some(obstacle) = Obstacle::of_leader(&status) else { return Ok(status) };
         // Reads still work. So the gate still has denials to report.
         audit::report(client);
@@ -226,6 +231,10 @@ impl Cluster {
         }
         failure
     }
+}
+
+fn has_host_names(configuration: &Configuration) -> bool {
+    configuration.members().iter().any(|member| member.address.parse::<SocketAddr>().is_err())
 }
 
 /// While the members change, this is the smaller one of the old and the new majority.
