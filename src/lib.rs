@@ -114,6 +114,9 @@ pub mod embedded;
 #[cfg(feature = "etcd")]
 #[doc(hidden)]
 pub mod etcd;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod identity;
 pub mod kv;
 #[cfg(feature = "server")]
 #[doc(hidden)]

@@ -28,6 +28,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("config", &["model"]),
     ("tls", &["model", "config"]),
     ("metrics", &["model", "wire"]),
+    ("identity", &["model", "raft", "wire", "storage", "config"]),
     ("repair", &["model", "wire", "storage", "client"]),
     // What the programs that run for long have in common: the log, and the exit codes.
     ("daemon", &["model"]),
@@ -36,7 +37,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
         "node",
         &[
             "model", "raft", "wire", "storage", "machine", "config", "tls", "metrics", "daemon",
-            "client", "repair",
+            "client", "repair", "identity",
         ],
     ),
     ("replay", &["model", "storage", "machine", "node"]),
@@ -90,6 +91,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "metrics",
             "client",
             "repair",
+            "identity",
             "redis",
             "etcd",
             "replay",

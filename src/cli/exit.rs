@@ -14,7 +14,7 @@ pub(crate) const MEANINGS: [(u8, &str); 13] = [
     (70, "the node's state differs from that of the others"),
     (71, "the state was damaged in memory"),
     (74, "the disk failed, or is too full to start"),
-    (UNAVAILABLE, "the directory or the port is in use, or the system refuses a resource"),
+    (UNAVAILABLE, "directory or port in use, a resource refused, or a restart needed"),
     (76, "the disk didn't respond for too long"),
     (CONFIGURATION, "the configuration is wrong, or the data needs another version or user"),
     (130, "stopped at once by a second SIGINT"),

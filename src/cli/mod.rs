@@ -11,8 +11,9 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{Write, stdout};
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::slice;
 use std::thread;
 
@@ -254,5 +255,17 @@ fn run_node(arguments: &Arguments, open: Open<'_>, lines: &Lines) -> Result<u8, 
     };
     let why = node::run_with(start, signals);
     log.end(why.code(), &why);
+    // A program with a machine of its own may do anything before it gets here, so it isn't run twice.
+    if matches!(why, node::Exit::Restart(_)) && arguments.machine_name.is_none() {
+        lines.finish();
+        restart();
+    }
     Ok(why.code())
+}
+
+/// Runs this program anew in this process. If that fails, the exit code asks the service manager to.
+fn restart() {
+    if let Ok(program) = env::current_exe() {
+        let _ = Command::new(program).args(env::args_os().skip(1)).exec();
+    }
 }

@@ -84,6 +84,18 @@ impl Access {
         self
     }
 
+    /// Its clients stay with the history of this hash. Call it after [`Access::cluster_id`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history(mut self, hash: Option<u128>) -> Access {
+        self.home.get_or_insert_default().bind_history(hash);
+        self
+    }
+
+    pub(super) fn known_history(&self) -> Option<u128> {
+        self.home.as_ref()?.history()
+    }
+
     /// Its clients stay with the same cluster as those of `other`.
     #[doc(hidden)]
     #[must_use]

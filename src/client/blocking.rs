@@ -113,6 +113,14 @@ impl Client {
         self.dispatcher.connection.as_ref()?.node_certificate()
     }
 
+    /// What the node that has answered last has told in the handshake.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn node_facts(&self) -> super::NodeFacts {
+        let connection = self.dispatcher.connection.as_ref();
+        connection.map(|connection| connection.node_facts()).unwrap_or_default()
+    }
+
     /// The highest feature level that the node which has answered last supports. `None` if the
     /// connection is closed.
     #[must_use]

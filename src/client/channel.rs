@@ -8,10 +8,10 @@ use bytes::{Buf, BytesMut};
 use super::Access;
 use super::routes::Routes;
 use crate::kv::{Command, FEATURE_LEVEL, Query};
-use crate::model::{Boot, Epoch, LogId, NodeId, StartNumber, Term};
+use crate::model::{Boot, Epoch, History, LogId, LogTime, NodeId, StartNumber, Term};
 use crate::wire::{
     Addressed, Authentication, Consistency, FillEnd, FrameReader, Hello, HelloAnswer, Incoming,
-    PROTOCOL, Party, Purpose, Reply, Request, RequestBody, Sighting, VersionRange, WireError,
+    PROTOCOL, Party, Purpose, Reply, Request, RequestBody, Sighting, Tags, VersionRange, WireError,
     encode_read, encode_write,
 };
 
@@ -143,6 +143,16 @@ pub struct Channel {
     scratch: Vec<u8>,
 }
 
+/// What a node tells in the handshake beside its [`Party`]. Versions up to 0.9 tell none of it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct NodeFacts {
+    pub history: Option<History>,
+    /// Its `MaxFeatureLevel`, if that holds the cluster back.
+    pub held_level: Option<u32>,
+}
+
 /// What a node has sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ChannelEvent {
@@ -169,7 +179,11 @@ impl Channel {
         authentication: Authentication,
     ) -> Channel {
         let mut output = BytesMut::new();
-        greeting.hello(to, authentication).encode(&mut output);
+        let mut tags = Tags::default();
+        // Nodes compare only the hash.
+        let history = |hash| History { hash, founded: LogTime(0), restored: None };
+        tags.identity.history = greeting.access.known_history().map(history);
+        greeting.hello(to, authentication).encode_tagged(&tags, &mut output);
         let reader = FrameReader::calling(Purpose::Client);
         Channel { reader, greeted: false, output, scratch: Vec::new() }
     }
@@ -177,6 +191,13 @@ impl Channel {
     /// Whether the node has answered the handshake.
     pub(super) const fn is_greeted(&self) -> bool {
         self.greeted
+    }
+
+    pub(super) const fn node_facts(&self) -> NodeFacts {
+        NodeFacts {
+            history: self.reader.identity().history,
+            held_level: self.reader.max_feature_level(),
+        }
     }
 
     /// Where the node saw the other members when it answered the handshake.

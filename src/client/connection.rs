@@ -83,10 +83,22 @@ impl<S: Read + Write> Connection<S> {
         self.access.revision() != self.revision || self.may_lead_elsewhere()
     }
 
+    pub(super) const fn node_facts(&self) -> super::NodeFacts {
+        self.channel.node_facts()
+    }
+
+    fn history(&self) -> Option<u128> {
+        self.node_facts().history.map(|history| history.hash)
+    }
+
     fn may_lead_elsewhere(&self) -> bool {
         match self.node.as_ref().and_then(|node| node.cluster) {
             // Another connection may have met a cluster since this one began.
-            Some(cluster) => self.access.known_cluster().is_some_and(|known| known != cluster),
+            Some(cluster) => {
+                let histories = self.access.known_history().zip(self.history());
+                self.access.known_cluster().is_some_and(|known| known != cluster)
+                    || histories.is_some_and(|(known, theirs)| known != theirs)
+            }
             // The node was in no cluster, and only a handshake tells which one it has joined since.
             None => self.has_replied,
         }
@@ -178,7 +190,7 @@ impl<S: Read + Write> Connection<S> {
         self.has_replied = true;
         let cluster = self.node.as_ref().and_then(|node| node.cluster);
         if let (Some(home), Some(cluster)) = (&self.access.home, cluster) {
-            home.learn(cluster, &reply.body);
+            home.learn(cluster, self.history(), &reply.body);
         }
     }
 

@@ -12,22 +12,35 @@ use crate::wire::ReplyBody;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Home {
     id: Arc<OnceLock<ClusterId>>,
+    /// The hash of its history, since two clusters may have one `ClusterId`.
+    history: Arc<OnceLock<u128>>,
     /// The ways to the cluster's nodes.
     pub(super) routes: Routes,
 }
 
 impl Home {
     pub(super) fn at(cluster: ClusterId) -> Home {
-        Home { id: Arc::new(cluster.into()), routes: Routes::default() }
+        Home { id: Arc::new(cluster.into()), ..Home::default() }
     }
 
     pub(super) fn id(&self) -> Option<ClusterId> {
         self.id.get().copied()
     }
 
+    pub(super) fn history(&self) -> Option<u128> {
+        self.history.get().copied()
+    }
+
+    /// Makes this history the client's own, if it has none yet.
+    pub(super) fn bind_history(&self, history: Option<u128>) {
+        if let Some(history) = history {
+            self.history.get_or_init(|| history);
+        }
+    }
+
     /// Makes this cluster the client's own, if it has none yet and the reply shows that the cluster
     /// will last.
-    pub(super) fn learn(&self, cluster: ClusterId, reply: &ReplyBody) {
+    pub(super) fn learn(&self, cluster: ClusterId, history: Option<u128>, reply: &ReplyBody) {
         // Until a cluster has committed something, its nodes may give it up for a competing one.
         let has_committed = match reply {
             ReplyBody::Done { .. } => true,
@@ -35,8 +48,8 @@ impl Home {
             | ReplyBody::Events { through: index, .. } => *index > BootstrapEntry::ID.index,
             _ => false,
         };
-        if has_committed {
-            self.id.get_or_init(|| cluster);
+        if has_committed && *self.id.get_or_init(|| cluster) == cluster {
+            self.bind_history(history);
         }
     }
 }

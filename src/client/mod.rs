@@ -84,6 +84,7 @@ pub use access_files::AccessFiles;
 #[cfg(feature = "tokio")]
 pub use asynchronous::AsyncClient;
 pub use blocking::Client;
+pub use channel::NodeFacts;
 pub use endpoint::{Endpoint, EndpointError};
 #[cfg(feature = "history")]
 pub use history::{History, KeyChange, ValueAt};

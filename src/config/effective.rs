@@ -15,6 +15,7 @@ pub(super) fn write(loaded: &Loaded) -> String {
     let cluster = ClusterDraft {
         cluster: config.cluster.clone(),
         auto_join: loaded.auto_join,
+        form_cluster: loaded.form_cluster,
         max_feature_level: loaded.max_feature_level,
         max_archive_age: loaded.max_archive_age,
     };

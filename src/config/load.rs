@@ -53,6 +53,7 @@ pub struct Loaded {
     /// Paths and names that were probably not meant as they are written.
     pub(super) literals: Vec<Literal>,
     pub(crate) auto_join: bool,
+    pub(crate) form_cluster: bool,
     pub(crate) max_feature_level: Option<u32>,
     pub(crate) max_archive_age: MaxArchiveAge,
     pub(super) max_memory: Option<u64>,
@@ -211,7 +212,8 @@ impl Loader<'_> {
     fn run(mut self, overrides: &Overrides) -> Result<Loaded, Diagnostics> {
         let mut cluster = ClusterDraft::default();
         self.fill("Cluster", table::CLUSTER, &mut cluster);
-        let ClusterDraft { cluster, auto_join, max_feature_level, max_archive_age } = cluster;
+        let ClusterDraft { cluster, auto_join, form_cluster, max_feature_level, max_archive_age } =
+            cluster;
         let mut storage = StorageDraft::default();
         let mut config = Config {
             cluster,
@@ -250,6 +252,7 @@ impl Loader<'_> {
             warnings,
             literals,
             auto_join,
+            form_cluster,
             max_feature_level,
             max_archive_age,
             max_memory,

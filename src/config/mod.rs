@@ -64,3 +64,6 @@ pub use self::{
 
 #[cfg(test)]
 mod tests;
+
+/// The name of a cluster whose raft.ini gives none.
+pub(crate) const DEFAULT_NAME: &str = "raft";

@@ -38,7 +38,8 @@ pub(crate) use panics::{applying, panicked_at};
 pub use queue::Lines;
 pub use recorder::Recorder;
 pub use secrets::keep_secrets;
-pub(crate) use supervised::{SUPERVISOR_VARIABLE, is_supervised};
+pub use supervised::supervised_history;
+pub(crate) use supervised::{HISTORY_VARIABLE, SUPERVISOR_VARIABLE, is_supervised};
 pub use systemd::ServiceManager;
 pub use terminal::{has_colour, is_attached};
 

@@ -14,6 +14,15 @@ use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 /// The variable with the supervisor's process id.
 pub(crate) const SUPERVISOR_VARIABLE: &str = "RAFT_SUPERVISOR_PID";
 
+/// The variable that binds a gate to the history of its node.
+pub(crate) const HISTORY_VARIABLE: &str = "RAFT_SUPERVISOR_HISTORY";
+
+/// The hash of that history, if the supervisor knows it.
+#[must_use]
+pub fn supervised_history() -> Option<u128> {
+    env::var(HISTORY_VARIABLE).ok()?.parse().ok()
+}
+
 fn supervisor() -> Option<i32> {
     env::var(SUPERVISOR_VARIABLE).ok()?.parse().ok()
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{
     Batch, BatchBuilder, BatchError, ByteReader, ClusterId, Configuration, ENTRY_HEADER_BYTES,
-    EntryHeader, EntryKind, Epoch, Index, LogId, LogTime, Malformed, NodeId, PutBytes, SnapshotId,
-    Term,
+    EntryHeader, EntryKind, Epoch, Hash128, Index, LogId, LogTime, Malformed, NodeId, PutBytes,
+    SnapshotId, Term,
 };
 
 /// The payload of the first entry in a log. All initial members store the same bytes.
@@ -79,6 +79,18 @@ struct Shared {
     bootstrap: Bootstrap,
 }
 
+/// What tells two clusters apart, even if raft.ini gives them the same name and id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct History {
+    /// The hash of the bootstrap entry, which has the random incarnations of the initial members.
+    pub hash: u128,
+    /// When the cluster was formed, by the founder's clock.
+    pub founded: LogTime,
+    /// The backup from which it was restored.
+    pub restored: Option<SnapshotId>,
+}
+
 impl BootstrapEntry {
     /// The id of every bootstrap entry. Its term is zero, since it was made before any election.
     pub const ID: LogId = LogId::new(Term::ZERO, Index(1));
@@ -128,6 +140,13 @@ impl BootstrapEntry {
     #[must_use]
     pub fn bootstrap(&self) -> &Bootstrap {
         &self.shared.bootstrap
+    }
+
+    /// The history that begins with this entry.
+    #[must_use]
+    pub fn history(&self) -> History {
+        let hash = Hash128::new().bytes(&self.batch().bytes()).finish();
+        History { hash, founded: self.time(), restored: self.bootstrap().restored }
     }
 
     /// The log time at which the entry was made.

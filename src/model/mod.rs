@@ -20,6 +20,7 @@ pub mod etcd_trailer;
 mod hash;
 mod ids;
 mod incident;
+mod lineage;
 mod message;
 pub(crate) mod names;
 mod permission_entries;
@@ -44,12 +45,13 @@ pub use time::{LogTime, Time};
 #[doc(hidden)]
 pub use self::{
     batch::{Batch, BatchBuilder, EntryMark},
-    bootstrap::{Bootstrap, BootstrapEntry},
+    bootstrap::{Bootstrap, BootstrapEntry, History},
     deprecated::*,
     entry::{ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef},
     hash::Hash128,
     ids::{Round, WriteSeq},
     incident::{Actor, Incident, IncidentKind},
+    lineage::Lineage,
     message::{
         Append, AppendReply, Body, Chunk, ChunkReply, Message, PeerMatch, ReadQuestion, Receipt,
     },

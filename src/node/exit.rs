@@ -21,6 +21,16 @@ pub enum Exit {
     /// part.
     #[error("{0}")]
     Refused(String),
+    /// The node must open its directory again. `raft` then starts anew by itself; other programs leave that to their
+    /// service manager.
+    #[error("{0}; the node must start again")]
+    Restart(String),
+    /// Another data directory has taken the place of the node's. It may be of another cluster, so a gate that is
+    /// bound to this node must start again too.
+    #[error(
+        "{0} was deleted or replaced while the node ran; start the node again on what is there now"
+    )]
+    Replaced(String),
     /// The data directory is damaged.
     #[error("{0}")]
     Corrupt(String),
@@ -83,6 +93,8 @@ impl Exit {
             Exit::Memory(_) => 71,
             Exit::Disk(_) => 74,
             Exit::InUse(_)
+            | Exit::Restart(_)
+            | Exit::Replaced(_)
             | Exit::Listen { .. }
             | Exit::Unresolved { .. }
             | Exit::System { .. } => exit::UNAVAILABLE,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::abstention::HeldRequests;
 use super::disk::DiskReport;
 use super::election::Votes;
 use super::event::Event;
@@ -45,6 +46,10 @@ pub struct Raft {
     pub(super) are_writes_blocked: bool,
     /// Whether this node has too much left to apply to serve clients soon, as the caller says.
     pub(super) has_backlog: bool,
+    /// Present while the node stays out of elections.
+    pub(super) abstention: Option<HeldRequests>,
+    /// The last entry that other nodes have reported as committed since a leader was heard.
+    pub(super) election_floor: LogId,
     pub(super) log: LogView,
     pub(super) configurations: Configurations,
     pub(super) gates: Gates,
@@ -135,6 +140,8 @@ impl Raft {
             clock: LogClock::new(last_stamp, now, config.election_timeout),
             are_writes_blocked: false,
             has_backlog: false,
+            abstention: None,
+            election_floor: LogId::ORIGIN,
             configurations: Configurations::new(restored.configurations),
             gates: Gates::new(restored.hard_state, log.last()),
             commit,
@@ -186,6 +193,8 @@ impl Raft {
                 self.change_members(token, expected, members);
             }
             Input::Campaign => self.stand_if_allowed("asked to campaign"),
+            Input::Abstain(true) => self.begin_abstention(),
+            Input::Abstain(false) => self.end_abstention(),
             Input::Persisted(seq) => self.persisted(seq),
             Input::VotePersisted(seq) => self.vote_persisted(seq),
             Input::DiskWaiting(age) => self.disk_waiting(age),

@@ -1,6 +1,7 @@
 //! Leader election (dissertation, section 3.4), with PreVote (9.6). Votes are refused within an
 //! election timeout of the last message from a leader (4.2.3).
 
+use super::abstention::ABSTAINS;
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::fitness::{Fitness, HAS_BACKLOG};
@@ -177,6 +178,7 @@ impl Raft {
             (Tally::Open, _) => {}
             // Voters that have refused may miss the leader a moment later.
             (Tally::Lost, _) if votes.succession.is_some() => {}
+            (Tally::Won, _) if !self.is_up_to_date(self.log.last()) => {}
             (Tally::Won, _) if self.awaits_rival(votes) => {}
             (Tally::Lost, _) => self.become_follower(self.gates.term(), None, "lost the vote"),
             (Tally::Won, RoleKind::PreCandidate) => self.stand(false, "won the pre-vote"),
@@ -214,7 +216,7 @@ impl Raft {
     /// Answers whether the sender would get a vote. This promises nothing and changes no term.
     pub(super) fn on_pre_vote(&mut self, from: Member, candidate_term: Term, last: LogId) {
         let granted = candidate_term > self.gates.term()
-            && last >= self.log.last()
+            && self.is_up_to_date(last)
             && !self.has_heard_leader()
             && !self.goes_before(from, last);
         self.send(from, Body::PreVoteReply { candidate_term, granted });
@@ -229,7 +231,7 @@ impl Raft {
     fn report_refusal(&mut self, candidate: Member, term: Term, last: LogId, is_pre_vote: bool) {
         let reason = if is_pre_vote && term <= self.gates.term() {
             "this node is in that term already"
-        } else if last < self.log.last() {
+        } else if !self.is_up_to_date(last) {
             "the candidate's log is older"
         } else if self.leader() == Some(self.config.me) {
             "this node leads"
@@ -259,7 +261,7 @@ impl Raft {
     pub(super) fn on_vote(&mut self, from: Member, last: LogId) {
         // A term that has a leader is decided, even if this node didn't vote in it.
         let free = self.gates.vote().is_none() && self.leader().is_none();
-        let granted = self.gates.vote() == Some(from) || (free && last >= self.log.last());
+        let granted = self.gates.vote() == Some(from) || (free && self.is_up_to_date(last));
         if !granted {
             self.report_refusal(from, self.gates.term(), last, false);
             return self.send(from, Body::VoteReply { granted });
@@ -299,9 +301,12 @@ impl Raft {
             self.dropped(from, "this node can't take over");
         } else if self.disk_is_stalled() {
             self.dropped(from, "the local disk is stalled");
+        } else if self.abstains() {
+            self.dropped(from, ABSTAINS);
+            self.decline_if_unfit(from);
         } else if self.has_backlog {
             self.dropped(from, HAS_BACKLOG);
-            self.decline_if_backlog(from);
+            self.decline_if_unfit(from);
         } else {
             self.stand(true, "the leader transfers leadership");
         }

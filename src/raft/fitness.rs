@@ -62,9 +62,9 @@ impl Raft {
         }
     }
 
-    /// Tells the leader that this node has a backlog, if it has.
-    pub(super) fn decline_if_backlog(&mut self, leader: Member) {
-        if self.has_backlog {
+    /// Tells the leader that this node can't take over, if it has a backlog or abstains.
+    pub(super) fn decline_if_unfit(&mut self, leader: Member) {
+        if self.has_backlog || self.abstains() {
             self.send(leader, Body::VoteReply { granted: false });
         }
     }

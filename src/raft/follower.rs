@@ -131,6 +131,7 @@ impl Raft {
         }
         self.leader_heard = Some(self.now);
         self.has_newer_log = false;
+        self.election_floor = LogId::ORIGIN;
         self.await_leader(from);
         true
     }
@@ -253,7 +254,7 @@ impl Raft {
             following.acknowledged = durable;
         }
         if let Some(round) = owed.round {
-            self.decline_if_backlog(leader);
+            self.decline_if_unfit(leader);
             let pledge = self.lease_grant();
             self.send(leader, Body::HeartbeatReply { round, matched, durable, pledge });
         }

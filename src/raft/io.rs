@@ -130,6 +130,8 @@ pub enum Input {
     /// Stand for election without waiting for the timeout. For a node that knows that there is no
     /// leader, as a founder does.
     Campaign,
+    /// Whether to stay out of elections from now on, because the disk may have lost durable state.
+    Abstain(bool),
     /// This write and all earlier ones are durable.
     Persisted(WriteSeq),
     /// Term and vote of this write and of all earlier ones are durable. Their entries still wait

@@ -145,6 +145,9 @@ impl Raft {
     /// leader. That candidate may have an uncommitted configuration in which this node votes, so
     /// that it can't win without this node, and nobody else without the candidate.
     pub(super) fn may_stand(&self) -> bool {
+        if self.abstains() {
+            return false;
+        }
         let is_member = self.configurations.current().member(self.config.me).is_some();
         if is_member && self.has_newer_log && self.leader().is_none() {
             return true;

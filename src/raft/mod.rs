@@ -4,6 +4,7 @@
 //! inputs always give the same outputs. docs/consensus.md explains the design and how it differs
 //! from the paper.
 
+mod abstention;
 mod append_sender;
 mod core;
 mod disk;

@@ -12,7 +12,9 @@ use super::lease::relied_on;
 use super::progress::Progress;
 use super::reads::WaitingRead;
 use super::timers::Timer;
-use crate::model::{AppendReply, Body, Index, LogId, Member, Message, PeerMatch, Round, Time};
+use crate::model::{
+    AppendReply, Body, Index, LogId, Member, Message, NodeId, PeerMatch, Round, Time,
+};
 
 /// For how many rounds the start time is kept, to measure round trips.
 const TIMED_ROUNDS: usize = 16;
@@ -144,7 +146,24 @@ impl Raft {
         leading.rounds.iter().find(|(timed, _)| *timed == round).map(|(_, begun)| *begun)
     }
 
-    fn peer_matches(&self) -> Vec<PeerMatch> {
+    /// Whether this node leads a quorum that doesn't include `node`, and that answers and has all committed entries.
+    #[must_use]
+    pub fn has_quorum_without(&self, node: NodeId) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        let is_current = |progress: &&Progress| {
+            progress.matched >= self.commit
+                && self.now < progress.heard + self.config.election_timeout
+        };
+        let counts = |voter: Member| {
+            let mut current = leading.peers.iter().filter(is_current);
+            voter == self.config.me || voter.id != node && current.any(|peer| peer.member == voter)
+        };
+        self.has_committed_in_term() && self.configurations.voters().agree(counts)
+    }
+
+    /// What each member has acknowledged, if this node leads.
+    #[must_use]
+    pub fn peer_matches(&self) -> Vec<PeerMatch> {
         let Role::Leader(leading) = &self.role else { return Vec::new() };
         let own = (self.config.me, self.gates.durable_index(), self.boot);
         let peers = leading.peers.iter().map(|progress| {

@@ -90,6 +90,12 @@ pub struct Status {
 }
 
 impl Raft {
+    /// Whether there is a leader, and this node has all that was committed before its term.
+    #[must_use]
+    pub fn has_committed_in_term(&self) -> bool {
+        self.leader().is_some() && self.log.term(self.commit) == Some(self.gates.term())
+    }
+
     /// The term that this node leads, if it is the leader. When the result changes, the outcome of
     /// earlier proposals that aren't committed yet is unknown.
     #[must_use]

@@ -24,6 +24,10 @@ impl Raft {
             return self.dropped(from, reason);
         }
         if let Body::PreVote { last, .. } | Body::Vote { last, .. } = *body {
+            if let Some(held) = &mut self.abstention {
+                held.insert(from.id, message);
+                return;
+            }
             self.has_newer_log |= last < self.log.last();
         }
         match *body {

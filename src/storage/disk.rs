@@ -43,7 +43,7 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
 
     fn open(&self, path: &Path, access: Access) -> io::Result<Self::File>;
 
-    /// Renames a file within its directory. An existing file of the new name is replaced.
+    /// Renames a file within its file system. An existing file of the new name is replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     fn remove(&self, path: &Path) -> io::Result<()>;

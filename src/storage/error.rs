@@ -106,6 +106,13 @@ pub enum StorageError {
         /// What differs.
         what: String,
     },
+    /// More data would have to be set aside than a node keeps.
+    #[error(
+        "{}: the node must set data aside again, and has {folders} such folders already; nothing \
+         was changed: move them off this volume or delete them, and start the node again",
+        path.display()
+    )]
+    TooMuchSetAside { path: PathBuf, folders: usize },
     /// The state that a snapshot was to be made of has changed in memory.
     #[error(
         "the state in memory after entry {last} isn't the one that its entries produce: the memory \
@@ -176,7 +183,9 @@ impl StorageError {
             | StorageError::Unreadable { .. }
             | StorageError::Foreign { .. }
             | StorageError::NoDirectory { .. } => ErrorClass::Configuration,
-            StorageError::OtherNode { .. } | StorageError::Changed { .. } => ErrorClass::Identity,
+            StorageError::OtherNode { .. }
+            | StorageError::Changed { .. }
+            | StorageError::TooMuchSetAside { .. } => ErrorClass::Identity,
             StorageError::StateDamaged { .. } | StorageError::SourceFailed(_) => ErrorClass::Memory,
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::BufMut;
 
-use crate::model::{Boot, ByteReader, HardState, Incarnation, Member, NodeId, Term};
+use crate::model::{Boot, ByteReader, HardState, Incarnation, Index, Member, NodeId, Term};
 
 use super::disk::if_found;
 use super::identity::{Identity, replace_file};
@@ -27,7 +27,7 @@ const CLEAN: u16 = 2;
 
 /// The highest value of the counters that each start raises. It is far below [`MAX_COUNTER`], so
 /// they stay readable after any number of starts.
-const MAX_RAISED: u64 = MAX_COUNTER / 2;
+pub(super) const MAX_RAISED: u64 = MAX_COUNTER / 2;
 
 /// A position in the log. Everything before it is known to be durable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -35,6 +35,37 @@ pub struct Floor {
     /// The ordinal of the segment; 0 before there is one.
     pub ordinal: u64,
     pub offset: u64,
+}
+
+/// What a node has learned about its own directory from the others. It holds until the epoch ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Judgement {
+    /// It lacks entries or terms that the node has acknowledged.
+    Regressed,
+    /// The cluster does without it, so the next start sets it aside.
+    Superseded,
+    /// Its log has forked from the leader's at this entry, so the next start sets the rest aside.
+    Forked(Index),
+}
+
+impl Judgement {
+    /// No log forks before entry 2, so the numbers above 2 can name that entry.
+    const fn to_number(self) -> u64 {
+        match self {
+            Judgement::Regressed => 1,
+            Judgement::Superseded => 2,
+            Judgement::Forked(first) => first.0 + 1,
+        }
+    }
+
+    const fn from_number(number: u64) -> Option<Judgement> {
+        match number {
+            0 => None,
+            1 => Some(Judgement::Regressed),
+            2 => Some(Judgement::Superseded),
+            _ => Some(Judgement::Forked(Index(number - 1))),
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,6 +78,7 @@ pub(super) struct Record {
     pub(super) hard_state: HardState,
     pub(super) floor: Floor,
     pub(super) clean: bool,
+    pub(super) judgement: Option<Judgement>,
 }
 
 impl Record {
@@ -59,6 +91,7 @@ impl Record {
             hard_state: HardState::default(),
             floor: Floor::default(),
             clean: true,
+            judgement: None,
         }
     }
 
@@ -75,6 +108,7 @@ impl Record {
         body.put_slice(&[0; 2]);
         body.put_u64_le(self.floor.ordinal);
         body.put_u64_le(self.floor.offset);
+        body.put_u64_le(self.judgement.map_or(0, Judgement::to_number));
         let clean = if self.clean { CLEAN } else { 0 };
         PAGE.seal(self.identity.flags() | clean, &body)
     }
@@ -93,7 +127,9 @@ impl Record {
         let ordinal = counter(&mut reader, "floor's ordinal")?;
         let floor = Floor { ordinal, offset: reader.u64("floor's offset")? };
         let hard_state = HardState { term, vote, pledge };
-        Ok(Record { sequence, identity, boot, hard_state, floor, clean: flags & CLEAN != 0 })
+        let judgement = Judgement::from_number(reader.u64("judgement")?);
+        let clean = flags & CLEAN != 0;
+        Ok(Record { sequence, identity, boot, hard_state, floor, clean, judgement })
     }
 }
 
@@ -209,7 +245,11 @@ impl<D: Disk> HardStateFile<D> {
 
     /// Makes a change durable in both copies.
     pub(super) fn save(&mut self, change: impl FnOnce(&mut Record)) -> Result<(), StorageError> {
+        let cluster_and_epoch = self.record.identity.cluster;
         change(&mut self.record);
+        if self.record.identity.cluster != cluster_and_epoch {
+            self.record.judgement = None;
+        }
         self.record.sequence += 1;
         self.write(0)?;
         self.write(1)

@@ -16,6 +16,8 @@ pub(super) struct Layout {
     pub(super) log: PathBuf,
     pub(super) snapshots: PathBuf,
     pub(super) outlines: PathBuf,
+    pub(super) lineage: PathBuf,
+    pub(super) set_aside: PathBuf,
 }
 
 /// The suffix of unfinished files. The next start removes them.
@@ -48,6 +50,8 @@ impl Layout {
             log: root.join("log"),
             snapshots: root.join("snapshots"),
             outlines: root.join("outlines"),
+            lineage: root.join("lineage"),
+            set_aside: root.join("set-aside"),
         }
     }
 
@@ -57,6 +61,7 @@ impl Layout {
             "LOCK",
             "identity",
             "hardstate",
+            "lineage",
             "log",
             "snapshots",
             "lost+found",

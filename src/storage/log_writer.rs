@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
+use crate::model::{Batch, Boot, BootstrapEntry, HardState, LogId, WriteSeq};
 
 use super::block::BLOCK_HEAD_BYTES;
-use super::hard_state::{Floor, HardStateFile};
-use super::identity;
+use super::hard_state::{Floor, HardStateFile, MAX_RAISED};
 use super::open_segment::OpenSegment;
 use super::segment::NewSegment;
 use super::shared::{Shared, Spare};
-use super::{Disk, ErrorClass, LogDone, LogReport, LogWork, Rotated, StorageError, SyncMode};
+use super::{Disk, ErrorClass, LogDone, LogReport, LogWork, Memo, Rotated, StorageError, SyncMode};
+use super::{identity, lineage};
 
 /// Writes the log and the hard state. It belongs to one thread and starts none.
 #[derive(Debug)]
@@ -18,6 +18,7 @@ pub struct LogWriter<D: Disk> {
     shared: Arc<Shared<D>>,
     hard_state: HardStateFile<D>,
     open: OpenSegment<D>,
+    lineage_file: Option<D::File>,
     /// Whether an error or a stop has ended all writing.
     ended: bool,
 }
@@ -28,7 +29,7 @@ impl<D: Disk> LogWriter<D> {
         hard_state: HardStateFile<D>,
         open: OpenSegment<D>,
     ) -> LogWriter<D> {
-        LogWriter { shared, hard_state, open, ended: false }
+        LogWriter { shared, hard_state, open, lineage_file: None, ended: false }
     }
 
     /// Does `work` and returns what is durable now.
@@ -57,6 +58,7 @@ impl<D: Disk> LogWriter<D> {
             LogWork::Reset { seq, hard_state, base } => self.reset(seq, hard_state, base),
             LogWork::Rebootstrap { bootstrap } => self.rebootstrap(&bootstrap),
             LogWork::Stop => self.stop(),
+            LogWork::Remember(memo) => self.remember(memo).map(|()| LogDone::Remembered),
         };
         match done {
             Ok(done) => {
@@ -238,6 +240,26 @@ impl<D: Disk> LogWriter<D> {
         Ok(LogDone::Rebootstrapped)
     }
 
+    fn remember(&mut self, memo: Memo) -> Result<(), StorageError> {
+        match memo {
+            Memo::Lineage(lineage) => {
+                if self.lineage_file.is_none() {
+                    self.lineage_file = lineage::open(&self.shared.disk, &self.shared.layout);
+                }
+                if let Some(file) = &self.lineage_file {
+                    lineage::write(file, self.hard_state.record().identity, &lineage);
+                }
+                Ok(())
+            }
+            Memo::Judgement(made) => self.hard_state.save(|record| record.judgement = Some(made)),
+            Memo::Boot(boot) => {
+                // The number comes from another node, and must leave the file readable.
+                let boot = boot.min(Boot(MAX_RAISED / 2));
+                self.hard_state.save(|record| record.boot = record.boot.max(boot))
+            }
+        }
+    }
+
     fn stop(&mut self) -> Result<LogDone, StorageError> {
         self.mark()?;
         let floor = Floor { ordinal: self.open.head.ordinal, offset: self.open.end() };
@@ -253,6 +275,6 @@ impl<D: Disk> LogWriter<D> {
 fn entry_bytes(done: &LogDone) -> u64 {
     match done {
         LogDone::Written { bytes, .. } => *bytes,
-        LogDone::Marked | LogDone::Rebootstrapped | LogDone::Stopped => 0,
+        LogDone::Marked | LogDone::Remembered | LogDone::Rebootstrapped | LogDone::Stopped => 0,
     }
 }

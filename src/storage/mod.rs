@@ -11,6 +11,7 @@
 //! - [`SnapshotSource`] and [`SnapshotSink`] connect snapshots to the state machine.
 //! - [`Directory::begin_epoch`] begins a new epoch after a majority was lost for good.
 //! - [`Repair`] repairs a damaged log with the entries that other nodes hold.
+//! - [`SettingAside`] keeps data that the cluster has left behind.
 //! - [`Inspection`] reads a directory without changing it.
 
 mod block;
@@ -26,6 +27,7 @@ mod inspect;
 mod inspect_damage;
 mod inspect_snapshots;
 mod layout;
+mod lineage;
 mod log_map;
 mod log_writer;
 mod mapping;
@@ -43,6 +45,7 @@ mod repair;
 mod report;
 mod scan;
 mod segment;
+mod set_aside;
 mod shared;
 mod snapshot;
 mod space;
@@ -59,7 +62,7 @@ pub use disk::{Access, Disk, DiskFile, Region};
 pub use epoch::{EpochBegun, NewEpoch};
 pub use error::{COME_IN_ANEW, Corruption, ErrorClass, StorageError};
 pub use file_worker::FileWorker;
-pub use hard_state::Floor;
+pub use hard_state::{Floor, Judgement};
 pub use identity::Identity;
 /// The earlier name of [`Integrity`].
 #[doc(hidden)]
@@ -79,6 +82,7 @@ pub use real::RealDisk;
 pub use recovered::Recovered;
 pub use repair::{Anew, Attempt, HeldLog, Holder, Lack, Looked, Lost, Repair, Repaired};
 pub use report::{RecoveryReport, TornTail};
+pub use set_aside::{SetAside, SettingAside};
 /// The earlier name of [`PayloadError`].
 #[doc(hidden)]
 pub use snapshot::PayloadError as Refusal;
@@ -90,4 +94,4 @@ pub use snapshot::{
 pub use space::Space;
 pub use survey::Survey;
 pub use unformed::{Beginning, Opened, Unformed};
-pub use work::{FileReport, FileWork, LogDone, LogReport, LogWork, Rotated};
+pub use work::{FileReport, FileWork, LogDone, LogReport, LogWork, Memo, Rotated};

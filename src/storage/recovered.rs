@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::model::{
-    BootstrapEntry, ClusterId, Configuration, Epoch, Index, LogTime, PermissionEntries, Restored,
-    SnapshotId,
+    BootstrapEntry, ClusterId, Configuration, Epoch, Index, Lineage, LogTime, PermissionEntries,
+    Restored, SnapshotId,
 };
 
 use super::hard_state::HardStateFile;
@@ -12,7 +12,9 @@ use super::identity::Identity;
 use super::open_segment::OpenSegment;
 use super::shared::Shared;
 use super::snapshot::ReceiptFound;
-use super::{Disk, FileWorker, LoadedSnapshot, LogWriter, RecoveryReport, StorageError};
+use super::{
+    Disk, FileWorker, Judgement, LoadedSnapshot, LogWriter, RecoveryReport, StorageError, lineage,
+};
 
 /// The state of a node after its start, and the workers that continue from there.
 #[derive(Debug)]
@@ -24,6 +26,9 @@ pub struct Recovered<D: Disk> {
     pub bootstrap: BootstrapEntry,
     /// What the core begins with.
     pub restored: Restored,
+    /// What was last stored of it, which may be nothing.
+    pub lineage: Lineage,
+    pub judgement: Option<Judgement>,
     /// The snapshot that was loaded. The log continues after it.
     pub snapshot: Option<LoadedSnapshot>,
     /// The log time of the last entry of the older snapshot, if the log continues from there as well.
@@ -85,6 +90,9 @@ impl<D: Disk> RecoveredParts<D> {
             epoch,
             bootstrap: self.bootstrap,
             restored,
+            lineage: lineage::read(&shared.disk, &shared.layout, record.identity)
+                .unwrap_or_default(),
+            judgement: record.judgement,
             snapshot: self.snapshot,
             older_time: self.older_time,
             permissions: self.permissions,

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::layout::BAD;
+use super::layout::{BAD, Layout};
 use super::shared::Shared;
 use super::{Access, Disk, DiskFile};
 
@@ -35,13 +35,18 @@ pub struct Space {
 pub(super) fn measure<D: Disk>(shared: &Shared<D>) -> io::Result<Space> {
     let (disk, layout) = (&shared.disk, &shared.layout);
     let all_free_bytes = disk.free_bytes(&layout.log)?;
-    let own_bytes = bytes_in(disk, &layout.log)? + bytes_in(disk, &layout.snapshots)?;
+    let own_bytes = data_bytes(disk, layout)?;
     let capacity = all_free_bytes.saturating_add(own_bytes).saturating_sub(shared.min_free_bytes);
     let longest_segment = shared.limit_segments(longest_segment_of_volume(capacity));
     Ok(Space {
         free_bytes: all_free_bytes.saturating_sub(shared.min_free_bytes),
         usable_bytes: capacity.saturating_sub(IDLE_SEGMENTS * longest_segment),
     })
+}
+
+/// The length of the log and the snapshots.
+pub(super) fn data_bytes<D: Disk>(disk: &D, layout: &Layout) -> io::Result<u64> {
+    Ok(bytes_in(disk, &layout.log)? + bytes_in(disk, &layout.snapshots)?)
 }
 
 /// The length of the files in a directory, without the damaged ones, which the node never removes.

@@ -111,6 +111,8 @@ fn prepare<D: Disk>(
 /// Syncs everything that a killed process may have left in the cache only. So what is read next is
 /// what the disk holds.
 pub(super) fn make_durable<D: Disk>(disk: &D, layout: &Layout) -> Result<(), StorageError> {
+    // A folder that was deleted is like one whose files were: damage, which the other nodes can repair.
+    create_folders(disk, layout)?;
     let mut files = vec![layout.identity.clone(), layout.hard_state.clone()];
     let names = disk.list(&layout.log).map_err(StorageError::disk("list", &layout.log))?;
     let segments = names.iter().filter(|name| parse_segment_name(name).is_some());
@@ -133,6 +135,14 @@ pub(super) fn make_durable<D: Disk>(disk: &D, layout: &Layout) -> Result<(), Sto
     Ok(())
 }
 
+fn create_folders<D: Disk>(disk: &D, layout: &Layout) -> Result<(), StorageError> {
+    for directory in [&layout.log, &layout.snapshots] {
+        disk.create_directory(directory)
+            .map_err(StorageError::disk("create the directory", directory))?;
+    }
+    Ok(())
+}
+
 /// The snapshots, finished or being received, that a start may continue with.
 fn snapshot_names<D: Disk>(disk: &D, layout: &Layout) -> Result<Vec<String>, StorageError> {
     let directory = &layout.snapshots;
@@ -150,7 +160,9 @@ fn format<D: Disk>(
     options: &OpenOptions,
     root: &[String],
 ) -> Result<(), StorageError> {
-    if let Some(name) = root.iter().find(|name| !Layout::is_own(name)) {
+    // A directory whose data was set aside is a node's, whatever else lies there.
+    let was_used = root.iter().any(|name| layout.root.join(name) == layout.set_aside);
+    if let Some(name) = root.iter().find(|name| !was_used && !Layout::is_own(name)) {
         let (path, name) = (layout.root.clone(), name.clone());
         return Err(StorageError::Foreign { path, name });
     }
@@ -171,10 +183,7 @@ fn format<D: Disk>(
         }
     }
     let identity = Identity { node: options.node, incarnation: options.incarnation, cluster: None };
-    for directory in [&layout.log, &layout.snapshots] {
-        disk.create_directory(directory)
-            .map_err(StorageError::disk("create the directory", directory))?;
-    }
+    create_folders(disk, layout)?;
     hard_state::create(disk, layout, &Record::fresh(identity))?;
     identity::write(disk, layout, &identity)
 }

@@ -4,9 +4,13 @@ use std::any::Any;
 
 use bytes::Bytes;
 
-use crate::model::{Batch, BootstrapEntry, HardState, Index, LogId, SnapshotId, WriteSeq};
+use crate::model::{
+    Batch, Boot, BootstrapEntry, HardState, Index, Lineage, LogId, SnapshotId, WriteSeq,
+};
 
-use super::{SnapshotFault, SnapshotHead, SnapshotSink, SnapshotSource, Space, StorageError};
+use super::{
+    Judgement, SnapshotFault, SnapshotHead, SnapshotSink, SnapshotSource, Space, StorageError,
+};
 
 /// Work for [`LogWriter::perform`](super::LogWriter::perform).
 #[derive(Clone, Debug)]
@@ -40,6 +44,18 @@ pub enum LogWork {
     Rebootstrap { bootstrap: BootstrapEntry },
     /// The node stops: durably note that everything is durable.
     Stop,
+    /// Keep this for the next start. It never fails for lack of space.
+    Remember(Memo),
+}
+
+/// What a node has learned about its own directory.
+#[derive(Clone, Debug)]
+pub enum Memo {
+    /// Written without a sync.
+    Lineage(Lineage),
+    Judgement(Judgement),
+    /// Another copy has reached this boot, so the next start counts on from there.
+    Boot(Boot),
 }
 
 /// What [`LogWriter::perform`](super::LogWriter::perform) did.
@@ -67,6 +83,8 @@ pub enum LogDone {
     },
     /// Nothing new, but the log now says how far it is durable.
     Marked,
+    /// A [`Memo`].
+    Remembered,
     /// The log with its new bootstrap entry.
     Rebootstrapped,
     /// Everything, and the hard state says so. The log thread has nothing more to do.

@@ -257,6 +257,10 @@ hello_refusals! {
         "The cluster hasn't formed, and the two sides don't restore the same snapshot."
     WRONG_MACHINE 21 "wrong_machine" false
         "The two nodes run different state machines."
+    CONTESTED 22 "contested" false
+        "Another process is connected as the sender, and was asked whether it still runs; try again."
+    WITHDRAWN 23 "withdrawn" false
+        "The node takes no part in its cluster, because its directory lacks or contradicts what is committed."
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::chunk::SNAPSHOT_BYTES;
 use super::handshake::{HEADER_BYTES, after_header, begin, seal};
+use super::identity::IdentityTags;
 use super::{HelloRefusal, Sighting, fields};
 use crate::model::{
     Boot, ByteReader, ClusterId, Epoch, Incarnation, Index, LogId, Malformed, Member, NodeId,
@@ -73,6 +74,7 @@ pub(crate) struct Tags {
     /// The leader that the sender follows, and its address.
     pub(crate) leader: Option<(NodeId, String)>,
     pub(crate) sightings: Vec<Sighting>,
+    pub(crate) identity: IdentityTags,
 }
 
 const PEER: u8 = 1;
@@ -457,6 +459,7 @@ fn put_tagged(party: &Party, tags: &Tags, out: &mut BytesMut) {
         out.put_u16_le(list.len() as u16);
         out.put_slice(&list);
     }
+    tags.identity.encode(out);
 }
 
 /// Reads the tagged fields.
@@ -481,7 +484,7 @@ fn take_tagged(party: &mut Party, reader: &mut ByteReader<'_>) -> Result<Tags, M
                 tags.leader = leader.zip(Some(address));
             }
             SIGHTINGS => tags.sightings = Sighting::decode_list(&mut value)?,
-            _ => return Ok(()),
+            _ => return tags.identity.take(tag, value),
         }
         value.finish()
     })?;

@@ -20,6 +20,7 @@ mod fields;
 mod frame;
 mod handshake;
 mod hello;
+mod identity;
 mod log_part;
 mod node_question;
 mod peer;
@@ -41,12 +42,14 @@ pub use codes::{
 pub use error::{FirstBytes, Foreign, WireError};
 pub use event_page::EventPage;
 pub use frame::{Kind, Traffic};
+#[cfg(feature = "node")]
+pub(crate) use hello::Application;
 /// The earlier name of [`HelloVerdict`].
 #[doc(hidden)]
 pub use hello::HelloVerdict as Verdict;
 pub use hello::{Addressed, Hello, HelloAnswer, HelloVerdict, Party, Purpose, VersionRange};
 #[cfg(feature = "node")]
-pub(crate) use hello::{Application, Tags};
+pub(crate) use identity::{IdentityTags, KnownMatch, Seat};
 pub use log_part::{LogPart, LogQuestion, MAX_PLACES};
 pub use node_question::{ArchiveReport, ArchiveState, Intent, MAX_REPORTED, NodeQuestion};
 pub use reader::FillEnd;
@@ -54,7 +57,7 @@ pub use reply::{KeptSnapshot, LeaderHint, Reply, ReplyBody};
 pub use request::{Consistency, Request, RequestBody};
 pub use status::{Awaited, HealthReason, PeerReport, StatusReply, StatusRole, StorageKind};
 
-pub(crate) use hello::Claim;
+pub(crate) use hello::{Claim, Tags};
 pub(crate) use sighting::Sighting;
 
 // For this project's programs and tests.

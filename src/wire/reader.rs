@@ -199,7 +199,6 @@ impl FrameReader {
     }
 
     /// The feature level at which the other side holds the cluster, if it does.
-    #[cfg(feature = "node")]
     pub(crate) const fn max_feature_level(&self) -> Option<u32> {
         self.tags.max_feature_level
     }
@@ -219,6 +218,11 @@ impl FrameReader {
     /// Where the other side sees the other members, if it is a node that has accepted a hello.
     pub(crate) fn sightings(&self) -> &[Sighting] {
         &self.tags.sightings
+    }
+
+    /// Whose history the other side holds, and what it knows of this one.
+    pub(crate) const fn identity(&self) -> &super::identity::IdentityTags {
+        &self.tags.identity
     }
 
     /// The name of the other side's state machine, if it is a node that doesn't run the key-value store.

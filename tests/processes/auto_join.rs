@@ -6,6 +6,7 @@ use raft_node::model::MemberRole;
 use raft_node::wire::StatusRole;
 
 use crate::bench::{Cluster, Load, Shape, assert_contains, assert_healthy, label, wait_until};
+use crate::identity::wait_for_health;
 use crate::members::{change, identity, member_infos, start_empty, voters};
 
 pub(crate) const AUTOMATIC: Shape = Shape { cluster: "AutoJoin = True", ..Shape::USUAL };
@@ -29,7 +30,7 @@ pub(crate) fn wait_for_role(cluster: &Cluster, id: u16, role: MemberRole) {
 
 /// Waits until node `id` gives this reason for being in no cluster.
 #[track_caller]
-fn wait_for_reason(cluster: &Cluster, id: u16, reason: &str) {
+pub(crate) fn wait_for_reason(cluster: &Cluster, id: u16, reason: &str) {
     wait_until(reason, || {
         let status = cluster.wait_for_status(id);
         assert_eq!(status.role, StatusRole::Forming);
@@ -37,7 +38,7 @@ fn wait_for_reason(cluster: &Cluster, id: u16, reason: &str) {
     });
 }
 
-fn formed(shape: &Shape) -> Cluster {
+pub(crate) fn formed(shape: &Shape) -> Cluster {
     let cluster = Cluster::elected(shape);
     (1..=shape.nodes).for_each(|id| wait_for_role(&cluster, id, MemberRole::Voter));
     cluster
@@ -119,8 +120,9 @@ fn a_second_process_with_a_number_does_not_replace_the_member_that_runs() {
     let port = cluster.another_port().to_string();
     let mut second = cluster.spawn_node(follower, &["--data", "second", "--port", &port]);
     second.wait_for_output("may still be running");
+    wait_for_health(&cluster, &["second_claimant", &format!(":{port} "), "an empty directory"]);
+    assert!(!cluster.try_ctl("health").out.contains("data_lost"));
     assert_eq!(member_infos(&cluster), members);
-    assert_healthy(&cluster);
 }
 
 #[test]

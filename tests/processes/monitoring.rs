@@ -233,3 +233,16 @@ fn a_node_that_has_joined_by_itself_says_so_and_is_ready_only_once_it_votes() {
     nodes.wait_until_ready(3);
     assert!(!nodes.page(3, "/metrics").contains(SAMPLE));
 }
+
+#[test]
+fn a_held_feature_level_and_folders_that_are_set_aside_have_metrics() {
+    let monitored =
+        Monitored::start_shaped(&Shape { cluster: "MaxFeatureLevel = 7", ..Shape::LONE });
+    monitored.wait_until_ready(1);
+    let read = |sample| value(&monitored.page(1, "/metrics"), sample);
+    let entries = r#"raft_set_aside_folders{kind="entries",node="1"}"#;
+    assert_eq!([read(r#"raft_max_feature_level{node="1"}"#), read(entries)], [7.0, 0.0]);
+    let folder = monitored.cluster.data_directory(1).join("set-aside/entries-from-5-boot-1");
+    std::fs::create_dir_all(folder).unwrap();
+    wait_for("the folder to be counted", || (read(entries) == 1.0).then_some(()));
+}

@@ -8,7 +8,7 @@ use raft_node::client::{Access, Channel, Client, Failure, Greeting, Reason};
 use raft_node::model::{ClusterId, StartNumber};
 use raft_node::wire::HelloRefusal;
 
-use crate::bench::{Cluster, Shape, assert_contains, raw, wait_for, wait_until};
+use crate::bench::{Cluster, Shape, assert_contains, copy, raw, wait_for, wait_until};
 use crate::gate::etcd::Client as EtcdClient;
 use crate::gate::{Gate, ask};
 
@@ -89,15 +89,23 @@ fn a_configured_id_keeps_programs_from_another_cluster() {
 }
 
 #[test]
-fn a_gate_says_so_when_the_nodes_come_back_empty_under_a_configured_id() {
+fn a_gate_says_so_when_the_nodes_come_back_empty_or_older_under_a_configured_id() {
     let mut cluster = Cluster::new(&Shape::LONE);
     cluster.reconfigure("[Cluster]", &format!("[Cluster]\nClusterId = {ID}"));
+    cluster.start_node(1);
+    cluster.wait_for_leader();
+    cluster.node(1).shut_down();
+    copy(&cluster.data_directory(1), &cluster.directory().join("older"));
     cluster.start_node(1);
     let mut client = cluster.client();
     (0..20).for_each(|_| client.put_until_done("owner", "payments"));
     let mut gate = Gate::start(&cluster);
     gate.process.wait_for_output("cluster_serves");
     serve_from(&mut cluster, "unmounted");
+    gate.process.wait_for_output("cluster_replaced");
+    assert!(ask::<()>(&mut gate.connect(), "SET stray 1").is_err());
+    assert_eq!(cluster.ctl("export"), "");
+    serve_from(&mut cluster, "older");
     gate.process.wait_for_output("cluster_emptied");
 }
 

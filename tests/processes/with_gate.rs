@@ -8,10 +8,11 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal};
 
 use crate::bench::{
-    Cluster, Process, Shape, assert_contains, number_after, program, raft, raft_under, run,
+    Cluster, Process, Shape, assert_contains, lead, number_after, program, raft, raft_under, run,
     wait_for, wait_until,
 };
 use crate::gate::ask;
+use crate::identity::{put_back, take_image};
 use crate::supervisor::{kill, last_started, process_of, wait_until_gone};
 use crate::systemd::{JOURNAL, Manager};
 
@@ -129,7 +130,13 @@ fn a_gate_is_restarted_until_it_works_and_its_node_runs_on() {
 
 #[test]
 fn a_gate_uses_the_cluster_of_its_node_while_the_other_hosts_run_an_empty_one() {
-    let mut host = Host::new(&Shape::USUAL);
+    assert_gate_follows_its_node(&Shape::USUAL);
+    let cluster = "ClusterId = 00112233445566778899aabbccddeeff";
+    assert_gate_follows_its_node(&Shape { cluster, ..Shape::USUAL });
+}
+
+fn assert_gate_follows_its_node(shape: &Shape) {
+    let mut host = Host::new(shape);
     host.cluster.start_all();
     host.cluster.client().put_until_done("owner", "payments");
     host.cluster.wait_until_all_have_caught_up();
@@ -148,6 +155,25 @@ fn a_gate_uses_the_cluster_of_its_node_while_the_other_hosts_run_an_empty_one() 
     assert_eq!(host.ask("GET owner").ok(), None);
     host.cluster.node(2).kill();
     host.cluster.start_node(2);
+    host.wait_for_answer("GET owner", "payments");
+    supervisor.shut_down();
+}
+
+#[test]
+fn a_supervised_node_on_an_old_image_rejoins_while_its_gate_serves() {
+    let mut host = Host::new(&crate::auto_join::AUTOMATIC);
+    host.cluster.start_all();
+    let image = take_image(&mut host.cluster, 1);
+    // Without node 3, the write needs the acknowledgement of node 1.
+    lead(&host.cluster, 2);
+    host.cluster.node(3).kill();
+    host.cluster.client().put_until_done("owner", "payments");
+    host.cluster.start_node(3);
+    put_back(&mut host.cluster, 1, &image);
+
+    let mut supervisor = host.start(raft(), "-n 1 --gate");
+    supervisor.wait_for_outputs(&["regressed", "directory_set_aside", "has joined"]);
+    lead(&host.cluster, 1);
     host.wait_for_answer("GET owner", "payments");
     supervisor.shut_down();
 }

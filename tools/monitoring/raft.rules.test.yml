@@ -285,3 +285,19 @@ tests:
             exp_annotations:
               summary: 'The continuous backup of raft is 10m 0s old.'
               description: 'Later writes would be lost with the cluster. Look at the log of "raft-ctl backup follow".'
+
+  - name: a node sets lost writes aside, and a person clears them
+    interval: 1m
+    input_series:
+      - {series: 'raft_problem{job="raft", node="1", code="entries_set_aside"}', values: '_x3 1x10 stale'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RaftWritesLost}
+      - eval_time: 3m
+        alertname: RaftWritesLost
+        exp_alerts:
+          - exp_labels: {job: raft, node: '1', severity: critical}
+            exp_annotations:
+              summary: 'raft has lost acknowledged writes, which node 1 has set aside.'
+              description: '"raft-ctl health" says how to read them, and how to end this alert.'
+      - {eval_time: 12m, alertname: RaftProblem}
+      - {eval_time: 15m, alertname: RaftWritesLost}

@@ -38,12 +38,18 @@ groups:
           summary: 'Writes through the gate {{ $labels.instance }} fail.'
           description: 'Its page /readyz says why, and so does its answer to PING.'
       - alert: RaftProblem
-        expr: max by (job, code, node) (raft_problem{code!="no_leader", code!="archive_old"})
+        expr: max by (job, code, node) (raft_problem{code!="no_leader", code!="archive_old", code!="entries_set_aside"})
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.job }} has a problem: {{ $labels.code }}{{ with $labels.node }} of node {{ . }}{{ end }}'
           description: 'Run "raft-ctl health", which describes it. docs/troubleshooting.md says what to do.'
+      - alert: RaftWritesLost
+        expr: max by (job, node) (raft_problem{code="entries_set_aside"})
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.job }} has lost acknowledged writes, which node {{ $labels.node }} has set aside.'
+          description: '"raft-ctl health" says how to read them, and how to end this alert.'
       - alert: RaftArchiveOld
         # The leader knows the limit.
         expr: max by (job) (raft_archive_age_seconds) and on (job) raft_problem{code="archive_old"}

@@ -8,9 +8,9 @@ use rustix::process::Pid;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR2};
 use signal_hook::iterator::Signals;
 
+use super::own_cluster::OwnCluster;
 use super::readiness::Readiness;
 use super::search::LocalNodes;
-use crate::model::ClusterId;
 
 pub(super) enum Event {
     /// A signal arrived.
@@ -18,7 +18,7 @@ pub(super) enum Event {
     /// The search for the nodes of this host is finished.
     Found(LocalNodes),
     /// The node's data directory was read, so its gate can start.
-    OwnCluster(Option<ClusterId>),
+    OwnCluster(Option<OwnCluster>),
     /// A child has sent these lines of sd_notify(3).
     Reported(Pid, String),
     /// All output of a child is written to the log.

@@ -9,9 +9,9 @@ use rustix::process::Signal;
 
 use super::child::{Child, Stage};
 use super::events::Event;
+use super::own_cluster::OwnCluster;
 use super::{Supervisor, own_cluster};
 use crate::cli::exit;
-use crate::model::ClusterId;
 
 /// What its lines in the log begin with.
 const LABEL: &str = "gate";
@@ -51,7 +51,7 @@ impl Supervisor<'_> {
     }
 
     /// Starts the process of a gate that uses only this cluster, or else the first one that serves it.
-    pub(super) fn launch_gate(&mut self, cluster: Option<ClusterId>) {
+    pub(super) fn launch_gate(&mut self, cluster: Option<OwnCluster>) {
         let Some(program) = &self.plan.gate else { return };
         if self.gate.child.is_some() || self.is_stopping() {
             return;

@@ -6,16 +6,40 @@
 
 use std::path::Path;
 
-use crate::model::{BootstrapEntry, ClusterId, Index};
+use crate::model::{Bootstrap, BootstrapEntry, ClusterId, Index};
 use crate::node::may_be_undecided;
 use crate::storage::{Inspection, RealDisk};
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnCluster {
+    pub(super) id: ClusterId,
+    /// The hash of its history, unless the bootstrap entry is damaged.
+    pub(super) history: Option<u128>,
+}
+
 /// The cluster of this data directory. `None` if the node has yet to choose one, or if the directory can't be
 /// read, which the node reports.
-pub(super) fn read(directory: &Path) -> Option<ClusterId> {
+pub(super) fn read(directory: &Path) -> Option<OwnCluster> {
     let inspection = Inspection::open(RealDisk, directory).ok()?;
-    let (cluster, _) = inspection.meta().ok()?.identity.cluster?;
-    (!may_be_given_up(&inspection)).then_some(cluster)
+    let (id, _) = inspection.meta().ok()?.identity.cluster?;
+    let history = bootstrap_entry(&inspection).map(|entry| entry.history().hash);
+    (!may_be_given_up(&inspection)).then_some(OwnCluster { id, history })
+}
+
+/// The bootstrap entry, from a snapshot or else from the log.
+fn bootstrap_entry(inspection: &Inspection<RealDisk>) -> Option<BootstrapEntry> {
+    let mut snapshots = inspection.snapshots().ok()?.into_iter();
+    if let Some((_, head)) = snapshots.find_map(|snapshot| snapshot.about.ok()) {
+        return Some(head.founding);
+    }
+    let first = BootstrapEntry::ID.index;
+    let mut found = None;
+    let read = inspection.entries(first, first, &mut |entry| {
+        let bootstrap = Bootstrap::decode(&entry.payload).ok();
+        found = bootstrap.map(|bootstrap| BootstrapEntry::make(bootstrap, entry.header.time));
+        false
+    });
+    read.ok().and(found)
 }
 
 /// Whether the cluster is so new that the node may still leave it for a competing one.

@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::own_cluster::OwnCluster;
 use crate::cli::arguments::Arguments;
 use crate::config::{Loaded, Node, StorageClass};
 use crate::daemon::{self, LogFormat};
-use crate::model::ClusterId;
 
 /// Overrides `ClusterId` in raft.ini.
 const CLUSTER_ID_VARIABLE: &str = "RAFT_CLUSTER_CLUSTERID";
@@ -55,10 +55,14 @@ impl Plan<'_> {
     }
 
     /// The command of a gate that is bound to this cluster, unless the configuration names one.
-    pub(super) fn gate_command(&self, program: &Path, cluster: Option<ClusterId>) -> Command {
+    pub(super) fn gate_command(&self, program: &Path, cluster: Option<OwnCluster>) -> Command {
         let mut command = self.command(program);
-        if let Some(cluster) = self.loaded.config.cluster.cluster_id.or(cluster) {
-            command.env(CLUSTER_ID_VARIABLE, cluster.to_string());
+        let own_id = cluster.map(|cluster| cluster.id);
+        if let Some(id) = self.loaded.config.cluster.cluster_id.or(own_id) {
+            command.env(CLUSTER_ID_VARIABLE, id.to_string());
+        }
+        if let Some(history) = cluster.and_then(|cluster| cluster.history) {
+            command.env(daemon::HISTORY_VARIABLE, history.to_string());
         }
         // It may be set for `raft-ctl`, and lead to another cluster.
         command.env_remove("RAFT_ENDPOINTS");

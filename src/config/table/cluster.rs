@@ -16,6 +16,7 @@ use crate::model::MAX_ENTRY_BYTES;
 pub(in crate::config) struct ClusterDraft {
     pub(in crate::config) cluster: Cluster,
     pub(in crate::config) auto_join: bool,
+    pub(in crate::config) form_cluster: bool,
     pub(in crate::config) max_feature_level: Option<u32>,
     pub(in crate::config) max_archive_age: MaxArchiveAge,
 }
@@ -45,7 +46,7 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
     },
     Key {
         name: "Name",
-        default: Given("raft"),
+        default: Given(crate::config::DEFAULT_NAME),
         kind: Kind::Text {
             allowed: "1..64 bytes of text",
             store: |draft, text| {
@@ -76,6 +77,14 @@ pub(in crate::config) const CLUSTER: &[Key<ClusterDraft>] = &[
         doc: "A node with an empty directory [joins by \
               itself](membership.md#nodes-that-join-by-themselves), as a new member or as a \
               replacement.",
+    },
+    Key {
+        name: "FormCluster",
+        default: Given("True"),
+        kind: Kind::Switch(|draft| &mut draft.form_cluster),
+        doc: "Empty nodes may form a new cluster. Turn it off once yours exists, so that \
+              [missing volumes](copies.md#missing-volumes) can't begin a second one. \
+              `--restore` still works.",
     },
     Key {
         name: "MaxFeatureLevel",
@@ -254,6 +263,7 @@ impl Default for ClusterDraft {
             ClusterDraft {
                 cluster,
                 auto_join: false,
+                form_cluster: true,
                 max_feature_level: None,
                 max_archive_age: MaxArchiveAge::Unset,
             },

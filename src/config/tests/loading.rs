@@ -284,7 +284,7 @@ fn the_effective_configuration_tells_where_a_value_comes_from() {
     let loaded = parse("etc/raft.ini", text.as_bytes(), &overrides, variables).unwrap();
     let effective = loaded.effective();
     for expected in [
-        "[Cluster]\nDebug = False\n; etc/raft.ini:2\nName = 5%%\nAutoJoin = False\nElectionTimeout = 500ms\n",
+        "[Cluster]\nDebug = False\n; etc/raft.ini:2\nName = 5%%\nAutoJoin = False\nFormCluster = True\nElectionTimeout = 500ms\n",
         "\nMinLogSize = 64MiB\n; environment RAFT_SNAPSHOT_LOGRATIO\nLogRatio = 8\n",
         "\n; --set Client.RequestTimeout=250\nRequestTimeout = 250ms\n",
         "\n[Node.A]\nLabel = A\nId = 1\n; etc/raft.ini:8\nHost = 127.0.0.1\n; --port 4000\nPort = \

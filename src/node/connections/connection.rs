@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use super::handshake::Relation;
 use super::outbound::{Outbound, SLICES};
 use super::transport::Transport;
-use crate::model::{ClusterId, Epoch, LogId, Member, NodeId};
+use crate::model::{ClusterId, Epoch, LogId, Member, NodeId, StartNumber};
 use crate::node::driver::{ClientId, Identity};
 use crate::tls::Credentials;
 use crate::wire::{Filled, FrameReader, Purpose};
@@ -54,6 +54,7 @@ pub(crate) enum Stage {
         epoch: Epoch,
         /// The last entry of its log, from its hello.
         last: LogId,
+        start: StartNumber,
     },
     /// The handshake with a client is complete.
     Client(ClientId),
@@ -96,6 +97,12 @@ pub(crate) struct Connection<S> {
     pub(crate) cluster: Option<ClusterId>,
     /// How a client has proved who it is.
     pub(crate) identity: Identity,
+    /// Whether this node was in no cluster when it sent its hello.
+    pub(crate) has_greeted_as_empty: bool,
+    /// The start of a rival, on whose account the node at the other end was asked whether it still runs.
+    pub(crate) probed_for: Option<StartNumber>,
+    /// The latest such start after which it has answered.
+    pub(crate) outlived: Option<StartNumber>,
     /// How many bytes were read and dropped since the connection began to close.
     pub(crate) dropped_bytes: usize,
     /// What has passed over it since it was opened.
@@ -167,6 +174,9 @@ impl<S: Read + Write> Connection<S> {
             supports: 0,
             cluster: None,
             identity: Identity::Unknown,
+            has_greeted_as_empty: false,
+            probed_for: None,
+            outlived: None,
             dropped_bytes: 0,
             traffic: Traffic::default(),
         }

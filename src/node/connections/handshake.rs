@@ -5,32 +5,20 @@
 //! cluster, the wrong addressee, an earlier start, a copied directory that runs twice, a directory
 //! that was lost or restored from a copy.
 
-mod known_match;
 mod plan;
+mod witness;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use self::known_match::KnownMatch;
 use crate::model::{
-    Boot, ClusterId, Configuration, Epoch, Index, LogId, Member, NodeId, PeerMatch, SnapshotId,
-    StartNumber, Term, Time,
+    Boot, ClusterId, Configuration, Epoch, Index, LogId, Member, NodeId, SnapshotId, StartNumber,
+    Term, Time,
 };
 use crate::node::bootstrap::may_be_undecided;
 use crate::wire::{
-    Addressed, Authentication, Hello, HelloAnswer, HelloRefusal, PROTOCOL, Party, Purpose, Verdict,
-    VersionRange,
+    Addressed, Authentication, Hello, HelloAnswer, HelloRefusal, KnownMatch, PROTOCOL, Party,
+    Purpose, Verdict, VersionRange,
 };
-
-/// The bootstrap entry. It binds no node until an entry after it is committed.
-const BOOTSTRAP: Index = Index(1);
-
-/// How long after a refusal as `outdated` an older hello of the same start may still arrive: as
-/// long as a connection attempt lasts.
-const HELLO_DELAY: Duration = Duration::from_secs(2);
-
-/// The most nodes, other than members, whose latest start is remembered.
-const MAX_NON_MEMBERS: usize = 16;
 
 /// What a node says about itself in each hello, unchanged from its start to its end.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -240,48 +228,6 @@ impl Handshake {
             && party.member.is_some_and(|member| configuration.member(member).is_some())
     }
 
-    /// Records what a leader reports in a heartbeat: what each member has acknowledged in its term,
-    /// and up to where it has committed. `members` is this node's own configuration.
-    pub(crate) fn learn(
-        &mut self,
-        (term, commit): (Term, Index),
-        matches: &[PeerMatch],
-        configuration: &Configuration,
-    ) {
-        if commit <= BOOTSTRAP {
-            // The bootstrap entry binds no node yet: one that gives it up drops what it has
-            // acknowledged.
-            return;
-        }
-        if matches.is_empty() {
-            // Not every heartbeat contains a report.
-            return;
-        }
-        let is_told = |one: &Member| matches.iter().any(|peer| peer.member == *one);
-        self.matches.retain(|one, _| is_told(one) || configuration.member(*one).is_some());
-        self.outdated.retain(|one, _| self.matches.contains_key(one));
-        for PeerMatch { member, matched, boot } in matches.iter().copied() {
-            let known = self.matches.entry(member).or_default();
-            known.boot = known.boot.max(boot);
-            known.floor = known.floor.max(matched.min(commit));
-            if matched == Index::ZERO {
-                // The leader hasn't heard it in this term, so what was known before still holds.
-                continue;
-            }
-            if term > known.term {
-                (known.term, known.matched) = (term, matched);
-            } else if term == known.term {
-                known.matched = known.matched.max(matched);
-            }
-        }
-    }
-
-    /// Forgets what was reported in another cluster.
-    pub(crate) fn forget_matches(&mut self) {
-        self.matches.clear();
-        self.outdated.clear();
-    }
-
     /// The feature levels that this node supports. A new cluster begins at 0.
     const fn features(&self) -> VersionRange {
         VersionRange { lowest: 0, highest: self.me.feature_level }
@@ -467,82 +413,6 @@ impl Handshake {
             return Err(Rejection { code: HelloRefusal::REMOVED, index, text });
         }
         Ok(())
-    }
-
-    /// Checks that the member still has what it has acknowledged.
-    fn check_durable_state(&mut self, member: Member, party: &Party) -> Result<(), Rejection> {
-        let Some(known) = self.matches.get(&member).copied() else { return Ok(()) };
-        if party.boot != known.boot {
-            return known.check(member, party);
-        }
-        // A leader's report about this very start may have arrived before its hello. A start that
-        // was admitted before can't have lost anything, and another start of the same boot is a
-        // copy, which `check_start` finds.
-        if self.starts.get(&member).is_some_and(|known| known.boot == party.boot) {
-            return Ok(());
-        }
-        let outdated = self.outdated.get(&member).filter(|(start, ..)| *start == party.start);
-        let (_, before, since) = outdated.copied().unwrap_or((party.start, known, self.now));
-        before.check(member, party).map_err(|regressed| {
-            if self.now >= since + HELLO_DELAY {
-                return regressed;
-            }
-            self.outdated.insert(member, (party.start, before, since));
-            let text = format!(
-                "node {} may have lost durable state, or its hello was delayed; it reconnects by \
-                 itself",
-                member.id
-            );
-            reject(HelloRefusal::OUTDATED, text)
-        })
-    }
-
-    /// Checks that this is the latest start of the member, and the only one.
-    fn check_start(
-        &mut self,
-        member: Member,
-        party: &Party,
-        local: &LocalState<'_>,
-    ) -> Result<(), Rejection> {
-        if let Some(KnownStart { boot, start, .. }) = self.starts.get(&member) {
-            if party.boot < *boot {
-                let text = format!(
-                    "node {} has lost durable state: it was started {boot} times, and this \
-                     directory knows of {}. An older copy of its directory was put back. Stop the \
-                     node and put the latest one back, if there is one",
-                    member.id, party.boot
-                );
-                return Err(reject(HelloRefusal::REGRESSED, text));
-            }
-            if party.boot == *boot && party.start != *start {
-                let text = format!(
-                    "two processes say that they are start {boot} of node {}: one of them runs on \
-                     a copy of its directory, at the same time or in place of the original. Stop \
-                     the copy, and never start it again",
-                    member.id
-                );
-                return Err(reject(HelloRefusal::CLONE, text));
-            }
-        }
-        self.hellos += 1;
-        let latest = KnownStart { boot: party.boot, start: party.start, at: self.hellos };
-        self.starts.insert(member, latest);
-        self.outdated.remove(&member);
-        self.forget_non_members(local);
-        Ok(())
-    }
-
-    /// Keeps the latest starts of only a few nodes that aren't members. They are kept because such
-    /// a node may be a member that this one doesn't know yet.
-    fn forget_non_members(&mut self, local: &LocalState<'_>) {
-        let is_non_member = |one: &Member| {
-            local.members.is_none_or(|(_, configuration)| configuration.member(*one).is_none())
-        };
-        while self.starts.keys().filter(|one| is_non_member(one)).count() > MAX_NON_MEMBERS {
-            let non_members = self.starts.iter().filter(|(one, _)| is_non_member(one));
-            let oldest = non_members.min_by_key(|(_, start)| start.at).map(|(one, _)| *one);
-            self.starts.remove(&oldest.expect("there are several"));
-        }
     }
 }
 

@@ -11,10 +11,11 @@ use rustix::process::geteuid;
 use super::own_machine::{self, Verdict};
 use super::restore::{Backup, Restores, beginning};
 use crate::config::{Config, Node, StorageClass, SyncPolicy};
+use crate::identity::remedy::describe_set_aside;
 use crate::machine::own::{describe as describe_machine, split_name};
 use crate::model::{
-    Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
-    SnapshotId,
+    Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, Lineage, LogTime, Member,
+    PermissionEntries, SnapshotId,
 };
 use crate::node::advice::with_advice;
 use crate::node::driver::content::{Loading, check_end};
@@ -23,8 +24,9 @@ use crate::node::exit::Exit;
 use crate::node::outside::Workers;
 use crate::raft::Restored;
 use crate::storage::{
-    Directory, Disk, ErrorClass, LoadedSnapshot, MemoryDisk, OpenOptions, Opened, RealDisk,
-    Recovered, RecoveryReport, SnapshotSink, StorageError, SyncMode, Unformed,
+    Directory, Disk, ErrorClass, Judgement, LoadedSnapshot, MemoryDisk, OpenOptions, Opened,
+    RealDisk, Recovered, RecoveryReport, SetAside, SettingAside, SnapshotSink, StorageError,
+    SyncMode, Unformed,
 };
 use crate::wire::KeptSnapshot;
 
@@ -85,6 +87,8 @@ pub struct Formed {
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: Epoch,
     pub(crate) restored: Restored,
+    pub(crate) lineage: Lineage,
+    pub(crate) judgement: Option<Judgement>,
     /// The state of the newest snapshot, or an empty one.
     pub(crate) machine: Machine,
     /// No later entry of the log changes users and roles.
@@ -174,6 +178,7 @@ fn open_into<D: Disk>(
 ) -> Result<(Store, RecoveryReport), Exit> {
     let backup = restore.map(|path| Backup::open(&disk, path)).transpose()?;
     let options = options(config, node, random);
+    set_aside(&disk, directory, &options, &machine)?;
     // With a log in memory, each start is a new member.
     let may_resume = config.cluster.storage_class == StorageClass::File;
     let (opened, resumed) = open_or_resume(&disk, directory, &options, &machine, sink, may_resume)?;
@@ -219,6 +224,28 @@ fn open_into<D: Disk>(
         check_end(&formed.machine, newest.id.last, newest.log_time).map_err(Exit::Corrupt)?;
     }
     Ok((store, report))
+}
+
+/// Sets data aside if the last run has decided so.
+fn set_aside<D: Disk>(
+    disk: &D,
+    directory: &Path,
+    options: &OpenOptions,
+    machine: &MachineType,
+) -> Result<(), Exit> {
+    let due = SettingAside::find(disk.clone(), directory, options).map_err(exit_of)?;
+    let Some(due) = due else { return Ok(()) };
+    if let Some(instance) = machine.instance() {
+        // A machine on disk has applied those entries.
+        instance.revoke_bookmark().map_err(|failure| Exit::Panic(failure.to_string()))?;
+    }
+    let folder = due.finish().map_err(exit_of)?;
+    let detail = describe_set_aside(&folder);
+    match folder {
+        SetAside::Directory(_) => log::warn!(detail; "directory_set_aside"),
+        SetAside::Entries(_) => log::error!(detail; "entries_set_aside"),
+    }
+    Ok(())
 }
 
 /// Opens the directory. Returns the state of a machine on disk that resumes; otherwise the newest snapshot is loaded.
@@ -320,7 +347,9 @@ fn blank<D: Disk>(
         restores,
         machine: machine.clone(),
         store_bootstrap: Box::new(move |bootstrap, epoch| {
-            let recovered = match restored_state {
+            // A node that joins in a later epoch gets the state from the leader.
+            let is_first_epoch = epoch == bootstrap.bootstrap().epoch;
+            let recovered = match restored_state.filter(|_| is_first_epoch) {
                 Some(state) => unformed.restore(beginning(state, bootstrap), bootstrap),
                 None => unformed.bootstrap_in(bootstrap, epoch),
             };
@@ -344,6 +373,8 @@ fn formed<D: Disk>(
         cluster: recovered.cluster,
         epoch: recovered.epoch,
         restored,
+        lineage: recovered.lineage,
+        judgement: recovered.judgement,
         machine,
         permissions: recovered.permissions,
         snapshots,

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use crate::client::{Access, Client, Endpoint, Failure, Options, Reason};
 use crate::config::{Config, Node};
-use crate::model::{ClusterId, Epoch};
 use crate::repair::{RepairSource, reason};
 use crate::storage::{Attempt, Lack, Looked, OpenOptions, RealDisk, Repair, Repaired};
 
 use super::directory::{counted, exit_of};
+use crate::identity::strangers::shares_members;
 use crate::node::driver::MachineType;
 use crate::node::driver::content::Loading;
 use crate::node::exit::Exit;
@@ -77,7 +77,7 @@ impl Repairing<'_> {
                 ));
             }
             let Contacted { mut sources, mut reasons, has_answer } =
-                contact(&others, held.cluster(), &self.access);
+                contact(&others, &held, &self.access);
             match held.attempt(&mut sources, &mut reasons).map_err(exit_of)? {
                 Attempt::Done(done) => {
                     let text = describe(&done);
@@ -135,14 +135,10 @@ struct Contacted {
     has_answer: bool,
 }
 
-fn contact(
-    addresses: &BTreeSet<String>,
-    cluster: (ClusterId, Epoch),
-    access: &Access,
-) -> Contacted {
+fn contact(addresses: &BTreeSet<String>, repair: &Repair<RealDisk>, access: &Access) -> Contacted {
     let mut contacted = Contacted::default();
     for address in addresses {
-        let connected = connect(address, cluster, access);
+        let connected = connect(address, repair, access);
         contacted.has_answer |= connected.is_ok();
         match connected.flatten() {
             Ok(source) => contacted.sources.push(source),
@@ -152,7 +148,7 @@ fn contact(
     contacted
 }
 
-/// Connects to the node at `address`, which must belong to this cluster and epoch.
+/// Connects to the node at `address`, which must hold the same history, in the same epoch.
 ///
 /// # Errors
 ///
@@ -160,7 +156,7 @@ fn contact(
 /// refuses the connection.
 fn connect(
     address: &str,
-    cluster: (ClusterId, Epoch),
+    repair: &Repair<RealDisk>,
     access: &Access,
 ) -> Result<Result<RepairSource, String>, String> {
     let endpoint = Endpoint::parse(address).map_err(|error| error.to_string())?;
@@ -178,7 +174,11 @@ fn connect(
         }
         Err(failure) => return Err(reason(failure)),
     };
-    if (status.cluster, status.epoch) != (Some(cluster.0), cluster.1) {
+    let (cluster, epoch) = repair.cluster();
+    let known = repair.configuration().cloned().unwrap_or_default();
+    if (status.cluster, status.epoch) != (Some(cluster), epoch)
+        || !shares_members(repair.member(), &known, &status.configuration)
+    {
         return Err("it isn't in the same cluster and epoch".to_owned());
     }
     Ok(Ok(RepairSource::new(address.to_owned(), client(REPLY))))

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::asked::OWN;
 use super::{Asked, Driver, Notice};
+use crate::identity::remedy::{other_change, unfinished_change};
 use crate::model::{Member, MemberInfo, MemberRole, NodeId, Time};
 use crate::raft::{Input, Status};
 
@@ -28,7 +29,7 @@ pub(crate) struct Applicant<'a> {
 pub(crate) enum JoinRefusal {
     #[error("the leader decides that, and this node doesn't lead")]
     NotLeader,
-    #[error("nodes join one at a time, and the change for node {0} isn't complete")]
+    #[error("nodes join one at a time, and {}", unfinished_change(*.0))]
     OtherChange(NodeId),
     #[error("only {live} of the {voters} other voters are up, and a majority is needed")]
     NoMajority { live: usize, voters: usize },
@@ -61,7 +62,10 @@ impl Driver {
         self.core(Input::Clock);
         let status = self.raft.status();
         let node = applicant.member.id;
-        check_no_other_change(&status, node)?;
+        // A change that concerns `node` itself can't end any more: the node has lost its directory again.
+        if let Some(other) = other_change(&status.configuration.1, node) {
+            return Err(JoinRefusal::OtherChange(other));
+        }
         self.check_majority_without(&status, node)?;
         self.check_silence_of(&status, node)?;
 
@@ -78,6 +82,14 @@ impl Driver {
         let replaces = configuration.members().iter().any(|info| info.id == node);
         self.notice(Notice::ApplicantAdded { node, address, replaces });
         Ok(())
+    }
+
+    /// Whether this node leads, has long heard nobody with the number `node`, and commits without that member.
+    pub(crate) fn does_without(&mut self, now: Time, node: NodeId) -> bool {
+        self.advance_to(now);
+        self.core(Input::Clock);
+        self.raft.has_quorum_without(node)
+            && self.check_silence_of(&self.raft.status(), node).is_ok()
     }
 
     /// Checks that a majority of the voters other than `node` is up.
@@ -134,17 +146,6 @@ impl Driver {
             address: applicant.address.to_owned(),
         });
         Ok(members)
-    }
-}
-
-/// Checks that no change concerns another node. One that concerns `node` itself can't end any more: the
-/// node has lost its directory again.
-fn check_no_other_change(status: &Status, node: NodeId) -> Result<(), JoinRefusal> {
-    let is_changing = |info: &MemberInfo| info.standing.goal() != Some(info.standing);
-    let (_, configuration) = &status.configuration;
-    match configuration.members().iter().find(|info| info.id != node && is_changing(info)) {
-        Some(other) => Err(JoinRefusal::OtherChange(other.id)),
-        None => Ok(()),
     }
 }
 

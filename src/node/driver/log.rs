@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::group_commit::{Gathering, LogWrite};
 use crate::model::{Batch, Time, WriteSeq};
-use crate::storage::{LogDone, LogReport, LogWork};
+use crate::storage::{LogDone, LogReport, LogWork, Memo};
 
 /// After this long without a write, the log thread records that everything is durable.
 const IDLE: Duration = Duration::from_millis(50);
@@ -56,6 +56,8 @@ pub(crate) struct Log {
     /// The writes up to this one have waited long enough for the snapshot.
     released: Option<WriteSeq>,
     stop: Stop,
+    /// They go before all other work.
+    memos: VecDeque<Memo>,
     /// When each of the latest writes ended, and how long it took.
     syncs: VecDeque<(Time, Duration)>,
 }
@@ -107,10 +109,25 @@ impl Log {
         self.drop_discarded();
     }
 
+    pub(crate) fn remember(&mut self, memo: Memo) {
+        // A slow disk gets only the latest lineage.
+        self.memos.retain(|earlier| !matches!(earlier, Memo::Lineage(_)));
+        self.memos.push_back(memo);
+    }
+
+    pub(crate) fn has_unwritten_memos(&self) -> bool {
+        !self.memos.is_empty() || matches!(self.given, Some((LogWork::Remember(_), _)))
+    }
+
     /// Takes the next work for the log thread. `None` if the thread is busy or has nothing to do.
     pub(crate) fn next_work(&mut self, now: Time) -> Option<LogWork> {
         if self.given.is_some() || self.stop == Stop::Done {
             return None;
+        }
+        if let Some(memo) = self.memos.pop_front() {
+            let work = LogWork::Remember(memo);
+            self.given = Some((work.clone(), now));
+            return Some(work);
         }
         if self.stop == Stop::Wanted {
             self.stop = Stop::Due;
@@ -133,7 +150,9 @@ impl Log {
             batches.clear();
             self.used = batches;
         }
-        self.full_since = None;
+        if report.done != LogDone::Remembered {
+            self.full_since = None;
+        }
         match report.done {
             LogDone::Written { seq, .. } => {
                 self.note_sync(now, took);
@@ -144,7 +163,7 @@ impl Log {
                 self.stop = Stop::Done;
                 Finished::Other
             }
-            LogDone::Marked | LogDone::Rebootstrapped => Finished::Other,
+            LogDone::Marked | LogDone::Remembered | LogDone::Rebootstrapped => Finished::Other,
         }
     }
 

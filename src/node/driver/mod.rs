@@ -32,12 +32,12 @@ mod files;
 mod group_commit;
 mod heavy_entries;
 mod held_replies;
+mod identity;
 mod leadership;
 mod lease_renewal;
 mod levels;
 mod log;
 mod long_answers;
-mod lost_members;
 mod machine_jobs;
 mod machine_type;
 mod members;
@@ -70,7 +70,7 @@ mod turn;
 mod volume;
 
 use std::any::Any;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -87,6 +87,7 @@ use self::disk::DiskMonitor;
 use self::execution::Execution;
 use self::expired_keys::due_at;
 use self::files::Files;
+use self::identity::IdentityFindings;
 use self::leadership::Leadership;
 use self::lease_renewal::LeaseRenewal;
 use self::log::Log;
@@ -128,6 +129,7 @@ pub(crate) use self::executor::{
 };
 pub use self::executor::{Job, JobReport};
 pub use self::figures::{Figures, PeerFigures};
+pub(crate) use self::identity::Loss;
 pub(crate) use self::long_answers::{AnswerParts, LongAnswer};
 pub(crate) use self::machine_type::Instance;
 pub use self::machine_type::MachineType;
@@ -206,6 +208,8 @@ pub enum DriverInput {
     JobDone(JobReport),
     /// Stand for election if there is no leader. For a node that has just bootstrapped the cluster.
     Campaign,
+    /// Whether to stay out of elections from now on.
+    Abstain(bool),
     /// Shut down in good order, by this time at the latest.
     Stop { by: Time },
 }
@@ -260,8 +264,7 @@ pub struct Driver {
     lease_renewal: LeaseRenewal,
     preference: Preference,
     peers: Peers,
-    /// The members whose nodes were last seen with an empty directory.
-    lost_members: BTreeSet<Member>,
+    identity: IdentityFindings,
     /// When this node has last added a node by `AutoJoin`.
     applicant_added_at: Time,
     /// The end of the log.
@@ -338,7 +341,7 @@ impl Driver {
             lease_renewal: LeaseRenewal::default(),
             preference: Preference::default(),
             peers: Peers::default(),
-            lost_members: BTreeSet::new(),
+            identity: IdentityFindings::default(),
             applicant_added_at: Time::ZERO,
             recent: Recent::default(),
             log: Log::new(parts.max_batch_bytes),
@@ -379,7 +382,7 @@ impl Driver {
             DriverInput::CheckpointReport { from, report } => self.hear_report(from, report),
             DriverInput::PeerConnected { peer, boot, address, supports, max_memory } => {
                 self.note_limit(peer, max_memory);
-                self.lost_members.remove(&peer);
+                self.identity.lost_members.remove(&peer);
                 self.peers.connect(peer, address, supports);
                 self.announce_leader(Some(peer));
                 self.peers.check_arrivals();
@@ -431,6 +434,7 @@ impl Driver {
             DriverInput::FileDone(report) => self.file_done(report),
             DriverInput::JobDone(report) => self.job_done(report),
             DriverInput::Campaign => self.core(Input::Campaign),
+            DriverInput::Abstain(abstains) => self.core(Input::Abstain(abstains)),
             DriverInput::Stop { by } => self.stop(by),
         }
     }

@@ -293,7 +293,8 @@ impl Driver {
             // Every node that is up says the same.
             reasons.push(HealthReason { code: "votes_missing".to_owned(), node: None, message });
         }
-        reasons.extend(self.lost_member_reasons().chain(self.archive_reason()));
+        reasons.extend(self.identity_reasons());
+        reasons.extend(self.archive_reason());
         reasons
     }
 

@@ -187,8 +187,10 @@ impl EventLoop {
         {
             return Err(Exit::System { what: "to wait for events", error });
         }
-        if let Some(directory) = &self.directory {
-            directory.check()?;
+        if let Some(directory) = &self.directory
+            && let Some(folders) = directory.check(self.server.auto_join)?
+        {
+            self.server.note_set_aside(folders);
         }
         self.server.begin_turn(timeout);
         for event in events.iter() {

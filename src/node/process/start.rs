@@ -48,6 +48,8 @@ pub struct Start {
     pub max_script_time: Duration,
     /// Whether empty nodes become members without an operator.
     pub auto_join: bool,
+    /// Whether it may form a cluster if it is empty.
+    pub form_cluster: bool,
     /// The feature level at which it holds the cluster, if it does.
     pub max_feature_level: Option<u32>,
     /// When it misses the continuous backup.
@@ -94,6 +96,7 @@ impl Start {
             max_memory: loaded.max_memory(),
             max_script_time: loaded.max_script_time(),
             auto_join: loaded.auto_join,
+            form_cluster: loaded.form_cluster,
             max_feature_level: loaded.max_feature_level,
             max_archive_age: loaded.max_archive_age,
             priority: loaded.priority(me),
@@ -280,6 +283,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     server.set_max_memory(memory::limit(start.max_memory, start.nodes_here));
     server.set_max_script_time(start.max_script_time);
     server.set_auto_join(start.auto_join);
+    server.set_form_cluster(start.form_cluster);
     server.set_max_feature_level(start.max_feature_level);
     server.set_max_archive_age(start.max_archive_age);
     server.set_priority(start.priority);

@@ -3,13 +3,14 @@
 //! admitted, and gets the bootstrap entry.
 
 use super::Server;
+use super::eligibility::OTHER_BACKUP;
 use super::phase::Phase;
 use crate::config::{Address, Role};
-use crate::model::{Bootstrap, Member, NodeId};
+use crate::model::{Bootstrap, Member};
 use crate::node::connections::calls::Source;
 use crate::node::connections::connection::{Callee, ConnectionId};
 use crate::node::connections::handshake::{Rejection, reject};
-use crate::node::driver::Applicant;
+use crate::node::driver::{Applicant, Loss};
 use crate::node::monitoring::http::AutoJoined;
 use crate::node::outside::Outside;
 use crate::wire::{Application, HelloRefusal, Party};
@@ -30,9 +31,11 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    /// Whether this node asks the others to make it a member. One that restores a backup wants a new cluster.
+    /// Whether this node asks the others to make it a member. One that restores a backup wants a new cluster,
+    /// unless that exists already.
     pub(super) fn is_applying(&self) -> bool {
-        self.auto_join && self.phase.is_forming() && self.plan.restores.is_none()
+        let may_join = self.plan.restores.is_none() || self.has_met_restored_cluster;
+        self.auto_join && self.phase.is_forming() && may_join
     }
 
     /// What this node asks for in its hellos.
@@ -44,12 +47,6 @@ impl<O: Outside> Server<O> {
     /// What the other side of a connection asks for.
     fn application_on(&self, id: ConnectionId) -> Option<Application> {
         self.state.connections.get(&id)?.reader.application()
-    }
-
-    /// The leader and its address, if the other side applies. Its raft.ini may lack them, or be outdated.
-    pub(super) fn leader_for_applicant(&self, id: ConnectionId) -> Option<(NodeId, String)> {
-        self.application_on(id)?;
-        self.driver()?.followed_leader()
     }
 
     /// Applies to the leader that a member has named in its refusal.
@@ -88,17 +85,26 @@ impl<O: Outside> Server<O> {
         party: &Party,
         rejection: &mut Rejection,
     ) {
+        let wanted = self.application_on(id).and_then(|application| application.cluster);
         let Phase::Serving(serving) = &mut self.phase else { return };
         let Some(member) = party.member.filter(|_| party.cluster.is_none()) else { return };
         let (_, configuration) = serving.driver.raft().configuration();
         // The handshake gives these two reasons only to a node that has passed its other checks.
         match rejection.code {
             _ if configuration.was_removed(member) => return,
-            HelloRefusal::WIPED => serving.driver.note_empty_node(member.id, &party.address),
+            HelloRefusal::WIPED if wanted.is_some_and(|wanted| wanted != serving.cluster) => {}
+            HelloRefusal::WIPED => {
+                serving.driver.note_loss(member.id, &party.address, Loss::Emptied)
+            }
             HelloRefusal::REMOVED => {}
             _ => return,
         }
+        let has_other_backup =
+            party.restores.is_some() && party.restores != serving.history.restored;
         let Some(application) = self.application_on(id) else { return };
+        if has_other_backup {
+            return OTHER_BACKUP.clone_into(&mut rejection.text);
+        }
         if !self.auto_join {
             rejection.text += &format!(". AutoJoin is off at node {}", self.me);
             return;

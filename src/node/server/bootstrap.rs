@@ -6,7 +6,7 @@ use log::Level;
 
 use super::Server;
 use super::phase::{Phase, Rebootstrap, Rival, Serving};
-use crate::model::{BootstrapEntry, Epoch, Index, LogId, Member, Term, TermRun};
+use crate::model::{Boot, BootstrapEntry, Epoch, Index, Lineage, LogId, Member, Term, TermRun};
 use crate::node::bootstrap::{absent_initial_members, may_be_undecided, may_change_to};
 use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::connections::handshake::Relation;
@@ -66,6 +66,10 @@ impl<O: Outside> Server<O> {
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.initial_members_support(level);
         }
+        // A directory that has run before may be a copy from before the cluster formed.
+        if !is_founder && self.handshake.me().boot > Boot(1) {
+            self.await_confirmation(None)?;
+        }
         Ok(())
     }
 
@@ -86,9 +90,10 @@ impl<O: Outside> Server<O> {
     ) -> Result<(), Exit> {
         match incoming {
             Incoming::Founding(offer) => {
+                let is_probe = self.takes_probes(id);
                 let reply = self.answer_offer(id, offer)?;
                 self.send(id, |out| reply.encode(out));
-                if let BootstrapReply::Stored { .. } = reply {
+                if matches!(reply, BootstrapReply::Stored { .. }) && !is_probe {
                     // Both sides connect again, now as members.
                     self.close_after_sending(id);
                 }
@@ -98,7 +103,9 @@ impl<O: Outside> Server<O> {
                 self.answer_offer(id, offer).map(|_| ())
             }
             Incoming::FoundingReply(BootstrapReply::Stored { .. }) => {
-                self.journal.info("founding_stored", &format!("by node {}", from.id));
+                if !self.take_probe_answer(id) {
+                    self.journal.info("founding_stored", &format!("by node {}", from.id));
+                }
                 Ok(())
             }
             Incoming::FoundingReply(BootstrapReply::Refused { text }) => {
@@ -223,7 +230,13 @@ impl<O: Outside> Server<O> {
         let cluster = offer.bootstrap().cluster;
         let epoch = offer.bootstrap().epoch;
         let about = self.about(cluster, epoch, restored.boot, (0, 1));
-        self.begin(restored, (self.machine.empty(), Vec::new()), about, offer, false);
+        self.begin(
+            (restored, Lineage::default()),
+            (self.machine.empty(), Vec::new()),
+            about,
+            offer,
+            false,
+        );
         if let Phase::Serving(serving) = &mut self.phase {
             serving.adopted_term = last_term;
         }

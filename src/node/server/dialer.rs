@@ -14,7 +14,6 @@ use crate::node::bootstrap::Begin;
 use crate::node::connections::calls::Source;
 use crate::node::connections::connection::{Callee, Connection, ConnectionId, Stage};
 use crate::node::driver::DriverInput;
-use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 
 impl<O: Outside> Server<O> {
@@ -68,20 +67,17 @@ impl<O: Outside> Server<O> {
 
     /// Another node reports its leader. If there is no connection to that leader, this node calls
     /// it: it may be missing from this node's configuration and unable to call this node.
-    pub(super) fn heard_of_leader(
-        &mut self,
-        from: Member,
-        leader: Member,
-        address: &str,
-    ) -> Result<(), Exit> {
-        self.state.refusals.follows(from.id, leader.id);
+    pub(super) fn heard_of_leader(&mut self, from: Member, leader: Member, address: &str) {
+        if let Phase::Serving(serving) = &mut self.phase {
+            serving.eligibility.follows(from.id, leader.id);
+        }
         if let Ok(address) = address.parse()
             && leader.id != self.me
             && self.state.links.to(leader).is_none()
         {
             self.calls.set(Callee::Node(leader.id), Source::Follower, &address, self.now);
         }
-        self.stop_if_most_refuse()
+        self.stop_if_most_refuse();
     }
 
     pub(super) fn call(&mut self, callee: Callee) {
@@ -119,10 +115,13 @@ impl<O: Outside> Server<O> {
     /// Tells the driver if a call has failed because nothing listens where the node did before. A
     /// refusal at another address says nothing about its process.
     pub(super) fn note_closed_port(&mut self, callee: Callee, at: SocketAddr, error: &io::Error) {
-        if let Some(node) = callee.node()
-            && error.kind() == io::ErrorKind::ConnectionRefused
-            && self.calls.was_reached_at(callee, at)
-        {
+        let is_closed = error.kind() == io::ErrorKind::ConnectionRefused;
+        let Some(node) = callee.node().filter(|_| is_closed) else { return };
+        // A name may still lead to where the node was before.
+        if self.calls.address(callee).is_some_and(|address| address.host.parse() == Ok(at.ip())) {
+            self.note_verdict(node, None);
+        }
+        if self.calls.was_reached_at(callee, at) {
             self.tell_driver(DriverInput::PortClosed(node));
         }
     }

@@ -8,16 +8,17 @@ use super::phase::Phase;
 use super::{Due, STALLED, Server};
 use crate::machine::own::describe;
 use crate::model::{
-    Actor, ClusterId, Epoch, Incident, IncidentKind, Index, LogId, MAX_MEMBERS, Member, NodeId,
+    Actor, ClusterId, Epoch, History, Incident, IncidentKind, LogId, MAX_MEMBERS, Member,
+    MemberInfo,
 };
 use crate::node::connections::connection::{Callee, ConnectionId, Stage};
 use crate::node::connections::handshake::{Rejection, Relation, reject};
 use crate::node::connections::links::Link;
-use crate::node::driver::{DriverInput, Identity};
+use crate::node::driver::{Driver, DriverInput, Identity};
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 use crate::node::server::inbound::client_id;
-use crate::wire::{Hello, HelloAnswer, HelloRefusal, Party, Purpose, Tags, Verdict};
+use crate::wire::{Hello, HelloAnswer, HelloRefusal, IdentityTags, Party, Purpose, Tags, Verdict};
 
 /// The most connections to other nodes: two for each member that a cluster may have, and as many
 /// again for nodes that are joining or leaving.
@@ -42,37 +43,59 @@ impl<O: Outside> Server<O> {
             }
         }
         connection.stage = Stage::Calling(to);
+        connection.has_greeted_as_empty = self.phase.is_forming();
         self.encrypt_call(id, to);
         let hello =
             self.handshake.hello(to.node(), &self.phase.local_state(self.state.is_stopping()));
-        let tags = self.tags(Purpose::Peer);
+        let members = self.driver().map(|driver| driver.raft().configuration().1.members());
+        let mut members = members.into_iter().flatten().filter_map(MemberInfo::identity);
+        let expected = members.find(|member| Some(member.id) == to.node());
+        let tags = self.tags(Purpose::Peer, expected);
         self.send(id, |out| hello.encode_tagged(&tags, out));
+    }
+
+    fn check_hello(
+        &mut self,
+        id: ConnectionId,
+        hello: &Hello,
+    ) -> Result<(Relation, Identity), Rejection> {
+        let identity = self.identify(id, hello)?;
+        match hello.purpose {
+            Purpose::Peer => self.check_node(id, &hello.party)?,
+            _ => self.check_history(id, &hello.party)?,
+        }
+        let local = self.phase.local_state(self.state.is_stopping());
+        let relation = self.handshake.check(hello, &local)?;
+        self.check_addition_is_committed(id, &hello.party)?;
+        let is_client = hello.purpose == Purpose::Client;
+        if is_client && !self.takes_clients() {
+            let most = self.config.client.max_connections;
+            let text = format!("this node has {most} clients, as many as it may have");
+            return Err(reject(HelloRefusal::TOO_MANY, text));
+        }
+        if !is_client && self.count_nodes() >= MAX_NODES {
+            let text = format!("this node has {MAX_NODES} connections to nodes, the most");
+            return Err(reject(HelloRefusal::TOO_MANY, text));
+        }
+        Ok((relation, identity))
+    }
+
+    /// What both directions check first, once the other node is authenticated.
+    fn check_node(&mut self, id: ConnectionId, party: &Party) -> Result<(), Rejection> {
+        self.check_machine(id)?;
+        self.take_testimony(id, party);
+        self.check_claim(id, party)
     }
 
     /// Answers the hello of a node or client.
     pub(super) fn hello_received(&mut self, id: ConnectionId, hello: &Hello) -> Result<(), Exit> {
-        let local = self.phase.local_state(self.state.is_stopping());
-        let identity = self.identify(id, hello).and_then(|identity| match hello.purpose {
-            Purpose::Peer => self.check_machine(id).map(|()| identity),
-            _ => Ok(identity),
-        });
-        let checked =
-            identity.and_then(|identity| Ok((self.handshake.check(hello, &local)?, identity)));
-        let mut checked = checked.and_then(|admitted| {
-            self.check_addition_is_committed(id, &hello.party)?;
-            let is_client = hello.purpose == Purpose::Client;
-            if is_client && !self.takes_clients() {
-                let most = self.config.client.max_connections;
-                let text = format!("this node has {most} clients, as many as it may have");
-                return Err(reject(HelloRefusal::TOO_MANY, text));
-            }
-            if !is_client && self.count_nodes() >= MAX_NODES {
-                let text = format!("this node has {MAX_NODES} connections to nodes, the most");
-                return Err(reject(HelloRefusal::TOO_MANY, text));
-            }
-            Ok(admitted)
-        });
-        if let Err(rejection) = &mut checked {
+        let mut checked = self.check_hello(id, hello);
+        let mut tags = self.tags(hello.purpose, hello.party.member);
+        if let (Err(rejection), Purpose::Peer) = (&mut checked, hello.purpose) {
+            tags.identity.seat = self.note_claim(id, &hello.party, rejection.code);
+            // The leader decides what becomes of the node, whose raft.ini may lack it or be outdated.
+            let driver = self.driver().filter(|_| rejection.code.is_guard());
+            tags.leader = driver.and_then(Driver::followed_leader);
             self.consider_empty_node(id, &hello.party, rejection);
         }
         let local = self.phase.local_state(self.state.is_stopping());
@@ -80,8 +103,6 @@ impl<O: Outside> Server<O> {
         // Nothing that an unidentified sender says is believed, and it learns nothing.
         let is_unidentified =
             matches!(&checked, Err(refused) if refused.code == HelloRefusal::AUTHENTICATION);
-        let mut tags = self.tags(hello.purpose);
-        tags.leader = self.leader_for_applicant(id);
         if checked.is_ok() {
             tags.sightings = self.sightings();
         }
@@ -94,8 +115,9 @@ impl<O: Outside> Server<O> {
         match checked {
             Ok((relation, identity)) => self.admit(id, hello, relation, identity),
             Err(refused) => {
+                let is_related = !is_unidentified && self.shares_history(id, &hello.party);
                 self.reject_hello(id, hello, &refused);
-                if hello.purpose == Purpose::Peer && !is_unidentified {
+                if hello.purpose == Purpose::Peer && is_related {
                     self.stop_if_superseded(&hello.party)?;
                 }
             }
@@ -104,10 +126,14 @@ impl<O: Outside> Server<O> {
     }
 
     /// What this node says in a hello or an answer beside its [`Party`].
-    fn tags(&self, purpose: Purpose) -> Tags {
+    fn tags(&mut self, purpose: Purpose, to: Option<Member>) -> Tags {
         let machine = self.machine.name.map(str::to_owned);
         if purpose != Purpose::Peer {
-            return Tags { machine, ..Tags::default() };
+            // A cluster in memory is expected to form again, and its clients to go on with it.
+            let history = self.phase.history().filter(|_| !self.handshake.me().keeps_nothing);
+            let identity = IdentityTags { history, ..IdentityTags::default() };
+            let max_feature_level = self.held_level();
+            return Tags { machine, max_feature_level, identity, ..Tags::default() };
         }
         Tags {
             machine,
@@ -115,6 +141,7 @@ impl<O: Outside> Server<O> {
             priority: self.priority.told,
             max_feature_level: self.max_feature_level,
             application: self.own_application(),
+            identity: self.identity_tags(to),
             ..Tags::default()
         }
     }
@@ -154,9 +181,12 @@ impl<O: Outside> Server<O> {
     }
 
     /// Disconnects the clients of other clusters. The node has admitted them while it was in none.
-    pub(super) fn close_clients_of_others(&mut self, cluster: ClusterId) {
+    pub(super) fn close_clients_of_others(&mut self, cluster: ClusterId, history: History) {
         for id in self.connections_in(|stage| matches!(stage, Stage::Client(_))) {
-            if self.state.connections[&id].cluster.is_some_and(|named| named != cluster) {
+            let client = &self.state.connections[&id];
+            if client.cluster.is_some_and(|named| named != cluster)
+                || client.reader.identity().history.is_some_and(|named| named.hash != history.hash)
+            {
                 self.close(id, "the node has joined another cluster than the client has named");
             }
         }
@@ -207,32 +237,15 @@ impl<O: Outside> Server<O> {
         to: Callee,
         answer: &HelloAnswer,
     ) -> Result<(), Exit> {
-        if let Verdict::Refused { code, index, text } = &answer.verdict {
-            if self.handshake.is_guard_refusal(to.node(), answer) {
-                self.call_named_leader(id);
-            }
-            let name = code.name().unwrap_or("refused");
-            let reason = format!("the other node refuses this one, {name}: {text}");
-            self.close_at(refusal_level(*code), id, &reason);
-            self.stop_if_superseded(&answer.party)?;
-            return match answer.party.member {
-                Some(by) if self.handshake.is_guard_refusal(to.node(), answer) => {
-                    self.refused_by_guard(by.id, (*code, *index), text)
-                }
-                _ => Ok(()),
-            };
+        if let Verdict::Refused { code, text, .. } = &answer.verdict {
+            return self.call_refused(id, to, answer, *code, text);
         }
-        let local = self.phase.local_state(self.state.is_stopping());
-        let checked =
-            self.identify_called(id, answer.party.member).and_then(|()| self.check_machine(id));
-        let checked = checked.and_then(|()| self.check_addition_is_committed(id, &answer.party));
-        match checked.and_then(|()| self.handshake.check_answer(to.node(), answer, &local)) {
+        match self.check_answer(id, to, answer) {
             Ok((member, relation)) => {
                 self.state.deadlines.clear(Due::Hello(id));
                 if let Some(connection) = self.state.connections.get(&id) {
                     self.calls.accepted(to, connection.remote);
                 }
-                self.state.refusals.accepted(member.id);
                 let earlier = self.earlier_call(id).filter(|_| relation == Relation::Bootstrapping);
                 self.node_connected(id, member, true, relation, &answer.party);
                 // Between members, the links replace it.
@@ -241,17 +254,73 @@ impl<O: Outside> Server<O> {
                 }
             }
             Err(mut rejection) => {
+                self.note_claim(id, &answer.party, rejection.code);
                 self.consider_empty_node(id, &answer.party, &mut rejection);
+                let is_related = self.shares_history(id, &answer.party);
                 let Rejection { code, text, .. } = rejection;
                 let name = code.name().unwrap_or("refused");
                 let reason = format!("this node refuses the other one, {name}: {text}");
                 self.close_at(refusal_level(code), id, &reason);
-                if code != HelloRefusal::AUTHENTICATION {
+                if is_related && code != HelloRefusal::AUTHENTICATION {
                     self.stop_if_superseded(&answer.party)?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Checks the node that has accepted this node's call.
+    fn check_answer(
+        &mut self,
+        id: ConnectionId,
+        to: Callee,
+        answer: &HelloAnswer,
+    ) -> Result<(Member, Relation), Rejection> {
+        self.identify_called(id, answer.party.member)?;
+        if let (Some(by), Phase::Serving(serving)) =
+            (self.fellow_member(id, &answer.party), &mut self.phase)
+        {
+            serving.eligibility.accepted(by.id);
+        }
+        self.check_node(id, &answer.party)?;
+        self.check_addition_is_committed(id, &answer.party)?;
+        let local = self.phase.local_state(self.state.is_stopping());
+        self.handshake.check_answer(to.node(), answer, &local)
+    }
+
+    fn call_refused(
+        &mut self,
+        id: ConnectionId,
+        to: Callee,
+        answer: &HelloAnswer,
+        code: HelloRefusal,
+        text: &str,
+    ) -> Result<(), Exit> {
+        let is_identified = self.identify_called(id, answer.party.member).is_ok();
+        let is_related = self.shares_history(id, &answer.party);
+        // A member's objection counts also if it has answered at the former address of another.
+        let expected = to.node().filter(|_| self.fellow_member(id, &answer.party).is_none());
+        let is_guard = self.handshake.is_guard_refusal(expected, answer);
+        let tags = self.identity_on(id).filter(|_| is_identified).cloned().unwrap_or_default();
+        if let Some(member) = self.fellow_member(id, &answer.party).filter(|_| is_identified) {
+            self.take_testimony(id, &answer.party);
+            self.note_verdict(member.id, Some(code));
+        }
+        if is_guard {
+            self.call_named_leader(id);
+        }
+        if let (HelloRefusal::CONTESTED, Some(connection)) = (code, self.state.connections.get(&id))
+        {
+            // That ends within an election timeout, so the pauses stay short.
+            self.calls.accepted(to, connection.remote);
+        }
+        let name = code.name().unwrap_or("refused");
+        let reason = format!("the other node refuses this one, {name}: {text}");
+        self.close_at(refusal_level(code), id, &reason);
+        if is_related {
+            self.stop_if_superseded(&answer.party)?;
+        }
+        if is_guard { self.refused_by_guard(answer, &tags) } else { Ok(()) }
     }
 
     /// Stops a node that a later epoch was begun without. Together with others like it, it could be
@@ -275,78 +344,6 @@ impl<O: Outside> Server<O> {
         )))
     }
 
-    /// Node `by` refuses this one to protect the data. The node stops if enough nodes do. One is
-    /// enough if this node has no log yet, or if it was removed: a removal is committed and final,
-    /// and most of the voters that this node knows may have been removed too. `index` is that of
-    /// the configuration by which `by` has judged.
-    fn refused_by_guard(
-        &mut self,
-        by: NodeId,
-        (code, index): (HelloRefusal, Index),
-        text: &str,
-    ) -> Result<(), Exit> {
-        if code != HelloRefusal::REMOVED && self.is_not_listed_yet()
-            || code == HelloRefusal::WIPED && self.is_in_newer_configuration(index)
-        {
-            return Ok(());
-        }
-        self.state.refusals.refused(by, text);
-        let is_applying = self.is_applying();
-        let is_enough = match &mut self.phase {
-            // It waits until the cluster adds it.
-            Phase::Forming(node) if node.forming.joins() || is_applying => {
-                node.forming.refused(by, code, text);
-                false
-            }
-            Phase::Forming(_) => true,
-            Phase::Serving(_) if code == HelloRefusal::REMOVED => true,
-            Phase::Serving(_) => return self.stop_if_most_refuse(),
-            Phase::Rebootstrap { .. } | Phase::Between => false,
-        };
-        match is_enough {
-            true => Err(refused(by, text)),
-            false => Ok(()),
-        }
-    }
-
-    /// Stops the node if more than half of the voters refuse it, themselves or through their
-    /// leader.
-    pub(super) fn stop_if_most_refuse(&self) -> Result<(), Exit> {
-        let Phase::Serving(serving) = &self.phase else { return Ok(()) };
-        if self.is_not_listed_yet() {
-            return Ok(());
-        }
-        let raft = serving.driver.raft();
-        let (_, configuration) = raft.configuration();
-        let (_, leader) = raft.term_and_leader();
-        let voters = configuration.members().iter().filter(|member| member.standing.votes());
-        let voters: Vec<NodeId> = voters.map(|member| member.id).collect();
-        match self.state.refusals.by_most(&voters, leader.is_some()) {
-            Some((by, text)) => Err(refused(by, text)),
-            None => Ok(()),
-        }
-    }
-
-    /// Whether this node follows a leader but isn't in the configuration that it knows. Then a
-    /// newer configuration lists it, and the nodes that refuse this one may not know it yet: they
-    /// may know its number with an earlier incarnation, or may have left long ago. A node that
-    /// still refuses it later will say so again.
-    fn is_not_listed_yet(&self) -> bool {
-        let Phase::Serving(serving) = &self.phase else { return false };
-        let (_, configuration) = serving.driver.raft().configuration();
-        let me = self.handshake.me().member;
-        configuration.member(me).is_none() && !configuration.was_removed(me)
-    }
-
-    /// Whether this node is in a configuration that is newer than the one at `index`. Who judges by
-    /// the older one may know an earlier incarnation of this node, and is about to learn of the
-    /// newer one.
-    fn is_in_newer_configuration(&self, index: Index) -> bool {
-        let Phase::Serving(serving) = &self.phase else { return false };
-        let (own_index, configuration) = serving.driver.raft().configuration();
-        own_index > index && configuration.member(self.handshake.me().member).is_some()
-    }
-
     /// A handshake with another node is complete.
     fn node_connected(
         &mut self,
@@ -357,8 +354,8 @@ impl<O: Outside> Server<O> {
         party: &Party,
     ) {
         let Some(connection) = self.state.connections.get_mut(&id) else { return };
-        let (epoch, last) = (party.epoch, party.last);
-        connection.stage = Stage::Node { member, is_called, relation, epoch, last };
+        let Party { epoch, last, start, .. } = *party;
+        connection.stage = Stage::Node { member, is_called, relation, epoch, last, start };
         connection.supports = party.features.highest;
         let max_memory = connection.reader.max_memory();
         let priority = connection.reader.priority();
@@ -390,7 +387,14 @@ impl<O: Outside> Server<O> {
             None => {}
             Some(Some(next)) => self.tell_driver(connected(member, next)),
             Some(None) => {
-                self.state.refusals.is_gone(member.id);
+                if let Phase::Serving(serving) = &mut self.phase {
+                    serving.eligibility.is_gone(member.id);
+                    // A leader's next heartbeat would tell what the member has acknowledged, but it may send none.
+                    let raft = serving.driver.raft();
+                    let (term, _) = raft.term_and_leader();
+                    let (_, members) = raft.configuration();
+                    self.handshake.learn((term, raft.commit()), &raft.peer_matches(), members);
+                }
                 self.tell_driver(DriverInput::PeerDisconnected(member));
                 self.call_lost_leader(member);
             }
@@ -407,15 +411,11 @@ fn connected(peer: Member, Link { boot, address, supports, max_memory, .. }: Lin
     DriverInput::PeerConnected { peer, boot, address, supports, max_memory }
 }
 
-fn refused(by: NodeId, text: &str) -> Exit {
-    Exit::Refused(format!("node {by} refuses this node: {text}. Nothing was changed here"))
-}
-
 /// A node that shuts down and a hello that must be repeated are no reason for a warning.
 fn refusal_level(code: HelloRefusal) -> Level {
     match code {
         HelloRefusal::STOPPING => Level::Info,
-        HelloRefusal::OUTDATED => Level::Debug,
+        HelloRefusal::OUTDATED | HelloRefusal::CONTESTED => Level::Debug,
         _ => Level::Warn,
     }
 }

@@ -9,7 +9,7 @@ use super::Server;
 use super::over_limit::is_about_data;
 use super::phase::Phase;
 use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Body, Member, Message};
+use crate::model::{Body, Member, Message, StartNumber};
 use crate::node::connections::connection::{Connection, ConnectionId, Stage};
 use crate::node::connections::handshake::Relation;
 use crate::node::connections::transport::Transport;
@@ -215,11 +215,11 @@ impl<O: Outside> Server<O> {
                     Ok(None) => return Ok(true),
                     Err(error) => error.into(),
                 },
-                Stage::Node { member, relation, .. } => {
-                    match self.take_from_node(id, member, relation) {
+                Stage::Node { member, start, relation, .. } => {
+                    match self.take_from_node(id, member, start, relation) {
                         Ok(None) => return Ok(true),
                         Ok(Some(Incoming::Follows { leader, address })) => {
-                            self.heard_of_leader(member, leader, &address)?;
+                            self.heard_of_leader(member, leader, &address);
                             continue;
                         }
                         Ok(Some(incoming)) => {
@@ -251,6 +251,7 @@ impl<O: Outside> Server<O> {
         &mut self,
         id: ConnectionId,
         from: Member,
+        start: StartNumber,
         relation: Relation,
     ) -> Result<Option<Incoming>, Closed> {
         let to = self.handshake.me().member;
@@ -268,6 +269,13 @@ impl<O: Outside> Server<O> {
                         self.handshake.learn((term, *commit), levels, members);
                     }
                     let message = Message { from, to, term, body };
+                    let theirs = connection.reader.identity().lineage.as_ref();
+                    if let Some(first) =
+                        serving.forks.check(serving.driver.raft(), &message, start, theirs)
+                    {
+                        self.give_way_to_fork(from.id, first);
+                        return Ok(None);
+                    }
                     serving.driver.handle(self.now, DriverInput::Message(message));
                 }
                 (Incoming::PointReport { index, hash }, Some(serving)) => {

@@ -17,6 +17,13 @@ impl<O: Outside> Server<O> {
         self.repeat_hellos("MaxFeatureLevel has changed");
     }
 
+    /// `MaxFeatureLevel`, if it keeps the cluster from something that this version can do.
+    pub(super) fn held_level(&self) -> Option<u32> {
+        let supported = self.handshake.me().feature_level;
+        let present = self.driver().map_or(0, |driver| driver.state().feature_level());
+        self.max_feature_level.filter(|level| present.max(*level) < supported)
+    }
+
     /// Call this whenever the node enters another phase.
     pub(super) fn note_own_levels(&mut self) {
         let me = self.handshake.me();

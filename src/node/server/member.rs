@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::Server;
 use super::phase::{Phase, Serving};
 use crate::config::{self, Config, StorageClass, SyncPolicy};
-use crate::model::{Boot, BootstrapEntry, ClusterId, Epoch, Index, Term};
+use crate::identity::eligibility::Eligibility;
+use crate::identity::forks::ForkWatch;
+use crate::model::{Boot, BootstrapEntry, ClusterId, Epoch, Index, Lineage, Term};
 use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::connections::outbound::Outbound;
 use crate::node::data::directory::{Formed, exit_of};
@@ -40,12 +42,12 @@ impl<O: Outside> Server<O> {
     pub(in crate::node) fn serve(&mut self, formed: Formed, is_founder: bool) -> Result<(), Exit> {
         let Formed { cluster, epoch, log_bytes, segments, .. } = formed;
         let bootstrap = formed.bootstrap.clone();
-        let Formed { restored, workers, machine, snapshots, permissions, .. } = formed;
+        let Formed { restored, lineage, workers, machine, snapshots, permissions, .. } = formed;
         self.outside
             .start_disk(workers)
             .map_err(|error| Exit::System { what: "to start a thread", error })?;
         let about = self.about(cluster, epoch, restored.boot, (log_bytes, segments));
-        self.begin(restored, (machine, snapshots), about, bootstrap, is_founder);
+        self.begin((restored, lineage), (machine, snapshots), about, bootstrap, is_founder);
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.permissions_are_in(permissions);
         }
@@ -54,15 +56,14 @@ impl<O: Outside> Server<O> {
 
     pub(super) fn begin(
         &mut self,
-        restored: Restored,
+        (restored, lineage): (Restored, Lineage),
         (machine, snapshots): (Machine, Vec<KeptSnapshot>),
         about: About,
         bootstrap: BootstrapEntry,
         is_founder: bool,
     ) {
         let (cluster, epoch) = (about.cluster, about.epoch);
-        // The earlier refusals were of a node without a cluster.
-        self.state.refusals.forget();
+        let history = bootstrap.history();
         self.journal.follows(restored.hard_state.term, &self.config);
         let text = format!("cluster {cluster}, entries up to {}", restored.last);
         self.journal.info("serving", &text);
@@ -82,7 +83,7 @@ impl<O: Outside> Server<O> {
             snapshots,
         };
         self.close_unverified();
-        self.close_clients_of_others(cluster);
+        self.close_clients_of_others(cluster, history);
         let mut driver = Driver::new(parts, self.now);
         driver.set_max_archive_age(self.max_archive_age);
         if self.ignores_permissions {
@@ -96,6 +97,10 @@ impl<O: Outside> Server<O> {
             adopted_term: Term::ZERO,
             removals_checked: Index::ZERO,
             gives_way_to: None,
+            history,
+            eligibility: Eligibility::default(),
+            forks: ForkWatch::new(lineage, self.handshake.me().start, driver.raft()),
+            exit: None,
             driver,
             cluster,
             epoch,

@@ -11,8 +11,10 @@
 
 mod auto_join;
 mod bootstrap;
+mod claims;
 mod clocks;
 mod dialer;
+mod eligibility;
 mod flush;
 mod hellos;
 mod inbound;
@@ -25,7 +27,6 @@ mod over_limit;
 mod phase;
 mod priority;
 mod questions;
-mod refusals;
 mod reload;
 mod shutdown;
 mod sightings;
@@ -42,7 +43,6 @@ use bytes::BytesMut;
 use self::clocks::Clocks;
 use self::phase::{FormingNode, Phase};
 use self::priority::Priority;
-use self::refusals::Refusals;
 use self::tls::Tls;
 use super::bootstrap::{Begin, Forming, InitialMember, Plan};
 use super::connections::calls::Calls;
@@ -92,6 +92,10 @@ enum Due {
     Stalled(ConnectionId),
     /// The node that was called without TLS is called again with it.
     Encrypting(ConnectionId),
+    /// The member must have shown that it still runs.
+    Probe(ConnectionId),
+    /// The lineage of the log is stored.
+    Lineage,
     /// The node tries to accept connections again.
     Accepting,
     /// The log says again that the node ignores permissions.
@@ -109,7 +113,11 @@ pub struct Server<O: Outside> {
     pub(super) plan: Plan,
     begin: Begin,
     /// Whether empty nodes become members without an operator.
-    auto_join: bool,
+    pub(super) auto_join: bool,
+    /// Whether the node takes part in a new cluster if it is empty.
+    may_form: bool,
+    /// Whether a cluster exists that was restored from the file of `--restore`.
+    has_met_restored_cluster: bool,
     /// How this process has entered its cluster that way, if it has.
     auto_joined: Option<AutoJoined>,
     /// The feature level at which this node holds the cluster, if it does.
@@ -149,8 +157,6 @@ pub(super) struct LoopState<S> {
     links: Links,
     /// The index of the configuration whose members this node calls.
     called_as_of: Option<Index>,
-    /// Which nodes refuse this one to protect the data.
-    refusals: Refusals,
     tls: Tls,
     /// How many more client requests this turn takes.
     requests_left: usize,
@@ -179,7 +185,6 @@ impl<S> LoopState<S> {
             deadlines: Deadlines::new(),
             links: Links::default(),
             called_as_of: None,
-            refusals: Refusals::default(),
             tls: Tls::off(),
             requests_left: 0,
             requests_least: 0,
@@ -233,6 +238,8 @@ impl<O: Outside> Server<O> {
             plan,
             begin: begin.clone(),
             auto_join: false,
+            may_form: true,
+            has_met_restored_cluster: false,
             auto_joined: None,
             max_feature_level: None,
             machine,
@@ -272,7 +279,11 @@ impl<O: Outside> Server<O> {
         self.now = self.outside.now();
         self.call_configured_nodes();
         match store {
-            Store::Formed(formed) => self.serve(*formed, false),
+            Store::Formed(formed) => {
+                let judgement = formed.judgement;
+                self.serve(*formed, false)?;
+                self.await_confirmation(judgement)
+            }
             Store::Unformed(blank) => {
                 let member = self.handshake.me().member;
                 let forming = Forming::new(member, self.plan.clone(), self.now);
@@ -341,7 +352,7 @@ impl<O: Outside> Server<O> {
         self.carry_out()?;
         self.write_dirty();
         self.resume_paused();
-        Ok(())
+        self.settle_memos()
     }
 
     /// How long to wait for events. Zero if there is work left.
@@ -411,11 +422,16 @@ impl<O: Outside> Server<O> {
                 Due::Closing(id) => self.close(id, "the other side didn't read the last frames"),
                 Due::Stalled(id) => self.close(id, "the other side has read nothing for 30 s"),
                 Due::Encrypting(id) => self.call_with_tls(id),
+                Due::Probe(id) => {
+                    self.close(id, "the node is silent, and another process has its number")
+                }
+                Due::Lineage => self.store_lineage(),
                 Due::Accepting => self.state.accepts = true,
                 Due::PermissionsIgnored => self.warn_of_ignored_permissions(),
                 Due::Shutdown => return Err(Exit::Clean),
             }
         }
+        self.apply_eligibility();
         self.check_priority();
         while !self.phase.is_changing()
             && let Some(callee) = self.calls.due(self.now)

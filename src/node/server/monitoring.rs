@@ -36,6 +36,8 @@ impl<O: Outside> Server<O> {
             certificate_end: own.map(|own| own.end()),
             auto_joined: self.auto_joined,
             archive_age: driver.and_then(|driver| driver.archive_age()),
+            set_aside: driver.map_or(&[], |driver| driver.set_aside()),
+            max_feature_level: self.held_level(),
             program_metrics,
         }
     }

@@ -68,9 +68,7 @@ impl<O: Outside> Server<O> {
         node.forming.has_lost_data().then(|| HealthReason {
             code: "data_lost".to_owned(),
             node: Some(id),
-            message: format!(
-                "it has lost its data or is new, so it has no vote: run `raft-ctl members replace {id}`"
-            ),
+            message: "it has lost its data or is new, so it has no vote".to_owned(),
         })
     }
 

@@ -1,14 +1,17 @@
 //! The phases of a node: without a cluster, a member, or changing from one bootstrap entry to
 //! another.
 
+use crate::identity::eligibility::Eligibility;
+use crate::identity::forks::ForkWatch;
 use crate::model::{
-    BootstrapEntry, ClusterId, Epoch, HardState, Index, Member, NodeId, Term, Time,
+    BootstrapEntry, ClusterId, Epoch, HardState, History, Index, Member, NodeId, Term, Time,
 };
 use crate::node::bootstrap::{Claim, Forming};
 use crate::node::connections::handshake::LocalState;
 use crate::node::data::directory::BlankStore;
 use crate::node::driver::Driver;
-use crate::wire::Party;
+use crate::node::exit::Exit;
+use crate::wire::{IdentityTags, Party};
 
 /// What the node is doing.
 pub(in crate::node) enum Phase {
@@ -33,6 +36,11 @@ pub(in crate::node) struct Serving {
     pub(super) driver: Driver,
     pub(super) cluster: ClusterId,
     pub(super) epoch: Epoch,
+    pub(super) history: History,
+    pub(super) eligibility: Eligibility,
+    pub(super) forks: ForkWatch,
+    /// How the node exits as soon as its memos are durable.
+    pub(super) exit: Option<Exit>,
     /// The term of the last entry, as this node's latest hellos to nodes of other bootstrap entries
     /// said.
     pub(super) announced_term: Term,
@@ -76,10 +84,21 @@ impl Phase {
         matches!(self, Phase::Rebootstrap(_) | Phase::Between)
     }
 
+    pub(super) fn is_withdrawn(&self) -> bool {
+        matches!(self, Phase::Serving(serving) if serving.is_withdrawn())
+    }
+
+    pub(super) fn history(&self) -> Option<History> {
+        let Phase::Serving(serving) = self else { return None };
+        Some(serving.history)
+    }
+
     pub(super) fn deadline(&self) -> Option<Time> {
         match self {
             Phase::Forming(node) => node.forming.deadline(),
-            Phase::Serving(serving) => serving.driver.deadline(),
+            Phase::Serving(serving) => {
+                serving.driver.deadline().into_iter().chain(serving.eligibility.deadline()).min()
+            }
             Phase::Rebootstrap(_) | Phase::Between => None,
         }
     }
@@ -118,6 +137,16 @@ impl Phase {
 }
 
 impl Serving {
+    /// Where this node's log has forked from that of a hello's sender.
+    pub(super) fn fork_from(&mut self, tags: &IdentityTags) -> Option<Index> {
+        self.forks.lineage(self.driver.raft()).fork_from(tags.lineage.as_ref()?)
+    }
+
+    /// Whether the node exchanges nothing but hellos with the others.
+    pub(super) const fn is_withdrawn(&self) -> bool {
+        self.eligibility.is_regressed() || self.exit.is_some()
+    }
+
     /// Whether this node gives up its bootstrap entry for another node's.
     pub(super) fn gives_way_to(&self, rival: &Rival) -> bool {
         let raft = self.driver.raft();

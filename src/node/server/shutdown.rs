@@ -21,6 +21,7 @@ impl<O: Outside> Server<O> {
     /// Begins to shut down in good order.
     pub fn begin_to_leave(&mut self) -> Result<(), Exit> {
         self.state.stopping_since = Some(self.now);
+        self.store_lineage();
         let by = self.now + self.config.cluster.shutdown_timeout;
         let Phase::Serving(serving) = &mut self.phase else { return Err(Exit::Clean) };
         self.journal.info("stopping", "the process got a signal to stop");

@@ -56,7 +56,13 @@ impl<O: Outside> Server<O> {
     pub(super) fn close_at(&mut self, level: Level, id: ConnectionId, reason: &str) {
         let Some(mut connection) = self.state.connections.remove(&id) else { return };
         self.outside.deregister(&mut connection.stream);
-        for due in [Due::Hello(id), Due::Closing(id), Due::Stalled(id), Due::Encrypting(id)] {
+        for due in [
+            Due::Hello(id),
+            Due::Closing(id),
+            Due::Stalled(id),
+            Due::Encrypting(id),
+            Due::Probe(id),
+        ] {
             self.state.deadlines.clear(due);
         }
         let remote = connection.remote;

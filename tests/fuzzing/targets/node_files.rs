@@ -101,6 +101,7 @@ struct HardState {
     pledge: u64,
     floor: (u64, u64),
     is_clean: bool,
+    judgement: u64,
 }
 
 /// The valid copies of a page.
@@ -170,6 +171,7 @@ impl Page {
             pledge: self.u64(104) >> 16 & 0xffff_ffff,
             floor: (self.counter(112)?, self.u64(120)),
             is_clean: self.u16(10) & 2 != 0,
+            judgement: self.u64(128),
         })
     }
 }

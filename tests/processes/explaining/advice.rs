@@ -36,7 +36,8 @@ fn restart_empty(cluster: &mut Cluster, ids: &[u16]) {
     }
     for &id in ids {
         cluster.node(id).kill();
-        fs::rename(cluster.data_directory(id), unmounted(cluster, id)).unwrap();
+        fs::rename(cluster.data_directory(id), unmounted(cluster, id))
+            .expect("the directory can be changed");
     }
     for &id in ids {
         cluster.start_node(id);

@@ -21,13 +21,13 @@ const EARLY_STATUSES: usize = 20;
 fn start_proxy(cluster: &Cluster) -> SocketAddr {
     let node = cluster.address(1);
     let address = SocketAddr::new(node.0, cluster.another_port());
-    let listener = TcpListener::bind(address).unwrap();
+    let listener = TcpListener::bind(address).expect("the port is free");
     let statuses = Arc::new(AtomicUsize::new(0));
     thread::spawn(move || {
         for gate in listener.incoming().flatten() {
             let Ok(node) = TcpStream::connect(node) else { return };
-            let mut from = gate.try_clone().unwrap();
-            let mut to = node.try_clone().unwrap();
+            let mut from = gate.try_clone().expect("a connection");
+            let mut to = node.try_clone().expect("a connection");
             thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
             let statuses = Arc::clone(&statuses);
             thread::spawn(move || forward_replies(node, gate, &statuses));
@@ -47,11 +47,11 @@ fn forward_replies(
     while let length @ 1.. = node.read(&mut buffer)? {
         reader.fill(&mut &buffer[..length], length)?;
         let mut out = BytesMut::new();
-        if !is_accepted && let Some(answer) = reader.answer().unwrap() {
+        if !is_accepted && let Some(answer) = reader.answer().expect("it is well-formed") {
             answer.encode(&mut out);
             is_accepted = true;
         }
-        while is_accepted && let Some(frame) = reader.frame().unwrap() {
+        while is_accepted && let Some(frame) = reader.frame().expect("it is well-formed") {
             let Ok(Incoming::Reply(mut reply)) = frame.decode() else { return Ok(()) };
             if let ReplyBody::Status(status) = &mut reply.body
                 && statuses.fetch_add(1, Ordering::Relaxed) < EARLY_STATUSES
@@ -67,7 +67,7 @@ fn forward_replies(
 }
 
 fn info(gate: &Gate, section: &str) -> String {
-    ask(&mut gate.connect(), &format!("INFO {section}")).unwrap()
+    ask(&mut gate.connect(), &format!("INFO {section}")).expect("it succeeds")
 }
 
 #[test]

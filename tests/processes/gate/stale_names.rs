@@ -112,10 +112,11 @@ fn update_all(cluster: Cluster, leader: u16) {
     let mut gate = pods.start_gate();
     gate.process.wait_for_output("cluster_serves");
     write_during(gate.connect(), || {
-        let ip = pods.replace(3);
-        // A real update takes longer than the pause between two probes of the gate.
-        gate.process.wait_for_output(&format!("node 3 is at {ip}"));
-        pods.replace(2);
+        for id in [3, 2] {
+            let ip = pods.replace(id);
+            // A pod takes longer to become ready than the gate pauses between two probes.
+            gate.process.wait_for_output(&format!("node {id} is at {ip}"));
+        }
         // From now on no name leads to a node, and the two that have moved must have found each other.
         pods.delete(1);
     });

@@ -31,8 +31,8 @@ pub(crate) const ETCD_LEVEL: u32 = raft_node::etcd::LEVEL;
 /// The pause between two probes of the cluster.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The shorter pause after a failed probe, and while the feature level can still rise. So the gate soon
-/// notices a new leader or level.
+/// The shorter pause after a failed probe, while the feature level can still rise, and while a member is
+/// away. So the gate soon notices a new leader, level or address.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long the leader of a new cluster may take to propose the first feature level.
@@ -150,7 +150,7 @@ impl Cluster {
                         anonymous.check(&mut client);
                     }
                     audit::report(&mut client);
-                    thread::sleep(if self.has_level(FEATURE_LEVEL) { PAUSE } else { RETRY_PAUSE });
+                    thread::sleep(self.pause_after(&status));
                 }
                 Err(obstacle) => {
                     self.health.note_failure(obstacle, deadline);
@@ -164,6 +164,12 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    fn pause_after(&self, leader: &StatusReply) -> Duration {
+        let is_member_away = leader.peers.iter().any(|peer| !peer.connected);
+        let may_move = is_member_away && has_host_names(&leader.configuration);
+        if may_move || !self.has_level(FEATURE_LEVEL) { RETRY_PAUSE } else { PAUSE }
     }
 
     /// The status of the leader, if it can commit writes.
@@ -304,7 +310,8 @@ fn own_admin(client: &mut Client) -> Result<Option<String>, Failure> {
 pub(crate) const MUST_BE_UPGRADED: &str = concat!(
     "the cluster must be upgraded: run raft ",
     env!("CARGO_PKG_VERSION"),
-    " or later on every node, and have all of them up; `raft-ctl status` shows them"
+    " or later on every node, have all of them up, and remove MaxFeatureLevel if it is set; \
+     `raft-ctl status` shows which of these is missing"
 );
 
 /// Succeeds if the client reaches a leader that a majority follows.

@@ -10,6 +10,7 @@ use crate::metrics::{
     UP, VERSION, Value, problems,
 };
 use crate::node::driver::{Figures, PeerFigures};
+use crate::storage::SetAside;
 use crate::wire::StatusReply;
 
 /// The text format of Prometheus.
@@ -44,6 +45,14 @@ const ADMIN_CHANGES: Metric = Metric::new(
 const AUTO_JOIN: Metric = Metric::new(
     "raft_auto_join_timestamp_seconds",
     "When the node has formed or joined its cluster by AutoJoin, if it started with an empty directory.",
+);
+const SET_ASIDE: Metric = Metric::new(
+    "raft_set_aside_folders",
+    "Folders in set-aside/: superseded directories, and entries that the cluster has lost.",
+);
+const MAX_FEATURE_LEVEL: Metric = Metric::new(
+    "raft_max_feature_level",
+    "The node's MaxFeatureLevel, if that keeps the cluster below the level of its version.",
 );
 pub(super) const UNSENT: Metric = Metric::new(
     "raft_unsent_messages_total",
@@ -83,6 +92,8 @@ pub(crate) struct View<'a> {
     pub(crate) certificate_end: Option<SystemTime>,
     pub(crate) auto_joined: Option<AutoJoined>,
     pub(crate) archive_age: Option<Duration>,
+    pub(crate) set_aside: &'a [SetAside],
+    pub(crate) max_feature_level: Option<u32>,
     /// The lines that an embedding program adds.
     pub(crate) program_metrics: String,
 }
@@ -153,6 +164,13 @@ pub(crate) fn own(view: &View<'_>) -> String {
     put(&mut page, AUTO_JOIN, view.auto_joined.map(sample));
     let age = view.archive_age.map(|age| ARCHIVE_AGE.sample(node.clone(), Value::Time(age)));
     put(&mut page, ARCHIVE_AGE, age);
+    let held = view.max_feature_level.map(|level| Value::Whole(level.into()));
+    put(
+        &mut page,
+        MAX_FEATURE_LEVEL,
+        held.map(|level| MAX_FEATURE_LEVEL.sample(node.clone(), level)),
+    );
+    put(&mut page, SET_ASIDE, set_aside_samples(view.set_aside, &node));
     let version = node.and("version", &status.version);
     put(&mut page, VERSION, [VERSION.sample(version, Value::Whole(1))]);
     let reasons = status.reasons.iter().map(|reason| (reason.code.clone(), reason.node));
@@ -169,6 +187,12 @@ pub(crate) fn own(view: &View<'_>) -> String {
         put_figures(&mut page, figures, &node);
     }
     page + &view.program_metrics
+}
+
+fn set_aside_samples(folders: &[SetAside], node: &Labels) -> [Sample; 2] {
+    let entries = folders.iter().filter(|folder| matches!(folder, SetAside::Entries(_))).count();
+    let counts = [("directory", folders.len() - entries), ("entries", entries)];
+    counts.map(|(kind, count)| SET_ASIDE.sample(node.and("kind", kind), Value::Whole(count as u64)))
 }
 
 /// The seconds since 1970.

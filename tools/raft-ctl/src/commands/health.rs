@@ -10,12 +10,13 @@ use raft_node::wire::StatusRole;
 use serde::Serialize;
 
 use super::backup::archive_age;
-use super::nodes::Nodes;
+use super::identities::Exclusion;
+use super::nodes::{Node, Nodes};
 use crate::cli::HealthArgs;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, DIM, GOOD, Output, Seconds, VERSION, styled};
+use crate::output::{self, BAD, DIM, GOOD, Output, Seconds, VERSION, WARN, styled};
 
 /// Slower syncs delay every write, and come close to an election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(250);
@@ -53,6 +54,8 @@ struct HealthObject<'a> {
     reasons: &'a [Reason],
     tls: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    max_feature_level: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     archive_age_seconds: Option<Seconds>,
 }
 
@@ -78,6 +81,7 @@ pub(crate) fn run(
             healthy,
             reasons: &reasons,
             tls,
+            max_feature_level: held_level(&nodes),
             archive_age_seconds,
         })?;
     } else if healthy {
@@ -93,7 +97,7 @@ pub(crate) fn run(
     if let Some(age) = archive_age.filter(|_| !out.is_json()) {
         out.line(format!("age of the continuous backup: {}", output::duration(age)))?;
     }
-    show_missing_tls(&nodes, out)?;
+    show_remarks(&nodes, out)?;
     Ok(if healthy { Exit::Done } else { Exit::Negative })
 }
 
@@ -102,12 +106,29 @@ pub(super) fn uses_tls(nodes: &Nodes) -> bool {
     nodes.nodes.iter().all(|node| node.status().is_none() || node.certificate.is_some())
 }
 
-/// Tells people, but not programs, if nodes accept connections without TLS.
-pub(super) fn show_missing_tls(nodes: &Nodes, out: &mut Output) -> Result<(), CliError> {
-    match out.is_json() || uses_tls(nodes) {
-        true => Ok(()),
-        false => out.words(&styled(DIM, NO_TLS), 0),
+/// Tells people what may be intended, and so is no reason for an alarm, but is easily forgotten.
+pub(super) fn show_remarks(nodes: &Nodes, out: &mut Output) -> Result<(), CliError> {
+    if out.is_json() {
+        return Ok(());
     }
+    if let Some(level) = held_level(nodes) {
+        let holders = nodes.nodes.iter().filter(|node| node.facts.held_level.is_some());
+        let holders = holders.map(Node::name).collect::<Vec<_>>().join(", ");
+        let remark = format!(
+            "MaxFeatureLevel = {level} keeps newer features off: remove it at {holders} once you \
+             won't go back to the earlier release"
+        );
+        out.words(&styled(WARN, remark), 0)?;
+    }
+    if !uses_tls(nodes) {
+        out.words(&styled(DIM, NO_TLS), 0)?;
+    }
+    Ok(())
+}
+
+/// The lowest `MaxFeatureLevel` that holds the cluster back.
+pub(super) fn held_level(nodes: &Nodes) -> Option<u32> {
+    nodes.nodes.iter().filter_map(|node| node.facts.held_level).min()
 }
 
 /// A reason as a line of text.
@@ -138,7 +159,11 @@ pub(super) fn reasons(nodes: &Nodes) -> Vec<Reason> {
             // The file may still name a node that was removed.
             if nodes.may_be_member(node.id()) {
                 let why = node.reason().unwrap_or_default();
-                let code = if node.has_lost_data { "data_lost" } else { "node_down" };
+                let code = match node.exclusion {
+                    None => "node_down",
+                    Some(Exclusion::LostData(_)) => "data_lost",
+                    Some(Exclusion::OtherCluster) => continue,
+                };
                 add(code, format!("{name} {}: {why}", node.endpoint.address));
             }
             continue;
@@ -163,6 +188,9 @@ pub(super) fn reasons(nodes: &Nodes) -> Vec<Reason> {
 
 fn add_cluster_reasons(nodes: &Nodes, found: &mut Vec<Reason>) {
     let mut add = |code, message| found.push(Reason::new(code, None, message));
+    if let Some(message) = nodes.several_clusters() {
+        add("other_cluster", message);
+    }
     if nodes.up().next().is_some() && nodes.up().all(|status| status.role == StatusRole::Forming) {
         let awaited = nodes.up().flat_map(|status| &status.waits_for);
         let waits: BTreeSet<_> =

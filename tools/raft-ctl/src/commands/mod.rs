@@ -15,6 +15,7 @@ mod get;
 mod hash;
 mod health;
 mod history;
+mod identities;
 mod import;
 mod lock;
 mod log;

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{AttemptResult, Client, Endpoint, Failure, Options, ask_each};
+use raft_node::client::{AttemptResult, Client, Endpoint, Failure, NodeFacts, Options, ask_each};
 use raft_node::model::{Index, LogTime, MemberInfo, NodeId};
 use raft_node::tls::Certificate;
-use raft_node::wire::{PeerReport, StatusReply, StatusRole, StorageKind};
+use raft_node::wire::{PeerReport, StatusReply, StatusRole};
 
+use super::identities::Exclusion;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -38,9 +39,8 @@ pub(super) struct Node {
     pub(super) answer: Result<Box<StatusReply>, Failure>,
     /// The node's certificate, if it answered over TLS.
     pub(super) certificate: Option<Certificate>,
-    /// Whether it answers under the number of a member, but with another data directory. Such a node
-    /// has no vote, so it counts as down.
-    pub(super) has_lost_data: bool,
+    pub(super) facts: NodeFacts,
+    pub(super) exclusion: Option<Exclusion>,
 }
 
 /// A leader that a follower hears, and that this program can't connect to.
@@ -78,7 +78,7 @@ pub(crate) fn unreachable_leader(context: &Context, timeout: Duration) -> Option
 impl Node {
     /// The node's status, unless it is down.
     pub(super) fn status(&self) -> Option<&StatusReply> {
-        self.answer.as_deref().ok().filter(|_| !self.has_lost_data)
+        self.answer.as_deref().ok().filter(|_| self.exclusion.is_none())
     }
 
     pub(super) fn id(&self) -> Option<NodeId> {
@@ -107,11 +107,7 @@ impl Node {
     pub(super) fn reason(&self) -> Option<String> {
         match &self.answer {
             Err(failure) => Some(one_reason(failure)),
-            Ok(status) if self.has_lost_data => Some(format!(
-                "it has lost its data or is new, so it has no vote: run `raft-ctl members replace {}`",
-                status.node.id
-            )),
-            Ok(_) => None,
+            Ok(_) => Some(self.exclusion.as_ref()?.describe().to_owned()),
         }
     }
 }
@@ -189,28 +185,8 @@ impl Nodes {
         }
         nodes.sort_by_key(Node::id);
         let mut nodes = Nodes { nodes };
-        nodes.find_lost_data();
+        nodes.find_exclusions();
         nodes
-    }
-
-    /// Marks the nodes whose number belongs to a member with another data directory.
-    fn find_lost_data(&mut self) {
-        let members = self.members().to_vec();
-        for node in &mut self.nodes {
-            let Ok(status) = &node.answer else { continue };
-            // A node that keeps its log in memory is a new one after each start. The leader knows
-            // that and replaces the old incarnation.
-            if status.storage == StorageKind::Memory {
-                continue;
-            }
-            // During a replacement, two members have the same number.
-            let namesakes: Vec<_> =
-                members.iter().filter(|member| member.id == status.node.id).collect();
-            let has_other_directory = |member: &&MemberInfo| {
-                member.incarnation.is_some_and(|incarnation| incarnation != status.node.incarnation)
-            };
-            node.has_lost_data = !namesakes.is_empty() && namesakes.iter().all(has_other_directory);
-        }
     }
 
     /// Sends a further request to the nodes that answered, all at once. The results are in the
@@ -323,7 +299,7 @@ impl Nodes {
 
     /// Fails if no node answered.
     pub(super) fn require_any(&self) -> Result<(), CliError> {
-        if self.up().next().is_some() {
+        if self.nodes.iter().any(|node| node.answer.is_ok()) {
             return Ok(());
         }
         let line =
@@ -360,12 +336,15 @@ pub(super) fn in_parallel<N: Send, T: Send>(
 }
 
 fn ask_endpoints(options: &Options, context: &Context) -> Vec<Node> {
-    let ask = |client: &mut Client| (client.status(), client.node_certificate().cloned());
-    let node = |(endpoint, (answer, certificate))| Node {
+    let ask = |client: &mut Client| {
+        (client.status(), client.node_certificate().cloned(), client.node_facts())
+    };
+    let node = |(endpoint, (answer, certificate, facts))| Node {
         endpoint,
         answer,
         certificate,
-        has_lost_data: false,
+        facts,
+        exclusion: None,
     };
     ask_each(options, &context.access, ask).into_iter().map(node).collect()
 }

@@ -36,6 +36,8 @@ pub(super) struct StatusObject {
     healthy: bool,
     nodes: Vec<NodeObject>,
     tls: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_feature_level: Option<u32>,
 }
 
 /// A node. If it is down, all fields after `up` are null except for `error`.
@@ -128,7 +130,7 @@ fn show(
     for reason in &reasons {
         out.words(&format!("{} {}", styled(WARN, "!"), health::line(reason)), 17)?;
     }
-    health::show_missing_tls(nodes, out)
+    health::show_remarks(nodes, out)
 }
 
 /// The lines of the heading and of the table of nodes.
@@ -231,6 +233,7 @@ pub(super) fn object(nodes: &Nodes, healthy: bool) -> StatusObject {
         healthy,
         nodes: nodes.nodes.iter().map(|node| node_object(nodes, node)).collect(),
         tls: health::uses_tls(nodes),
+        max_feature_level: health::held_level(nodes),
     }
 }
 

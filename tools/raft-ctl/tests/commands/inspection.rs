@@ -81,7 +81,9 @@ fn health_misses_a_recent_backup_where_it_is_told_to_look_for_one() {
 fn a_voter_that_has_lost_its_data_counts_as_down() {
     let waiting = FakeCluster::joining(0, 2);
     let cluster = FakeCluster::among(Mood::Good, &[voter(2, 99, waiting.port)]);
-    let why = "it has lost its data or is new, so it has no vote: run `raft-ctl members replace 2`";
+    let why = "it has lost its data or is new, so it has no vote. Too few voters have their data to \
+               replace it. Put the latest directories back. If they are gone, restore a backup, or \
+               continue from what is left with `raft-ctl recover`";
     let ran = cluster.ctl("health --json").exits(1);
     let reason = format!(
         "{{\"code\":\"data_lost\",\"node\":2,\"message\":\"node 2 127.0.0.1:{}: {why}\"}}",

@@ -158,7 +158,8 @@ fn access(arguments: &Arguments, loaded: Option<&Loaded>) -> Result<Access, Exit
     let names = config::Names::of_program(tls, arguments.node_names.as_deref());
     let access = arguments.access_files().load_with(tls, names.map_err(Exit::Configuration)?);
     let access = access.map_err(|error| Exit::Configuration(error.to_string()))?;
-    Ok(access.cluster_id(loaded.and_then(|loaded| loaded.config.cluster.cluster_id)))
+    let cluster = loaded.and_then(|loaded| loaded.config.cluster.cluster_id);
+    Ok(access.cluster_id(cluster).history(daemon::supervised_history()))
 }
 
 /// Loads the files that the configuration names.

@@ -13,9 +13,9 @@ const REPLACED: &str = "no node of this gate's cluster answers, and nodes of ano
                         haven't come back with empty directories. If the cluster was restored or \
                         begun anew on purpose, restart the gate";
 
-const EMPTIED: &str = "the cluster has the configured id but a shorter log than before: all nodes \
-                       have come back with empty or older directories, and clients now use that \
-                       state. Check that their volumes are mounted, or restore a backup";
+const EMPTIED: &str = "the cluster has a shorter log than before: its nodes have come back with \
+                       older or empty directories, and clients now use that state. Check that \
+                       their volumes are mounted, or restore a backup";
 
 /// What the gate's regular linearizable reads have shown.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use raft_node::storage::{Access, Disk, DiskFile, Region};
 use super::SimulatedDisk;
 use super::journal::Undo;
 use super::marks::DiskMark;
-use super::names::{Directory, apply};
+use super::names::Directory;
 use super::state::{Kind, State, failed, full};
 
 /// An open file of a simulated disk.
@@ -107,12 +107,16 @@ impl Disk for SimulatedDisk {
         let mut state = self.state();
         let (directory, old) = state.place(from)?;
         let (other, new) = state.place(to)?;
-        if directory != other {
-            return Err(io::ErrorKind::CrossesDevices.into());
-        }
         let file = state.find(from)?;
         let when = state.operate_in(Kind::Name, directory, Some(file))?;
-        state.change_names(directory, when, vec![(old, None), (new, Some(file))]);
+        if directory == other {
+            state.change_names(directory, when, vec![(old, None), (new, Some(file))]);
+            return Ok(());
+        }
+        // A power cut may leave the file with both names, but never with none.
+        state.change_names(other, when, vec![(new, Some(file))]);
+        state.sync_names(other, when);
+        state.change_names(directory, when, vec![(old, None)]);
         Ok(())
     }
 
@@ -136,14 +140,7 @@ impl Disk for SimulatedDisk {
             state.perhaps_read_only();
             return Err(failed());
         }
-        let directory = &mut state.directories[at as usize];
-        directory.busy_until = when.end;
-        if !directory.pending.is_empty() {
-            let durable = directory.durable.clone();
-            let pending = std::mem::take(&mut directory.pending);
-            pending.iter().for_each(|change| apply(&mut directory.durable, change));
-            state.remember(when, Undo::NamesSynced { directory: at, durable, pending });
-        }
+        state.sync_names(at, when);
         state.collect();
         Ok(())
     }

@@ -8,7 +8,7 @@ use super::faults::DiskFaults;
 use super::file::{FileState, PAGE};
 use super::journal::{Entry, Undo};
 use super::marks::{DiskMark, DiskMarks};
-use super::names::{Change, Directory, files_of};
+use super::names::{Change, Directory, apply, files_of};
 use crate::Random;
 
 /// The kinds of operations that differ in duration and faults.
@@ -223,6 +223,18 @@ impl State {
         place.busy_until = when.end;
         let before = place.change(change);
         self.remember(when, Undo::Named { directory, before });
+    }
+
+    /// Makes the names of the directory `at` durable.
+    pub(super) fn sync_names(&mut self, at: u32, when: When) {
+        let directory = &mut self.directories[at as usize];
+        directory.busy_until = when.end;
+        if !directory.pending.is_empty() {
+            let durable = directory.durable.clone();
+            let pending = std::mem::take(&mut directory.pending);
+            pending.iter().for_each(|change| apply(&mut directory.durable, change));
+            self.remember(when, Undo::NamesSynced { directory: at, durable, pending });
+        }
     }
 
     pub(super) fn new_file(&mut self) -> u32 {

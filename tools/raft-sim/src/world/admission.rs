@@ -72,11 +72,24 @@ impl Admission {
         objection
     }
 
+    /// The nodes that the process has admitted.
+    pub(crate) fn members(&self) -> impl Iterator<Item = Member> {
+        self.starts.keys().copied()
+    }
+
+    /// Whether the process knows that a member in `term`, with a log up to `last`, has lost something.
+    pub(crate) fn proves_loss(&self, member: Member, term: Term, last: Index) -> bool {
+        let known = self.matches.get(&member).filter(|known| known.matched > Index::ZERO);
+        known.is_some_and(|known| {
+            term < known.term || term == known.term && last < known.matched || last < known.floor
+        })
+    }
+
     /// What would be wrong if the process admitted this node.
     ///
     /// Match indexes about the very same start may be newer than its handshake. That is no reason
     /// to refuse it.
-    pub(crate) fn objection(&self, party: &Party) -> Option<String> {
+    fn objection(&self, party: &Party) -> Option<String> {
         let member = party.member?;
         let said = format!(
             "start {} of node {}, in term {} with a log up to {}",
@@ -88,13 +101,8 @@ impl Admission {
             return Some(format!("{said}, is admitted after another start {boot}"));
         }
         let known = self.matches.get(&member).filter(|_| party.cluster.is_some())?;
-        let last = party.last.index;
         let lost = party.boot < known.boot
-            || party.boot > known.boot
-                && known.matched > Index::ZERO
-                && (party.term < known.term
-                    || party.term == known.term && last < known.matched
-                    || last < known.floor);
+            || party.boot > known.boot && self.proves_loss(member, party.term, party.last.index);
         lost.then(|| format!("{said}, is admitted although {known:?} is known"))
     }
 }

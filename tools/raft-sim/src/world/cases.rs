@@ -9,7 +9,6 @@ pub(super) const MARKERS: &[&str] = &[
     "ends before its vote is durable",
     "may or may not have replaced entries",
     "has copies of two nodes on one machine",
-    "elects a copy that a member refuses",
     "drops heartbeats with a connection",
     "loses the end of a connection behind a cut",
     "has a founder that comes late",

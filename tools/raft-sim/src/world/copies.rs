@@ -2,8 +2,9 @@
 //! of the same node.
 //!
 //! Only other nodes can recognise a copy, by what they know of the original (see
-//! docs/membership-protocol.md). A node that admits a copy it could have recognised is reported. If
-//! no node could, the copy is removed at once: it may break any promise of the original.
+//! docs/membership-protocol.md). A node that admits a copy it could have recognised is reported, and so
+//! is a copy that is ready to vote although a member has told it of its loss. A copy is removed only
+//! when it is about to vote or acknowledge, and nobody who knows better has reached it.
 
 use raft_node::model::Configuration;
 use raft_node::wire::Party;
@@ -32,10 +33,13 @@ impl World {
             return self.note(Some(machine), || "has its directory copied".to_owned());
         };
         self.crash(machine, Death::Killed);
+        self.put_back(machine, &copy);
+    }
+
+    pub(super) fn put_back(&mut self, machine: usize, copy: &SimulatedDisk) {
         let host = &mut self.hosts[machine];
-        host.disk.put_back(&copy);
+        host.disk.put_back(copy);
         host.may_end = true;
-        host.is_restored = true;
         // The copy may be from a time before the node belonged to a cluster.
         self.seen[machine] = Seen::default();
         self.ledgers[machine].lose();
@@ -43,7 +47,7 @@ impl World {
         self.note(Some(machine), || "has an older copy of its directory put back".to_owned());
     }
 
-    fn copy_of(&mut self, machine: usize) -> SimulatedDisk {
+    pub(super) fn copy_of(&mut self, machine: usize) -> SimulatedDisk {
         let seed = self.faults.random.next();
         self.hosts[machine].disk.clone_files(self.now, seed)
     }
@@ -62,23 +66,11 @@ impl World {
         let backup = self.backups.get(&machine).filter(|_| is_old).cloned();
         let copy = backup.unwrap_or_else(|| self.copy_of(machine));
         let takes_address = self.faults.random.permille(400);
-        let Host { id, place, config, begin, .. } = &self.hosts[machine];
-        let (id, place, config, begin) = (*id, *place, config.clone(), begin.clone());
-        let host = &mut self.hosts[spare];
-        if host.is_copy && host.id != id {
-            journal::mark_case("has copies of two nodes on one machine");
-        }
-        host.disk.put_back(&copy);
-        (host.id, host.config, host.begin, host.state) = (id, config, begin, State::Off);
-        (host.is_copy, host.may_end) = (true, true);
-        self.seen[spare] = Seen::default();
-        self.ledgers.forget(spare);
-        let mut network = self.network.borrow_mut();
-        network.machines[spare].node = machine;
+        self.install_copy(spare, machine, &copy);
+        let Host { id, place, .. } = self.hosts[machine];
         if takes_address {
-            network.homes[place] = Some(spare);
+            self.network.borrow_mut().homes[place] = Some(spare);
         }
-        drop(network);
         journal::mark("world", "copy runs as well");
         self.note(Some(spare), || {
             let at = if takes_address { ", at its address" } else { "" };
@@ -86,6 +78,22 @@ impl World {
         });
         let length = self.length();
         self.queue.push(self.now + length, Event::Start { machine: spare });
+    }
+
+    /// Gives the spare machine this directory, and the node of `machine`.
+    pub(super) fn install_copy(&mut self, spare: usize, machine: usize, copy: &SimulatedDisk) {
+        let Host { id, config, begin, .. } = &self.hosts[machine];
+        let (id, config, begin) = (*id, config.clone(), begin.clone());
+        let host = &mut self.hosts[spare];
+        if host.is_copy && host.id != id {
+            journal::mark_case("has copies of two nodes on one machine");
+        }
+        host.disk.put_back(copy);
+        (host.id, host.config, host.begin, host.state) = (id, config, begin, State::Off);
+        (host.is_copy, host.may_end) = (true, true);
+        self.seen[spare] = Seen::default();
+        self.ledgers.forget(spare);
+        self.network.borrow_mut().machines[spare].node = machine;
     }
 
     /// A process begins with the content of its disk. If that was restored or damaged, it may lack
@@ -115,7 +123,43 @@ impl World {
             host.is_copy = true;
         }
         (host.astray, host.lacks_file) = (0, false);
+        self.hosts[machine].process.witnesses = self.witnesses_against(machine);
         Ok(())
+    }
+
+    /// The running processes that can prove a loss to the node of this machine, with their epochs.
+    fn witnesses_against(&self, machine: usize) -> Vec<(usize, u64)> {
+        // In such worlds, a hello may be meant for another node or incarnation.
+        let is_addressed = !self.scenario.has(Fault::Moves) && !self.scenario.has(Fault::Changes);
+        let raft = self.hosts[machine].raft().filter(|_| is_addressed);
+        let Some((raft, member)) = raft.zip(self.ledgers.member(machine)) else {
+            return Vec::new();
+        };
+        let (term, last) = raft.written();
+        let knows = |(_, host): &(usize, &Host)| {
+            host.id != member.id && host.process.admission.proves_loss(member, term, last.index)
+        };
+        self.hosts
+            .iter()
+            .enumerate()
+            .filter(knows)
+            .map(|(other, host)| (other, host.epoch))
+            .collect()
+    }
+
+    /// Judges a copy that is ready to vote, or follows a leader.
+    pub(super) fn check_copy(&mut self, machine: usize) {
+        let host = &self.hosts[machine];
+        let Some(raft) = host.raft().filter(|_| !self.scenario.has(Fault::Accidents)) else {
+            return;
+        };
+        let takes_part = !raft.abstains() || raft.term_and_leader().1.is_some();
+        if host.process.is_told_of_loss && !raft.abstains() {
+            self.found(format!("node {} may vote, though it was told of its loss", machine + 1));
+        } else if host.process.is_admitted_copy && takes_part {
+            journal::mark("world", "a copy that can't be told");
+            self.take_away(machine);
+        }
     }
 
     /// Checks which nodes this one has admitted in a turn.
@@ -130,7 +174,18 @@ impl World {
         let mut greeted = None;
         for one in heard {
             match one {
-                Heard::Greeted { machine, party } => greeted = Some((*machine, party)),
+                Heard::Greeted { machine: other, party } => {
+                    greeted = Some((*other, party));
+                    let sender = (*other, self.hosts[*other].epoch);
+                    let process = &mut self.hosts[machine].process;
+                    process.is_told_of_loss |=
+                        process.witnesses.contains(&sender) && !heard.contains(&Heard::ReadFailed);
+                }
+                Heard::DoubtsItself
+                    if !self.hosts[machine].may_end && !self.is_no_member(machine) =>
+                {
+                    return Err("a false alarm: a sound member stops voting".to_owned());
+                }
                 Heard::Admitted => {
                     // A handshake is judged as soon as it is read.
                     if let Some((other, party)) = greeted.take() {
@@ -173,30 +228,14 @@ impl World {
         if let Some(text) = self.hosts[machine].process.admission.admits(party) {
             return Err(format!("a copy that can be told: {text}"));
         }
-        self.hosts[other].process.admitted_as = Some(party.clone());
-        let is_there = !self.hosts[other].is_gone();
-        if self.hosts[other].is_copy && !self.hosts[machine].is_copy && is_there {
-            journal::mark("world", "a copy that can't be told");
-            self.take_away(other);
+        if self.hosts[other].is_copy && !self.hosts[machine].is_copy {
+            // This node will object to the original's start.
+            let original = self.hosts[other].number();
+            self.hosts[original].may_end = true;
+            self.hosts[other].process.is_admitted_copy = true;
+            self.check_copy(other);
         }
         Ok(())
-    }
-
-    /// A restored directory that lacks no entry or vote keeps running, and may be elected. A member that has
-    /// seen another start rightly refuses it, and so has no leader until an operator stops the copy.
-    pub(super) fn stop_leading_copy(&mut self) {
-        let Some(leader) = self.leader().filter(|leader| self.hosts[*leader].is_restored) else {
-            return;
-        };
-        let Some(party) = &self.hosts[leader].process.admitted_as else { return };
-        let must_refuse = |machine: usize| {
-            let objection = self.hosts[machine].process.admission.objection(party);
-            objection.is_some() && self.is_up(machine) && self.is_member(machine)
-        };
-        if (0..self.machines()).any(must_refuse) {
-            journal::mark_case("elects a copy that a member refuses");
-            self.take_away(leader);
-        }
     }
 
     /// A node couldn't recognise the copy on this machine. It is removed, and so is the original if it

@@ -30,6 +30,8 @@ pub(crate) enum Heard {
     Bootstraps,
     /// The node logs that it adds an empty node by `AutoJoin`.
     AddsApplicant,
+    /// The node stops voting because of what another has said about its directory.
+    DoubtsItself,
     /// Another configuration is now in force at the node.
     Changes,
     /// The node transfers leadership.

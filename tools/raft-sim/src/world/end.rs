@@ -94,9 +94,6 @@ impl World {
     /// Checks whether the cluster has recovered in time.
     pub(super) fn check_up(&mut self) {
         let since = Duration::from_nanos(self.now.saturating_sub(self.healed_at));
-        if since > AFTERMATH {
-            self.stop_leading_copy();
-        }
         let election = self.scenario.election_timeout;
         let has_leader = self.leader_can_commit();
         let before_a_leader = match self.scenario.has(Fault::Moves) {

@@ -9,7 +9,6 @@ use raft_node::model::{Index, NodeId};
 use raft_node::node::driver::Driver;
 use raft_node::node::{Begin, Readiness, Report, Server, Store};
 use raft_node::raft::Raft;
-use raft_node::wire::Party;
 
 use super::admission::Admission;
 use super::auto_joins::LeaderView;
@@ -19,7 +18,7 @@ use super::disks::DATA;
 use super::jobs::RunningJob;
 use super::network::address;
 use super::outside::Surroundings;
-use super::scenario::Scenario;
+use super::scenario::{Fault, Scenario};
 use crate::disk::SimulatedDisk;
 
 /// The state of a machine's process.
@@ -61,8 +60,8 @@ pub(crate) struct Host {
     pub(crate) disk_until: u64,
     /// Whether its directory was wiped or damaged, or is a copy, so that other nodes may refuse it.
     pub(crate) may_end: bool,
-    /// Whether an older copy of its directory was put back.
-    pub(crate) is_restored: bool,
+    /// Whether an accident has brought it here, and checks it.
+    pub(crate) is_intruder: bool,
     /// Whether it runs on a copy of a directory that lacks some of its promises, or some data of
     /// the original.
     pub(crate) is_copy: bool,
@@ -91,8 +90,12 @@ pub(crate) struct Process {
     pub(crate) log_since: Option<u64>,
     /// What it must know of the other nodes.
     pub(crate) admission: Admission,
-    /// What it said of itself when another node last admitted it.
-    pub(crate) admitted_as: Option<Party>,
+    /// Whether it runs on a copy, and a node that couldn't tell has admitted it.
+    pub(crate) is_admitted_copy: bool,
+    /// The machines, with their epochs, that knew at its start that it has lost entries or terms.
+    pub(crate) witnesses: Vec<(usize, u64)>,
+    /// Whether one of those has greeted it.
+    pub(crate) is_told_of_loss: bool,
     /// What it knew after its last turn, if it leads and no operator changes the members.
     pub(crate) leader_view: Option<LeaderView>,
     /// What it has read from its disk and doesn't use yet.
@@ -130,7 +133,7 @@ impl Host {
             files_slow_until: 0,
             disk_until: 0,
             may_end: false,
-            is_restored: false,
+            is_intruder: false,
             is_copy: false,
             lacks_file: false,
             astray: 0,
@@ -170,7 +173,8 @@ impl Host {
 
 /// The raft.ini of a node, with sizes that the file wouldn't allow. The nodes have these addresses.
 pub(super) fn configuration(scenario: &Scenario, machine: usize, places: &[usize]) -> Config {
-    let mut text = format!("[Cluster]\nName = simulated\nDataDirectory = {DATA}\n[Nodes]\n");
+    let name = if scenario.has(Fault::Accidents) { "" } else { "Name = simulated" };
+    let mut text = format!("[Cluster]\n{name}\nDataDirectory = {DATA}\n[Nodes]\n");
     for number in 1..=places.len() {
         text += &format!("Node{number} = N{number}\n");
     }
@@ -183,6 +187,7 @@ pub(super) fn configuration(scenario: &Scenario, machine: usize, places: &[usize
     let loaded = config::parse("raft.ini", text.as_bytes(), &Overrides::default(), nothing);
     let mut config = loaded.expect("the file is well-formed").config;
     let cluster = &mut config.cluster;
+    cluster.cluster_id = scenario.cluster_id();
     cluster.election_timeout = scenario.election_timeout_of(machine);
     cluster.lease_reads = scenario.lease_reads_of(machine);
     cluster.heartbeat_interval = scenario.heartbeat_interval;

@@ -39,9 +39,14 @@ impl World {
     }
 
     /// A node has opened its directory, which belongs to this member. If that is a new one, the files
-    /// that named the last one have disappeared, one after the other.
+    /// that named the last one have disappeared, one after the other, or were set aside.
     pub(super) fn begins_as(&mut self, machine: usize, member: Member) {
         if self.ledgers.member(machine).is_some_and(|known| known != member) {
+            self.hosts[machine].is_copy = false;
+            self.hosts[machine].is_thrown = false;
+            if self.scenario.loses_members() {
+                self.backups.remove(&machine);
+            }
             self.ledgers.is_over(machine);
             self.seen[machine] = Seen::default();
         }
@@ -187,7 +192,6 @@ impl World {
         let host = &mut self.hosts[machine];
         host.disk.wipe();
         (host.is_copy, host.may_end, host.lacks_file, host.astray) = (false, false, false, 0);
-        host.is_restored = false;
         if self.scenario.loses_members() {
             // The directory of an earlier incarnation is never restored.
             self.backups.remove(&machine);

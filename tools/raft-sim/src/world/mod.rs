@@ -1,6 +1,7 @@
 //! A world: machines with disks and clocks, the network between them, clients, and faults. One seed
 //! decides everything.
 
+mod accidents;
 mod admission;
 mod auto_joins;
 mod bootstraps;
@@ -15,6 +16,7 @@ mod dispatchers;
 mod drills;
 mod ear;
 mod end;
+mod exits;
 mod faults;
 mod findings;
 #[cfg_attr(not(feature = "store"), path = "no_gates.rs")]
@@ -106,7 +108,10 @@ pub fn lines_so_far() -> Vec<String> {
 pub fn run(scenario: &Scenario, is_verbose: bool) -> Outcome {
     journal::begin(is_verbose);
     let mut world = World::new(scenario, is_verbose);
-    world.live();
+    match scenario.accident() {
+        Some(accident) => world.live_through(accident),
+        None => world.live(),
+    }
     world.empty_the_majority();
     world.outcome()
 }
@@ -169,6 +174,8 @@ struct World {
     /// Whether there was a leader after the faults ended. From then on, leadership may be
     /// transferred at any time.
     has_led: bool,
+    /// Whether an accident has cost committed entries, so that only its own checks apply.
+    is_forked: bool,
     finding: Option<Finding>,
     undecided: Vec<String>,
     trace: Trace,
@@ -183,7 +190,8 @@ impl World {
         let weather = scenario.weather.clone();
         // A copy of a directory runs on a machine of its own.
         let machines = scenario.nodes + scenario.spares;
-        let spare = scenario.has(Fault::Clones).then_some(machines);
+        let spare =
+            (scenario.has(Fault::Clones) || scenario.has(Fault::Accidents)).then_some(machines);
         let machines = machines + usize::from(spare.is_some());
         let network = Network::new(machines, weather, Random::stream(seed, "network"));
         let watchers = watchers(scenario);
@@ -218,6 +226,7 @@ impl World {
             phase: Phase::Faulty,
             healed_at: u64::MAX,
             has_led: false,
+            is_forked: false,
             finding: None,
             undecided: Vec::new(),
             trace: Trace::new(is_verbose),
@@ -238,20 +247,26 @@ impl World {
         }
         world.start_clients();
         world.start_gates();
+        world.plan_faults();
+        world
+    }
+
+    fn plan_faults(&mut self) {
         // A node that can't be called must know whom to call, and its raft.ini lacks nodes that are
         // added later.
-        if scenario.has(Fault::Walls) && scenario.spares == 0 {
-            let machine = world.walled();
-            world.network.borrow_mut().machines[machine].is_walled = true;
-            world.note(Some(machine), || "can't be called by the others".to_owned());
+        if self.scenario.has(Fault::Walls) && self.scenario.spares == 0 {
+            let machine = self.walled();
+            self.network.borrow_mut().machines[machine].is_walled = true;
+            self.note(Some(machine), || "can't be called by the others".to_owned());
         }
-        world.queue.push(scenario.time.as_nanos() as u64, Event::Heal);
-        world.plan_bootstraps();
-        world.plan_upgrades();
-        world.plan_fault();
-        world.plan_drill(2 * world.all_started_by() + 4 * world.faults.election);
-        world.plan_look_at_leaders();
-        world
+        if !self.scenario.has(Fault::Accidents) {
+            self.queue.push(self.scenario.time.as_nanos() as u64, Event::Heal);
+        }
+        self.plan_bootstraps();
+        self.plan_upgrades();
+        self.plan_fault();
+        self.plan_drill(2 * self.all_started_by() + 4 * self.faults.election);
+        self.plan_look_at_leaders();
     }
 
     /// Plans the first run of each client, watcher and visitor.
@@ -269,8 +284,8 @@ impl World {
     /// Chooses the machine that can't be called.
     fn walled(&mut self) -> usize {
         let machine = self.random.below(self.scenario.nodes as u64) as usize;
-        // A node that can't be called can refuse a copy only when it calls the copy itself, and
-        // then nobody tells the copy why. So this node must be one that isn't needed for that.
+        // A node that can't be called proves a loss in its own calls, but can't tell a copy of a
+        // mere second start. So this node must be one that isn't needed for that.
         let may_forget = [Fault::Backups, Fault::Clones, Fault::Misdirects];
         let has_copies = may_forget.iter().any(|fault| self.scenario.has(*fault));
         self.faults.draw_victim().filter(|_| has_copies).unwrap_or(machine)
@@ -416,7 +431,7 @@ impl World {
     }
 
     fn found(&mut self, text: String) {
-        if self.finding.is_none() {
+        if self.finding.is_none() && !self.is_forked {
             self.finding = Some(Finding { at: Duration::from_nanos(self.now), text });
         }
     }

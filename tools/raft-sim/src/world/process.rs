@@ -1,12 +1,10 @@
-//! Starts the processes, runs their turns, and kills them.
+//! Starts the processes, and runs their turns.
 
 use std::mem;
 use std::time::Duration;
 
 use raft_node::config::TlsMode;
-use raft_node::node::{
-    Begin, Exit, INCONSISTENT_MACHINE, Readiness, Report, Server, Store, open_on,
-};
+use raft_node::node::{Begin, INCONSISTENT_MACHINE, Readiness, Report, Server, Store, open_on};
 use raft_node::raft::Raft;
 use raft_node::storage::{
     ErrorClass, FileReport, FileWork, LogDone, LogWork, RecoveryReport, Rotated,
@@ -18,11 +16,11 @@ use super::ear::Heard;
 use super::host::{Host, State};
 use super::invariants::Broken;
 use super::ledger::Done;
-use super::network::{Party, Wake};
+use super::network::Wake;
 use super::outside::Surroundings;
 use super::queue::Event;
 use super::random::Random;
-use super::{Fault, Phase, World, journal};
+use super::{Fault, World, journal};
 
 /// The shortest and the longest duration of a turn, in nanoseconds.
 const TURN: (u64, u64) = (5_000, 60_000);
@@ -64,6 +62,14 @@ impl World {
             Err(exit) => return self.ended_at(machine, &exit, at),
         };
         self.note_recovery(machine, &report);
+        if Some(machine) == self.spare
+            && self.ledgers.member(machine).is_some_and(|last| last != store.member())
+        {
+            // A clone has set its directory aside while the original was away. Two machines never share a number for good.
+            drop(store);
+            self.drop_process(machine, Death::Killed, at);
+            return self.gone(machine, "it is no clone any more".to_owned());
+        }
         self.begins_as(machine, store.member());
         let feature_level = self.program_of(machine);
         let host = &mut self.hosts[machine];
@@ -82,7 +88,7 @@ impl World {
         let attendance = self.scenario.attendance();
         let begin = if attendance.is_some() { &Begin::Together } else { &host.begin };
         let mut server = Server::new(surroundings, host.config.clone(), host.id, &store, begin);
-        server.set_auto_join(attendance.is_some());
+        server.set_auto_join(attendance.is_some() || self.scenario.has(Fault::Accidents));
         if attendance == Some(Attendance::WithoutCertificates) {
             server.set_tls(TlsMode::Allow, None);
         }
@@ -123,6 +129,8 @@ impl World {
         let store: Store = host.process.store.take().expect("it was opened");
         let Some(server) = host.server.as_mut() else { return };
         let result = server.start(store);
+        // The next turn, which would take these, may be another node's.
+        journal::take_heard();
         let checked = self.becomes_member(machine);
         self.report(machine, checked);
         self.trace.take_journal(self.now, machine);
@@ -222,6 +230,7 @@ impl World {
         if let Err(exit) = result {
             return self.ended(machine, &exit);
         }
+        self.check_copy(machine);
         if was_paused {
             self.check_lease_after_pause(machine);
         }
@@ -395,6 +404,9 @@ impl World {
     fn after_turn(&mut self, machine: usize) {
         self.trace.take_journal(self.now, machine);
         let heard = journal::take_heard();
+        if self.is_forked || self.hosts[machine].is_intruder {
+            return;
+        }
         if heard.contains(&Heard::Receives) {
             self.receives(machine);
         }
@@ -427,123 +439,6 @@ impl World {
         self.look_for_latecomer();
         self.find_removed_members();
         self.end_for_level(machine);
-    }
-
-    /// A process has ended by itself.
-    pub(super) fn ended(&mut self, machine: usize, exit: &Exit) {
-        self.ended_at(machine, exit, self.hosts[machine].busy_until.max(self.now));
-    }
-
-    /// A process has ended by itself. Its disk finished the work at `at`.
-    fn ended_at(&mut self, machine: usize, exit: &Exit, at: u64) {
-        self.note(Some(machine), || format!("ends with code {}: {exit}", exit.code()));
-        let is_read_only = self.hosts[machine].disk.is_read_only();
-        // After the faults, somebody repairs such machines.
-        let is_mended = is_read_only && self.phase != Phase::Faulty;
-        self.drop_process(machine, if is_mended { Death::PowerCut } else { Death::Killed }, at);
-        if !self.is_expected(machine, exit) {
-            let text = format!("node {} ends with code {}: {exit}", machine + 1, exit.code());
-            return self.found(text);
-        }
-        if matches!(exit, Exit::Refused(_)) && self.comes_back_empty(machine) {
-            return;
-        }
-        if matches!(exit, Exit::Refused(_) | Exit::Corrupt(_)) {
-            if self.is_given_up(machine) {
-                return;
-            }
-            return self.gone(machine, exit.to_string());
-        }
-        if matches!(exit, Exit::Clean) {
-            self.lose_end(machine);
-        }
-        let pause = self.random.spread(1_000_000, 2_000_000_000);
-        self.queue.push(at + pause, Event::Start { machine });
-    }
-
-    /// Whether the faults of this world explain this exit.
-    fn is_expected(&self, machine: usize, exit: &Exit) -> bool {
-        let may_end = self.hosts[machine].may_end;
-        match exit {
-            Exit::Clean => {
-                journal::mark("world", "stopped in good order");
-                true
-            }
-            Exit::Refused(_) => {
-                if self.hosts[machine].is_copy {
-                    journal::mark("world", "copy told and refused");
-                }
-                may_end || self.is_no_member(machine)
-            }
-            Exit::Corrupt(_) => {
-                let mark = match self.hosts[machine].lacks_file {
-                    true => "start refused for a lost file",
-                    false => "start refused a rotten disk",
-                };
-                journal::mark("world", mark);
-                may_end
-            }
-            Exit::Disk(text) => {
-                journal::mark("world", "ended by a disk error");
-                if !self.ledgers[machine].has_begun() {
-                    journal::mark_case("has a disk error before it is a member");
-                }
-                self.scenario.has(Fault::DiskErrors)
-                    || self.scenario.has(Fault::FullDisks) && text.contains("no room for")
-                    || may_end
-            }
-            Exit::DiskStill(_) => self.scenario.has(Fault::SlowDisks),
-            _ => false,
-        }
-    }
-
-    pub(super) fn kill(&mut self, machine: usize, death: Death) {
-        journal::mark("world", "crashed");
-        let host = &self.hosts[machine];
-        if host.state == State::Starting {
-            journal::mark("world", "crashed while starting");
-        }
-        if host.process.log_report.is_some() {
-            journal::mark("world", "crashed with a write on its way");
-        }
-        if self.seen[machine].leads.is_some() {
-            journal::mark("world", "crashed as leader");
-        }
-        self.drop_process(machine, death, self.now);
-    }
-
-    /// Kills the process, if it is still the intended one, and starts it again after a while.
-    pub(super) fn kill_at_moment(&mut self, machine: usize, epoch: u64, death: Death) {
-        if self.phase == Phase::Faulty && self.hosts[machine].epoch == epoch {
-            self.crash(machine, death);
-        }
-    }
-
-    /// The process has ended. Its disk has done everything that was due until `at`.
-    fn drop_process(&mut self, machine: usize, death: Death, at: u64) {
-        let now = self.now;
-        let host = &mut self.hosts[machine];
-        if death == Death::PowerCut {
-            self.network.borrow_mut().machines[machine].is_up = false;
-        }
-        let process = (mem::take(&mut host.process), host.server.take());
-        match &self.own {
-            Some(own) => own.files.crash(machine, death, || drop(process)),
-            None => drop(process),
-        }
-        host.state = State::Off;
-        host.epoch += 1;
-        match death {
-            Death::Killed => host.disk.process_crash(at),
-            Death::PowerCut => host.disk.power_cut(at),
-        }
-        host.disk_until = at;
-        self.seen[machine].leads = None;
-        self.ledgers[machine].end();
-        let mut network = self.network.borrow_mut();
-        network.process_gone(machine);
-        let party = Party::Host(machine);
-        self.queue.retain_transits(|transit| !network.takes_back(transit, party, now));
     }
 
     /// Chooses the speed and wall time of a machine's clock.

@@ -92,6 +92,9 @@ pub enum Fault {
     /// Nodes join and take their places again by themselves, usually without any operator. Such a
     /// world always has `changes` and `wipes`.
     AutoJoins,
+    /// One accident with an old copy, a clone, a late volume or a second cluster hits three nodes,
+    /// and nothing is excused. Such a world has no other faults.
+    Accidents,
 }
 
 /// The kinds that a calm world may have. It always has the first two, so that nodes replay their logs.
@@ -131,6 +134,7 @@ impl Fault {
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
             Fault::Drills => 40,
+            Fault::Accidents => 60,
             Fault::Gates => 250,
             Fault::Etcd | Fault::Priorities | Fault::SlowReplays => 300,
             Fault::Interruptions | Fault::Executions => 400,
@@ -222,6 +226,7 @@ impl Scenario {
         let nodes = if random.permille(500) { 3 } else { 5 };
         let mut lags = Random::stream(seed, "lags");
         let (faults, is_short) = draw_faults(seed, choices, &mut lags);
+        let nodes = if faults == [Fault::Accidents] { 3 } else { nodes };
         let is_calm = !is_short
             && faults.contains(&Fault::SlowReplays)
             && faults.iter().all(|fault| OF_CALM_WORLDS.contains(fault));
@@ -424,6 +429,12 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
     if has(&Fault::Drills) && allowed(&Fault::Drills) {
         return (vec![Fault::Drills], false);
     }
+    let is_chosen = choices.faults.as_deref() == Some(&[Fault::Accidents]);
+    let is_usual = choices.nodes.is_none() && choices.clients.is_none() && !choices.no_atlas;
+    if is_usual && (is_chosen || has(&Fault::Accidents) && allowed(&Fault::Accidents)) {
+        return (vec![Fault::Accidents], false);
+    }
+    let has = |fault: &Fault| *fault != Fault::Accidents && has(fault);
     let has_slow_replays = has(&Fault::SlowReplays) && allowed(&Fault::SlowReplays);
     if has_slow_replays && Random::stream(seed, "calm").permille(200) {
         let is_on = |fault: &Fault| matches!(fault, Fault::Crashes | Fault::Stops) || has(fault);

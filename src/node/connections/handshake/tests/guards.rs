@@ -1,7 +1,8 @@
 //! The checks that protect the data: lost state, copied directories, and refusals that count.
 
+use super::super::witness::{HELLO_DELAY, MAX_NON_MEMBERS};
 use super::started;
-use crate::model::{Incarnation, MemberInfo, MemberRole};
+use crate::model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
 use crate::node::connections::handshake::*;
 
 fn member(number: u16) -> Member {

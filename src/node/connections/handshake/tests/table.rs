@@ -1,7 +1,7 @@
 //! Each check of the handshake, case by case.
 
 use super::started;
-use crate::model::{Incarnation, MemberInfo, MemberRole};
+use crate::model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
 use crate::node::connections::handshake::*;
 
 const CLUSTER: ClusterId = ClusterId(7);

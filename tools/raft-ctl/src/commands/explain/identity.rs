@@ -4,6 +4,8 @@
 //! describe the past and give no advice. Advice depends on the present: once a node has joined anew, its old
 //! directory is of no use.
 
+use raft_node::identity::HAS_LOST_STATE;
+
 use super::cause::{Cause, CauseCode};
 use super::change::LeaderChange;
 use super::condition::Condition;
@@ -14,14 +16,21 @@ use super::words::{node_list, the_leader, time_of_day};
 /// How a member's refusal of an emptied node begins, on an incoming and on an outgoing connection.
 const REFUSALS_AS_EMPTY: [&str; 2] = ["refused, wiped:", "this node refuses the other one, wiped:"];
 
-/// Part of that refusal if the node applies with `AutoJoin`.
+/// The events in which a node tells what it has found out about an identity, and what to do.
+const FINDINGS: [&str; 4] = ["entries_set_aside", "regressed", "second_claimant", "other_cluster"];
+
+/// Part of the refusal of an emptied node that applies with `AutoJoin`.
 const APPLIES: &str = "waits to be added";
 
-/// A member has accepted a node, or refused it as empty.
+/// A member has accepted a node, or refused it as empty or as an older copy.
 #[derive(Clone, Copy)]
 struct Contact<'a> {
     at: i64,
     refusal: Option<&'a str>,
+}
+
+fn tells_loss_of(node: u16, refusal: &str) -> bool {
+    refusal.contains(&format!("node {node} {HAS_LOST_STATE}"))
 }
 
 impl<'a> Timeline<'a> {
@@ -38,17 +47,18 @@ impl<'a> Timeline<'a> {
             return Some(Contact { at, refusal: None });
         }
         let reason = event.why_dropped(node)?;
-        let is_refusal = REFUSALS_AS_EMPTY.iter().any(|start| reason.starts_with(start));
+        let is_empty = REFUSALS_AS_EMPTY.iter().any(|start| reason.starts_with(start));
         // If the member itself was running, the refusal concerns a second process with its number.
-        let is_empty = is_refusal && !self.ran_with_data(node, at);
-        is_empty.then_some(Contact { at, refusal: Some(reason) })
+        let lacks_data = (is_empty || tells_loss_of(node, reason)) && !self.ran_with_data(node, at);
+        lacks_data.then_some(Contact { at, refusal: Some(reason) })
     }
 
     /// Whether the node's own events show that it ran as a member at this time.
     fn ran_with_data(&self, node: u16, at: i64) -> bool {
         let earlier = self.events_of(node).iter().rev().skip_while(|event| event.at > at);
         let mut of_process = earlier.take_while(|event| !event.is("node_started"));
-        of_process.any(|event| event.term() > 0)
+        of_process.clone().any(|event| event.term() > 0)
+            && !of_process.any(|event| event.is("regressed"))
             && self.end_of_process(node, Span::instant(at)).is_none()
     }
 
@@ -103,8 +113,28 @@ impl<'a> Timeline<'a> {
         voters.filter_map(|node| self.advice_for(node)).collect()
     }
 
+    /// The latest finding of each kind. It may be settled by now, so only its first sentence is told.
+    pub(super) fn identity_findings(&self) -> impl Iterator<Item = String> {
+        FINDINGS.into_iter().filter_map(|name| {
+            let event =
+                self.all_events().filter(|event| event.is(name)).max_by_key(|event| event.at)?;
+            let finding = event.text("detail").split(". ").next()?;
+            Some(format!(
+                "At {}, node {} found that {finding}.",
+                time_of_day(event.at),
+                event.author()
+            ))
+        })
+    }
+
     fn advice_for(&self, node: u16) -> Option<String> {
         let refusal = self.refusal_at(node, ONGOING)?;
+        if tells_loss_of(node, refusal) {
+            return Some(format!(
+                "Node {node} has an older copy of its directory, and no vote. `raft-ctl health` says \
+                 how to replace it."
+            ));
+        }
         let remedy = if refusal.contains(APPLIES) {
             "It has asked to join anew; `waiting_to_join` in its log says what it waits for"
                 .to_owned()

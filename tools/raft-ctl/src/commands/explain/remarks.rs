@@ -16,6 +16,7 @@ pub(super) fn warnings(timeline: &Timeline<'_>, start: i64) -> Vec<String> {
     }
     warnings.extend(timeline.heartbeat_warnings());
     warnings.extend(timeline.identity_warnings());
+    warnings.extend(timeline.identity_findings());
     warnings
 }
 

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_node::client::Endpoint;
+use raft_node::identity::unfinished_change;
 use raft_node::model::{Index, MemberInfo, MemberRole};
 use raft_node::wire::StatusReply;
 
@@ -18,6 +19,9 @@ use crate::progress::Progress;
 /// How long to wait for a change without --timeout: a new node may have to receive many GiB.
 const USUAL_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
+/// A joining node that runs has connected after this time.
+const SILENCE: Duration = Duration::from_secs(3);
+
 /// How often to ask the nodes.
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -28,7 +32,8 @@ pub(super) fn until_over(
     begun: Index,
     context: &Context,
 ) -> Result<Index, CliError> {
-    let deadline = Instant::now() + context.timeout_or(USUAL_TIMEOUT);
+    let started = Instant::now();
+    let deadline = started + context.timeout_or(USUAL_TIMEOUT);
     let mut progress = Progress::waiting_for();
     let all = with_members(goal, context);
     loop {
@@ -45,11 +50,23 @@ pub(super) fn until_over(
                 return Ok(index);
             }
             progress.say(describe(leader));
+            if started.elapsed() >= SILENCE {
+                warn_of_absent_joiners(leader);
+            }
         }
         if Instant::now() + INTERVAL >= deadline {
             return Err(too_long(nodes.leader(), context));
         }
         thread::sleep(INTERVAL);
+    }
+}
+
+/// A change waits for all joining nodes, also for one that an earlier change has left behind.
+fn warn_of_absent_joiners(leader: &StatusReply) {
+    let absent = leader.peers.iter().filter(|peer| !peer.connected);
+    let absent = absent.filter_map(|peer| leader.configuration.member(peer.member));
+    for member in absent.filter(|member| member.standing == MemberRole::Joining) {
+        log::warn!("this waits, because {}", unfinished_change(member.id));
     }
 }
 

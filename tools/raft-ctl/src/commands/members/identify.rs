@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use raft_node::client::{AttemptResult, Client, Endpoint, Failure, Reason, ask_each};
 use raft_node::config::Address;
+use raft_node::identity::shares_members;
 use raft_node::model::{Member, MemberInfo};
 use raft_node::wire::{HelloRefusal, StatusReply};
 
@@ -149,10 +150,13 @@ fn too_old(status: &StatusReply, level: u32, leader: &StatusReply) -> CliError {
 /// Checks that the node that has answered at the address `asked` can join this cluster.
 fn accept(asked: &Address, status: &StatusReply, leader: &StatusReply) -> Result<Found, CliError> {
     let id = status.node.id;
-    if let Some(other) = status.cluster.filter(|cluster| Some(*cluster) != leader.cluster) {
+    let is_related = status.cluster == leader.cluster
+        && shares_members(status.node, &status.configuration, &leader.configuration);
+    if let Some(other) = status.cluster.filter(|_| !is_related) {
         let message = format!("node {id} at {asked} is a member of another cluster, {other}");
         return Err(CliError::new(Code::WrongCluster, message).hint(
-            "give it an empty data directory and start it with --join; nothing was changed",
+            "its data may be what you want to keep: `raft-ctl health` compares both clusters. If it \
+             isn't, move its directory away and start it with --join; nothing was changed",
         ));
     }
     let own_address: Address = status.address.parse().map_err(|reason| {

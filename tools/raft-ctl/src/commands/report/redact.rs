@@ -28,7 +28,8 @@ const HARMLESS: &[(&str, &str)] = &[
          founding_given_up_for founding_stored indexes_reused log_damaged log_levels log_repaired \
          memory_full memory_has_room permissions_ignored reloaded repair_waits serving \
          settings_changed stopping tls_mode volume_full volume_has_room votes_missing \
-         waiting_to_form waiting_to_join auto_joined events_not_stored http_off machine_inconsistent",
+         waiting_to_form waiting_to_join auto_joined events_not_stored http_off machine_inconsistent \
+         regressed suspended second_claimant other_cluster directory_set_aside entries_set_aside",
     ),
     (
         "reason",

@@ -278,7 +278,8 @@ mod tests {
                 endpoint: Endpoint::parse("127.0.0.1:1").unwrap(),
                 answer: Err(Failure::Refused(Box::new(refused))),
                 certificate: None,
-                has_lost_data: false,
+                facts: Default::default(),
+                exclusion: None,
             };
             let own = Report::read(format!("reads={reads}\nread_seconds={at}").as_bytes()).own;
             Sample {

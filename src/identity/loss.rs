@@ -1,0 +1,34 @@
+//! Whether a member still has what it has acknowledged.
+
+use crate::model::{Boot, Index, NodeId, Term};
+use crate::wire::KnownMatch;
+
+/// What follows a node's number wherever its loss is told. `raft-ctl explain` looks for it.
+pub const HAS_LOST_STATE: &str = "has lost durable state";
+
+/// What a member in `term`, whose log ends at `last`, has lost. A sound node never has, however old `known` is.
+pub(crate) fn lost_state(known: &KnownMatch, term: Term, last: Index) -> Option<String> {
+    if known.matched == Index::ZERO {
+        None
+    } else if term < known.term {
+        Some(format!("it was in term {}, and is now in {term}", known.term))
+    } else if term == known.term && last < known.matched {
+        Some(format!("it had entry {} on disk, and its log now ends at {last}", known.matched))
+    } else if last < known.floor {
+        Some(format!("it had the committed entry {}, and its log now ends at {last}", known.floor))
+    } else {
+        None
+    }
+}
+
+pub(crate) fn describe_loss(node: NodeId, lost: &str) -> String {
+    format!("node {node} {HAS_LOST_STATE}: {lost}. An older copy of its directory was put back")
+}
+
+/// A lower boot proves no loss: a sound original has one beside its clone.
+pub(crate) fn describe_lower_boot(node: NodeId, known: Boot, boot: Boot) -> String {
+    format!(
+        "node {node} was started {known} times, and this directory knows of {boot}: it is an older \
+         copy, or a clone of it has run"
+    )
+}

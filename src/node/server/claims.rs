@@ -1,0 +1,246 @@
+//! Checks who another node claims to be: whether it holds this history, and whether another process has its seat.
+//!
+//! A restarted member and a clone send the same hello. So the process that is connected gets a *probe*. It stays if
+//! it answers, and is disconnected if it is silent for an election timeout. The probe is an offer of the bootstrap
+//! entry, which a member has already.
+
+use super::phase::Phase;
+use super::{Due, Server};
+use crate::identity::claimants::Claim;
+use crate::identity::loss::{describe_loss, lost_state};
+use crate::identity::strangers::{Home, address_hash};
+use crate::model::{MAX_MEMBERS, Member, NodeId, StartNumber};
+use crate::node::bootstrap::Begin;
+use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::handshake::{Rejection, Relation, reject};
+use crate::node::driver::Loss;
+use crate::node::outside::Outside;
+use crate::wire::{HelloRefusal, IdentityTags, Party, Seat};
+
+/// Whether another process is connected under the number of a node that calls.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Incumbent {
+    Absent,
+    Probed,
+    /// It has answered since that node's start.
+    Answers,
+}
+
+impl<O: Outside> Server<O> {
+    /// What the other side of a connection has said about its identity and this node's.
+    pub(super) fn identity_on(&self, id: ConnectionId) -> Option<&IdentityTags> {
+        Some(self.state.connections.get(&id)?.reader.identity())
+    }
+
+    /// Whether the other side has this cluster's id and bootstrap entry. Earlier versions tell only the id.
+    pub(super) fn shares_history(&self, id: ConnectionId, party: &Party) -> bool {
+        let Phase::Serving(serving) = &self.phase else { return false };
+        let theirs = self.identity_on(id).and_then(|tags| tags.history);
+        party.cluster == Some(serving.cluster)
+            && theirs.is_none_or(|theirs| theirs.hash == serving.history.hash)
+    }
+
+    /// The other side, if it is another node of this history and epoch.
+    pub(super) fn fellow_member(&self, id: ConnectionId, party: &Party) -> Option<Member> {
+        let Phase::Serving(serving) = &self.phase else { return None };
+        let is_fellow = self.shares_history(id, party) && party.epoch == serving.epoch;
+        party.member.filter(|member| is_fellow && member.id != self.me)
+    }
+
+    /// Refuses a node or client of another cluster with the same `ClusterId`.
+    pub(super) fn check_history(&self, id: ConnectionId, party: &Party) -> Result<(), Rejection> {
+        let Phase::Serving(serving) = &self.phase else { return Ok(()) };
+        if party.cluster != Some(serving.cluster) || self.shares_history(id, party) {
+            return Ok(());
+        }
+        let text = format!(
+            "this is cluster {}, but it was formed separately from the other one with that \
+             ClusterId: check that all volumes are mounted",
+            serving.cluster
+        );
+        Err(reject(HelloRefusal::WRONG_CLUSTER, text))
+    }
+
+    /// The checks of another node that come before the handshake's own, which would remember its start.
+    pub(super) fn check_claim(&mut self, id: ConnectionId, party: &Party) -> Result<(), Rejection> {
+        self.check_history(id, party)?;
+        if let Some(member) = self.fellow_member(id, party) {
+            self.check_incumbent(member, party.start)?;
+            if self.identity_on(id).is_some_and(|tags| tags.is_regressed) {
+                let text = describe_loss(member.id, "it lacks what it has acknowledged");
+                return Err(reject(HelloRefusal::REGRESSED, text));
+            }
+        }
+        if party.cluster.is_none() {
+            self.check_may_form()?;
+            self.check_is_no_stranger(id, party)?;
+        }
+        if self.phase.is_withdrawn() {
+            let text = format!("node {} can't take part with its present directory", self.me);
+            return Err(reject(HelloRefusal::WITHDRAWN, text));
+        }
+        Ok(())
+    }
+
+    fn check_incumbent(&mut self, member: Member, start: StartNumber) -> Result<(), Rejection> {
+        let node = member.id;
+        let (code, text) = match self.probe(start, |other| other == member) {
+            Incumbent::Absent => return Ok(()),
+            Incumbent::Probed => {
+                let text = format!("an earlier start of node {node} is still connected");
+                (HelloRefusal::CONTESTED, text)
+            }
+            Incumbent::Answers => {
+                let text = format!(
+                    "another process is node {node}, and still answers: the second one runs on a \
+                     copy of its directory. Stop the second one, and never start it again"
+                );
+                (HelloRefusal::CLONE, text)
+            }
+        };
+        Err(reject(code, text))
+    }
+
+    /// Probes the chosen members on all connections that don't lead to the process `rival`.
+    fn probe(&mut self, rival: StartNumber, is_chosen: impl Fn(Member) -> bool) -> Incumbent {
+        let is_incumbent = |stage| matches!(stage, Stage::Node { member, start, .. } if is_chosen(member) && start != rival);
+        let mut connections = self.connections_in(is_incumbent);
+        connections.retain(|id| self.takes_probes(*id));
+        let mut incumbent = Incumbent::Absent;
+        for id in connections {
+            let Some(connection) = self.state.connections.get_mut(&id) else { continue };
+            let has_answered = connection.outlived == Some(rival);
+            incumbent =
+                incumbent.max(if has_answered { Incumbent::Answers } else { Incumbent::Probed });
+            if connection.probed_for.is_none() {
+                connection.probed_for = Some(rival);
+                let silent_at = self.now + self.config.cluster.election_timeout;
+                self.state.deadlines.set(Due::Probe(id), silent_at);
+                self.offer_bootstrap(id);
+            }
+        }
+        incumbent
+    }
+
+    /// Whether a connection leads to a member that knows probes. Earlier versions disconnect after their answer.
+    pub(super) fn takes_probes(&self, id: ConnectionId) -> bool {
+        self.state.connections.get(&id).is_some_and(|connection| {
+            matches!(connection.stage, Stage::Node { relation: Relation::Members, .. })
+                && connection.reader.identity().history.is_some()
+                && !connection.has_greeted_as_empty
+        })
+    }
+
+    /// Takes the answer to an offer of the bootstrap entry. Returns whether that was a probe.
+    pub(super) fn take_probe_answer(&mut self, id: ConnectionId) -> bool {
+        let Some(connection) = self.state.connections.get_mut(&id) else { return false };
+        self.state.deadlines.clear(Due::Probe(id));
+        connection.outlived = connection.probed_for.take();
+        connection.outlived.is_some()
+    }
+
+    /// Keeps this empty node from counting towards a new cluster, if raft.ini forbids one.
+    fn check_may_form(&self) -> Result<(), Rejection> {
+        if self.may_form || !self.phase.is_forming() {
+            return Ok(());
+        }
+        let text = format!(
+            "both nodes are empty, and FormCluster is off at node {}: mount the volumes and restart \
+             the nodes, or start all with --restore",
+            self.me
+        );
+        Err(reject(HelloRefusal::WRONG_NODES, text))
+    }
+
+    /// Sets `FormCluster`. Call it before [`Server::start`].
+    pub fn set_form_cluster(&mut self, is_on: bool) {
+        self.may_form = is_on || self.plan.restores.is_some();
+        self.plan.joins |= !self.may_form;
+    }
+
+    /// The addresses by which an empty node shows which cluster it is meant for. Its own alone says nothing.
+    pub(super) fn configured_addresses(&self) -> Vec<u64> {
+        if !self.phase.is_forming() || self.config.nodes.len() == 1 {
+            return Vec::new();
+        }
+        let nodes = self.config.nodes.iter().take(MAX_MEMBERS as usize);
+        let mut addresses: Vec<_> = nodes.map(|node| node.address()).collect();
+        if let Begin::Join(Some(contact)) = &self.begin {
+            addresses.push(contact.clone());
+        }
+        addresses.iter().map(|address| address_hash(&address.to_string())).collect()
+    }
+
+    fn check_is_no_stranger(&self, id: ConnectionId, party: &Party) -> Result<(), Rejection> {
+        let (Some(driver), Some(member)) = (self.driver(), party.member) else { return Ok(()) };
+        let Some(connection) = self.state.connections.get(&id) else { return Ok(()) };
+        let (_, present) = driver.raft().configuration();
+        let is_known = present.member(member).is_some() || connection.transport.has_certificate();
+        if is_known || party.cluster_name != self.config.cluster.name {
+            return Ok(());
+        }
+        let initial = &driver.bootstrap().bootstrap().configuration;
+        let listed = [present, initial].into_iter().flat_map(|members| members.members());
+        let configured = self.config.nodes.iter().map(|node| node.address().to_string());
+        let addresses = listed.map(|info| info.address.clone()).chain(configured);
+        let home = Home {
+            name: &self.config.cluster.name,
+            configured_id: self.plan.cluster,
+            addresses: addresses.map(|address| address_hash(&address)).collect(),
+        };
+        let reader = &connection.reader;
+        let Some(why) = home.objection(reader.application(), &reader.identity().addresses) else {
+            return Ok(());
+        };
+        let text =
+            format!("node {} is meant for another cluster with the default name: {why}", member.id);
+        Err(reject(HelloRefusal::WRONG_CLUSTER, text))
+    }
+
+    /// Notes for `health` that a node was refused with `code`. Returns the state of the seat that it has claimed.
+    pub(super) fn note_claim(
+        &mut self,
+        id: ConnectionId,
+        party: &Party,
+        code: HelloRefusal,
+    ) -> Option<Seat> {
+        let node = party.member?.id;
+        let (_, configuration) = self.driver()?.raft().configuration();
+        configuration.goal().iter().find(|info| info.id == node)?;
+        let is_empty = party.cluster.is_none();
+        if code == HelloRefusal::WRONG_CLUSTER && !is_empty {
+            self.report_claimant(id, node, party, Claim::OtherCluster);
+        }
+        if !code.is_guard() {
+            return None;
+        }
+        if self.probe(party.start, |other| other.id == node) == Incumbent::Answers {
+            self.report_claimant(
+                id,
+                node,
+                party,
+                if is_empty { Claim::Empty } else { Claim::Copy },
+            );
+            return Some(Seat::Taken);
+        }
+        let lost =
+            lost_state(&self.handshake.testimony(party.member?), party.term, party.last.index);
+        let is_regressed = self.identity_on(id)?.is_regressed || lost.is_some();
+        let Phase::Serving(serving) = &mut self.phase else { return None };
+        if code == HelloRefusal::REGRESSED && is_regressed {
+            serving.driver.note_loss(node, &party.address, Loss::Regressed);
+        }
+        Some(if serving.driver.does_without(self.now, node) { Seat::Free } else { Seat::Listed })
+    }
+
+    fn report_claimant(&mut self, id: ConnectionId, node: NodeId, party: &Party, claim: Claim) {
+        let Phase::Serving(serving) = &mut self.phase else { return };
+        let Some(connection) = self.state.connections.get(&id) else { return };
+        // A clone has the original's raft.ini, so only its connection may show where it is.
+        let place = format!("at {} (connected from {})", party.address, connection.remote.ip());
+        let claimants = &mut serving.driver.identity_findings().claimants;
+        if let Some(new) = claimants.note(self.now, node, claim, &place) {
+            self.journal.warn(&new.code, &new.message);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The tagged fields of a handshake that say whose history a node holds, and what it knows of the other side.
+
+use bytes::{BufMut, BytesMut};
+
+use super::fields;
+use crate::model::{
+    Boot, ByteReader, History, Incarnation, Index, Lineage, LogTime, Malformed, SnapshotId, Term,
+};
+
+const HISTORY: u16 = 9;
+const LINEAGE: u16 = 10;
+const TESTIMONY: u16 = 11;
+const SEAT: u16 = 12;
+const REGRESSED: u16 = 13;
+const ADDRESSES: u16 = 14;
+
+/// Nodes up to version 0.9 send none of these.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct IdentityTags {
+    pub(crate) history: Option<History>,
+    pub(crate) lineage: Option<Lineage>,
+    /// What the sender knows of this incarnation of the addressed node.
+    pub(crate) testimony: Option<(Incarnation, KnownMatch)>,
+    /// With a refusal, unless no member has the number of the refused node.
+    pub(crate) seat: Option<Seat>,
+    /// Whether the sender knows that it has lost durable state.
+    pub(crate) is_regressed: bool,
+    /// From an empty node: hashes of the addresses in its raft.ini, if that lists other nodes.
+    pub(crate) addresses: Vec<u64>,
+}
+
+/// What leaders have reported about a member's log, and the boot in which it acknowledged that.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct KnownMatch {
+    /// The latest term in which it acknowledged entries.
+    pub(crate) term: Term,
+    /// The last entry that it acknowledged in that term.
+    pub(crate) matched: Index,
+    /// The last entry that it acknowledged, in any term, and that its leader had committed. Such an
+    /// entry is never replaced, so the member must still have it.
+    pub(crate) floor: Index,
+    pub(crate) boot: Boot,
+}
+
+/// The state of the member that has the number of a refused node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Seat {
+    /// Another process answers under that number.
+    Taken = 1,
+    /// None is known to, but the cluster may still need the refused directory.
+    Listed = 2,
+    /// The sender leads, has long heard no such process, and has a majority without it.
+    Free = 3,
+}
+
+impl IdentityTags {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        if let Some(History { hash, founded, restored }) = self.history {
+            put_field(HISTORY, out, |value| {
+                value.put_u128_le(hash);
+                value.put_u64_le(founded.0);
+                if let Some(restored) = restored {
+                    restored.encode(value);
+                }
+            });
+        }
+        if let Some(lineage) = &self.lineage {
+            put_field(LINEAGE, out, |value| lineage.encode(value));
+        }
+        if let Some((incarnation, known)) = self.testimony {
+            put_field(TESTIMONY, out, |value| {
+                value.put_u128_le(incarnation.0);
+                value.put_u64_le(known.term.0);
+                value.put_u64_le(known.matched.0);
+                value.put_u64_le(known.floor.0);
+                value.put_u64_le(known.boot.0);
+            });
+        }
+        if let Some(seat) = self.seat {
+            put_field(SEAT, out, |value| value.put_u8(seat as u8));
+        }
+        if self.is_regressed {
+            put_field(REGRESSED, out, |_| ());
+        }
+        if !self.addresses.is_empty() {
+            put_field(ADDRESSES, out, |value| {
+                self.addresses.iter().for_each(|hash| value.put_u64_le(*hash));
+            });
+        }
+    }
+
+    /// Reads the value of a field, unless its tag is unknown.
+    pub(super) fn take(&mut self, tag: u16, mut value: ByteReader<'_>) -> Result<(), Malformed> {
+        match tag {
+            HISTORY => self.history = Some(read_history(&mut value)?),
+            LINEAGE => self.lineage = Some(Lineage::decode(&mut value)?),
+            TESTIMONY => self.testimony = Some(read_testimony(&mut value)?),
+            SEAT => {
+                let number = value.u8("seat")?;
+                let mut seats = [Seat::Taken, Seat::Listed, Seat::Free].into_iter();
+                self.seat = seats.find(|seat| *seat as u8 == number);
+            }
+            REGRESSED => self.is_regressed = true,
+            ADDRESSES => {
+                while value.left() > 0 {
+                    self.addresses.push(value.u64("hash of an address")?);
+                }
+            }
+            _ => return Ok(()),
+        }
+        value.finish()
+    }
+}
+
+fn put_field(tag: u16, out: &mut BytesMut, put_value: impl FnOnce(&mut BytesMut)) {
+    let mut value = BytesMut::new();
+    put_value(&mut value);
+    out.put_u16_le(tag);
+    out.put_u16_le(value.len() as u16);
+    out.put_slice(&value);
+}
+
+fn read_history(value: &mut ByteReader<'_>) -> Result<History, Malformed> {
+    let hash = value.u128("history")?;
+    let founded = LogTime(value.u64("time of the founding")?);
+    let restored = (value.left() > 0).then(|| SnapshotId::decode(value)).transpose()?;
+    Ok(History { hash, founded, restored })
+}
+
+fn read_testimony(value: &mut ByteReader<'_>) -> Result<(Incarnation, KnownMatch), Malformed> {
+    let incarnation = Incarnation(value.u128("incarnation")?);
+    let known = KnownMatch {
+        term: fields::term(value, "acknowledged term")?,
+        matched: fields::index(value, "acknowledged index")?,
+        floor: fields::index(value, "committed index")?,
+        boot: Boot(fields::counter(value, "boot")?),
+    };
+    Ok((incarnation, known))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn any_value_is_refused_or_survives_a_round_trip(
+            tag in HISTORY..=ADDRESSES,
+            words in vec(prop_oneof![0..3_u64, any::<u64>()], 0..9),
+            rest in vec(0..5_u8, 0..2),
+        ) {
+            let value: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).chain(rest).collect();
+            let mut tags = IdentityTags::default();
+            if tags.take(tag, ByteReader::new(&value)).is_ok() {
+                let mut bytes = BytesMut::new();
+                tags.encode(&mut bytes);
+                let mut again = IdentityTags::default();
+                let take = |tag, value: &[u8]| again.take(tag, ByteReader::new(value));
+                fields::tagged(&mut ByteReader::new(&bytes), take).unwrap();
+                prop_assert_eq!(again, tags);
+            }
+        }
+    }
+}
