@@ -23,6 +23,7 @@ mod fresh_machine;
 mod gate;
 mod histories;
 mod huge_pages;
+mod identity;
 mod import;
 mod inspection;
 mod leader;

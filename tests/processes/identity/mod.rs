@@ -1,0 +1,90 @@
+//! Accidents with copies of directories, volumes and names. Each test follows the advice, and counts the writes.
+
+mod clones;
+mod other_clusters;
+mod rejoining;
+mod rollbacks;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use raft_node::model::{Member, MemberRole};
+
+use crate::auto_join::wait_for_role;
+use crate::bench::{Cluster, assert_healthy, copy, wait_for, wait_until};
+use crate::members::identity;
+
+/// How many keys are at stake.
+const WRITES: usize = 100;
+
+fn write_keys(cluster: &Cluster, prefix: &str) {
+    let mut client = cluster.client();
+    (0..WRITES).for_each(|number| client.put_until_done(&format!("{prefix}-{number}"), "value"));
+}
+
+fn count_keys(cluster: &Cluster, prefix: &str) -> usize {
+    cluster.client().scan().keys().filter(|key| key.starts_with(prefix)).count()
+}
+
+/// Copies the directory of a running node, as a snapshot of its virtual disk would.
+pub(crate) fn take_image(cluster: &mut Cluster, id: u16) -> PathBuf {
+    cluster.wait_until_all_have_caught_up();
+    let image = cluster.directory().join(format!("image-{id}"));
+    cluster.node(id).freeze();
+    copy(&cluster.data_directory(id), &image);
+    cluster.node(id).signal(rustix::process::Signal::CONT);
+    image
+}
+
+/// Kills a node, and gives it a copy of this directory.
+pub(crate) fn put_back(cluster: &mut Cluster, id: u16, image: &Path) {
+    cluster.node(id).kill();
+    fs::remove_dir_all(cluster.data_directory(id)).expect("it can be removed");
+    copy(image, &cluster.data_directory(id));
+}
+
+/// Waits until `health` says all of this, and returns its output.
+#[track_caller]
+pub(crate) fn wait_for_health(cluster: &Cluster, texts: &[&str]) -> String {
+    wait_for(&format!("health to say {texts:?}"), || {
+        let health = cluster.try_ctl("health --json").out;
+        texts.iter().all(|text| health.contains(text)).then_some(health)
+    })
+}
+
+/// Waits until another incarnation votes in place of `old`, and all is well.
+#[track_caller]
+fn wait_for_successor_of(cluster: &Cluster, old: Member) {
+    let id = old.id.number();
+    wait_until("a new incarnation", || identity(cluster, id) != old);
+    wait_for_role(cluster, id, MemberRole::Voter);
+    assert_healthy(cluster);
+}
+
+/// The only folder that a node has set aside.
+#[track_caller]
+fn set_aside(cluster: &Cluster, id: u16) -> PathBuf {
+    let folders =
+        fs::read_dir(cluster.data_directory(id).join("set-aside")).expect("something is set aside");
+    let folders: Vec<PathBuf> =
+        folders.map(|folder| folder.expect("it can be listed").path()).collect();
+    let [folder] = folders.try_into().expect("there is one folder");
+    folder
+}
+
+/// Continues the cluster from the directory of this node alone, as docs/lost-majority.md says.
+fn recover_from(cluster: &mut Cluster, id: u16) {
+    for other in cluster.ids() {
+        if cluster.runs(other) {
+            cluster.node(other).kill();
+        }
+    }
+    let plan = cluster.ctl(&format!("recover plan data/{id} --save plan.json"));
+    let hash = plan
+        .split_whitespace()
+        .skip_while(|word| *word != "--plan")
+        .nth(1)
+        .expect("the plan names its hash");
+    cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/{id} --yes"));
+    cluster.start_node(id);
+}
