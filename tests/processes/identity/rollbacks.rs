@@ -86,7 +86,7 @@ fn a_member_that_was_restarted_still_keeps_the_others_from_electing_each_other()
 }
 
 /// Nodes 2 and 3 go on while node 1 is down. Returns the folder in which that node keeps what they lack.
-fn fork(cluster: &mut Cluster, meanwhile: impl FnOnce(&Cluster)) -> PathBuf {
+fn fork(cluster: &mut Cluster, meanwhile: impl FnOnce(&mut Cluster)) -> PathBuf {
     let member = identity(cluster, 1);
     let term = cluster.wait_for_status(1).term;
     cluster.node(1).shut_down();
@@ -138,6 +138,30 @@ fn lost_writes_are_set_aside_and_reported_until_a_person_clears_them() {
 }
 
 #[test]
+fn they_stay_in_the_log_while_they_cannot_be_set_aside() {
+    let mut cluster = formed(&Shape::USUAL);
+    roll_back(&mut cluster, 1);
+    let directory = cluster.data_directory(1);
+    let folder = fork(&mut cluster, |cluster| {
+        let earlier = (1..=4).map(|number| format!("set-aside/superseded-{number}"));
+        earlier.for_each(|folder| fs::create_dir_all(directory.join(folder)).unwrap());
+        cluster.start_node(1);
+        cluster.node(1).ends_with(6, &["has 4 such folders"]);
+        fs::remove_dir_all(directory.join("set-aside")).unwrap();
+
+        // A sparse file makes the data as large as its volume.
+        let volume = rustix::fs::statvfs(&directory).unwrap();
+        let sparse = directory.join("snapshots/sparse.tmp");
+        fs::File::create(&sparse).unwrap().set_len(volume.f_blocks * volume.f_frsize).unwrap();
+        cluster.start_node(1);
+        cluster.node(1).ends_with(74, &["a copy must keep the writes"]);
+        assert_shows_the_lost_writes(cluster, &directory);
+        fs::remove_file(sparse).unwrap();
+    });
+    assert_shows_the_lost_writes(&cluster, &folder);
+}
+
+#[test]
 fn they_are_set_aside_also_if_their_term_is_used_again() {
     let mut cluster = formed(&Shape::USUAL);
     roll_back(&mut cluster, 2);
@@ -158,7 +182,7 @@ fn they_are_set_aside_also_if_snapshots_cover_the_fork_on_both_sides() {
     compact(&cluster);
     wait_until("the log to be compacted", || cluster.wait_for_status(1).first.0 > WRITES as u64);
     put_back(&mut cluster, 3, &image);
-    let folder = fork(&mut cluster, compact);
+    let folder = fork(&mut cluster, |cluster| compact(cluster));
 
     // The folder is a whole directory, from which a cluster can continue.
     let kept = cluster.directory().join("kept");
