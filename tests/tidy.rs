@@ -495,7 +495,7 @@ fn documented_events(heading: &str) -> Vec<String> {
 fn every_documented_event_is_logged_somewhere() {
     let mut findings = Vec::new();
     for (heading, modules, least) in [
-        ("### Events\n", &["node", "cli", "daemon", "lua"][..], 20),
+        ("### Events\n", &["node", "identity", "cli", "daemon", "lua"][..], 20),
         ("### Events of raft-gate\n", &["raft-gate", "daemon"], 5),
     ] {
         let events = documented_events(heading);
