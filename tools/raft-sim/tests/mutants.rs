@@ -22,9 +22,10 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
-/// The letter of each subject, and its number of rows: consensus, `AutoJoin`, storage, the dispatcher, the gate for Redis,
-/// and its watches for etcd.
-const SUBJECTS: &[(char, u32)] = &[('C', 73), ('J', 6), ('S', 33), ('D', 3), ('G', 7), ('W', 5)];
+/// The letter of each subject, and its number of rows: consensus, `AutoJoin`, identity, storage, the dispatcher, the gate
+/// for Redis, and its watches for etcd.
+const SUBJECTS: &[(char, u32)] =
+    &[('C', 73), ('J', 6), ('I', 5), ('S', 33), ('D', 3), ('G', 7), ('W', 5)];
 
 /// The folders with the code of the product that the simulator runs.
 const PRODUCT: [&str; 2] = ["src/", "tools/raft-gate/src/"];
