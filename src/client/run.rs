@@ -214,7 +214,7 @@ impl Run {
     ) -> Judged {
         match body {
             ReplyBody::Refused { code, leader, text } => {
-                self.refused(from, code, leader.as_ref(), text)
+                self.refused(finder, from, code, leader.as_ref(), text)
             }
             ReplyBody::Unknown { text } => {
                 self.in_doubt(from, AttemptResult::Unknown(text.clone()), Doubt::Node(text))
@@ -225,10 +225,7 @@ impl Run {
                 Judged::Retry(Retry::Elsewhere(None))
             }
             answer if self.ask.is_answered_by(&answer) => {
-                match self.ask.is_for_any() {
-                    true => finder.served(from),
-                    false => finder.found(from),
-                }
+                self.stay_with(finder, from);
                 Judged::End(self.settle(answer))
             }
             // The answer is of the wrong kind, so nobody knows what the node did.
@@ -238,6 +235,14 @@ impl Run {
                 }
                 Judged::End(Err(self.fail(Reason::Answer(UNEXPECTED))))
             }
+        }
+    }
+
+    /// The node has decided the request, so the next one goes there without a search.
+    fn stay_with(&self, finder: &mut Finder, node: &Endpoint) {
+        match self.ask.is_for_any() {
+            true => finder.served(node),
+            false => finder.found(node),
         }
     }
 
@@ -318,6 +323,7 @@ impl Run {
     /// The node refused the request, so this attempt had no effect.
     fn refused(
         &mut self,
+        finder: &mut Finder,
         endpoint: &Endpoint,
         code: RefusalCode,
         leader: Option<&LeaderHint>,
@@ -338,10 +344,14 @@ impl Run {
         if let Some((_, leader)) = &leader {
             self.named = Some(leader.clone());
         }
-        let stays = self.fixed && code == RefusalCode::NotLeader && !self.ask.is_for_any();
+        let cannot_follow = self.fixed && code == RefusalCode::NotLeader && !self.ask.is_for_any();
         // Each attempt makes all nodes write their whole state.
         let is_too_large = code == RefusalCode::DiskFull && self.ask.takes_its_time();
-        if is_final(code, &text) || stays || is_too_large {
+        let is_decided = is_final(code, &text) || is_too_large;
+        if is_decided {
+            self.stay_with(finder, endpoint);
+        }
+        if is_decided || cannot_follow {
             return Judged::End(Err(self.fail(Reason::Node { code, text })));
         }
         // If any node can answer, the next one is asked instead.

@@ -15,7 +15,8 @@ use crate::client::{
 use crate::kv::{Answer, KeyRange, Operation, Query, Refusal, WatchQuery};
 use crate::model::{Index, LogTime, StartNumber};
 use crate::wire::{
-    Consistency, FrameReader, HelloRefusal, Incoming, RefusalCode, ReplyBody, Request,
+    Consistency, FrameReader, HelloRefusal, Incoming, MEMORY_FULL, PERMISSION_DENIED, RefusalCode,
+    ReplyBody, Request,
 };
 
 /// The time that one node gets if another one could be asked.
@@ -138,6 +139,25 @@ fn some_refusals_end_a_request_at_once() {
         asked.happens(Event::Replied(refusal(refused, Some((5, 3)))));
         assert_eq!(code(asked.failure()), refused);
     }
+}
+
+#[test]
+fn after_a_final_refusal_the_next_request_goes_to_the_same_node_without_a_pause() {
+    let mut write = asked(write());
+    for (code, text) in [
+        (RefusalCode::DiskFull, MEMORY_FULL),
+        (RefusalCode::Unsupported, PERMISSION_DENIED),
+        (RefusalCode::TooLarge, ""),
+        (RefusalCode::BadRequest, ""),
+    ] {
+        assert_eq!(write.sends_to(), 1);
+        let text = text.to_owned();
+        write.happens(Event::Replied(ReplyBody::Refused { code, leader: None, text }));
+        assert!(matches!(write.next, Next::End(Err(_))));
+        (write.call, write.next) =
+            Call::begin(numbered_write(), &write.options, &mut write.finder, write.now);
+    }
+    assert_eq!(write.sends_to(), 1);
 }
 
 #[test]
