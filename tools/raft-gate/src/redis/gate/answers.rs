@@ -58,10 +58,9 @@ impl Gate {
                 self.checked(logins, &answer);
             }
             (Work::Batch(batch), Err(failure))
-                if may_concern_one_command(&failure) && batch.can_be_halved() =>
+                if may_concern_one_command(&failure) && batch.is_shared_transaction() =>
             {
-                // The halves are sent separately, until the refused command is alone.
-                self.send_half(batch.halve());
+                self.send_as_calls(batch, now);
             }
             (work, Err(failure)) => {
                 let error = failed(&failure, work.user());
@@ -127,10 +126,6 @@ impl Gate {
                 _ => self.finish(slot.client, error),
             }
         }
-        // If the batch is a half of a refused one, the next half follows.
-        if let Some(rest) = batch.rest {
-            self.send_half(*rest);
-        }
     }
 
     /// Replies to a client, unless it has disconnected, and lets its next commands begin.
@@ -146,7 +141,7 @@ impl Gate {
         }
         client.stage = Stage::Free;
         client.answered_at = now;
-        client.was_denied = reply.is_key_denied();
+        client.note_refusal(reply, now);
         self.count_reply(id.place, reply);
         self.deliver(id.place, reply);
         self.wake(id);
@@ -171,17 +166,13 @@ impl Gate {
             remaining = later;
             match &slot.source {
                 ReplySource::Known(reply) => self.finish(slot.client, reply),
-                ReplySource::Steps(steps) => self.finish(slot.client, &(steps.reply)(own)),
+                ReplySource::Steps { steps, .. } => self.finish(slot.client, &(steps.reply)(own)),
                 ReplySource::Numbered(expected) => match expected.reply(&answers) {
                     Some(reply) => self.finish(slot.client, &reply),
                     None => return self.handle_mismatch(batch, answer, now),
                 },
                 ReplySource::Call(..) => unreachable!("a direct batch has no calls"),
             }
-        }
-        // If the batch is a half of a refused one, the next half follows.
-        if let Some(rest) = batch.rest {
-            self.send_half(*rest);
         }
     }
 

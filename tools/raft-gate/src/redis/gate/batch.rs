@@ -15,13 +15,12 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::iter::successors;
 
 use bytes::Bytes;
 use raft_node::kv::{MAX_STEPS, TransactionBuilder};
 use raft_node::model::Time;
 use raft_node::redis::report::ReportRequest;
-use raft_node::redis::{self, Reply, Script};
+use raft_node::redis::{self, Database, Reply, Script};
 
 use super::calls::{After, Job};
 use super::clients::ClientId;
@@ -77,8 +76,6 @@ pub(crate) struct Batch {
     /// Changes of subscriptions are numbered. The batch isn't sent until the leader has confirmed those up to
     /// this number. The outbox sets it once, when it finds unconfirmed ones.
     pub(super) awaited_confirmation: Option<u64>,
-    /// The later commands of a batch that was halved. They are sent when these are answered.
-    pub(super) rest: Option<Box<Batch>>,
     /// The digests of the scripts in `calls`, so that each script is sent once.
     digests: BTreeSet<Bytes>,
     /// How many steps were added to `transaction`.
@@ -99,8 +96,9 @@ pub(super) struct Slot {
 pub(super) enum ReplySource {
     /// The gate has the reply already, but must send it after the replies to the client's earlier commands.
     Known(Reply),
-    /// From the answers to the next steps of the transaction.
-    Steps(Steps),
+    /// From the answers to the next steps of the transaction. The command is kept, so that the leader can
+    /// execute it if the cluster refuses the transaction.
+    Steps { steps: Steps, database: Database, words: Vec<Bytes> },
     /// From the answers to all steps, for a command of `RAFT.ONCE`. The gate first checks that they are as
     /// expected, because the client may have used the number for another command before.
     Numbered(Expected),
@@ -121,7 +119,7 @@ impl Slot {
     /// How many of the answers to a transaction belong to it.
     pub(super) const fn steps(&self) -> usize {
         match &self.source {
-            ReplySource::Steps(steps) | ReplySource::Numbered(Expected { steps, .. }) => {
+            ReplySource::Steps { steps, .. } | ReplySource::Numbered(Expected { steps, .. }) => {
                 steps.count
             }
             ReplySource::Known(_) | ReplySource::Call(..) => 0,
@@ -139,10 +137,9 @@ impl Batch {
         self.slots.len()
     }
 
-    /// The clients of all commands, also of those that are sent later.
+    /// The clients of all commands.
     pub(super) fn clients(&self) -> impl Iterator<Item = ClientId> {
-        let batches = successors(Some(self), |batch| batch.rest.as_deref());
-        batches.flat_map(|batch| &batch.slots).map(|slot| slot.client)
+        self.slots.iter().map(|slot| slot.client)
     }
 
     /// Whether a command with so many steps and bytes still fits.
@@ -226,7 +223,7 @@ impl Batch {
         true
     }
 
-    /// Takes a batch of calls apart.
+    /// Takes a batch apart. The commands of a direct one become calls.
     pub(super) fn into_commands(self) -> impl Iterator<Item = (ClientId, Command)> {
         let mut calls = self.calls.calls.into_iter();
         self.slots.into_iter().map(move |Slot { client, source }| match source {
@@ -235,39 +232,15 @@ impl Batch {
                 let call = calls.next().expect("each slot has its call");
                 (client, Command::Job(Job { call, scripts, after }))
             }
-            ReplySource::Steps(_) | ReplySource::Numbered(_) => {
-                unreachable!("a batch of calls has no steps")
+            ReplySource::Steps { database, words, .. } => {
+                (client, Command::Job(Job::new(database, words, After::Reply)))
             }
+            ReplySource::Numbered(_) => unreachable!("a numbered transaction stays whole"),
         })
     }
 
-    /// Whether several commands have steps in this batch, and its transaction is valid.
-    pub(super) fn can_be_halved(&self) -> bool {
-        let with_steps = self.slots.iter().filter(|slot| slot.steps() > 0).count();
-        with_steps > 1 && self.transaction.transaction().is_ok()
-    }
-
-    /// Cuts a direct batch in two halves, to find the command for which the cluster has refused it. Returns
-    /// the first half, with the second one as its `rest`. The batch must pass [`Batch::can_be_halved`].
-    pub(super) fn halve(self) -> Batch {
-        let Batch { number, user, kind, deadline, transaction, mut slots, rest, .. } = self;
-        let empty_half = || Batch { is_closed: true, ..Batch::new(number, user, kind, deadline) };
-        let mut first = empty_half();
-        let mut second = empty_half();
-        // Only commands with steps count, so that each half has something to send.
-        let with_steps: Vec<usize> = (0..slots.len()).filter(|at| slots[*at].steps() > 0).collect();
-        second.slots = slots.split_off(with_steps[with_steps.len() / 2]);
-        first.slots = slots;
-        let first_steps: usize = first.slots.iter().map(Slot::steps).sum();
-        let all = transaction.transaction().expect("it can be halved");
-        // The transaction has no conditions, so all its steps are among those for success.
-        let has_succeeded = true;
-        for (at, action) in all.actions(has_succeeded).enumerate() {
-            let half = if at < first_steps { &mut first } else { &mut second };
-            half.transaction.then_do(&action);
-        }
-        second.rest = rest;
-        first.rest = Some(Box::new(second));
-        first
+    /// Whether several commands share a transaction of the store, so that the refusal of one fails all.
+    pub(super) fn is_shared_transaction(&self) -> bool {
+        self.slots.iter().filter(|slot| slot.steps() > 0).count() > 1
     }
 }

@@ -102,9 +102,8 @@ pub(crate) struct Client {
     pub(super) pipeline: Pipeline,
     /// Set, and never cleared, once the client has sent too much without reading its replies.
     pub(super) discarding: Option<Discarding>,
-    /// Whether its last command was denied. Then others don't share an entry with its next changes: if
-    /// the cluster refuses one command of an entry, all of them must be sent again.
-    pub(super) was_denied: bool,
+    /// Until then the leader executes all its writes, because one was [refused](super::parts).
+    pub(super) direct_again_at: Time,
     /// About how much memory its requests under way take. It is reset when the client is free again.
     pub(super) begun_bytes: usize,
     /// Its share of `Gate::held_bytes`: the last result of [`Client::weigh`], plus later published messages.

@@ -182,8 +182,6 @@ impl Gate {
         client.has_changed_kind = false;
         let user = client.user;
         let has_more_input = client.input.buffered() > 0;
-        // One denied command fails a whole direct batch, so a client that was just denied gets its own.
-        let needs_own_batch = kind == Kind::Direct && client.was_denied;
         // A change names only its entry. So for `NOLOOP`, all writes of that entry must be the client's own.
         if client.skips_own_writes() && matches!(kind, Kind::Direct | Kind::Executed) {
             let batch = self.new_batch(place, kind, now);
@@ -196,10 +194,8 @@ impl Gate {
             .rposition(|batch| batch.kind == kind && !batch.is_closed && !batch.is_private);
         // A client with a pipeline needs room for its next commands, too.
         let is_fitting = |batch: &Batch| fits(batch) && !(has_more_input && batch.is_half_full());
-        let Some(at) = last.filter(|at| !needs_own_batch && is_fitting(&queue[*at])) else {
-            let batch = self.new_batch(place, kind, now);
-            batch.is_closed = needs_own_batch;
-            return Some(batch);
+        let Some(at) = last.filter(|at| is_fitting(&queue[*at])) else {
+            return Some(self.new_batch(place, kind, now));
         };
         let batch = &mut self.users[user].outbox.queue(kind)[at];
         self.clients[place].stage = Stage::InBatch(batch.number);

@@ -1,21 +1,22 @@
 //! Batches that go to the cluster in several parts. The handler of the cluster's answer calls this.
 //!
 //! A *direct* batch is one transaction of the store, so if the cluster refuses one command, it refuses all.
-//! They are sent again in halves, one after the other, until the refused command is alone. So one client's
-//! denied command doesn't fail the commands of other clients of the same user.
+//! They are then sent again as calls, which the leader judges one by one. The refused client's next writes are
+//! calls from the start, so they cost nobody a second round trip.
 //!
 //! Any other batch has *calls*, which the leader executes. It may stop after the first ones, for example when
 //! their replies are long. The others are the *rest*, and are sent again.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use raft_node::client::{Failure, Reason};
 use raft_node::model::Time;
-use raft_node::redis::ErrorCode;
+use raft_node::redis::{ErrorCode, Reply};
 use raft_node::wire::{RefusalCause, RefusalCode};
 
 use super::batch::{Batch, Command, Kind};
-use super::clients::{ClientId, Stage};
+use super::clients::{Client, ClientId, Stage};
 use super::users::UserId;
 use super::{Gate, Now};
 
@@ -25,6 +26,10 @@ const TOO_LATE: &str = "timed out behind slow scripts or commands; nothing was d
 /// A call is sent again only if `timeout / MIN_TIME_DIVISOR` is left. With less time, a script would
 /// probably time out with an unknown outcome, whereas a call that isn't sent certainly has no effect.
 const MIN_TIME_DIVISOR: u32 = 8;
+
+/// For how long a refusal keeps a client out of direct batches. A success doesn't end that: a cache reads between
+/// its writes.
+const EXCLUSION_TIME: Duration = Duration::from_secs(10);
 
 /// What the rest of a batch inherits from it.
 #[derive(Clone, Copy)]
@@ -44,19 +49,20 @@ pub(super) fn may_concern_one_command(failure: &Failure) -> bool {
     is_too_large || is_denied || lacks_room
 }
 
+impl Client {
+    /// Keeps the client out of direct batches if this reply is a refusal that would fail a whole one.
+    pub(super) fn note_refusal(&mut self, reply: &Reply, now: Time) {
+        if reply.is_key_denied() || reply.error_code() == Some(ErrorCode::OutOfMemory) {
+            self.direct_again_at = now + EXCLUSION_TIME;
+        }
+    }
+}
+
 impl Gate {
-    /// Puts a half of a direct batch at the front of its user's outbox, unless all the user's clients
-    /// have gone.
-    pub(super) fn send_half(&mut self, half: Batch) {
-        for id in half.clients() {
-            // A reply from the first half has marked the client as free, but it still has commands here.
-            if let Some(client) = self.client(id) {
-                client.stage = Stage::Awaiting;
-            }
-        }
-        if let Some(user) = self.users.get_mut(half.user) {
-            user.outbox.changes.push_front(half);
-        }
+    /// Sends the commands of a refused direct batch again, for the leader to execute.
+    pub(super) fn send_as_calls(&mut self, batch: Batch, now: Now) {
+        let origin = Origin { user: batch.user, kind: Kind::Executed, deadline: batch.deadline };
+        self.send_rest(origin, batch.into_commands().collect(), &BTreeSet::new(), now);
     }
 
     /// Sends the calls again that the leader hasn't executed. The calls of clients that it has `served`

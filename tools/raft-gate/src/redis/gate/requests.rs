@@ -7,12 +7,15 @@
 //! A client's *place* is its index in `Gate::clients`. An `Entry` is a command's row in the table of
 //! commands.
 
+use std::mem::take;
+
 use bytes::Bytes;
 use raft_node::redis::table::Entry;
 use raft_node::redis::{Mistake, QUOTED_BYTES, Reply, Words, quoted};
 
 use super::batch::{Batch, Command, Kind, ReplySource};
 use super::calls::is_call;
+use super::clients::Client;
 use super::rights::depends_on_admin;
 use super::{Gate, NOT_LOGGED_IN, Now};
 use crate::redis::command::{Direct, find};
@@ -62,10 +65,11 @@ impl Gate {
         &mut self,
         place: usize,
         entry: Option<&Entry>,
-        request: Request,
+        mut request: Request,
         now: Now,
     ) -> Begun {
-        let outcome = match &request {
+        let held_bytes = request.held_bytes();
+        let outcome = match &mut request {
             Request::Words(words) => self.carry_out(place, entry, words, now),
             Request::TooLarge => {
                 self.break_transaction(place);
@@ -81,7 +85,7 @@ impl Gate {
         };
         let reply = match outcome {
             Ok(Outcome::Reply(reply)) => reply,
-            Ok(Outcome::Begun) => return self.count_under_way(place, &request),
+            Ok(Outcome::Begun) => return self.count_under_way(place, held_bytes),
             Ok(Outcome::Wait) => return Err(request),
             Err(mistake) => {
                 self.break_transaction(place);
@@ -116,17 +120,17 @@ impl Gate {
         match self.unsent_batch(place) {
             Some(batch) if !matches!(request, Request::Malformed(_)) => {
                 batch.add(id, Command::Answered(reply));
-                self.count_under_way(place, &request)
+                self.count_under_way(place, request.held_bytes())
             }
             _ => Err(request),
         }
     }
 
     /// Counts the memory of a request that is now under way. It always returns `Ok`.
-    fn count_under_way(&mut self, place: usize, request: &Request) -> Begun {
+    fn count_under_way(&mut self, place: usize, held_bytes: usize) -> Begun {
         let client = &mut self.clients[place];
         client.uses_cluster = true;
-        client.begun_bytes += request.held_bytes();
+        client.begun_bytes += held_bytes;
         Ok(())
     }
 
@@ -138,11 +142,12 @@ impl Gate {
     }
 
     /// Checks whether a command may run now, and if so, begins it. `words` has its name and its arguments.
+    /// A command that has begun may have taken them.
     fn carry_out(
         &mut self,
         place: usize,
         entry: Option<&Entry>,
-        words: &[Bytes],
+        words: &mut Vec<Bytes>,
         now: Now,
     ) -> Handled {
         let Some(entry) = entry else {
@@ -199,20 +204,23 @@ impl Gate {
     }
 
     /// Chooses who answers a command: the store, the leader's executor, or the gate itself.
-    fn dispatch(&mut self, place: usize, entry: &Entry, words: &[Bytes], now: Now) -> Handled {
+    fn dispatch(
+        &mut self,
+        place: usize,
+        entry: &Entry,
+        words: &mut Vec<Bytes>,
+        now: Now,
+    ) -> Handled {
         let client = &self.clients[place];
         let is_free = client.is_free();
         let rest = &mut Words::new(&words[1..], client.database);
         // `SET`, `INCR`, `DEL` and `EXPIRE` become steps of a transaction of the store, unless the rest of
         // the pipeline goes to the executor anyway.
         if let Some(command) = Direct::parse(entry.name, rest)?
+            && client.direct_again_at <= now.time
             && self.kind_for(place, Kind::Direct) == Kind::Direct
         {
-            let outcome = self.begin_direct(place, &command, now)?;
-            if matches!(outcome, Outcome::Begun) {
-                self.log_quick_command(place, &words[0], &words[1..]);
-            }
-            return Ok(outcome);
+            return self.begin_direct(place, &command, words, now);
         }
         match entry.name {
             "multi" => self.multi(place),
@@ -238,20 +246,30 @@ impl Gate {
     }
 
     /// Adds a command to a direct batch, as steps of its transaction.
-    fn begin_direct(&mut self, place: usize, command: &Direct, now: Now) -> Handled {
+    fn begin_direct(
+        &mut self,
+        place: usize,
+        command: &Direct,
+        words: &mut Vec<Bytes>,
+        now: Now,
+    ) -> Handled {
         command.check_value(self.settings.max_value_bytes)?;
-        let id = self.clients[place].id;
+        let Client { id, database, .. } = self.clients[place];
+        let logged_words = self.logs_all_commands().then(|| words.clone());
         let size = command.size();
         let fits = |batch: &Batch| batch.has_room(size.steps, size.bytes);
         let Some(batch) = self.join_batch(place, Kind::Direct, fits, now) else {
             return Ok(Outcome::Wait);
         };
         let source = match command.add(now.wall, &mut batch.transaction) {
-            Ok(steps) => ReplySource::Steps(steps),
+            Ok(steps) => ReplySource::Steps { steps, database, words: take(words) },
             // A value that is longer than any entry.
             Err(error) => ReplySource::Known(Reply::error(error)),
         };
         batch.add_steps(id, source, size);
+        if let Some(words) = logged_words {
+            self.log_quick_command(place, &words[0], &words[1..]);
+        }
         Ok(Outcome::Begun)
     }
 }

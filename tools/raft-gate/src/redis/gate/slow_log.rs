@@ -59,9 +59,13 @@ impl Gate {
         }
     }
 
+    pub(super) fn logs_all_commands(&self) -> bool {
+        self.parameters.slow_after() == Some(Duration::ZERO)
+    }
+
     /// Logs a command that the leader doesn't execute, if all commands are to be logged.
     pub(super) fn log_quick_command(&mut self, place: usize, name: &[u8], arguments: &[Bytes]) {
-        if self.parameters.slow_after() == Some(Duration::ZERO) {
+        if self.logs_all_commands() {
             self.log_slow_command(self.clients[place].id, name, arguments, Duration::ZERO);
         }
     }

@@ -287,7 +287,7 @@ fn a_batch_has_1024_commands_and_256_kib_unless_one_is_longer() {
 }
 
 #[test]
-fn replies_keep_their_order_while_refused_changes_are_sent_again_in_halves() {
+fn replies_keep_their_order_while_refused_changes_are_sent_again() {
     let mut store = Store::new();
     let (one, other) = (store.connect(), store.connect());
     store.give(one, &encode(&["SET", "a", "1"]));
@@ -296,6 +296,28 @@ fn replies_keep_their_order_while_refused_changes_are_sent_again_in_halves() {
     store.gate.answered(work, Err(full()), store.now);
     store.give(other, &encode(&["PING"]));
     assert_eq!(store.replies(other), ":1\r\n+PONG\r\n");
+}
+
+#[test]
+fn a_refused_batch_is_sent_once_more_and_its_refused_clients_then_fail_no_other() {
+    let (mut store, cache) = Store::with_client();
+    let worker = store.connect();
+    check(&mut store, worker, &[("SELECT 2; SET old 1", "+OK +OK")]);
+    store.local.environment.spare.max_bytes = 0;
+    let refusals = format!("-{}\r\n", raft_node::redis::MEMORY_FULL).repeat(50);
+    store.give(cache, &many(&["SET", "new", "1"], 50));
+    store.give(worker, &requests("SET lock me NX PX 9000; ECHO a; DEL old lock"));
+    let work = store.next_work().unwrap();
+    store.gate.answered(work, Err(full()), store.now);
+    assert_eq!(store.kinds(), [Kind::Executed]);
+    assert_eq!(store.read(cache), refusals);
+    assert_eq!(store.read(worker), "+OK\r\n$1\r\na\r\n:2\r\n");
+
+    check(&mut store, cache, &[("GET new", "$-1")]);
+    store.give(cache, &many(&["SET", "new", "1"], 50));
+    store.give(worker, &requests("DEL lock"));
+    assert_eq!(store.kinds(), [Kind::Executed, Kind::Direct]);
+    assert_eq!(store.read(cache), refusals);
 }
 
 #[test]

@@ -410,6 +410,7 @@ fn nobody_shares_an_entry_with_a_client_that_was_denied() {
     assert_eq!(together(&mut store), 2);
     assert_eq!(store.call(one, &["SET", "x", "1"]), NOPERM);
     assert_eq!(together(&mut store), 1);
+    store.wait(Duration::from_secs(10));
     assert_eq!(together(&mut store), 2);
 }
 
