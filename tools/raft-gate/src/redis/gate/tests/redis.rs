@@ -13,6 +13,16 @@ pub(super) struct Redis {
     stream: TcpStream,
 }
 
+/// A connection alone proves nothing: a child that another test is starting may still hold the listener that has
+/// chosen the port.
+fn connect_and_ping(port: u16) -> std::io::Result<TcpStream> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+    stream.write_all(b"PING\r\n")?;
+    stream.read_exact(&mut [0; "+PONG\r\n".len()])?;
+    Ok(stream)
+}
+
 impl Redis {
     pub(super) fn start() -> Redis {
         crate::deadline::start();
@@ -23,13 +33,12 @@ impl Redis {
             child.expect("this test needs redis-server; tools/install-test-tools installs it");
         let deadline = Instant::now() + Duration::from_secs(20);
         let stream = loop {
-            match TcpStream::connect(("127.0.0.1", port)) {
+            match connect_and_ping(port) {
                 Ok(stream) => break stream,
                 Err(error) if Instant::now() > deadline => panic!("Redis doesn't listen: {error}"),
                 Err(_) => std::thread::sleep(Duration::from_millis(10)),
             }
         };
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         Redis { child, stream }
     }
 
