@@ -15,7 +15,7 @@ use crate::kv::{
 };
 use crate::model::{Configuration, Index, LogTime};
 use crate::node::driver::ClientId;
-use crate::redis::{Batch, Call, MEMORY_FULL, NOT_PERMITTED, Outcome, Reply};
+use crate::redis::{Batch, Call, MEMORY_FULL, NOT_PERMITTED, Outcome, Reply, VOLUME_FULL};
 use crate::wire::{Consistency, ReplyBody, RequestBody, StorageKind};
 
 /// Calls have semicolons between them, the commands of a transaction commas, and words spaces.
@@ -287,6 +287,63 @@ fn without_memory_only_calls_that_add_data_are_refused() {
     assert_eq!(call(&mut cluster, leader, lock), Reply::Array(vec![Reply::OK, Reply::bulk("me")]));
     let shrinks = call(&mut cluster, leader, write("LTRIM q 5 -1, RPUSH done x"));
     assert_eq!(shrinks, Reply::Array(vec![Reply::OK, Reply::Integer(1)]));
+}
+
+/// Repeats a command with a rising number and a value until it is refused, and then with ever shorter values.
+/// Returns the bytes that were accepted, and the refusal.
+fn flood(cluster: &mut Cluster, leader: u16, command: &str) -> (usize, Reply) {
+    let mut length = 60_000;
+    let mut accepted = 0;
+    for number in 0..1000 {
+        match call(cluster, leader, write(&format!("{command} {number} {}", "v".repeat(length)))) {
+            refusal @ Reply::Error(_) if length == 1 => return (accepted, refusal),
+            Reply::Error(_) => length /= 2,
+            _ => accepted += length,
+        }
+    }
+    panic!("there is no limit");
+}
+
+/// `used_memory` in percent of `maxmemory`.
+fn used_percent(cluster: &mut Cluster, leader: u16) -> i64 {
+    let Reply::Array(items) = call(cluster, leader, read("RAFT.KEYSPACE")) else { panic!() };
+    let Some(Reply::Array(memory)) = items.last() else { panic!("{items:?}") };
+    let [Reply::Integer(used), Reply::Integer(max)] = memory[..] else { panic!("{memory:?}") };
+    100 * used / max
+}
+
+#[test]
+fn pushes_leave_room_for_records_and_records_for_locks_in_memory_and_on_the_volume() {
+    for (memory_mib, volume_mib, error) in [(28, 1024, MEMORY_FULL), (1024, 30, VOLUME_FULL)] {
+        let (max_memory, storage) = (Some(memory_mib << 20), StorageKind::Synced);
+        let (mut cluster, leader) =
+            ready(Shape { recent_bytes: 256 << 10, storage, max_memory, ..Shape::lone() });
+        cluster.usable_bytes.insert(leader, volume_mib << 20);
+        cluster.run(1100);
+        assert!(used_percent(&mut cluster, leader) < 90);
+        let (_, refusal) = flood(&mut cluster, leader, "RPUSH jobs");
+        assert_eq!(refusal, Reply::Error(error.into()));
+        assert!((99..=101).contains(&used_percent(&mut cluster, leader)));
+        let (recorded, _) = flood(&mut cluster, leader, "HSET unacked");
+        assert!((3_000_000..3_500_000).contains(&recorded), "{recorded}");
+        assert_eq!(call(&mut cluster, leader, write("SET lock me NX PX 5000")), Reply::OK);
+        let moved = call(&mut cluster, leader, write("LMOVE jobs active LEFT LEFT"));
+        assert_eq!(moved, Reply::bulk("0"));
+    }
+}
+
+#[test]
+fn recent_entries_do_not_use_up_the_reserves() {
+    let (max_memory, storage) = (Some(28 << 20), StorageKind::Synced);
+    let (mut cluster, leader) =
+        ready(Shape { recent_bytes: 8 << 20, storage, max_memory, ..Shape::lone() });
+    let value = "v".repeat(60_000);
+    for _ in 0..150 {
+        assert_eq!(cluster.write(leader, "page", &value), "done");
+    }
+    assert!(used_percent(&mut cluster, leader) > 118, "the need is above all reserves");
+    assert_eq!(call(&mut cluster, leader, write("HSET unacked job 1")), Reply::Integer(1));
+    assert_eq!(call(&mut cluster, leader, write("SET lock me NX PX 5000")), Reply::OK);
 }
 
 #[test]

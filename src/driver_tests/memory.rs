@@ -191,8 +191,9 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
     assert_eq!(lock("cached", 10, 24 * 3600), "disk_full", "it would stay for a day");
     assert_eq!(lock("long", 5000, 10), "disk_full");
     assert_eq!(lock("lock", 10, 10), "done");
+    // The reserve has (4 MiB + 28 MiB / 64) / 1.25.
     let written = (0..1000).find(|number| lock(&format!("lock{number}"), 3900, 3600) != "done");
-    assert!(written.is_some_and(|written| (50..130).contains(&written)), "{written:?}");
+    assert!(written.is_some_and(|written| (900..920).contains(&written)), "{written:?}");
     assert_eq!(lock("lock", 10, 10), "done", "it can be renewed");
 }
 
@@ -206,9 +207,9 @@ fn leases_count_as_memory_and_are_renewed_while_it_is_full() {
         let id = SessionId { name: name.as_bytes(), opened_at: LogTime(1) };
         cluster.request(leader, command(Command::OpenSession { id, timeout: None }))
     };
-    let granted = (0..2000).find(|number| open(*number) != "done");
-    assert!(granted.is_some_and(|granted| granted > 300), "they use the reserve: {granted:?}");
-    assert_eq!([open(2000), open(0)], ["disk_full", "done"]);
+    let granted = (0..6000).find(|number| open(*number) != "done");
+    assert!(granted.is_some_and(|granted| granted > 4000), "they use the reserve: {granted:?}");
+    assert_eq!([open(6000), open(0)], ["disk_full", "done"]);
 }
 
 #[test]

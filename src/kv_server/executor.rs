@@ -144,8 +144,10 @@ impl Executor for StoreService {
         let size = self.store().size();
         let spare = Spare {
             max_bytes: size.saturating_add(writes.spare_bytes.for_all),
+            max_bytes_for_records: size.saturating_add(writes.spare_bytes.for_records),
             max_bytes_for_locks: size.saturating_add(writes.spare_bytes.for_locks),
             max_bytes_for_consumers: size.saturating_add(writes.spare_bytes.for_consumers),
+            is_of_volume: writes.spare_bytes.is_of_volume,
         };
         let environment = Environment {
             spare,
@@ -301,6 +303,7 @@ fn read_for_redis(
     })?;
     environment.memory_bytes = memory_bytes;
     environment.max_script_time = read.max_script_time;
+    (environment.used_memory, environment.max_memory) = read.memory_gauge;
     let answer = redis::read_in_parts(state, read.log_time, &batch, environment, scripts);
     let answer = answer.map_err(NoAnswer::NotYet)?;
     if environment.has_lacked_memory.get() && read.allowance.may_grow {

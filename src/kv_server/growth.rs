@@ -1,20 +1,10 @@
 //! Classifies how a command may grow the store. While memory is short, the driver uses that to decide whether it
 //! accepts the command.
 
-use std::time::Duration;
-
 use crate::kv::{Action, Command, Item, LEASE_PREFIX, Lifetime, Operation, State, sets_values};
 use crate::machine::command::Envelope;
 use crate::node::driver::Growth;
-
-/// What counts as a lock or a lease: a key that is written by a command of at most this many bytes, and
-/// belongs to a session or expires within this time.
-const LOCK_BYTES: usize = 4 << 10;
-const LOCK_TIME: Duration = Duration::from_secs(3600);
-
-/// A short command may also use the reserve for locks to change an existing value, if the value doesn't grow or
-/// stays within this length. Clients that hold a lock often change a counter or a short record, too.
-const RECORD_BYTES: usize = 128;
+use crate::redis::reserves::{COUNTER_BYTES, LOCK_BYTES, LOCK_TIME};
 
 /// How a command may make this state larger; `None` if it can't.
 pub(super) fn of(command: &[u8], state: &State) -> Option<Growth> {
@@ -37,7 +27,7 @@ fn is_for_locks(action: &Action<'_>, state: &State) -> bool {
     let Some((key, length)) = value_set_by(action) else { return true };
     let present = state.get(key);
     let stays_small = |present: Item<'_>| {
-        length.is_none_or(|length| length <= present.value.len().max(RECORD_BYTES))
+        length.is_none_or(|length| length <= present.value.len().max(COUNTER_BYTES))
     };
     is_temporary(action) || present.is_some_and(stays_small)
 }

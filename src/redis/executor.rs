@@ -14,7 +14,6 @@
 //!
 //! A reply that is encoded in [parts](super::parts) ends its batch, and the later calls are deferred.
 
-mod memory;
 mod reporter;
 
 use std::cell::Cell;
@@ -23,7 +22,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use self::memory::Spare;
 pub(super) use self::reporter::Reporter;
 use super::batch::put_line;
 use super::keyspace::{
@@ -33,6 +31,7 @@ use super::keyspace::{
 use super::notifications::Notifications;
 use super::parts::{LongReply, ReadAnswer, ReplyParts};
 use super::random::Random;
+use super::reserves::{Footprint, Spare};
 use super::stop::{Halt, NO_MEMORY, NOT_PERMITTED, Result, Stop};
 use super::table::find;
 use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
@@ -63,6 +62,9 @@ pub struct Environment {
     pub max_script_time: Duration,
     /// How large the store may become.
     pub spare: Spare,
+    /// The bytes that `INFO` reports as `used_memory` and `maxmemory`. Only reads know them.
+    pub used_memory: u64,
+    pub max_memory: Option<u64>,
     /// How much memory the batch may take for its work and its answer.
     pub memory_bytes: usize,
     /// How much it may take while a script runs, if that is more.
@@ -88,6 +90,8 @@ impl Default for Environment {
             max_value_bytes: 1 << 20,
             max_script_time: Duration::from_secs(2),
             spare: Spare::UNLIMITED,
+            used_memory: 0,
+            max_memory: None,
             memory_bytes: usize::MAX,
             least_script_bytes: 0,
             subscriptions: Subscriptions::default(),
@@ -243,10 +247,8 @@ impl<'a> Keyspace<'a> {
             database: super::Database::default(),
             may_wait: false,
             is_newcomer: false,
-            adds_lasting_data: false,
-            first_writer: None,
+            footprint: Footprint::default(),
             key_effects: 0,
-            allows_oom: false,
             feature_level: 0,
             notifications: Notifications::OFF,
             reporter: Reporter::new(batch, environment.clock),
@@ -337,7 +339,7 @@ impl<'a> Keyspace<'a> {
     ) -> std::result::Result<Completed, Halt> {
         let size_before = self.store().size();
         let completed = self.run_call(call)?;
-        self.check_memory(size_before)?;
+        self.environment.spare.admit(&self.footprint, size_before, self.store().size())?;
         self.count_removals(mark)?;
         Ok(completed)
     }
@@ -401,9 +403,7 @@ impl<'a> Keyspace<'a> {
         self.database = call.database;
         self.may_wait = !call.is_transaction;
         self.is_newcomer = call.is_newcomer;
-        self.adds_lasting_data = false;
-        self.first_writer = None;
-        self.allows_oom = false;
+        self.footprint = Footprint::default();
         self.removals = Removals::default();
         self.reporter.begin_call(call);
         if self.feature_level >= PATCH_LEVEL {
@@ -493,9 +493,8 @@ impl<'a> Keyspace<'a> {
         if let Ok(reply) | Err(Stop::Error(reply)) = &ran {
             self.reserve(reply.memory_bytes())?;
         }
-        // The first command that changes a key decides which memory limit the call has.
         if self.key_effects != key_effects_before {
-            self.first_writer.get_or_insert(entry.name);
+            self.footprint.note_writer(entry.name);
         }
         ran
     }

@@ -31,6 +31,7 @@ use super::expiry::Left;
 use super::link::Topic;
 use super::notifications::Notifications;
 use super::random::Random;
+use super::reserves::Footprint;
 use super::stop::{Halt, Result, Stop};
 use super::{Batch, Database, Reply, Wait, glob};
 use crate::kv::effect::EffectLog;
@@ -75,9 +76,6 @@ const REPLY_OVERHEAD_BYTES: usize = 8;
 /// By how much the name of a field may exceed `MaxValueSize`. A sorted set, for example, stores a member
 /// together with its score in the name.
 const FIELD_SLACK_BYTES: u64 = 64;
-
-/// A new key with at most this time to live may be a lock, so it may use the memory reserve for locks.
-const MAX_LOCK_TIME: Duration = Duration::from_secs(3600);
 
 /// A *patch* is an effect that has only the changed part of a string. It is used only if it saves at least
 /// so many bytes of the log.
@@ -147,14 +145,8 @@ pub(super) struct Keyspace<'a> {
     pub(super) may_wait: bool,
     /// Whether this is the first attempt of a blocking command; see [`Keyspace::has_spare_element`].
     pub(super) is_newcomer: bool,
-    /// Whether the call has written a field, or a new key that doesn't expire soon. Such a call isn't just
-    /// taking a lock, so it may not use the memory reserve for locks.
-    pub(super) adds_lasting_data: bool,
-    /// The name of the first command of the call that has changed a key. If that command consumes a queue, the
-    /// call may use the memory reserve for consumers.
-    pub(super) first_writer: Option<&'static str>,
-    /// Whether a script of the call has the flag `allow-oom`, which also admits it to that reserve.
-    pub(super) allows_oom: bool,
+    /// Decides which reserve of a full store the call may use.
+    pub(super) footprint: Footprint,
     /// How many bytes of values the call may still patch; see [`PATCH_BUDGET_BYTES`].
     pub(super) patch_budget: usize,
     /// The call's effects that remove fields. They count toward the limits of an entry only when the call ends.
@@ -354,11 +346,11 @@ impl Keyspace<'_> {
         }
         self.check_value_length(value)?;
         let existed = self.prepare_value(key)?;
-        let may_be_lock = matches!(time_to_live, Left::Time(time) if time <= MAX_LOCK_TIME);
-        if !existed && !may_be_lock {
-            self.adds_lasting_data = true;
-        }
+        let bytes_before = self.store().bytes();
         self.record(key, Effect::Put(value), ONE_CHANGE)?;
+        if self.store().bytes() > bytes_before {
+            self.footprint.note_grown_string(existed, value.len(), time_to_live);
+        }
         self.set_time_to_live(key, time_to_live)
     }
 
@@ -376,13 +368,15 @@ impl Keyspace<'_> {
         self.check_value_length(value)?;
         self.visit(value.len())?;
         let existed = self.prepare_value(key)?;
-        if !existed {
-            self.adds_lasting_data = true;
-        }
         self.patch_budget -= value.len();
         self.note_patched(value.len());
         let effect = Effect::Patch { offset: changed.start as u32, bytes: &value[changed] };
-        self.record(key, effect, ONE_CHANGE)
+        let bytes_before = self.store().bytes();
+        self.record(key, effect, ONE_CHANGE)?;
+        if self.store().bytes() > bytes_before {
+            self.footprint.note_grown_string(existed, value.len(), Left::Kept);
+        }
+        Ok(())
     }
 
     /// Deletes a key of any type, and returns whether it existed.
@@ -418,7 +412,7 @@ impl Keyspace<'_> {
         self.check_length(field.len(), FIELD_SLACK_BYTES)?;
         self.check_value_length(value)?;
         self.prepare_value(key)?;
-        self.adds_lasting_data = true;
+        self.footprint.note_field(kind);
         let bytes_before = self.store().bytes();
         self.record(key, Effect::SetField { kind, field, value }, ONE_CHANGE)?;
         // Overwriting a long value costs extra. Measuring how much the store has shrunk saves a look-up of
@@ -469,7 +463,7 @@ impl Keyspace<'_> {
         // The value is a map, which a single effect copies.
         self.delete(to)?;
         self.notify_creation(to)?;
-        self.adds_lasting_data = true;
+        self.footprint.adds_lasting_data = true;
         let bytes_before = self.store().bytes();
         self.record(to, Effect::CopyMap(from), ONE_CHANGE)?;
         let copied_bytes = self.store().bytes() - bytes_before;

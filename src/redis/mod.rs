@@ -28,6 +28,7 @@ mod random;
 mod reply;
 mod reply_codec;
 pub mod report;
+pub(crate) mod reserves;
 pub mod set_options;
 mod stop;
 pub mod table;
@@ -42,11 +43,14 @@ pub use counts::Counts;
 pub use cursors::Cursors;
 pub use encoded_reply::EncodedReply;
 pub use error_code::{COMPILE_ERROR, ErrorCode};
-pub use executor::{Environment, Request, Spare, Unanswered, execute, read, read_in_parts};
+pub use executor::{Environment, Request, Unanswered, execute, read, read_in_parts};
 pub use local::Local;
 pub use number::digits;
 pub use parts::{ReadAnswer, ReplyParts};
 pub use prefixes::prefixes_of;
 pub use reply::{Reply, Version};
-pub use stop::{DENIAL_REASON, Halt, MEMORY_FULL, NO_MEMORY, NOT_PERMITTED, WRONG_TYPE};
+pub use reserves::Spare;
+pub use stop::{
+    DENIAL_REASON, Halt, MEMORY_FULL, NO_MEMORY, NOT_PERMITTED, VOLUME_FULL, WRONG_TYPE,
+};
 pub use words::{DATABASES, Database, Mistake, QUOTED_BYTES, Words, integer, quoted};

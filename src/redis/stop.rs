@@ -16,6 +16,10 @@ pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wron
 /// The reply if the nodes have no memory for more data, in the words of Redis.
 pub const MEMORY_FULL: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
+/// The reply if the leader's volume has no room for more data.
+pub const VOLUME_FULL: &str =
+    "OOM the leader's disk is too small for more data: delete keys, or enlarge the volume";
+
 /// The reply if the node has no memory for executing a call, or for its reply.
 pub const NO_MEMORY: &str =
     "OOM the command needs more memory than the node has left (MaxMemory); nothing was done";

@@ -106,6 +106,6 @@ fn a_worker_that_stores_more_than_it_takes_is_refused_at_the_end_of_its_reserve(
     let refused = (0..100).find_map(|_| work.exec(&mut redis).err()).expect("there is a limit");
     assert_eq!(refused.code(), Some("OOM"), "{refused}");
     // The formula of docs/limits.md.
-    let most_bytes = ((64 + 64 / 32 - 24) << 20) * 4 / 5;
+    let most_bytes = ((64 + 4 + 64 / 32 - 24) << 20) * 4 / 5;
     assert_eq!(redis.llen("results"), Ok(most_bytes / RESULT_BYTES));
 }

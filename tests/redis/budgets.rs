@@ -158,8 +158,13 @@ pub(crate) fn fill_memory(store: &mut Local, for_consumers: u64) {
     let Reply::Array(totals) = say(store, "RAFT.KEYSPACE") else { panic!() };
     let Reply::Integer(size) = totals[0] else { panic!() };
     let max_bytes_for_consumers = size.cast_unsigned() + for_consumers;
-    store.environment.spare =
-        Spare { max_bytes: 0, max_bytes_for_locks: 0, max_bytes_for_consumers };
+    store.environment.spare = Spare {
+        max_bytes: 0,
+        max_bytes_for_records: 0,
+        max_bytes_for_locks: 0,
+        max_bytes_for_consumers,
+        is_of_volume: false,
+    };
 }
 
 #[test]
@@ -188,6 +193,39 @@ fn the_first_change_of_a_call_decides_whether_it_may_use_the_reserve_for_consume
     let beyond_reserve = ["LPOP list", &format!("RPUSH done {}", "v".repeat(1000))];
     assert_eq!(error(&repeat(&mut store, &beyond_reserve, 1)), MEMORY_FULL);
     assert_eq!(say(&mut store, "LLEN list"), Reply::Integer(3));
+}
+
+#[test]
+fn workers_have_a_reserve_for_their_records_that_no_producer_can_take() {
+    let mut store = local();
+    repeat(&mut store, &["RPUSH jobs a b", "SET text short", "HSET job state new"], 1);
+    fill_memory(&mut store, 2000);
+    let spare = &mut store.environment.spare;
+    spare.max_bytes_for_records = spare.max_bytes_for_consumers;
+    spare.max_bytes_for_locks = spare.max_bytes_for_consumers;
+    let long = "v".repeat(200);
+    for producer in [
+        &["LPUSH jobs c"][..],
+        &["SADD queues jobs", "HSET next state new", "RPUSH jobs next", "EXPIRE jobs 60"],
+        &["ZADD beats 1 me", "ZADD beats 2 me", "ZREM beats absent", "XADD events * job c"],
+        &[&format!("LPUSH jobs {long}"), "LTRIM jobs 0 1"],
+        &["SADD tags page", "SET page html"],
+        &[&format!("SET text {long}")],
+        &[&format!("APPEND text {long}")],
+        &["COPY job copy"],
+    ] {
+        assert_eq!(error(&repeat(&mut store, producer, 1)), MEMORY_FULL, "{producer:?}");
+    }
+    for worker in [
+        &["SADD workers me"][..],
+        &["ZADD started 1 job", "HSET unacked job body"],
+        &["ZADD beats 1 me", "LPOP jobs", "SADD fetched a"],
+        &["HSET job state done", "XADD results * job 1", "ZREM started job"],
+    ] {
+        assert!(matches!(repeat(&mut store, worker, 1), Reply::Array(_)), "{worker:?}");
+    }
+    let beyond_reserve = format!("HSET unacked next {}", "v".repeat(2000));
+    assert_eq!(error(&say(&mut store, &beyond_reserve)), MEMORY_FULL);
 }
 
 #[test]

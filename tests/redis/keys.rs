@@ -163,7 +163,7 @@ fn databases_are_apart() {
     say(&mut store, "EXPIRE a 10");
     let Reply::Array(numbers) = say(&mut store, "RAFT.KEYSPACE") else { panic!() };
     let counts = [1, 1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0];
-    assert_eq!(numbers[1..], counts.map(Reply::Integer));
+    assert_eq!(numbers[1..=counts.len()], counts.map(Reply::Integer));
 }
 
 #[test]

@@ -277,6 +277,7 @@ impl Driver {
             heard_ago: self.heard_ago(),
             max_script_time: self.requests.limits.max_script_time,
             allowance,
+            memory_gauge: self.memory_gauge(),
         }
     }
 
@@ -400,7 +401,7 @@ impl Driver {
             requests: writes.iter().map(submitted).collect(),
             max_value_bytes: self.requests.limits.max_value_bytes,
             max_script_time: self.requests.limits.max_script_time,
-            spare_bytes: self.within_volume(self.spare_memory()),
+            spare_bytes: self.spare_bytes(),
             allowance,
             position: Arc::clone(&self.execution.position_in_job),
         });

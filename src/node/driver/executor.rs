@@ -14,9 +14,9 @@ use super::authorize::Identity;
 use super::denial::Denial;
 use super::long_answers::LongAnswer;
 use super::machine_jobs::MachineReport;
-use super::memory::SpareBytes;
 use super::refusal::RequestRefusal;
 use super::reply_memory::Allowance;
+use super::reserves::SpareBytes;
 use crate::model::{Batch, EntryKind, EntryRef, LogId, LogTime};
 
 /// A state machine that executes some requests. The leader runs such a write once, and only its
@@ -62,6 +62,8 @@ pub(crate) struct Read {
     pub(crate) heard_ago: Option<Duration>,
     pub(crate) max_script_time: Duration,
     pub(crate) allowance: Allowance,
+    /// The used and the available bytes of memory, as monitors are told them.
+    pub(crate) memory_gauge: (u64, Option<u64>),
 }
 
 /// The reply to a read.

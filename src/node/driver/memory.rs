@@ -10,6 +10,7 @@ use std::iter;
 use std::time::Duration;
 
 use super::refusal::RequestRefusal;
+use super::reserves::{Baseline, SpareBytes};
 use super::{Driver, Notice};
 use crate::model::{Member, NodeId, Time};
 
@@ -20,12 +21,11 @@ const EMPTY_BYTES: u64 = 24 << 20;
 /// doesn't say it again and again. Scans can always take as much, too.
 const FREE_PART: u64 = 16;
 
-/// Locks and leases may use more than the limit, by this part of it. So they can still be taken after other
-/// data has used up the memory.
+/// Each [reserve](super::reserves) exceeds the one before by this part of the limit.
 const RESERVED_PART: u64 = 64;
 
-/// The same for the consumers of queues, which need some memory before they can free any.
-const CONSUMERS_PART: u64 = 32;
+/// The first one has room for three jobs of the default `MaxValueSize`, however small the limit is.
+const LEAST_RESERVE_BYTES: u64 = 4 << 20;
 
 /// While a snapshot is written, writes slow down if the process exceeds the estimate by this part of the data,
 /// and by so many bytes.
@@ -52,6 +52,7 @@ pub(super) struct Memory {
     others: BTreeMap<Member, MemberMemory>,
     /// Whether a notice says that this node has no memory for more data.
     pub(super) reported_full: bool,
+    baseline: Baseline,
     /// The last key whose value was given another place, while that goes on.
     relocated: Option<Vec<u8>>,
     /// When it goes on again at the earliest.
@@ -62,14 +63,6 @@ pub(super) struct Memory {
     taken: Option<u64>,
     /// What the process for scripts took at the end of the last job.
     pub(super) interpreter_bytes: u64,
-}
-
-/// By how much the data may still grow.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SpareBytes {
-    pub(crate) for_all: u64,
-    pub(crate) for_locks: u64,
-    pub(crate) for_consumers: u64,
 }
 
 /// The memory of a member. Another one tells it when it connects.
@@ -216,11 +209,14 @@ impl Driver {
         if awaited <= needed / RESERVED_PART && growth.replaces {
             return None;
         }
-        let reserve = if growth.is_for_locks { limit / RESERVED_PART } else { 0 };
-        if needed + awaited < limit + reserve {
+        let free = match growth.is_for_locks {
+            true => with_allocator(self.spare_memory().for_locks),
+            false => limit.saturating_sub(needed),
+        };
+        if awaited < free {
             return None;
         }
-        if needed < limit + reserve {
+        if free > 0 {
             return Some(RequestRefusal::MemoryFullForNow);
         }
         let shortage = match limit {
@@ -234,22 +230,49 @@ impl Driver {
     }
 
     pub(super) fn spare_memory(&self) -> SpareBytes {
-        let spare = |limit: u64, needed: u64| {
-            // Without the quarter that the allocator adds.
-            limit.saturating_sub(needed) / 5 * 4
+        let data_bytes = self.data_bytes();
+        let limit = self.lowest_max_memory().unwrap_or(u64::MAX);
+        let room = without_allocator(self.free_memory());
+        // Only the data counts here. Recent entries, answers and Lua grow while a queue is emptied, and would take
+        // the whole reserve.
+        let below_ceiling = |reserve: u64| {
+            let ceiling = limit.saturating_add(reserve);
+            without_allocator(ceiling.saturating_sub(memory_for(data_bytes)))
         };
-        let with_reserve = |limit: u64, part: u64| limit.saturating_add(limit / part);
-        let needed = self.needed_memory();
-        let limit = self.least_memory().map_or(u64::MAX, |(_, limit)| limit);
-        // Only the data counts for consumers. Recent entries, answers and the buffers of the process grow
-        // while a queue is emptied, and would take the whole reserve.
-        let configured = self.memories().filter_map(|(_, memory)| memory.limit).min();
-        let data_limit = with_reserve(configured.unwrap_or(u64::MAX), CONSUMERS_PART);
+        // Each leader has a baseline of its own, so only the ceiling holds through elections.
+        let above_baseline = |reserve: u64| {
+            let left = self.memory.baseline.left_of(without_allocator(reserve), data_bytes);
+            (room + left).min(below_ceiling(reserve))
+        };
+        let step = limit / RESERVED_PART;
+        let records_reserve = step.max(LEAST_RESERVE_BYTES);
         SpareBytes {
-            for_all: spare(limit, needed),
-            for_locks: spare(with_reserve(limit, RESERVED_PART), needed),
-            for_consumers: spare(data_limit, memory_for(self.data_bytes())),
+            for_all: room,
+            for_records: above_baseline(records_reserve),
+            for_locks: above_baseline(records_reserve + step),
+            for_consumers: below_ceiling(records_reserve + 2 * step),
+            is_of_volume: false,
         }
+    }
+
+    /// The needed memory, and a limit that it reaches when writes are refused, for whichever reason. So one alert on
+    /// their ratio also covers a small volume, and a process that takes too much.
+    pub(super) fn memory_gauge(&self) -> (u64, Option<u64>) {
+        let needed = self.needed_memory();
+        let of_memory = self.lowest_max_memory();
+        let of_volume = self.at_full_volume(needed);
+        let of_excess = (self.free_memory() == 0).then_some(needed);
+        (needed, [of_memory, of_volume, of_excess].into_iter().flatten().min())
+    }
+
+    /// What the member with the least memory has left.
+    fn free_memory(&self) -> u64 {
+        let free = |(_, limit): (NodeId, u64)| limit.saturating_sub(self.needed_memory());
+        self.least_memory().map_or(u64::MAX, free)
+    }
+
+    fn lowest_max_memory(&self) -> Option<u64> {
+        self.memories().filter_map(|(_, memory)| memory.limit).min()
     }
 
     /// The lowest limit of all members, and whose it is. That of a process that takes too much is 0.
@@ -296,8 +319,17 @@ impl Driver {
         }
     }
 
-    /// Reports when the node comes to its limit, and when it has memory again.
     pub(super) fn check_memory(&mut self) {
+        let refuses_data = self.leadership.leads.is_some() && self.free_memory() == 0;
+        self.memory.baseline = match refuses_data {
+            true => self.settled(self.memory.baseline, self.data_bytes()),
+            false => Baseline::Unneeded,
+        };
+        self.report_memory();
+    }
+
+    /// Reports when the node comes to its limit, and when it has memory again.
+    fn report_memory(&mut self) {
         let Some(limit) = self.max_memory() else { return };
         let (needed, excess) = (self.needed_memory(), self.requests.limits.excess_memory);
         if (needed >= limit || excess.is_some()) && !self.memory.reported_full {
@@ -327,9 +359,18 @@ impl Driver {
     }
 }
 
-/// What a node needs to hold so many bytes. The allocator rounds each size up, by a quarter at most.
+/// What a node needs to hold so many bytes.
 const fn memory_for(bytes: u64) -> u64 {
-    EMPTY_BYTES + bytes + bytes / 4
+    EMPTY_BYTES + with_allocator(bytes)
+}
+
+/// The allocator rounds each size up, by a quarter at most.
+const fn with_allocator(bytes: u64) -> u64 {
+    bytes + bytes / 4
+}
+
+const fn without_allocator(bytes: u64) -> u64 {
+    bytes / 5 * 4
 }
 
 fn describe(needed: u64, excess: Option<u64>, limit: u64) -> String {

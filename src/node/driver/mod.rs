@@ -56,6 +56,7 @@ mod repair_source;
 mod replica;
 mod reply_memory;
 mod requests;
+mod reserves;
 mod service;
 mod shutdown;
 mod slow_jobs;

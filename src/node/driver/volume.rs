@@ -8,10 +8,10 @@
 
 use std::time::Duration;
 
-use super::memory::SpareBytes;
 use super::refusal::RequestRefusal;
+use super::reserves::{Baseline, SpareBytes};
 use super::{Driver, Notice};
-use crate::model::{Index, MAX_ENTRY_BYTES, Time};
+use crate::model::{MAX_ENTRY_BYTES, Time};
 use crate::raft::LogLimits;
 use crate::storage::Space;
 use crate::wire::StorageKind;
@@ -41,8 +41,9 @@ const MIN_INTERVAL_BYTES: u64 = 2 << 20;
 const UNPERSISTED_PART: u64 = 8;
 const MIN_UNPERSISTED_BYTES: u64 = MAX_ENTRY_BYTES as u64 + (1 << 20);
 
-/// Locks, leases and the consumers of queues may add this much data once other writes are refused.
-const RESERVE_BYTES: u64 = 1 << 20;
+/// The [reserves](super::reserves): that for records, and the whole, which locks and consumers share.
+const RECORDS_RESERVE_BYTES: u64 = 3 << 20;
+const RESERVE_BYTES: u64 = 4 << 20;
 
 /// With less free space, other programs have filled the volume, and refusing data can't help. The
 /// node then uses up its segments, and a leader hands over to a node that has room.
@@ -57,22 +58,10 @@ pub(super) struct Volume {
     measure_at: Time,
     /// Whether a notice says that the volume has no room for more data.
     pub(super) reported_full: bool,
-    reserve: Reserve,
+    baseline: Baseline,
     /// When this node hands over at the earliest, and the pause after that.
     hand_over_at: Time,
     hand_over_pause: Duration,
-}
-
-/// From which size of the data [`RESERVE_BYTES`] count. The limit won't do: writes that were on their
-/// way overshoot it, and it falls when other programs write.
-#[derive(Clone, Copy, Debug)]
-enum Reserve {
-    /// This node refuses no data.
-    Unneeded,
-    /// The entries up to this index were accepted before the refusals began.
-    After(Index),
-    /// The size of the data in memory when these had been applied.
-    Above(u64),
 }
 
 impl Volume {
@@ -82,7 +71,7 @@ impl Volume {
             space: None,
             measure_at: Time::ZERO,
             reported_full: false,
-            reserve: Reserve::Unneeded,
+            baseline: Baseline::Unneeded,
             hand_over_at: Time::ZERO,
             hand_over_pause: FIRST_HAND_OVER_PAUSE,
         }
@@ -145,22 +134,12 @@ impl Driver {
         });
         self.report_volume();
         if !self.volume_is_full() {
-            // The reserve outlasts a leadership. Otherwise each hand-over would grant another one.
-            self.volume.reserve = Reserve::Unneeded;
+            // The baseline outlasts a leadership. Otherwise each hand-over would grant another reserve.
+            self.volume.baseline = Baseline::Unneeded;
         } else if self.leadership.leads.is_some() {
-            self.set_reserve_aside();
+            let data_bytes = self.snapshots.schedule.data_bytes();
+            self.volume.baseline = self.settled(self.volume.baseline, data_bytes);
             self.hand_over_for_room();
-        }
-    }
-
-    fn set_reserve_aside(&mut self) {
-        if matches!(self.volume.reserve, Reserve::Unneeded) {
-            self.volume.reserve = Reserve::After(self.raft.last().index);
-        }
-        if let Reserve::After(last) = self.volume.reserve
-            && self.replica.machine.common().applied().index >= last
-        {
-            self.volume.reserve = Reserve::Above(self.snapshots.schedule.data_bytes());
         }
     }
 
@@ -212,23 +191,13 @@ impl Driver {
         max_bytes.is_some_and(|max_bytes| self.snapshots.schedule.next_bytes() >= max_bytes)
     }
 
-    /// What is left of [`RESERVE_BYTES`].
-    fn reserve_left(&self) -> u64 {
-        match self.volume.reserve {
-            Reserve::Unneeded | Reserve::After(_) => RESERVE_BYTES,
-            Reserve::Above(bytes) => {
-                (bytes + RESERVE_BYTES).saturating_sub(self.snapshots.schedule.data_bytes())
-            }
-        }
-    }
-
     /// Why this leader refuses a command that needs no execution, if it may add too much data.
     pub(super) fn volume_refusal(&self, command: &[u8]) -> Option<RequestRefusal> {
         if !self.volume_is_full() {
             return None;
         }
         let growth = self.replica.machine.growth(command).filter(|growth| !growth.replaces)?;
-        if growth.is_for_locks && self.reserve_left() > 0 {
+        if growth.is_for_locks && self.spare_volume()?.for_locks > 0 {
             return None;
         }
         let shortage =
@@ -236,15 +205,25 @@ impl Driver {
         Some(RequestRefusal::VolumeFull { shortage })
     }
 
-    /// By how much an execution may grow the data, given what the memory allows.
-    pub(super) fn within_volume(&self, mut spare: SpareBytes) -> SpareBytes {
-        let Some(max_bytes) = self.volume.max_data_bytes() else { return spare };
-        let room = max_bytes.saturating_sub(self.snapshots.schedule.next_bytes());
-        let with_reserve = room + self.reserve_left();
-        spare.for_all = spare.for_all.min(room);
-        spare.for_locks = spare.for_locks.min(with_reserve);
-        spare.for_consumers = spare.for_consumers.min(with_reserve);
-        spare
+    /// `None` if the volume sets no limit.
+    pub(super) fn spare_volume(&self) -> Option<SpareBytes> {
+        let schedule = &self.snapshots.schedule;
+        let room = self.volume.max_data_bytes()?.saturating_sub(schedule.next_bytes());
+        let with = |reserve| room + self.volume.baseline.left_of(reserve, schedule.data_bytes());
+        Some(SpareBytes {
+            for_all: room,
+            for_records: with(RECORDS_RESERVE_BYTES),
+            for_locks: with(RESERVE_BYTES),
+            for_consumers: with(RESERVE_BYTES),
+            is_of_volume: true,
+        })
+    }
+
+    /// What a quantity would be if it grew in proportion to the data until the volume is full.
+    pub(super) fn at_full_volume(&self, present: u64) -> Option<u64> {
+        let product = u128::from(present) * u128::from(self.volume.max_data_bytes()?);
+        let scaled = product.checked_div(self.snapshots.schedule.next_bytes().into())?;
+        scaled.try_into().ok()
     }
 
     /// The health problem of a node whose volume has no room for more data, or soon has none.
@@ -280,7 +259,8 @@ mod tests {
         for usable_bytes in [128 * MIB, 700 * MIB, 1 << 40] {
             let space = Some(Space { free_bytes: usable_bytes, usable_bytes });
             let max_bytes = Volume { space, ..Volume::new(configured) }.max_data_bytes().unwrap();
-            for data_bytes in [0, max_bytes / 2, max_bytes + RESERVE_BYTES] {
+            // The write that crosses the limit may use a reserve, and still precedes the baseline.
+            for data_bytes in [0, max_bytes / 2, max_bytes + 2 * RESERVE_BYTES] {
                 let budget = LogBudget::new(usable_bytes, data_bytes, 64 * MIB);
                 let peak = 3 * (data_bytes + budget.interval_bytes + budget.unpersisted_bytes);
                 assert!(peak < usable_bytes, "{data_bytes} in {usable_bytes}: {budget:?}");

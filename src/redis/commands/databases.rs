@@ -242,6 +242,8 @@ fn raft_notifications(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Res
 ///
 /// The reply has the size of the store, the number of keys with a time to live, and the number of
 /// keys in each database. A database that the user may not read counts as empty.
+///
+/// `used_memory` and `maxmemory` follow in an array, since older gates take any further number for a database.
 fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
     let store = keyspace.store();
     let expiring_keys = store.expiring_keys() - keyspace.living().hidden() as u64;
@@ -255,6 +257,9 @@ fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
         let count = if may_read { span.count_living(keyspace)? } else { 0 };
         numbers.push(Reply::count(count));
     }
+    let environment = keyspace.environment;
+    let memory = [environment.used_memory, environment.max_memory.unwrap_or(0)];
+    numbers.push(Reply::Array(memory.map(|bytes| Reply::Integer(bytes.cast_signed())).into()));
     Ok(Reply::Array(numbers))
 }
 

@@ -129,7 +129,7 @@ fn evalsha_ro(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 fn evaluate(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, allowed: Access) -> Result {
     let seed = keyspace.random_below(u32::MAX as usize) as u32;
     let (invocation, header) = parse_invocation(keyspace, words.rest(), seed)?;
-    keyspace.allows_oom |= header.is_some_and(|header| header.allows_oom);
+    keyspace.footprint.allows_oom |= header.is_some_and(|header| header.allows_oom);
     // A script with a header counts as writing unless it says `no-writes`, so `EVALSHA_RO` refuses it at once.
     let access = match header {
         None => allowed,

@@ -7,6 +7,7 @@ mod etcd_calls;
 mod etcd_programs;
 mod executed;
 mod feature_level;
+mod full_store;
 mod health;
 mod large_replies;
 mod leases;

@@ -49,7 +49,7 @@ pub(super) enum After {
     Info(Vec<Bytes>),
     /// Resumes this command. The reply says whether the user is an admin.
     Admin(Vec<Bytes>),
-    /// Completes `CONFIG GET` or `CONFIG SET` with these arguments. The reply has the keyspace notifications.
+    /// Completes `CONFIG GET` or `CONFIG SET` with these arguments. The reply has the cluster's parameters.
     ConfigGet(Vec<Bytes>),
     ConfigSet(Vec<Bytes>),
     /// Turns tracking on, if the reply shows that the nodes support it.
@@ -196,7 +196,10 @@ impl Gate {
             After::Scan => self.cursors.shorten(self.clients[id.place].user.number(), &mut reply),
             After::Flush => return self.continue_flush(id, job, reply, now),
             After::Watch(keys) => reply = self.clients[id.place].watch(keys, reply),
-            After::Info(sections) => reply = self.info(&sections, Some(&reply), now),
+            After::Info(sections) => {
+                self.note_memory(&reply);
+                reply = self.info(&sections, Some(&reply), now);
+            }
             After::Admin(words) => {
                 reply = self.resume_after_admin_check(id.place, &words, reply, now)
             }

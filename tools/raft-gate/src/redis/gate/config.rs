@@ -1,5 +1,5 @@
 //! `CONFIG`. Its parameters are of three kinds: constants that clients look for, [`Parameters`] of this gate, and
-//! `notify-keyspace-events`, which the cluster stores.
+//! the cluster's `maxmemory` and `notify-keyspace-events`.
 //!
 //! A client's *place* is its index in `Gate::clients`.
 
@@ -13,24 +13,25 @@ use raft_node::redis::{Mistake, Reply, Words, glob, integer, quoted};
 
 use super::batch::Kind;
 use super::calls::{After, Job};
+use super::info::KEYSPACE_COMMAND;
 use super::requests::Outcome;
 use super::{Gate, Now};
 use crate::cluster::MUST_BE_UPGRADED;
 use crate::redis::command::{help, subcommand};
 
 /// The values of a Redis that keeps data as a cluster does.
-const CONSTANTS: [(&str, &str); 6] = [
+const CONSTANTS: [(&str, &str); 5] = [
     ("appendfsync", "always"),
     ("appendonly", "yes"),
     ("databases", "16"),
-    ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
     ("save", ""),
 ];
 
+const MAX_MEMORY: &str = "maxmemory";
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 
-/// The command with which the nodes tell or set that parameter.
+/// The command with which the nodes tell or set the notifications.
 pub(super) const NOTIFICATIONS_COMMAND: &str = "raft.notifications";
 
 /// What `CONFIG SET` changes for one gate, until it stops.
@@ -105,7 +106,7 @@ impl Parameters {
                 );
                 let number = integer(value).filter(|number| range.contains(number));
                 *field = number.ok_or_else(|| refusal(&why))?;
-            } else if CONSTANTS.iter().any(|(known, _)| is_named(known)) {
+            } else if is_named(MAX_MEMORY) || CONSTANTS.iter().any(|(known, _)| is_named(known)) {
                 return Err(refusal("can't set immutable config"));
             } else {
                 let text = "Unknown option or number of arguments for CONFIG SET";
@@ -128,22 +129,25 @@ impl Gate {
         let subcommand = subcommand("config", &mut Words::new(words, database))?;
         let arguments = &words[1..];
         let mut command = vec![Bytes::from(NOTIFICATIONS_COMMAND)];
-        let (kind, after) = match subcommand {
-            "config|get" if is_wanted(&patterns_in(arguments)?, NOTIFICATIONS) => {
+        let (kind, job) = match subcommand {
+            "config|get" if needs_nodes(&patterns_in(arguments)?) => {
                 // A monitor's `CONFIG GET *` must be answered soon, also without a leader.
                 let kind = if names_notifications(arguments) { Kind::Read } else { Kind::Info };
-                (kind, After::ConfigGet(arguments.into()))
+                let mut job = Job::new(database, command, After::ConfigGet(arguments.into()));
+                job.call.commands.push(vec![KEYSPACE_COMMAND.into()]);
+                job.call.is_transaction = true;
+                (kind, job)
             }
             "config|set" => {
                 let (_, Some(notifications)) = self.parameters.changed(arguments)? else {
                     return Ok(None);
                 };
                 command.push(notifications.to_string().into());
-                (Kind::Executed, After::ConfigSet(arguments.into()))
+                (Kind::Executed, Job::new(database, command, After::ConfigSet(arguments.into())))
             }
             _ => return Ok(None),
         };
-        Ok(Some(self.submit(place, kind, Job::new(database, command, after), now)))
+        Ok(Some(self.submit(place, kind, job, now)))
     }
 
     /// Carries out `CONFIG` without the nodes. They have confirmed that the user may make its changes.
@@ -163,7 +167,13 @@ impl Gate {
     }
 
     /// The reply to `CONFIG GET`, given that of the nodes.
-    pub(super) fn end_config_get(&self, patterns: &[Bytes], reply: Reply) -> Reply {
+    pub(super) fn end_config_get(&mut self, patterns: &[Bytes], mut reply: Reply) -> Reply {
+        if let Reply::Array(replies) = &reply
+            && let [notifications, counted] = &replies[..]
+        {
+            self.note_memory(counted);
+            reply = notifications.clone();
+        }
         let notifications = match reply {
             Reply::Bulk(letters) => Some(letters),
             error if names_notifications(patterns) && !is_outdated(&error) => return error,
@@ -189,6 +199,7 @@ impl Gate {
         let patterns = patterns_in(patterns)?;
         let mut parameters = self.parameters;
         let mut all = Vec::from(CONSTANTS.map(|(name, value)| (name, Reply::bulk(value))));
+        all.push((MAX_MEMORY, Reply::bulk(self.max_memory().to_string())));
         all.extend(notifications.map(|letters| (NOTIFICATIONS, Reply::Bulk(letters))));
         all.extend(
             parameters.fields().map(|(name, _, value)| (name, Reply::bulk(value.to_string()))),
@@ -198,7 +209,7 @@ impl Gate {
     }
 }
 
-/// Whether one of these words is the name of the cluster's parameter.
+/// Whether one of these words is `notify-keyspace-events`.
 pub(super) fn names_notifications(words: &[Bytes]) -> bool {
     words.iter().any(|word| word.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()))
 }
@@ -219,6 +230,10 @@ fn patterns_in(words: &[Bytes]) -> Result<Vec<Vec<u8>>, Mistake> {
         return Err(Mistake::Other("the pattern is longer than any key"));
     }
     Ok(words.iter().map(|word| word.to_ascii_lowercase()).collect())
+}
+
+fn needs_nodes(patterns: &[Vec<u8>]) -> bool {
+    is_wanted(patterns, MAX_MEMORY) || is_wanted(patterns, NOTIFICATIONS)
 }
 
 fn is_wanted(patterns: &[Vec<u8>], name: &str) -> bool {

@@ -1,11 +1,10 @@
 //! What the gate says of itself: `INFO` and its metrics.
 //!
-//! The gate has no data. So for the section `Keyspace` it first asks the nodes with the internal command
-//! `RAFT.KEYSPACE`, and leaves the section out if that fails. A client's *place* is its index in
+//! The gate has no data. So for `Keyspace` and `Memory` it first asks the nodes with the internal command
+//! `RAFT.KEYSPACE`, and leaves the keys out if that fails. A client's *place* is its index in
 //! `Gate::clients`.
 
 use bytes::Bytes;
-use raft_node::daemon;
 use raft_node::redis::Reply;
 use raft_node::redis::link::TopicKind;
 use raft_node::redis::table::VERSION;
@@ -18,6 +17,9 @@ use super::{Gate, Now};
 use crate::audit;
 use crate::files::certificate_metrics;
 use crate::metrics::prometheus;
+
+/// The command with which the nodes count their keys and their memory.
+pub(super) const KEYSPACE_COMMAND: &str = "raft.keyspace";
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
@@ -45,14 +47,15 @@ impl Gate {
         }
         let client = &self.clients[place];
         // The count of expired keys comes with any answer.
-        let needs_nodes =
-            is_wanted(wanted, "Keyspace") || (self.nodes_report && is_wanted(wanted, "Stats"));
+        let needs_nodes = is_wanted(wanted, "Keyspace")
+            || is_wanted(wanted, "Memory")
+            || (self.nodes_report && is_wanted(wanted, "Stats"));
         // While the rest of a failed pipeline is refused, nothing of it goes to the cluster.
         if !needs_nodes || client.pipeline.refusal().is_some() {
             return self.info(wanted, None, now).into();
         }
         let job =
-            Job::new(client.database, vec!["raft.keyspace".into()], After::Info(wanted.into()));
+            Job::new(client.database, vec![KEYSPACE_COMMAND.into()], After::Info(wanted.into()));
         self.submit(place, Kind::Info, job, now)
     }
 
@@ -60,8 +63,6 @@ impl Gate {
     /// were asked. The constant lines are there because clients look for them.
     pub(super) fn info(&self, wanted: &[Bytes], counted: Option<&Reply>, now: Now) -> Reply {
         let (dataset_bytes, keyspace_lines) = counted.and_then(keyspace).unzip();
-        let dataset = dataset_bytes
-            .map_or_else(String::new, |bytes| format!("used_memory_dataset:{bytes}\r\n"));
         let Counters { connections, commands, errors, input_bytes, output_bytes, .. } =
             self.counters;
         let seconds = now.time.since(self.started).as_secs();
@@ -88,7 +89,7 @@ impl Gate {
                     self.clients.len()
                 ) + &self.about_waiting(),
             ),
-            ("Memory", memory() + &dataset + "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n"),
+            ("Memory", self.about_memory(dataset_bytes)),
             (
                 "Persistence",
                 "loading:0\r\nrdb_bgsave_in_progress:0\r\naof_rewrite_in_progress:0\r\n".to_owned(),
@@ -172,24 +173,6 @@ fn keyspace(counted: &Reply) -> Option<(i64, String)> {
         format!("db{database}:keys={keys},expires={expires},avg_ttl=0\r\n")
     });
     Some((bytes, lines.collect()))
-}
-
-/// The memory that the process takes. It is empty if the system doesn't tell it.
-fn memory() -> String {
-    daemon::resident_bytes().map_or_else(String::new, |bytes| {
-        format!("used_memory:{bytes}\r\nused_memory_human:{}\r\n", human(bytes))
-    })
-}
-
-/// A number of bytes as Redis writes it for people.
-fn human(bytes: u64) -> String {
-    let mebibytes = bytes >> 20;
-    let (unit, letter) = match mebibytes {
-        0 => (1_u64 << 10, 'K'),
-        1..1024 => (1 << 20, 'M'),
-        _ => (1 << 30, 'G'),
-    };
-    format!("{:.2}{letter}", bytes as f64 / unit as f64)
 }
 
 /// A client, as a line of `CLIENT LIST`.

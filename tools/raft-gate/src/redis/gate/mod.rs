@@ -27,6 +27,7 @@ mod info;
 mod invalidations;
 mod links;
 mod login;
+mod memory;
 mod once;
 mod outbox;
 mod parts;
@@ -65,7 +66,7 @@ use raft_node::client::{Access, Failure, Reason};
 use raft_node::config::Address;
 use raft_node::model::Time;
 use raft_node::redis::report::{REPORTS_LEVEL, ReportRequest};
-use raft_node::redis::{Cursors, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply};
+use raft_node::redis::{Cursors, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
 use raft_node::wire::{HelloRefusal, RefusalCause};
 pub(crate) use users::{UserId, Users};
 
@@ -178,6 +179,8 @@ pub(crate) struct Gate {
     held_bytes: usize,
     pub(crate) counters: Counters,
     statistics: Statistics,
+    /// `None` until a leader has told it.
+    cluster_memory: Option<memory::ClusterMemory>,
     slow_log: SlowLog,
     started: Time,
     /// The clock of the present turn.
@@ -211,6 +214,7 @@ impl Gate {
             held_bytes: 0,
             counters: Counters::default(),
             statistics: Statistics::default(),
+            cluster_memory: None,
             slow_log: SlowLog::default(),
             started: now.time,
             now,
@@ -383,7 +387,7 @@ fn failed(failure: &Failure, user: UserId) -> Reply {
         Some(RefusalCause::ForeignSession) => return Reply::Error(NOT_OWN_SESSION.into()),
         Some(RefusalCause::MissingPermission) => return Reply::Error(NOT_PERMITTED.into()),
         Some(RefusalCause::MemoryFull) => return Reply::Error(MEMORY_FULL.into()),
-        Some(RefusalCause::VolumeFull) => return Reply::Error(format!("OOM {failure}").into()),
+        Some(RefusalCause::VolumeFull) => return Reply::Error(VOLUME_FULL.into()),
         _ => {}
     }
     match failure {

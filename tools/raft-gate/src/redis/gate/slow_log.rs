@@ -48,15 +48,18 @@ impl SlowLog {
 impl Gate {
     /// Logs a call that a node has reported as slow.
     pub(super) fn log_slow_call(&mut self, id: ClientId, call: &Call, time: Duration) {
+        // Of the gate's internal commands, only the steps of a flush are work that a client has asked for.
+        let is_of_client =
+            |words: &Vec<Bytes>| find(&words[0]).is_some() || words[0] == "raft.flush";
+        if !call.commands.iter().any(is_of_client) {
+            return;
+        }
         if call.is_transaction {
             let names: Vec<Bytes> = call.commands.iter().map(|words| words[0].clone()).collect();
             return self.log_slow_command(id, b"EXEC", &names, time);
         }
         let words = &call.commands[0];
-        // Of the gate's internal commands, only the steps of a flush are work that a client has asked for.
-        if find(&words[0]).is_some() || words[0] == "raft.flush" {
-            self.log_slow_command(id, &words[0], &words[1..], time);
-        }
+        self.log_slow_command(id, &words[0], &words[1..], time);
     }
 
     pub(super) fn logs_all_commands(&self) -> bool {

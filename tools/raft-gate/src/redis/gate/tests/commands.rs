@@ -161,12 +161,22 @@ fn info_has_what_clients_look_for_when_they_connect() {
     {
         assert!(info.lines().any(|found| found == line), "{line} isn't in {info}");
     }
-    // Dashboards show it.
-    let memory = store.call(client, &["INFO", "memory"]);
-    let value = |name: &str| memory.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-    let bytes: f64 = value("used_memory:").parse().unwrap();
-    let mebibytes: f64 = value("used_memory_human:").trim_end_matches('M').parse().unwrap();
-    assert!(bytes > 1e6 && (mebibytes - bytes / 1_048_576.0).abs() < 0.01, "{memory}");
+}
+
+#[test]
+fn the_memory_is_that_of_the_cluster_and_outlasts_its_leader() {
+    let (mut store, client) = Store::with_client();
+    store.local.environment.max_memory = Some(2 << 30);
+    check(&mut store, client, &[("CONFIG GET maxmemory", "*2 $9 maxmemory $10 2147483648")]);
+    store.local.environment.used_memory = 3 << 19;
+    let with_leader = store.call(client, &["INFO", "memory"]);
+    store.give(client, &requests("INFO memory"));
+    store.wait(store.gate.timeout() / 4);
+    for info in [with_leader, store.read(client)] {
+        assert!(info.contains("\nused_memory:1572864\r\nused_memory_human:1.50M\r\n"), "{info}");
+        assert!(info.contains("\nmaxmemory:2147483648\r\nmaxmemory_human:2.00G\r\n"), "{info}");
+        assert!(info.contains("\nmaxmemory_policy:noeviction\r\n"), "{info}");
+    }
 }
 
 #[test]
@@ -347,8 +357,8 @@ fn info_counts_the_keys_if_the_cluster_answers_soon() {
     let lines =
         "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0\r\ndb3:keys=1,expires=0,avg_ttl=0\r\n";
     assert!(store.call(client, &["INFO"]).contains(lines));
-    store.give(client, &requests("INFO memory"));
-    assert!(store.read(client).contains("\r\nmaxmemory_policy:noeviction\r\n"));
+    store.give(client, &requests("INFO persistence"));
+    assert!(store.read(client).contains("\r\nloading:0\r\n"));
     store.give(client, &requests("INFO"));
     store.wait(store.gate.timeout() / 4);
     let info = store.read(client);

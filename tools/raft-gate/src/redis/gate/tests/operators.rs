@@ -64,6 +64,7 @@ fn the_slow_log_has_the_slow_call_and_not_those_that_waited_for_it() {
 #[test]
 fn only_an_admin_sets_parameters_or_reads_the_slow_log_and_no_token_is_in_it() {
     let mut store = Store::with_users();
+    store.gate.nodes_report = true;
     let ann = store.logged_in("ann");
     check(&mut store, ann, &[("CONFIG SET slowlog-log-slower-than 0", "+OK")]);
     let bot = store.logged_in("bot");

@@ -1,0 +1,128 @@
+//! Which calls may make a full store larger.
+//!
+//! A *call* is a client's command, script or transaction. It is judged by its [`Footprint`] after it has run, and
+//! rolled back if it has passed the limit for its kind:
+//!
+//! | Kind | What it does | Example |
+//! |---|---|---|
+//! | any | | `SET`, or `HSET` and `RPUSH` of a new job |
+//! | record | writes hashes, sets or sorted sets but no lasting data, or removes an element | `HSET` of a popped job |
+//! | lock | adds a few bytes, to short-lived strings or counters | `SET NX PX` |
+//! | consumer | begins by removing or moving data | `LMOVE`, `XREADGROUP` |
+//!
+//! Some workers pop a job and record it in two calls, even on two connections. A producer can take the freed memory
+//! in between, so without a reserve for records, the job would be lost.
+
+use std::time::Duration;
+
+use super::expiry::Left;
+use super::{Halt, MEMORY_FULL, Reply, VOLUME_FULL};
+use crate::kv::MapKind;
+
+/// A lock or lease has at most this many bytes, and belongs to a session or expires within this time.
+pub(crate) const LOCK_BYTES: usize = 4 << 10;
+pub(crate) const LOCK_TIME: Duration = Duration::from_secs(3600);
+
+/// An existing string may grow to this length from the reserve for locks, whose holders often change a counter.
+pub(crate) const COUNTER_BYTES: usize = 128;
+
+/// How large each kind of call may make the store, as `Store::size` counts it. A call that doesn't grow it always runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Spare {
+    pub max_bytes: u64,
+    pub max_bytes_for_records: u64,
+    pub max_bytes_for_locks: u64,
+    pub max_bytes_for_consumers: u64,
+    /// Whether the volume sets `max_bytes`, and not the memory.
+    pub is_of_volume: bool,
+}
+
+impl Spare {
+    pub(super) const UNLIMITED: Spare = Spare {
+        max_bytes: u64::MAX,
+        max_bytes_for_records: u64::MAX,
+        max_bytes_for_locks: u64::MAX,
+        max_bytes_for_consumers: u64::MAX,
+        is_of_volume: false,
+    };
+
+    /// Refuses a call that has grown the store beyond the limit for its kind.
+    pub(super) fn admit(&self, call: &Footprint, size_before: u64, size: u64) -> Result<(), Halt> {
+        let fits = size <= size_before
+            || size <= self.max_bytes
+            || (call.is_record() && size <= self.max_bytes_for_records)
+            || (call.is_lock(size - size_before) && size <= self.max_bytes_for_locks)
+            || (call.is_consumer() && size <= self.max_bytes_for_consumers);
+        let error = if self.is_of_volume { VOLUME_FULL } else { MEMORY_FULL };
+        if fits { Ok(()) } else { Err(Halt::Limit(Reply::Error(error.into()))) }
+    }
+}
+
+/// What a call has changed so far.
+#[derive(Debug, Default)]
+pub(super) struct Footprint {
+    /// Whether it has written a list or stream, copied a collection, or grown a string that is no lock or counter.
+    pub(super) adds_lasting_data: bool,
+    /// Whether it has written a hash, a set or a sorted set.
+    writes_record: bool,
+    removes_element: bool,
+    /// The name of its first command that has changed a key.
+    first_writer: Option<&'static str>,
+    /// Whether one of its scripts has the flag `allow-oom`.
+    pub(super) allows_oom: bool,
+}
+
+impl Footprint {
+    /// Notes a string that is new, or longer than before.
+    pub(super) fn note_grown_string(&mut self, existed: bool, length: usize, time_to_live: Left) {
+        let may_be_lock = matches!(time_to_live, Left::Time(time) if time <= LOCK_TIME);
+        let may_be_counter = existed && length <= COUNTER_BYTES;
+        self.adds_lasting_data |= !may_be_lock && !may_be_counter;
+    }
+
+    pub(super) const fn note_field(&mut self, kind: MapKind) {
+        match kind {
+            MapKind::List | MapKind::Stream => self.adds_lasting_data = true,
+            MapKind::Hash | MapKind::Set | MapKind::SortedSet => self.writes_record = true,
+        }
+    }
+
+    /// Notes a command that has changed a key. Others don't count, or a producer that deletes an absent key would
+    /// pass for a consumer.
+    pub(super) fn note_writer(&mut self, name: &'static str) {
+        self.first_writer.get_or_insert(name);
+        self.removes_element |= removes_element(name);
+    }
+
+    const fn is_record(&self) -> bool {
+        self.removes_element || (self.writes_record && !self.adds_lasting_data)
+    }
+
+    const fn is_lock(&self, added_bytes: u64) -> bool {
+        !self.writes_record && !self.adds_lasting_data && added_bytes <= LOCK_BYTES as u64
+    }
+
+    /// As in a script of Redis, the first write decides for the whole call.
+    fn is_consumer(&self) -> bool {
+        self.allows_oom || self.first_writer.is_some_and(consumes)
+    }
+}
+
+/// Whether a command takes single elements out of a collection. Trimming doesn't count, since producers do that.
+#[rustfmt::skip]
+fn removes_element(name: &str) -> bool {
+    matches!(name,
+        "blmove" | "blmpop" | "blpop" | "brpop" | "brpoplpush" | "bzmpop" | "bzpopmax" | "bzpopmin" | "hdel"
+        | "lmove" | "lmpop" | "lpop" | "lrem" | "rpop" | "rpoplpush" | "smove" | "spop" | "srem" | "xack"
+        | "xdel" | "zmpop" | "zpopmax" | "zpopmin" | "zrem")
+}
+
+/// Whether a command removes or moves data. These are the writes that Redis doesn't flag `denyoom`, and the moves
+/// between lists. They may need a little memory first: a pending entry, or the key of a destination.
+#[rustfmt::skip]
+fn consumes(name: &str) -> bool {
+    removes_element(name) || matches!(name,
+        "del" | "delex" | "expire" | "expireat" | "flushall" | "flushdb" | "getdel" | "getex" | "ltrim" | "move"
+        | "persist" | "pexpire" | "pexpireat" | "rename" | "renamenx" | "unlink" | "xautoclaim" | "xclaim"
+        | "xgroup" | "xreadgroup" | "xtrim" | "zremrangebylex" | "zremrangebyrank" | "zremrangebyscore")
+}

@@ -1,0 +1,63 @@
+//! What `INFO` and `CONFIG` say of the cluster's memory.
+//!
+//! The gate keeps the leader's last figures. So an election doesn't reset an alert, and a transaction can show them.
+
+use raft_node::daemon;
+use raft_node::redis::Reply;
+
+use super::Gate;
+
+/// The cluster refuses data when the first figure reaches the second.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClusterMemory {
+    used_bytes: u64,
+    /// 0 is no limit.
+    max_bytes: u64,
+}
+
+impl Gate {
+    /// Takes the figures from a reply to `RAFT.KEYSPACE`. An error has none, nor has the reply of an older node.
+    pub(super) fn note_memory(&mut self, counted: &Reply) {
+        if let Reply::Array(items) = counted
+            && let Some(Reply::Array(figures)) = items.last()
+            && let [Reply::Integer(used), Reply::Integer(max), ..] = figures[..]
+        {
+            self.cluster_memory = Some(ClusterMemory {
+                used_bytes: used.cast_unsigned(),
+                max_bytes: max.cast_unsigned(),
+            });
+        }
+    }
+
+    /// The value of `maxmemory`.
+    pub(super) fn max_memory(&self) -> u64 {
+        self.cluster_memory.map_or(0, |memory| memory.max_bytes)
+    }
+
+    /// The section `Memory` of `INFO`.
+    pub(super) fn about_memory(&self, dataset_bytes: Option<i64>) -> String {
+        let own = daemon::resident_bytes().unwrap_or(0);
+        // Dashboards fail without this figure.
+        let used = self.cluster_memory.map_or(own, |memory| memory.used_bytes);
+        let max = self.max_memory();
+        let dataset = dataset_bytes.map(|bytes| format!("used_memory_dataset:{bytes}\r\n"));
+        format!(
+            "used_memory:{used}\r\nused_memory_human:{}\r\n{}maxmemory:{max}\r\nmaxmemory_human:{}\r\n\
+             maxmemory_policy:noeviction\r\nraft_gate_memory:{own}\r\n",
+            human(used),
+            dataset.unwrap_or_default(),
+            human(max),
+        )
+    }
+}
+
+/// A number of bytes as Redis writes it for people.
+fn human(bytes: u64) -> String {
+    let mebibytes = bytes >> 20;
+    let (unit, letter) = match mebibytes {
+        0 => (1_u64 << 10, 'K'),
+        1..1024 => (1 << 20, 'M'),
+        _ => (1 << 30, 'G'),
+    };
+    format!("{:.2}{letter}", bytes as f64 / unit as f64)
+}
