@@ -53,7 +53,7 @@ impl<O: Outside> Server<O> {
     }
 
     /// Sets how many bytes of memory the node may take.
-    pub(in crate::node) fn set_max_memory(&mut self, most: Option<u64>) {
+    pub fn set_max_memory(&mut self, most: Option<u64>) {
         if self.memory.set(most) {
             self.tell_memory();
         }

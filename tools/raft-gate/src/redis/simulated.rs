@@ -179,6 +179,11 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         upstreams.chain(self.gate.deadline()).chain(self.links.deadline(&self.gate)).min()
     }
 
+    /// How many batches of changes it has sent.
+    pub const fn sent_batches(&self) -> u64 {
+        self.gate.counters.changes
+    }
+
     /// Whether a batch is on its way to the cluster or back.
     pub fn has_batch_under_way(&self) -> bool {
         !self.upstreams.iter().all(Upstream::is_idle) || self.gate.holds_answers()

@@ -294,7 +294,7 @@ impl World {
     }
 
     /// Returns whether the condition has come true within this time.
-    fn run_until(&mut self, time: u64, holds: impl Fn(&World) -> bool) -> bool {
+    pub(super) fn run_until(&mut self, time: u64, holds: impl Fn(&World) -> bool) -> bool {
         self.settle();
         let end = self.now + time;
         // The queue must not run empty.

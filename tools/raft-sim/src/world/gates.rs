@@ -9,10 +9,11 @@
 //!    it opens sockets to nodes, sends replies to clients, and closes their connections.
 //!
 //! The clients record their replies in one [`GateHistory`]. When the world ends, [`World::check_gates`] compares
-//! that with the log and the final state.
+//! that with the log and the final state. Then comes the trial of a [`full_store`].
 
 mod cache;
 mod client;
+mod full_store;
 mod resp;
 mod workload;
 
@@ -72,6 +73,10 @@ struct Gate {
     clients: Vec<RedisClient>,
     /// Only the first gate has one, since it changes when the gate answers writes.
     caching_client: Option<CachingClient>,
+    /// What each connection of the trial with a full store has received.
+    inboxes: BTreeMap<u64, String>,
+    /// How many sockets it has asked for.
+    dials: u64,
     /// The highest term of a leader that the gate has seen. It serves only to mark changes of leader.
     term: Term,
     random: Random,
@@ -127,6 +132,8 @@ impl Gate {
             lookout,
             sockets: BTreeMap::new(),
             clients: (0..CLIENTS).map(|index| RedisClient::new(scenario, number, index)).collect(),
+            inboxes: BTreeMap::new(),
+            dials: 0,
             term: Term::ZERO,
             random,
             alarm: Alarm::default(),
@@ -177,6 +184,9 @@ impl Gate {
             match output {
                 Output::Dial(asked) => self.open_socket(network, asked),
                 Output::Send(connection, bytes) => {
+                    if let Some(inbox) = self.inboxes.get_mut(&connection) {
+                        inbox.push_str(&String::from_utf8_lossy(&bytes));
+                    }
                     for client in &self.clients {
                         client.check_withdrawn(connection, &bytes)?;
                     }
@@ -209,6 +219,7 @@ impl Gate {
 
     /// Begins to connect a socket that the gate has asked for. [`Gate::wake`] later hands it over.
     fn open_socket(&mut self, network: &SharedNetwork, asked: Dial) {
+        self.dials += 1;
         let upstream = asked.upstream;
         match dial(network, self.party, &asked.address) {
             Ok(stream) => {
@@ -229,7 +240,7 @@ impl Gate {
 
     /// Lets all clients leave, and checks that the gate keeps nothing of them.
     fn check_for_leaks(&mut self, context: &mut Context<'_>) -> Result<(), Broken> {
-        for client in &mut self.clients {
+        for mut client in self.clients.drain(..) {
             client.leave(&mut self.process, context);
         }
         if let Some(client) = self.caching_client.take() {

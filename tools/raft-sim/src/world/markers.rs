@@ -97,6 +97,7 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("world", "a subscriber gets a message", "passes a message to a subscriber"),
     ("world", "a subscriber outlasts a leader", "changes its leader while a client subscribes"),
     ("world", "a subscriber is disconnected", "disconnects a subscriber that would miss messages"),
+    ("world", "a full store serves locks", "serves locks and deletions while the store is full"),
     ("world", "a cached value is right", "keeps a right value in a Redis client's cache"),
     ("world", "a cache is flushed", "flushes a Redis client's cache"),
     ("world", "a transaction is repeated", "answers a call of etcd that is sent again"),

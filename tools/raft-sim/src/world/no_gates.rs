@@ -21,6 +21,8 @@ impl Gates {
 impl World {
     pub(super) const fn start_gates(&self) {}
 
+    pub(super) const fn fill_the_store(&self) {}
+
     pub(super) const fn wake_gate(&self, _number: usize, _connection: usize) {}
 
     pub(super) const fn gate_is_due(&self, _number: usize, _alarm: u64) {}

@@ -15,7 +15,7 @@ const POP_TIMEOUT_MS: (u64, u64) = (5, 2_000);
 const ENDLESS_PERMILLE: u64 = 300;
 
 /// The codes of the gate's errors which say that nothing was done. `UNKNOWN` says that the gate can't tell.
-const REFUSALS: [&str; 2] = ["LOADING", "NOTREADY"];
+pub(super) const REFUSALS: [&str; 2] = ["LOADING", "NOTREADY"];
 
 /// Draws an operation that can be anywhere in a pipeline. `may_wait` says whether the client may block.
 pub(super) fn draw(random: &mut Random, may_wait: bool, history: &mut GateHistory) -> Operation {
