@@ -219,6 +219,21 @@ fn commands_of_the_gate_and_for_the_gate_are_not_allowed() {
 }
 
 #[test]
+fn a_script_that_ends_at_a_refused_command_has_no_effect() {
+    let mut local = local();
+    let refused = "info; flushall; flushdb; wait 0 0; command count; slowlog len; config get x; \
+        raft.metrics; memory stats; object encoding k";
+    for command in refused.split("; ") {
+        let words = command.replace(' ', "', '");
+        let script = |call: &str| format!("redis.call('incr', 'k') redis.{call}('{words}')");
+        assert_error(&eval(&mut local, &script("call")), "ERR");
+        assert_eq!(local.call(&["GET", "k"]), Reply::Null, "{command}");
+        assert_eq!(eval(&mut local, &script("pcall")), Reply::Null);
+        assert_eq!(local.call(&["GETDEL", "k"]), Reply::bulk("1"), "{command}");
+    }
+}
+
+#[test]
 fn a_script_leaves_nothing_to_the_next_one() {
     let mut local = local();
     let changes = [

@@ -228,7 +228,7 @@ fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: 
     let outer_may_wait = keyspace.may_wait;
     keyspace.may_wait = false;
 
-    // Set if a command fails that Redis would have run, for example because its key is too long here.
+    // Set if a command fails that Redis might have run, for example because its key is too long here.
     let mut was_refused = false;
     let result =
         interpreter.run(invocation, &mut |words| match run_command(keyspace, words, access) {
@@ -248,7 +248,7 @@ fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: 
 
     let reply = result?;
     if was_refused && matches!(reply, Reply::Error(_)) {
-        // Redis would have run that command, so the script's author couldn't expect to end here.
+        // Redis might have run that command, so the script's author couldn't expect to end here.
         // Undo its changes.
         return Err(Halt::Limit(reply).into());
     }
@@ -267,7 +267,7 @@ fn run_command(keyspace: &mut Keyspace<'_>, words: &[Bytes], access: Access) -> 
     let has_fixed_keys =
         command.is_some_and(|command| matches!(command.keys, Keys::Range(1.., ..)));
     if !has_fixed_keys && is_forbidden(name) {
-        return Err(Stop::error("This Redis command is not allowed from script"));
+        return Err(Stop::Refused(Reply::error("This Redis command is not allowed from script")));
     }
     let Some(command) = command else {
         let name = quoted(name);

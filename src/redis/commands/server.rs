@@ -2,7 +2,7 @@
 
 use crate::kv::{KEY_BYTES, Typed};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::Result;
+use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, Keys, NO, read};
 use crate::redis::{Database, Mistake, Reply, Words, quoted};
 
@@ -63,7 +63,8 @@ fn memory(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
         return Ok(Reply::Array(vec![Reply::Status("MEMORY USAGE key [SAMPLES count]".into())]));
     }
     if !words.takes("USAGE") {
-        return Err(Mistake::Subcommand(quoted(&words.next()?), "memory").into());
+        // Redis has more subcommands.
+        return Err(Stop::Refused(Mistake::Subcommand(quoted(&words.next()?), "memory").into()));
     }
     if words.is_empty() {
         return Err(Mistake::Count("memory|usage").into());
