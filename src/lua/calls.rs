@@ -1,16 +1,20 @@
 //! `redis.call` and `redis.pcall` in the interpreter. Each sends its command over the pipe to the node, and blocks
 //! until the reply comes. That time doesn't count toward the script's own limit.
 
+use bytes::Bytes;
 use mlua::{Error, Lua, MultiValue, Result, Value};
 
 use super::errors::Coded;
 use super::limits::Limit;
-use super::link::{CALL, REPLY, read_reply};
+use super::link::{CALL, REPLY};
 use super::memory::without_limit_if_safe;
 use super::state::State;
 use super::values::{Room, number, to_lua};
-use crate::model::PutBytes;
+use crate::model::{ByteReader, PutBytes};
 use crate::redis::{Reply, digits};
+
+/// A longer reply goes to Lua item by item, since its tree would take several times its length.
+const MAX_TREE_BYTES: usize = 16 << 10;
 
 /// The node's answer to a command.
 struct Answer {
@@ -20,6 +24,12 @@ struct Answer {
 }
 
 impl Answer {
+    fn read(message: &Bytes) -> Option<Answer> {
+        let read = if message.len() > MAX_TREE_BYTES { Reply::read_lazily } else { Reply::read };
+        let reply = read(&mut ByteReader::new(message), message).ok()?;
+        Some(Answer { reply, bytes: message.len() })
+    }
+
     /// The error for a command that isn't sent to the node.
     fn error(text: &str) -> Answer {
         Answer { reply: Reply::error(text), bytes: 0 }
@@ -61,9 +71,9 @@ fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<Answer> {
     let mut link = state.link.borrow_mut();
     link.try_send(CALL, |out| put_command(values, state.message_room(), out))?;
     if let Ok((REPLY, message)) = link.receive(usize::MAX)
-        && let Ok(reply) = read_reply(&message)
+        && let Some(answer) = Answer::read(&message)
     {
-        return Ok(Answer { reply, bytes: message.len() });
+        return Ok(answer);
     }
     // The node has sent `HALT`, or is gone.
     Err(state.abort(lua, Limit::Command))

@@ -82,7 +82,10 @@ impl ToLua<'_> {
             Reply::Map(pairs) | Reply::Groups(pairs) if is_resp3 => {
                 field("map", self.map(pairs.iter().map(|(name, value)| (name, value)))?)
             }
-            Reply::Encoded(encoded) => self.value(&encoded.decode()),
+            Reply::Encoded(encoded) => match encoded.array_items() {
+                Some(items) => self.list(items, |converter, item| converter.value(&item)),
+                None => self.value(&encoded.decode()),
+            },
             Reply::Groups(pairs) => self.list(pairs.iter(), Self::pair),
             Reply::Pairs(pairs) if is_resp3 => self.list(pairs.iter(), Self::pair),
             Reply::Map(pairs) | Reply::Pairs(pairs) => {
@@ -152,13 +155,9 @@ struct ToReply {
 impl ToReply {
     fn reply(&mut self, value: &Value, nesting: usize) -> Result<Reply> {
         // Even a value without a text takes room.
-        self.room.take(0)?;
+        self.room.take(value.as_string().map_or(0, |string| string.as_bytes().len()))?;
         Ok(match value {
-            Value::String(string) => {
-                let bytes = string.as_bytes();
-                self.room.take(bytes.len())?;
-                Reply::Bulk(bytes.to_vec().into())
-            }
+            Value::String(string) => Reply::Bulk(string.as_bytes().to_vec().into()),
             Value::Integer(number) => Reply::Integer(*number),
             Value::Number(number) => Reply::Integer(*number as i64),
             Value::Boolean(value) if self.version == Version::Three => Reply::Boolean(*value),

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 use super::Reply;
+use super::scan_progress::Progress;
 use crate::model::Hash128;
 
 /// How many names are remembered. Each has at most 4 KiB.
@@ -84,6 +85,8 @@ struct Table {
 #[derive(Debug)]
 struct Remembered {
     name: Box<[u8]>,
+    /// Only nodes use this.
+    progress: Progress,
     /// How many scans have got this cursor and not continued yet. Scans of the same keys get the same ones.
     holders: u32,
     last_use: u64,
@@ -105,26 +108,31 @@ impl Remembered {
 
 impl Cursors {
     /// Remembers a name, and returns its short cursor.
-    pub(super) fn open(&self, user: u64, name: &[u8]) -> Bytes {
+    pub(super) fn open(&self, user: u64, name: &[u8], progress: Progress) -> Bytes {
         let hash = hash(name);
         let mut table = self.table();
-        let other_holders = table.remove((user, hash)).map_or(0, |earlier| earlier.holders);
-        table.insert((user, hash), name.into(), other_holders.saturating_add(1));
+        let (progress, holders) = match table.remove((user, hash)) {
+            Some(held) if held.holders > 0 => {
+                (held.progress.merge(progress), held.holders.saturating_add(1))
+            }
+            _ => (progress, 1),
+        };
+        table.insert((user, hash), name.into(), progress, holders);
         format!("1{hash:0HASH_DIGITS$}").into()
     }
 
-    /// Notes that a scan continues at the name with this hash, and returns the name if it is known.
-    pub(super) fn resume(&self, user: u64, hash: u64) -> Option<Vec<u8>> {
+    /// Notes that a scan continues at the name with this hash, and returns what is cached of it.
+    pub(super) fn resume(&self, user: u64, hash: u64) -> Option<(Vec<u8>, Progress)> {
         let mut table = self.table();
-        let Remembered { name, holders, .. } = table.remove((user, hash))?;
-        table.insert((user, hash), name.clone(), holders.saturating_sub(1));
-        Some(name.into())
+        let Remembered { name, progress, holders, .. } = table.remove((user, hash))?;
+        table.insert((user, hash), name.clone(), progress, holders.saturating_sub(1));
+        Some((name.into(), progress))
     }
 
     /// Replaces a client's short cursor with the spelled one, if its name is known.
     pub fn lengthen(&self, user: u64, cursor: &mut Bytes) {
         if let Some(Cursor::Short(hash)) = Cursor::parse(cursor)
-            && let Some(name) = self.resume(user, hash)
+            && let Some((name, _)) = self.resume(user, hash)
         {
             *cursor = spell(&name);
         }
@@ -137,7 +145,7 @@ impl Cursors {
             && let Some(Cursor::Spelled(name)) = Cursor::parse(cursor)
             && !name.is_empty()
         {
-            *cursor = self.open(user, &name);
+            *cursor = self.open(user, &name, Progress::default());
         }
     }
 
@@ -154,9 +162,9 @@ impl Table {
     }
 
     /// The slot must be free.
-    fn insert(&mut self, slot: Slot, name: Box<[u8]>, holders: u32) {
+    fn insert(&mut self, slot: Slot, name: Box<[u8]>, progress: Progress, holders: u32) {
         self.uses += 1;
-        let remembered = Remembered { name, holders, last_use: self.uses };
+        let remembered = Remembered { name, progress, holders, last_use: self.uses };
         self.by_priority.insert(remembered.priority(), slot);
         self.remembered.insert(slot, remembered);
         if self.remembered.len() > MAX_CURSORS
@@ -179,15 +187,15 @@ mod tests {
         let is_known = |name: &[u8]| cursors.table().remembered.contains_key(&(USER, hash(name)));
         // The long scan passes this name, too.
         let slow = 7_usize.to_be_bytes();
-        cursors.open(USER, &slow);
+        cursors.open(USER, &slow, Progress::default());
         for page in 0..2 * MAX_CURSORS {
             let name = page.to_be_bytes();
-            cursors.open(USER, &name);
-            assert_eq!(cursors.resume(USER, hash(&name)).unwrap(), name);
+            cursors.open(USER, &name, Progress::default());
+            assert_eq!(cursors.resume(USER, hash(&name)).unwrap().0, name);
         }
         assert!(is_known(&slow));
         for scan in 0..MAX_CURSORS {
-            cursors.open(USER, scan.to_string().as_bytes());
+            cursors.open(USER, scan.to_string().as_bytes(), Progress::default());
         }
         assert!(!is_known(&slow) && is_known(b"0"));
         let table = cursors.table();
@@ -197,7 +205,7 @@ mod tests {
     #[test]
     fn a_user_learns_nothing_from_the_cursor_of_another() {
         let cursors = Cursors::default();
-        cursors.open(USER, b"secret");
+        cursors.open(USER, b"secret", Progress::default());
         assert_eq!(cursors.resume(USER + 1, hash(b"secret")), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Long replies on their way through a gate.
+//! Long replies on their way through a gate, or into a script.
 //!
 //! As a tree of [`Reply`], a short value takes ten times its length. So the gate leaves the collections of a long
 //! answer as the node has [encoded](super::reply_codec) them, and translates them straight into Redis' protocol.
@@ -20,12 +20,12 @@ const CHECKED: &str = "the reply was checked when it was read";
 pub struct EncodedReply {
     pub(super) bytes: Bytes,
     /// How many values it has at all levels.
-    values: usize,
+    pub(super) values: usize,
 }
 
 impl Reply {
     /// Like [`Reply::read`], but a collection is only checked, and becomes a [`Reply::Encoded`].
-    pub(super) fn read_lazily(
+    pub(crate) fn read_lazily(
         reader: &mut ByteReader<'_>,
         source: &Bytes,
     ) -> Result<Reply, Malformed> {
@@ -44,14 +44,19 @@ impl Reply {
     #[must_use]
     pub fn opened(self) -> Reply {
         let Reply::Encoded(encoded) = &self else { return self };
-        let reader = &mut ByteReader::new(&encoded.bytes);
-        let Ok(Some((Shape::Array, count))) = read_head(reader) else { return self };
-        let items = (0..count).map(|_| Reply::read_lazily(reader, &encoded.bytes).expect(CHECKED));
-        Reply::Array(items.collect())
+        let items = encoded.array_items().map(Vec::from_iter);
+        items.map_or(self, Reply::Array)
     }
 }
 
 impl EncodedReply {
+    /// Its items, if it is an array. Those that are collections stay encoded.
+    pub(crate) fn array_items(&self) -> Option<impl Iterator<Item = Reply>> {
+        let mut reader = ByteReader::new(&self.bytes);
+        let Ok(Some((Shape::Array, count))) = read_head(&mut reader) else { return None };
+        Some((0..count).map(move |_| Reply::read_lazily(&mut reader, &self.bytes).expect(CHECKED)))
+    }
+
     /// The whole tree.
     pub fn decode(&self) -> Reply {
         Reply::read(&mut ByteReader::new(&self.bytes), &self.bytes).expect(CHECKED)

@@ -141,7 +141,7 @@ impl Keyspace<'_> {
 
     /// Whether nothing needs the whole reply, as a transaction, a script and the session of a write do. What the
     /// event loop can answer is short anyway.
-    const fn may_reply_in_parts(&self) -> bool {
+    pub(super) const fn may_reply_in_parts(&self) -> bool {
         let is_plain_command = self.may_wait;
         let is_on_executor_thread = self.scripts.is_some();
         matches!(self.target, Target::Read(_)) && is_plain_command && is_on_executor_thread
@@ -171,7 +171,7 @@ impl Keyspace<'_> {
         Ok(None)
     }
 
-    fn stop_with(&self, shape: Shape, extent: Extent, source: Source) -> Stop {
+    pub(super) fn stop_with(&self, shape: Shape, extent: Extent, source: Source) -> Stop {
         let own_bytes = self.room.held.get();
         Stop::Long(Box::new(LongReply { shape, extent, source, own_bytes }))
     }

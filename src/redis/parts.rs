@@ -38,6 +38,8 @@ pub(super) struct LongReply {
 pub(super) enum Source {
     Map(Value, Listing),
     Strings(vec::IntoIter<Option<Bytes>>),
+    /// Chunks of items that are encoded already.
+    Encoded(vec::IntoIter<Vec<u8>>),
 }
 
 /// What is left of an answer whose last outcome is a long reply.
@@ -78,6 +80,7 @@ impl ReplyParts {
                 put_part(listing.take_items(map), Item::write, out)
             }
             Source::Strings(strings) => put_part(strings, write_string, out),
+            Source::Encoded(chunks) => put_part(chunks, |chunk, out| out.put_slice(&chunk), out),
         };
         self.left_bytes -= out.len() - start;
         count
@@ -100,6 +103,7 @@ impl ReplyParts {
         match &self.source {
             Source::Map(value, _) => value.as_ref().map().map_or(0, Map::bytes) as usize,
             Source::Strings(_) => self.left_bytes,
+            Source::Encoded(_) => 0,
         }
     }
 

@@ -1,5 +1,6 @@
-//! The cursors of the four scans: in scripts, and at a node that hasn't handed them out.
+//! The cursors of the four scans: in scripts, at a node that hasn't handed them out, and while keys are added.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft_node::kv::{Right, Role};
@@ -82,4 +83,83 @@ fn a_cursor_does_not_reveal_a_key_that_the_user_may_not_read() {
     role.permit(b"wp:options:1", Right::Read);
     store.environment.roles = Some(vec![Arc::new(role)]);
     assert_eq!(first_key(&mut store, &cursor, "wp:options:1*"), "wp:options:100");
+}
+
+/// Scans to the end, which must come within `most_pages`. `after_page` gets the names of each page.
+fn scan_within(
+    store: &mut Local,
+    command: &str,
+    most_pages: usize,
+    mut after_page: impl FnMut(&mut Local, &[String]),
+) -> BTreeSet<String> {
+    let mut cursor = "0".to_owned();
+    let mut found = BTreeSet::new();
+    for _ in 0..most_pages {
+        let mut page = texts(&say(store, &command.replace("CURSOR", &cursor)));
+        cursor = page.remove(0);
+        after_page(store, &page);
+        found.extend(page);
+        if cursor == "0" {
+            return found;
+        }
+    }
+    panic!("{command} hasn't ended after {most_pages} pages");
+}
+
+#[test]
+fn all_scans_end_while_rising_names_replace_the_oldest() {
+    for (add, remove, scan) in [
+        ("SET @ 1", "DEL @", "SCAN CURSOR"),
+        ("HSET k @ 1", "HDEL k @", "HSCAN k CURSOR NOVALUES"),
+        ("SADD k @", "SREM k @", "SSCAN k CURSOR"),
+        ("ZADD k 1 @", "ZREM k @", "ZSCAN k CURSOR NOSCORES"),
+    ] {
+        let for_job = |command: &str, job: usize| command.replace('@', &format!("job:{job:06}"));
+        let mut store = local();
+        let lasting = ["aaa", "job:000500+", "job:001500+", "zzz"];
+        for name in lasting {
+            say(&mut store, &add.replace('@', name));
+        }
+        for job in 0..1000 {
+            say(&mut store, &for_job(add, job));
+        }
+        let mut oldest = 0..;
+        let found = scan_within(&mut store, scan, 120, |store, _| {
+            for job in oldest.by_ref().take(12) {
+                say(store, &for_job(add, job + 1000));
+                say(store, &for_job(remove, job));
+            }
+        });
+        assert!(lasting.iter().all(|name| found.contains(*name)), "{scan}");
+    }
+}
+
+#[test]
+fn a_scan_ends_although_it_renames_each_key_to_a_later_name() {
+    // The larger number is more than an ordinary page can have.
+    for (keys, most_pages) in [(200, 21), (9000, 904)] {
+        let names: BTreeSet<String> = (0..keys).map(|number| format!("user:{number}")).collect();
+        let mut store = local();
+        for name in &names {
+            store.call(&["SET", name, "1"]);
+        }
+        let found = scan_within(&mut store, "SCAN CURSOR", most_pages, |store, page| {
+            for name in page {
+                assert_eq!(say(store, &format!("RENAME {name} v2:{name}")), Reply::OK);
+            }
+        });
+        assert!(found.is_superset(&names));
+    }
+}
+
+#[test]
+fn a_scan_ends_while_later_scans_share_its_cursors() {
+    let mut store = filled("'set', name, 1");
+    scan_within(&mut store, "SCAN CURSOR", 31, |store, page| {
+        for name in page {
+            say(store, &format!("RENAME {name} x{name}"));
+        }
+        let others = scan_within(store, "SCAN CURSOR", 30, |_, _| ());
+        assert_eq!(others.len(), ELEMENTS as usize);
+    });
 }

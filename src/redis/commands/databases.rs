@@ -8,18 +8,17 @@ use bytes::Bytes;
 use super::arguments::read_scan_count;
 use super::collection_scan::DEFAULT_SCAN_COUNT;
 use super::key_span::{ANY_USER, FIRST_NAME, KeySpan};
-use crate::kv::{MAX_KEY_BYTES, Right, Typed};
+use crate::kv::{Right, Typed};
 use crate::redis::cursors::{self, Cursor};
 use crate::redis::expiry::Left;
 use crate::redis::keyspace::Keyspace;
+use crate::redis::name_list::NameList;
 use crate::redis::notifications::{Notifications, SETTING_KEY};
 use crate::redis::report::REPORTS_LEVEL;
+use crate::redis::scan_progress::{MAX_PAGE_KEYS, Progress};
 use crate::redis::stop::{Halt, Result, Stop};
 use crate::redis::table::{Entry, NO, read, write};
 use crate::redis::{DATABASES, Database, Mistake, Reply, Words};
-
-/// The most keys of a page of `SCAN` or `RAFT.FLUSH`.
-const MAX_PAGE_KEYS: usize = 4096;
 
 /// Matching a key compares at most (key length * pattern length) bytes. A page of `SCAN` ends when
 /// these products add up to more than this.
@@ -77,14 +76,6 @@ fn read_cursor(words: &mut Words<'_>) -> Result<Cursor> {
     Cursor::parse(&words.next()?).ok_or_else(|| INVALID_CURSOR.into())
 }
 
-fn read_pattern(words: &mut Words<'_>) -> Result<Bytes> {
-    let pattern = words.next()?;
-    if pattern.len() > MAX_KEY_BYTES as usize {
-        return Err(Stop::error("the pattern is longer than any key"));
-    }
-    Ok(pattern)
-}
-
 /// Whether the command is part of a transaction or script. Exactly those commands may not block.
 const fn is_nested(keyspace: &Keyspace<'_>) -> bool {
     !keyspace.may_wait
@@ -92,20 +83,20 @@ const fn is_nested(keyspace: &Keyspace<'_>) -> bool {
 
 /// `KEYS pattern`
 fn keys(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let pattern = read_pattern(words)?;
+    let pattern = words.next()?;
     let span = KeySpan::of_pattern(words.database(), &pattern);
-    let mut names = Vec::new();
+    let mut names = NameList::default();
     for key in span.living_from(keyspace, FIRST_NAME)? {
         if span.is_living_match(keyspace, key, &pattern)? {
-            names.push(keyspace.bulk(span.name(key))?);
+            names.push(keyspace, span.name(key))?;
         }
     }
-    Ok(Reply::Array(names))
+    names.into_reply(keyspace)
 }
 
 struct ScanOptions {
     pattern: Bytes,
-    /// How many keys the page looks at, whether they match or not.
+    /// How many keys the page should look at, whether they match or not.
     count: usize,
     type_name: Option<Bytes>,
 }
@@ -116,11 +107,11 @@ impl ScanOptions {
             ScanOptions { pattern: Bytes::from("*"), count: DEFAULT_SCAN_COUNT, type_name: None };
         while !words.is_empty() {
             if words.takes("MATCH") {
-                options.pattern = read_pattern(words)?;
+                options.pattern = words.next()?;
             } else if words.takes("TYPE") {
                 options.type_name = Some(words.next()?);
             } else if words.takes("COUNT") {
-                options.count = read_scan_count(words)?.min(MAX_PAGE_KEYS);
+                options.count = read_scan_count(words)?;
             } else {
                 return Err(Mistake::Syntax.into());
             }
@@ -139,29 +130,35 @@ fn scan(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let cursor = read_cursor(words)?;
     let options = ScanOptions::parse(words)?;
     let span = KeySpan::of_pattern(words.database(), &options.pattern);
-    let start = span.resume_scan(keyspace, cursor)?;
+    let (start, progress) = span.resume_scan(keyspace, cursor)?;
+    let keys_ahead = span.ranks_from(keyspace, &start)?.len();
+    let progress = progress.unwrap_or(Progress::begin(keys_ahead));
+    let page_keys = progress.page_keys(options.count, keys_ahead);
 
-    let mut names = Vec::new();
+    let mut names = NameList::default();
     let mut next_cursor = Reply::bulk(FINAL_CURSOR);
     let mut comparisons = 0;
     for (visited, (key, value)) in span.stored_from(keyspace, &start)?.enumerate() {
-        if visited == options.count || comparisons > MAX_PAGE_COMPARISONS {
-            next_cursor = open_cursor(keyspace, span.name(key));
+        if visited == page_keys
+            || comparisons > MAX_PAGE_COMPARISONS
+            || names.fills_memory(keyspace)
+        {
+            next_cursor = open_cursor(keyspace, span.name(key), progress.after_page(visited));
             break;
         }
-        comparisons += options.pattern.len() * key.len();
+        comparisons += options.pattern.len().max(1) * key.len();
         if span.is_living_match(keyspace, key, &options.pattern)? && options.accepts_type(value) {
-            names.push(keyspace.bulk(span.name(key))?);
+            names.push(keyspace, span.name(key))?;
         }
     }
-    Ok(Reply::Array(vec![next_cursor, Reply::Array(names)]))
+    Ok(Reply::Array(vec![next_cursor, names.into_array(keyspace)?]))
 }
 
 /// The cursor for the page of `SCAN` that begins with this name. [`cursors`] describes its two forms.
-fn open_cursor(keyspace: &Keyspace<'_>, name: &[u8]) -> Reply {
+fn open_cursor(keyspace: &Keyspace<'_>, name: &[u8], progress: Progress) -> Reply {
     // The node caches the name even if the gate shortens the cursor: the next page may come through
     // another gate.
-    let short = keyspace.environment.cursors.open(ANY_USER, name);
+    let short = keyspace.environment.cursors.open(ANY_USER, name, progress);
     // The gate can't shorten a cursor inside the reply of a transaction or script.
     let cursor = if is_nested(keyspace) { short } else { cursors::spell(name) };
     Reply::Bulk(cursor)

@@ -9,9 +9,10 @@
 
 use std::ops::Range;
 
-use crate::kv::{KeyRange, Right, Typed};
+use crate::kv::{KeyRange, MAX_KEY_BYTES, Right, Typed};
 use crate::redis::cursors::{self, Cursor};
 use crate::redis::keyspace::Keyspace;
+use crate::redis::scan_progress::Progress;
 use crate::redis::stop::Result;
 use crate::redis::{Database, glob};
 
@@ -47,7 +48,9 @@ impl KeySpan {
     /// first wildcard.
     pub(super) fn of_pattern(database: Database, pattern: &[u8]) -> KeySpan {
         let prefix = database.prefix();
-        let start = [&prefix, glob::prefix(pattern)].concat();
+        // More of the pattern couldn't narrow the span much, and would only be copied.
+        let head = pattern.get(..MAX_KEY_BYTES as usize).unwrap_or(pattern);
+        let start = [&prefix, glob::prefix(head)].concat();
         // Database 0 has no prefix. It has an end instead, at which the keys of the other databases
         // begin.
         let end = database.end();
@@ -137,20 +140,26 @@ impl KeySpan {
         Ok(keyspace.matches(pattern, self.name(key))? && !keyspace.has_expired(key)?)
     }
 
-    /// The name at which a scan continues. [`cursors`] describes the two forms of a cursor.
-    pub(super) fn resume_scan(&self, keyspace: &Keyspace<'_>, cursor: Cursor) -> Result<Vec<u8>> {
-        let cache = &keyspace.environment.cursors;
+    /// The name at which a scan continues, and its progress if that is cached. [`cursors`] describes the two forms
+    /// of a cursor.
+    pub(super) fn resume_scan(
+        &self,
+        keyspace: &Keyspace<'_>,
+        cursor: Cursor,
+    ) -> Result<(Vec<u8>, Option<Progress>)> {
+        let cached = |hash| {
+            let found = keyspace.environment.cursors.resume(ANY_USER, hash);
+            // Without this check, a user could test guesses at the names of keys that it may not read.
+            found.filter(|(name, _)| self.range.contains(&self.key(name)))
+        };
         match cursor {
             Cursor::Spelled(name) => {
-                // This only tells the cache that the scan has moved on, so that it can evict the name.
-                cache.resume(ANY_USER, cursors::hash(&name));
-                Ok(name)
+                let progress = cached(cursors::hash(&name)).map(|(_, progress)| progress);
+                Ok((name, progress))
             }
-            Cursor::Short(hash) => match cache.resume(ANY_USER, hash) {
-                // Without this check, a user could test guesses at the names of keys that it may
-                // not read.
-                Some(name) if self.range.contains(&self.key(&name)) => Ok(name),
-                _ => self.find_name_by_hash(keyspace, hash),
+            Cursor::Short(hash) => match cached(hash) {
+                Some((name, progress)) => Ok((name, Some(progress))),
+                None => Ok((self.find_name_by_hash(keyspace, hash)?, None)),
             },
         }
     }

@@ -53,3 +53,30 @@ fn a_scan_through_two_gates_advances_although_the_keys_of_its_cursors_are_delete
     }
     assert_eq!(found, keys);
 }
+
+#[test]
+fn a_scan_that_renames_its_keys_ends_across_gates_and_an_election() {
+    let mut cluster = Cluster::elected(&Shape::STEADY);
+    let gates = [(); 2].map(|()| Gate::start(&cluster));
+    let keys = fill(&gates[0]);
+    let writer = &mut gates[0].connect();
+    assert_eq!(ask(writer, "SET zzz v"), Ok(()));
+    let mut cursor = 0.0;
+    let mut found = Vec::new();
+    for page in 0.. {
+        assert!(page < 30, "the scan doesn't end");
+        if page == 5 {
+            let leader = cluster.wait_for_leader();
+            cluster.node(leader).shut_down();
+        }
+        let renamed = found.len();
+        if !next_page(&gates[page % 2], &mut cursor, &mut found) {
+            break;
+        }
+        for name in &found[renamed..] {
+            assert_eq!(ask(writer, &format!("RENAME {name} v2:{name}")), Ok(()));
+        }
+    }
+    assert_eq!(found[..keys.len()], keys);
+    assert_eq!(found.last().unwrap(), "zzz");
+}
