@@ -25,8 +25,8 @@ use bytes::Bytes;
 pub(super) use self::reporter::Reporter;
 use super::batch::put_line;
 use super::keyspace::{
-    Budget, CALLS_PER_UNPATCHED_CALL, EFFECT_STEPS, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES,
-    Removals, Room, Target,
+    Budget, CALLS_PER_UNPATCHED_CALL, EFFECT_STEPS, Keyspace, MAX_CHANGES, Omission,
+    PATCH_BUDGET_BYTES, Removals, Room, Target,
 };
 use super::notifications::Notifications;
 use super::parts::{LongReply, ReadAnswer, ReplyParts};
@@ -256,6 +256,7 @@ impl<'a> Keyspace<'a> {
             budget: Cell::new(budget),
             room: Room::new(environment.memory_bytes, store_bytes),
             removals: Removals::default(),
+            omission: Omission::default(),
             random: Cell::new(Random(batch.seed)),
         }
     }
@@ -341,6 +342,7 @@ impl<'a> Keyspace<'a> {
         let completed = self.run_call(call)?;
         self.environment.spare.admit(&self.footprint, size_before, self.store().size())?;
         self.count_removals(mark)?;
+        self.mark_omission(size_before)?;
         Ok(completed)
     }
 
@@ -405,6 +407,7 @@ impl<'a> Keyspace<'a> {
         self.is_newcomer = call.is_newcomer;
         self.footprint = Footprint::default();
         self.removals = Removals::default();
+        self.omission = Omission::new(self.effect_bytes() == 0);
         self.reporter.begin_call(call);
         if self.feature_level >= PATCH_LEVEL {
             // A few calls, chosen at random, use no patches; the constant says why.
@@ -486,9 +489,12 @@ impl<'a> Keyspace<'a> {
         }
         let key_effects_before = self.key_effects;
         let held_before = self.room.held.get();
-        self.reserve_words(words)?;
+        // These keep nothing of their words, so a full node can delete all that `KEYS` has listed.
+        if !matches!(entry.name, "del" | "unlink") {
+            self.reserve_words(words)?;
+        }
         self.reporter.begin_command(entry, words);
-        let ran = run(self, &mut Words::new(&words[1..], self.database));
+        let ran = run(self, &mut Words::with_any_keys(&words[1..], self.database));
         self.room.held.set(held_before);
         if let Ok(reply) | Err(Stop::Error(reply)) = &ran {
             self.reserve(reply.memory_bytes())?;

@@ -15,6 +15,7 @@
 //! Memory is counted separately, in the batch's [`Room`].
 
 mod notifying;
+mod omission;
 mod removals;
 mod room;
 
@@ -24,15 +25,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub(super) use self::omission::Omission;
 pub(super) use self::removals::Removals;
 pub(super) use self::room::Room;
 use super::executor::{Environment, Reporter};
 use super::expiry::Left;
 use super::link::Topic;
-use super::notifications::Notifications;
+use super::notifications::{Notifications, OMISSION_CHANNEL};
 use super::random::Random;
 use super::reserves::Footprint;
 use super::stop::{Halt, Result, Stop};
+use super::words::check_key;
 use super::{Batch, Database, Reply, Wait, glob};
 use crate::kv::effect::EffectLog;
 use crate::kv::living::Living;
@@ -151,6 +154,7 @@ pub(super) struct Keyspace<'a> {
     pub(super) patch_budget: usize,
     /// The call's effects that remove fields. They count toward the limits of an entry only when the call ends.
     pub(super) removals: Removals,
+    pub(super) omission: Omission,
 }
 
 /// Work and replies.
@@ -227,7 +231,9 @@ impl Keyspace<'_> {
     }
 
     /// Blocks the client. A transaction or script can't block, so there the command returns `otherwise`.
-    pub(super) fn wait(&self, wait: Wait, otherwise: Reply) -> Result {
+    pub(super) fn wait(&self, mut wait: Wait, otherwise: Reply) -> Result {
+        // An impossible key never gets an element.
+        wait.keys.retain(|key| check_key(key).is_ok());
         // Popping an element needs the right to write. A client without it would be woken in vain, and
         // delay the clients after it in the queue.
         if wait.kind != MapKind::Stream {
@@ -390,6 +396,7 @@ impl Keyspace<'_> {
 
     /// Sets the time to live of an existing key.
     pub(super) fn set_time_to_live(&mut self, key: &[u8], time_to_live: Left) -> Result<()> {
+        check_key(key)?;
         self.permit(Right::Write, key)?;
         match time_to_live {
             Left::Kept => Ok(()),
@@ -453,6 +460,7 @@ impl Keyspace<'_> {
 
     /// Copies the value and the time to live of `from`, which must exist. It replaces whatever `to` holds.
     pub(super) fn copy_key(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
+        check_key(to)?;
         let time_to_live = self.time_left(from).map_or(Left::Unlimited, Left::Time);
         if let Some(Typed::String(value)) = self.get(from)? {
             self.reserve(value.len())?;
@@ -475,7 +483,11 @@ impl Keyspace<'_> {
     /// Sends a message to the subscribers of a channel, once the entry is committed.
     pub(super) fn publish(&mut self, channel: &Topic, message: &[u8]) -> Result<()> {
         self.permit(Right::Write, &channel.name)?;
-        self.record(&channel.in_entry(), Effect::Publish(message), ONE_CHANGE)
+        let channel = channel.in_entry();
+        if channel == OMISSION_CHANNEL {
+            return Err(Stop::Refused(Reply::error("this shard channel is reserved")));
+        }
+        self.record(&channel, Effect::Publish(message), ONE_CHANGE)
     }
 
     /// Refuses a value that is longer than `MaxValueSize`.
@@ -495,6 +507,7 @@ impl Keyspace<'_> {
 
     /// Like [`Keyspace::prepare_write`], for a write that creates the key if it is absent.
     fn prepare_value(&mut self, key: &[u8]) -> Result<bool> {
+        check_key(key)?;
         let exists = self.prepare_write(key)?;
         if !exists {
             self.notify_creation(key)?;
@@ -532,6 +545,9 @@ impl Keyspace<'_> {
 
     /// Applies an effect to the store, and adds it to the entry. It counts as so many `changes`.
     fn record(&mut self, key: &[u8], effect: Effect<'_>, changes: usize) -> Result<()> {
+        if !self.omission.admit(key, effect) {
+            return Ok(());
+        }
         // A removal costs one change less here. `count_removals` charges that one at the end of the call,
         // when it knows whether the removals can be merged into ranges.
         let is_removal = matches!(effect, Effect::RemoveFields { .. });
@@ -544,15 +560,12 @@ impl Keyspace<'_> {
         let logged = log.len();
         log.push(key, effect);
         if is_removal {
-            self.removals.add(log.len() - logged);
-        }
-        if !self.removals.may_fit(log) {
-            return Err(TOO_MANY_BYTES.into());
+            self.removals.add(log.len() - logged)?;
         }
         store.apply_effect(key, effect, *index);
         let added_bytes = log.len().saturating_sub(logged);
         self.key_effects += usize::from(!matches!(effect, Effect::Publish(_)));
         self.note_logged(added_bytes);
-        Ok(())
+        Ok(self.fit_effects(self.removals.max_log_bytes())?)
     }
 }

@@ -7,7 +7,7 @@
 use std::fmt::{self, Write};
 
 use super::Database;
-use crate::kv::{Store, Typed};
+use crate::kv::{Effect, Store, Typed};
 
 /// The key of the store that has the value of `notify-keyspace-events`. It is absent while they are off. It belongs
 /// to no database, so no Redis client can name it.
@@ -15,6 +15,9 @@ pub const SETTING_KEY: &[u8] = b"\xffredis/notify-keyspace-events";
 
 /// What the channels of all notifications begin with.
 pub(crate) const CHANNEL_PREFIX: &[u8] = b"__key";
+
+/// The channel of the mark for [`Omitted`] notifications. It is a shard channel, so no pattern matches it.
+pub(crate) const OMISSION_CHANNEL: &[u8] = b"\xffshard/\xffomitted";
 
 /// The letters of the setting. The first [`CLASSES_OF_A`] are in the order in which Redis shows them. `e` (evictions)
 /// and `d` (modules) are accepted, but never happen here.
@@ -41,6 +44,36 @@ pub enum Class {
     Expired = b'x',
     Stream = b't',
     NewKey = b'n',
+}
+
+/// The notifications for which an entry had no room. They belong to the effects before the mark.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Omitted {
+    /// The event `del` for each deleted key, which the leader can derive.
+    Deletions,
+    /// Unknown events, which subscribers miss.
+    Any,
+}
+
+impl Omitted {
+    pub(crate) const fn message(self) -> &'static [u8] {
+        match self {
+            Omitted::Deletions => b"del",
+            Omitted::Any => b"any",
+        }
+    }
+
+    /// What an effect says, if it is the mark.
+    pub(crate) fn of_mark(channel: &[u8], effect: Effect<'_>) -> Option<Omitted> {
+        let is_marked = |omitted: &Omitted| {
+            channel == OMISSION_CHANNEL && effect == Effect::Publish(omitted.message())
+        };
+        [Omitted::Deletions, Omitted::Any].into_iter().find(is_marked)
+    }
+}
+
+pub(super) fn is_notification(channel: &[u8], effect: Effect<'_>) -> bool {
+    matches!(effect, Effect::Publish(_)) && channel.starts_with(CHANNEL_PREFIX)
 }
 
 /// The value of `notify-keyspace-events`: a bit for each of its letters.

@@ -1,7 +1,7 @@
 //! The words of a request, read one after the other.
 
 use crate::kv::MAX_KEY_BYTES;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::Reply;
 
@@ -10,6 +10,12 @@ pub const DATABASES: u8 = 16;
 
 /// The first byte of the keys of all databases but the first one. It never occurs in UTF-8.
 const DATABASE_MARK: u8 = 0xff;
+
+/// The length of the shortest key that is too long for the store.
+const OVERLONG_BYTES: usize = MAX_KEY_BYTES as usize + 1;
+
+/// Stands for the names of database 0 that begin with the mark, and so would find the keys of other databases.
+static MARKED_KEY: [u8; OVERLONG_BYTES] = [DATABASE_MARK; OVERLONG_BYTES];
 
 /// What is wrong with a request.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -109,22 +115,34 @@ impl Database {
 
     /// Strips this database's prefix from a key of the cluster, which gives the name that clients use.
     pub fn name(self, key: &[u8]) -> &[u8] {
-        &key[self.prefix().len()..]
+        key.get(self.prefix().len()..).unwrap_or_default()
     }
 
     /// Checks a client's name for a key, and adds this database's prefix, which gives the key in the cluster.
     pub fn key(self, word: &Bytes) -> Result<Bytes, Mistake> {
-        let fits = |length: usize| (1..=MAX_KEY_BYTES as usize).contains(&length);
-        if self.0 == 0 {
-            return match word.first() {
-                Some(&DATABASE_MARK) => Err(Mistake::MarkedKey),
-                _ if fits(word.len()) => Ok(word.clone()),
-                _ => Err(Mistake::Key),
-            };
+        let key = self.lookup_key(word);
+        check_key(&key)?;
+        Ok(key)
+    }
+
+    /// Like [`Database::key`], but takes any name. For one that no key can have, the result is empty or too long
+    /// for the store, so it is always absent.
+    pub fn lookup_key(self, word: &Bytes) -> Bytes {
+        match (self.0, word.first()) {
+            (_, None) => Bytes::new(),
+            (0, Some(&DATABASE_MARK)) => Bytes::from_static(&MARKED_KEY),
+            (0, _) => word.clone(),
+            _ => [&self.prefix(), word.get(..OVERLONG_BYTES).unwrap_or(word)].concat().into(),
         }
-        let mut key = BytesMut::from(&self.prefix()[..]);
-        key.put_slice(word);
-        if word.is_empty() || !fits(key.len()) { Err(Mistake::Key) } else { Ok(key.freeze()) }
+    }
+}
+
+/// Checks that the store can hold a result of [`Database::lookup_key`].
+pub(super) fn check_key(key: &[u8]) -> Result<(), Mistake> {
+    match key.len() {
+        1..OVERLONG_BYTES => Ok(()),
+        _ if key == MARKED_KEY => Err(Mistake::MarkedKey),
+        _ => Err(Mistake::Key),
     }
 }
 
@@ -133,11 +151,18 @@ impl Database {
 pub struct Words<'a> {
     rest: &'a [Bytes],
     database: Database,
+    checks_keys: bool,
 }
 
 impl<'a> Words<'a> {
     pub const fn new(rest: &'a [Bytes], database: Database) -> Words<'a> {
-        Words { rest, database }
+        Words { rest, database, checks_keys: true }
+    }
+
+    /// The words for a command's handler. Their keys [may be impossible](Database::lookup_key), since the keyspace
+    /// checks a key when it creates it.
+    pub(super) const fn with_any_keys(rest: &'a [Bytes], database: Database) -> Words<'a> {
+        Words { rest, database, checks_keys: false }
     }
 
     pub const fn is_empty(&self) -> bool {
@@ -167,7 +192,12 @@ impl<'a> Words<'a> {
 
     /// The next word, which is a key.
     pub fn key(&mut self) -> Result<Bytes, Mistake> {
-        self.database.key(&self.next()?)
+        let name = self.next()?;
+        if self.checks_keys {
+            self.database.key(&name)
+        } else {
+            Ok(self.database.lookup_key(&name))
+        }
     }
 
     /// All words that are left, which are keys.

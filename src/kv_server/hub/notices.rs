@@ -9,7 +9,7 @@ use crate::kv::{Change, ChangeKind, Effect, Executed, KeyEnd, MAX_COMMAND_BYTES}
 use crate::model::{EntryKind, EntryRef, Index};
 use crate::redis::Database;
 use crate::redis::link::{Cause, FLUSH_CHANNEL, Notice};
-use crate::redis::notifications::{CHANNEL_PREFIX, Class, Notifications, SETTING_KEY};
+use crate::redis::notifications::{CHANNEL_PREFIX, Class, Notifications, Omitted, SETTING_KEY};
 
 /// The notices of an entry are one reply, so they may be as long as an entry.
 const MAX_NOTICE_BYTES: usize = MAX_COMMAND_BYTES;
@@ -19,6 +19,9 @@ const MAX_CHANGED_KEY_BYTES: usize = 1 << 20;
 
 /// The changed keys of an entry can't be listed, so caches must be flushed.
 struct MustFlush;
+
+/// The messages of an entry are unknown or too long, so subscribers miss them.
+struct Gap;
 
 /// Encodes the notices of consecutive entries for one link.
 pub(super) struct NoticeWriter<'a> {
@@ -71,8 +74,7 @@ impl NoticeWriter<'_> {
     ) {
         self.encoded.clear();
         let of_redis = Executed::of(entry).filter(|executed| !executed.is_of_etcd());
-        self.put_messages(of_redis, changes.clone());
-        if self.encoded.len() > MAX_NOTICE_BYTES {
+        if self.put_messages(of_redis, changes.clone()).is_err() {
             self.encoded.clear();
             Notice::Gap.encode(&mut self.encoded);
         } else if self.link.topics.tracks_keys() {
@@ -89,41 +91,68 @@ impl NoticeWriter<'_> {
         &mut self,
         of_redis: Option<Executed<'_>>,
         changes: impl Iterator<Item = Change<'c>> + Clone,
-    ) {
+    ) -> Result<(), Gap> {
         let Some(executed) = of_redis else { return self.put_events(changes) };
         // The commands have published their own events. Only the expiries around them are missing.
-        self.put_events(changes.clone().filter(|change| change.kind == ChangeKind::ExpiredBefore));
-        for (channel, effect) in executed.effects() {
+        self.put_events(changes.clone().filter(|change| change.kind == ChangeKind::ExpiredBefore))?;
+        let silent_effects = self.effects_without_events(executed)?;
+        for (position, (key, effect)) in executed.effects().enumerate() {
             self.steps += 1;
-            if let Effect::Publish(message) = effect {
-                self.put_message(channel, message);
+            match effect {
+                Effect::Publish(message) => self.put_message(key, message)?,
+                Effect::Delete if position < silent_effects => {
+                    self.put_event(Class::Generic, "del", key)?
+                }
+                _ => {}
             }
         }
-        self.put_events(changes.filter(|change| change.kind == ChangeKind::ExpiredAfter));
+        self.put_events(changes.filter(|change| change.kind == ChangeKind::ExpiredAfter))
+    }
+
+    /// For how many of its first effects an entry has [omitted](Omitted) the events of deletions.
+    fn effects_without_events(&mut self, executed: Executed<'_>) -> Result<usize, Gap> {
+        if self.notifications.are_off() {
+            return Ok(0);
+        }
+        for (position, (channel, effect)) in executed.effects().enumerate() {
+            match Omitted::of_mark(channel, effect) {
+                Some(Omitted::Deletions) => return Ok(position),
+                Some(Omitted::Any) => {
+                    self.steps += position;
+                    return Err(Gap);
+                }
+                None => {}
+            }
+        }
+        Ok(0)
     }
 
     /// Adds the keyspace notifications of changes that no executed Redis command has made.
-    fn put_events<'c>(&mut self, changes: impl Iterator<Item = Change<'c>>) {
+    fn put_events<'c>(&mut self, changes: impl Iterator<Item = Change<'c>>) -> Result<(), Gap> {
         if self.notifications.are_off() {
-            return;
+            return Ok(());
         }
         for change in changes {
             for (class, event) in events_of(&change).into_iter().flatten() {
-                for (channel, message) in self.notifications.messages(class, event, change.key) {
-                    self.steps += 1;
-                    self.put_message(&channel, message);
-                }
-            }
-            if self.encoded.len() > MAX_NOTICE_BYTES {
-                return;
+                self.put_event(class, event, change.key)?;
             }
         }
+        Ok(())
     }
 
-    fn put_message(&mut self, channel: &[u8], message: &[u8]) {
+    fn put_event(&mut self, class: Class, event: &str, key: &[u8]) -> Result<(), Gap> {
+        for (channel, message) in self.notifications.messages(class, event, key) {
+            self.steps += 1;
+            self.put_message(&channel, message)?;
+        }
+        Ok(())
+    }
+
+    fn put_message(&mut self, channel: &[u8], message: &[u8]) -> Result<(), Gap> {
         if self.link.topics.wants(channel, &mut self.steps) {
             Notice::put_message(channel, message, &mut self.encoded);
         }
+        if self.encoded.len() <= MAX_NOTICE_BYTES { Ok(()) } else { Err(Gap) }
     }
 
     /// Adds the keys that the entry has changed.

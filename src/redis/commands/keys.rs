@@ -8,6 +8,8 @@ use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{ALL, Entry, ONE, TWO, read, write};
 use crate::redis::{Database, Mistake, Reply, Words};
 
+const SAME_KEY: Mistake = Mistake::Other("source and destination objects are the same");
+
 /// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
@@ -61,8 +63,8 @@ pub(super) const RAFT_COMMANDS: &[Entry] = &[
 /// `UNLINK` is the same.
 fn del(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let mut deleted = 0;
-    for key in words.keys()? {
-        let existed = keyspace.delete_and_notify(&key)?;
+    while !words.is_empty() {
+        let existed = keyspace.delete_and_notify(&words.key()?)?;
         deleted += i64::from(existed);
     }
     Ok(Reply::Integer(deleted))
@@ -148,7 +150,7 @@ fn rename_key(
 
 /// `COPY source destination [DB index] [REPLACE]`
 fn copy(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let source = words.key()?;
+    let source_name = words.next()?;
     let destination_name = words.next()?;
     let mut database = words.database();
     let mut if_exists = IfExists::Skip;
@@ -161,7 +163,11 @@ fn copy(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
             return Err(Mistake::Syntax.into());
         }
     }
-    let destination = database.key(&destination_name)?;
+    if database == words.database() && source_name == destination_name {
+        return Err(SAME_KEY.into());
+    }
+    let source = words.database().lookup_key(&source_name);
+    let destination = database.lookup_key(&destination_name);
     let is_copied = try_copy(keyspace, &source, &destination, if_exists)?;
     if is_copied {
         keyspace.notify(Class::Generic, "copy_to", &destination)?;
@@ -172,9 +178,12 @@ fn copy(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 /// `MOVE key database`
 fn move_key(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let name = words.next()?;
-    let source = words.database().key(&name)?;
+    let source = words.database().lookup_key(&name);
     let other_database = Database::new(words.integer()?)?;
-    let destination = other_database.key(&name)?;
+    if other_database == words.database() {
+        return Err(SAME_KEY.into());
+    }
+    let destination = other_database.lookup_key(&name);
     let is_moved = try_move(keyspace, &source, &destination, IfExists::Skip)?;
     if is_moved {
         keyspace.notify(Class::Generic, "move_from", &source)?;
@@ -190,9 +199,6 @@ fn try_copy(
     destination: &[u8],
     if_exists: IfExists,
 ) -> Result<bool> {
-    if source == destination {
-        return Err(Stop::error("source and destination objects are the same"));
-    }
     if keyspace.get(source)?.is_none() {
         return Ok(false);
     }

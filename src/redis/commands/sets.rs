@@ -24,6 +24,7 @@ use crate::redis::notifications::Class;
 use crate::redis::reply::Shape;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{ALL, Entry, Keys, ONE, TWO, read, write};
+use crate::redis::words::check_key;
 use crate::redis::{Mistake, Reply, Words};
 
 /// The value of each field of a set.
@@ -161,6 +162,8 @@ fn smove(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     }
     let is_member = source_set.get(&field).is_some();
     if is_member && source != destination {
+        // A script that catches this error must not lose the member.
+        check_key(&destination)?;
         keyspace.remove_field(&source, Set, &field)?;
         keyspace.notify_removal(Class::Set, "srem", &source)?;
         let is_new = add_field(keyspace, &destination, &field)?;

@@ -134,7 +134,7 @@ fn run(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, variant: Variant) -> 
         let replies = values.into_iter().map(|value| value.map_or(Reply::Null, Reply::Bulk));
         return Ok(Reply::Array(replies.collect()));
     };
-    let destination_key = words.database().key(&destination)?;
+    let destination_key = words.database().lookup_key(&destination);
     let count = values.len();
     let mut rpush = vec!["rpush".into(), destination];
     rpush.extend(values.into_iter().map(Option::unwrap_or_default));
@@ -150,7 +150,7 @@ fn select_elements(
     name: Bytes,
     options: &Options,
 ) -> Result<Vec<Bytes>> {
-    let key = keyspace.database.key(&name)?;
+    let key = keyspace.database.lookup_key(&name);
     let (kind, len) = match keyspace.get(&key)? {
         Some(Typed::Map(map)) => (map.kind(), map.elements()),
         Some(Typed::String(_)) => return Err(Stop::WRONG_TYPE),

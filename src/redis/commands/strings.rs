@@ -279,7 +279,8 @@ fn read_pairs(words: &mut Words<'_>, command: &'static str) -> Result<Vec<(Bytes
     }
     let mut pairs = Vec::new();
     while !words.is_empty() {
-        let key = words.key()?;
+        // All keys are checked before the first is written.
+        let key = words.database().key(&words.next()?)?;
         let value = words.next()?;
         pairs.push((key, value));
     }

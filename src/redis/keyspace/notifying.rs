@@ -44,7 +44,9 @@ impl Keyspace<'_> {
     pub(in crate::redis) fn delete_and_notify(&mut self, key: &[u8]) -> Result<bool> {
         let existed = self.delete(key)?;
         if existed {
+            let other_messages = self.omission.other_messages;
             self.notify(Class::Generic, "del", key)?;
+            self.omission.note_plain_deletion(other_messages);
         }
         Ok(existed)
     }
@@ -76,7 +78,7 @@ impl Keyspace<'_> {
     ) -> Result<()> {
         let event = match time_to_live {
             Left::Time(_) => Some("expire"),
-            Left::Nothing => Some("del"),
+            Left::Nothing => return self.delete_and_notify(key).map(drop),
             Left::Unlimited if self.expires_at(key).is_some() => Some("persist"),
             Left::Unlimited | Left::Kept => None,
         };

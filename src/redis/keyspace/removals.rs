@@ -30,15 +30,15 @@ pub(in crate::redis) struct Removals {
 
 impl Removals {
     /// Notes a removal that takes so many bytes of the log.
-    pub(super) const fn add(&mut self, bytes: usize) {
+    pub(super) const fn add(&mut self, bytes: usize) -> Result<(), Halt> {
         self.count += 1;
         self.bytes += bytes;
+        if self.bytes <= MAX_REMOVAL_BYTES { Ok(()) } else { Err(TOO_MANY_BYTES) }
     }
 
-    /// Whether the log may still fit into an entry once the removals are merged. Their own bytes don't count
-    /// toward the entry yet, and have a separate bound.
-    pub(super) const fn may_fit(&self, log: &EffectLog) -> bool {
-        self.bytes <= MAX_REMOVAL_BYTES && log.len() - self.bytes <= MAX_EFFECT_BYTES
+    /// The longest log that may still fit into an entry once the removals are merged.
+    pub(super) const fn max_log_bytes(&self) -> usize {
+        MAX_EFFECT_BYTES + self.bytes
     }
 }
 
@@ -60,9 +60,7 @@ impl Keyspace<'_> {
         if needs_merge {
             changes = merge_removals(log, mark, store);
         }
-        if log.len() > MAX_EFFECT_BYTES {
-            return Err(TOO_MANY_BYTES);
-        }
+        self.fit_effects(MAX_EFFECT_BYTES)?;
         self.count_changes(changes)
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::kv::{KeyEnd, Lifetime};
 use crate::redis::link::FLUSH_CHANNEL;
-use crate::redis::notifications::SETTING_KEY;
+use crate::redis::notifications::{OMISSION_CHANNEL, Omitted, SETTING_KEY};
 
 const SHORT_LIFE: Lifetime = Lifetime::TimeToLive(Duration::from_secs(1));
 
@@ -83,4 +83,24 @@ fn a_flush_or_too_many_keys_are_one_notice() {
     flush.push(FLUSH_CHANNEL, Effect::Publish(b""));
     leader.apply(EntryKind::COMMAND, &Executed::encode(None, &[], &flush));
     assert_eq!(leader.heard(A), ["Flushed", "Flushed"]);
+}
+
+#[test]
+fn omitted_events_are_derived_or_else_are_a_gap_for_the_links_that_want_events() {
+    let mut leader = Leader::with_links();
+    let news = one_subscriber(TopicKind::Channel, "news");
+    leader.change(A, [one_subscriber(TopicKind::Pattern, "__key*"), news.clone()]);
+    leader.change(B, [news]);
+    leader.plain(Operation::Put { key: SETTING_KEY, value: b"AE" });
+    let derived = ["__keyevent@3__:del k", "news done"];
+    for (omitted, expected) in [(Omitted::Deletions, &derived[..]), (Omitted::Any, &["Gap"])] {
+        let mut log = EffectLog::default();
+        log.push(b"\xff3/k", Effect::Delete);
+        log.push(b"news", Effect::Publish(b"done"));
+        log.push(OMISSION_CHANNEL, Effect::Publish(omitted.message()));
+        log.push(b"of a later call", Effect::Delete);
+        leader.apply(EntryKind::COMMAND, &Executed::encode(None, &[], &log));
+        assert_eq!(leader.heard(A), expected);
+        assert_eq!(leader.heard(B), ["news done"]);
+    }
 }

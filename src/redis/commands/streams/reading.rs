@@ -126,7 +126,7 @@ impl<'a> ReadRequest<'a> {
             retry.extend(retry_ids);
         }
         let timeout = (milliseconds > 0).then(|| Duration::from_millis(milliseconds));
-        let keys = Words::new(self.key_names, keyspace.database).keys()?;
+        let keys = Words::with_any_keys(self.key_names, keyspace.database).keys()?;
         keyspace.wait(Wait { kind: MapKind::Stream, keys, timeout, retry }, Reply::NullArray)
     }
 }
@@ -149,7 +149,7 @@ pub(super) fn xread(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Resul
     let mut found = Vec::new();
     let mut resolved_ids = Vec::new();
     for (key_name, id_word) in request.key_names.iter().zip(request.ids) {
-        let key = keyspace.database.key(key_name)?;
+        let key = keyspace.database.lookup_key(key_name);
         let stream = match Stream::open(keyspace, key) {
             // The key has got another type while the client waited. It may become a stream again.
             Err(Stop::Error(_)) if request.is_retry => continue,
@@ -248,7 +248,7 @@ impl<'a> GroupReader<'a> {
         names: &'a GroupOption,
         request: &'a ReadRequest<'a>,
     ) -> Result<GroupReader<'a>> {
-        let stream = Stream::open(keyspace, keyspace.database.key(key_name)?)?;
+        let stream = Stream::open(keyspace, keyspace.database.lookup_key(key_name))?;
         let Some(group) = Group::find(keyspace, &stream, &names.group)? else {
             return Err(no_such_key_or_group(
                 key_name,

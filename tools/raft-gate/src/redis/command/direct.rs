@@ -58,6 +58,17 @@ impl Direct {
         name: &'static str,
         words: &mut Words<'_>,
     ) -> Result<Option<Direct>, Mistake> {
+        match Direct::parse_with_valid_keys(name, words) {
+            // A transaction can't name an impossible key. The executor takes it for absent.
+            Err(mistake) if mistake.is_limit() => Ok(None),
+            parsed => parsed,
+        }
+    }
+
+    fn parse_with_valid_keys(
+        name: &'static str,
+        words: &mut Words<'_>,
+    ) -> Result<Option<Direct>, Mistake> {
         Ok(match name {
             "set" => Direct::of_set(parse_set(words)?),
             "incr" => Some(Direct::Increment { key: words.key()?, by: 1 }),

@@ -196,7 +196,7 @@ impl Gate {
         let mut new_keys = Vec::new();
         for word in words {
             // The word is copied, because the original would keep the whole input buffer alive.
-            let key = database.key(&Bytes::copy_from_slice(word))?;
+            let key = database.lookup_key(&Bytes::copy_from_slice(word));
             if watched.keys.contains_key(&key) {
                 continue;
             }

@@ -26,6 +26,21 @@ fn a_key_is_deleted_only_under_a_complete_condition() {
 }
 
 #[test]
+fn a_name_that_no_key_can_have_is_absent() {
+    for name in [String::new(), "k".repeat(4097)] {
+        let (mut store, client) = Store::with_client();
+        for (commands, expected) in [
+            ("SET k v; DEL @ k; EXPIRE @ 1; SET @ v XX; GET @", "+OK :1 :0 $-1 $-1"),
+            ("SET k v; RAFT.ONCE s 1 DEL k @; RAFT.ONCE s 1 DEL k @", "+OK :1 :1"),
+            ("WATCH @; MULTI; EXISTS @; EXEC", "+OK +OK +QUEUED *1 :0"),
+            ("INCR @", "-ERR a key has 1 to 4096 bytes, with those that its database adds"),
+        ] {
+            check(&mut store, client, &[(&commands.replace('@', &name), expected)]);
+        }
+    }
+}
+
+#[test]
 fn pipelined_commands_take_effect_in_their_order() {
     let (mut store, client) = Store::with_client();
     let all = [requests("INCR n; GET n").repeat(1000), requests("PING")].concat();
