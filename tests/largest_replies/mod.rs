@@ -22,7 +22,8 @@ const SLACK_BYTES: usize = 64 << 10;
 
 /// The commands that remove many keys or elements one by one. That is exempt from the allowance, and takes at most
 /// `REMOVAL_BYTES` here.
-const REMOVING: [&str; 6] = ["flush", "raft.flush", "lrem", "xgroup", "zremrange", "xtrim"];
+const REMOVING: [&str; 8] =
+    ["del", "unlink", "flush", "raft.flush", "lrem", "xgroup", "zremrange", "xtrim"];
 const REMOVAL_BYTES: usize = MANY * 512;
 
 /// These must succeed with the largest allowance.

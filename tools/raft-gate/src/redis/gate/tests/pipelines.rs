@@ -225,7 +225,7 @@ fn only_a_waiting_client_of_sentinel_is_disconnected_after_a_lost_answer() {
 fn a_transaction_does_not_run_without_the_watch_that_was_sent_with_it() {
     let mut store = Store::with_users();
     let client = store.logged_in("bot");
-    let too_long = format!("WATCH bot{}", "x".repeat(5000));
+    let too_long = format!("WATCH bot{0} bots{0}", "x".repeat(4 << 20));
     for (watch, code) in [("WATCH cat", "-NOPERM"), (&too_long, "-ERR")] {
         store.give(client, &requests(&format!("{watch}; WATCH bot; MULTI; INCR bot; EXEC")));
         assert_eq!(store.codes(client), format!("{code} +OK +OK +QUEUED -EXECABORT"));
