@@ -407,7 +407,7 @@ impl<'a> Keyspace<'a> {
         self.is_newcomer = call.is_newcomer;
         self.footprint = Footprint::default();
         self.removals = Removals::default();
-        self.omission = Omission::new(self.effect_bytes() == 0);
+        self.omission = Omission::new(self.effect_bytes() == 0 && !self.notifications.are_off());
         self.reporter.begin_call(call);
         if self.feature_level >= PATCH_LEVEL {
             // A few calls, chosen at random, use no patches; the constant says why.

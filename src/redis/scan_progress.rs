@@ -13,27 +13,37 @@ pub(super) const MAX_PAGE_KEYS: usize = 4096;
 /// How far a scan has got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Progress {
+    /// A hash of the first key of its range. Scans of other databases or prefixes can have the same cursor.
+    range: u64,
     /// How many keys were ahead of it at its start.
     expected: usize,
     visited: usize,
+    /// Whether keys were added ahead of it since.
+    is_chasing: bool,
 }
 
 impl Progress {
-    pub(super) const fn begin(keys_ahead: usize) -> Progress {
-        Progress { expected: keys_ahead, visited: 0 }
+    /// The progress before a page: the cached one if it belongs to this range, or else a new one.
+    pub(super) fn resume(cached: Option<Progress>, range: u64, keys_ahead: usize) -> Progress {
+        match cached.filter(|cached| cached.range == range) {
+            Some(cached) => Progress { is_chasing: keys_ahead > cached.keys_left(), ..cached },
+            None => Progress { range, expected: keys_ahead, visited: 0, is_chasing: false },
+        }
     }
 
     pub(super) const fn after_page(self, keys: usize) -> Progress {
         Progress { visited: self.visited + keys, ..self }
     }
 
-    /// The progress of two scans that have the same cursor. Neither loses its count, so later scans can't keep an
-    /// earlier one from ending.
-    pub(super) fn merge(self, other: Progress) -> Progress {
-        Progress {
-            expected: self.expected.max(other.expected),
-            visited: self.visited.max(other.visited),
-        }
+    /// The progress that stays if a `later` scan gets the same cursor. This one may have been abandoned, so it stays
+    /// only if the later one would keep it from ending.
+    pub(super) const fn merge(self, later: Progress) -> Progress {
+        let is_needed = self.is_chasing && self.keys_left() < later.keys_left();
+        if is_needed && self.range == later.range { self } else { later }
+    }
+
+    const fn keys_left(self) -> usize {
+        self.expected.saturating_sub(self.visited)
     }
 
     /// How many keys the next page visits, if the client has asked for `count`.

@@ -163,3 +163,35 @@ fn a_scan_ends_while_later_scans_share_its_cursors() {
         assert_eq!(others.len(), ELEMENTS as usize);
     });
 }
+
+fn for_jobs(store: &mut Local, command: &str, jobs: std::ops::Range<usize>) {
+    for job in jobs {
+        say(store, &command.replace('@', &format!("job:{job:06}")));
+    }
+}
+
+#[test]
+fn an_abandoned_scan_of_more_keys_does_not_prolong_a_later_one() {
+    let mut store = local();
+    for_jobs(&mut store, "SET @ 1", 0..5000);
+    say(&mut store, "SCAN 0");
+    for_jobs(&mut store, "DEL @", 100..5000);
+    let mut next = 100;
+    scan_within(&mut store, "SCAN CURSOR", 11, |store, _| {
+        for_jobs(store, "SET @ 1", next..next + 12);
+        next += 12;
+    });
+}
+
+#[test]
+fn other_scans_with_the_same_cursors_do_not_enlarge_the_pages_of_unchanging_keys() {
+    let mut store = local();
+    for_jobs(&mut store, "SET @ 1", 0..1000);
+    say(&mut store, "SCAN 0 COUNT 990");
+    for_jobs(&mut store, "DEL @", 0..900);
+    for_jobs(&mut store, "SET @ 1", 1000..2000);
+    scan_within(&mut store, "SCAN CURSOR", 110, |store, page| {
+        assert_eq!(page.len(), 10);
+        say(store, "SCAN 0 MATCH job:0015*");
+    });
+}

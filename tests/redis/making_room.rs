@@ -89,6 +89,15 @@ fn a_queue_is_emptied_although_its_notifications_fill_the_rest_of_the_entry() {
 }
 
 #[test]
+fn notifications_are_also_omitted_if_the_entry_overflows_while_a_collection_is_stored() {
+    let (mut store, names) = store_with_notifications();
+    say(&mut store, &format!("SADD source {}", names[..500].join(" ")));
+    let script = "redis.call('del', unpack(redis.call('keys', '0*'), 1, 600))
+        return redis.call('sunionstore', 'copy', 'source')";
+    assert_eq!(eval(&mut store, script), Reply::Integer(500));
+}
+
+#[test]
 fn only_deletions_can_make_subscribers_miss_notifications() {
     let (mut store, names) = store_with_notifications();
     let reply = say(&mut store, &format!("MSET {} w", names.join(" w ")));

@@ -132,7 +132,7 @@ fn scan(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let span = KeySpan::of_pattern(words.database(), &options.pattern);
     let (start, progress) = span.resume_scan(keyspace, cursor)?;
     let keys_ahead = span.ranks_from(keyspace, &start)?.len();
-    let progress = progress.unwrap_or(Progress::begin(keys_ahead));
+    let progress = Progress::resume(progress, cursors::hash(span.range.from()), keys_ahead);
     let page_keys = progress.page_keys(options.count, keys_ahead);
 
     let mut names = NameList::default();

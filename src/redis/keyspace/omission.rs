@@ -14,8 +14,9 @@ use crate::redis::notifications::{OMISSION_CHANNEL, Omitted, is_notification};
 /// The notifications of the present call.
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Omission {
-    /// Whether the call has the entry's first effects. A later call that overflows gets the next entry instead.
-    begins_entry: bool,
+    /// Whether notifications are on, and the call has the entry's first effects. A later call that overflows gets the
+    /// next entry instead.
+    is_allowed: bool,
     has_begun: bool,
     /// How many keys the call has deleted, and how many of those as `DEL` does.
     deletions: usize,
@@ -25,8 +26,8 @@ pub(in crate::redis) struct Omission {
 }
 
 impl Omission {
-    pub(in crate::redis) fn new(begins_entry: bool) -> Omission {
-        Omission { begins_entry, ..Omission::default() }
+    pub(in crate::redis) fn new(is_allowed: bool) -> Omission {
+        Omission { is_allowed, ..Omission::default() }
     }
 
     /// Counts an effect, and returns whether it belongs into the entry.
@@ -53,8 +54,7 @@ impl Keyspace<'_> {
     /// Checks that the effects take at most so many bytes, if necessary without the call's notifications.
     pub(super) fn fit_effects(&mut self, max_bytes: usize) -> Result<(), Halt> {
         let Target::Write(_, log, _) = &mut self.target else { return Ok(()) };
-        let may_omit = self.omission.begins_entry && !self.notifications.are_off();
-        if log.len() > max_bytes && may_omit && !self.omission.has_begun {
+        if log.len() > max_bytes && self.omission.is_allowed && !self.omission.has_begun {
             self.omission.has_begun = true;
             let all = mem::take(*log);
             for (key, effect) in all.since(0) {

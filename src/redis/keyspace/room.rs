@@ -19,7 +19,7 @@ use super::{Keyspace, Target};
 use crate::kv::execution::PAGE_BYTES;
 use crate::kv::{Effect, MapKind, Typed};
 use crate::redis::Halt;
-use crate::redis::notifications::CHANNEL_PREFIX;
+use crate::redis::notifications::is_notification;
 use crate::redis::reply::COPIES_OF_VALUE;
 use crate::redis::stop::Result;
 
@@ -148,9 +148,7 @@ impl Keyspace<'_> {
     pub(super) fn reserve_effect(&mut self, key: &[u8], effect: Effect<'_>) -> Result<()> {
         let bytes_before = self.room.writes.bytes();
         self.note_copies(key, effect);
-        let is_notification =
-            matches!(effect, Effect::Publish(_)) && key.starts_with(CHANNEL_PREFIX);
-        if !is_notification {
+        if !is_notification(key, effect) {
             self.room.writes.is_exempt = is_removal(effect);
         }
         if self.room.writes.is_exempt {
