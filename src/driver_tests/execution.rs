@@ -329,6 +329,17 @@ fn pushes_leave_room_for_records_and_records_for_locks_in_memory_and_on_the_volu
         assert_eq!(call(&mut cluster, leader, write("SET lock me NX PX 5000")), Reply::OK);
         let moved = call(&mut cluster, leader, write("LMOVE jobs active LEFT LEFT"));
         assert_eq!(moved, Reply::bulk("0"));
+
+        let mut after_restarts = 0;
+        for start in 0..3 {
+            cluster.kill(leader);
+            cluster.start(leader);
+            cluster.elect();
+            cluster.run(1100);
+            after_restarts += flood(&mut cluster, leader, &format!("HSET unacked{start}")).0;
+        }
+        assert!(after_restarts < 3_500_000, "each start grants a reserve: {after_restarts}");
+        assert_eq!(call(&mut cluster, leader, write("SET later me NX PX 5000")), Reply::OK);
     }
 }
 

@@ -355,7 +355,12 @@ impl Keyspace<'_> {
         let bytes_before = self.store().bytes();
         self.record(key, Effect::Put(value), ONE_CHANGE)?;
         if self.store().bytes() > bytes_before {
-            self.footprint.note_grown_string(existed, value.len(), time_to_live);
+            let time_left = match time_to_live {
+                Left::Time(time) => Some(time),
+                Left::Kept => self.time_left(key),
+                Left::Unlimited | Left::Nothing => None,
+            };
+            self.footprint.note_grown_string(existed, value.len(), time_left);
         }
         self.set_time_to_live(key, time_to_live)
     }
@@ -380,7 +385,7 @@ impl Keyspace<'_> {
         let bytes_before = self.store().bytes();
         self.record(key, effect, ONE_CHANGE)?;
         if self.store().bytes() > bytes_before {
-            self.footprint.note_grown_string(existed, value.len(), Left::Kept);
+            self.footprint.note_grown_string(existed, value.len(), self.time_left(key));
         }
         Ok(())
     }
@@ -471,7 +476,7 @@ impl Keyspace<'_> {
         // The value is a map, which a single effect copies.
         self.delete(to)?;
         self.notify_creation(to)?;
-        self.footprint.adds_lasting_data = true;
+        self.footprint.produces = true;
         let bytes_before = self.store().bytes();
         self.record(to, Effect::CopyMap(from), ONE_CHANGE)?;
         let copied_bytes = self.store().bytes() - bytes_before;

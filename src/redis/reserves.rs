@@ -6,7 +6,7 @@
 //! | Kind | What it does | Example |
 //! |---|---|---|
 //! | any | | `SET`, or `HSET` and `RPUSH` of a new job |
-//! | record | writes hashes, sets or sorted sets but no lasting data, or removes an element | `HSET` of a popped job |
+//! | record | writes hashes, sets or sorted sets but pushes nothing, or removes an element | `HSET` of a popped job |
 //! | lock | adds a few bytes, to short-lived strings or counters | `SET NX PX` |
 //! | consumer | begins by removing or moving data | `LMOVE`, `XREADGROUP` |
 //!
@@ -15,7 +15,6 @@
 
 use std::time::Duration;
 
-use super::expiry::Left;
 use super::{Halt, MEMORY_FULL, Reply, VOLUME_FULL};
 use crate::kv::MapKind;
 
@@ -62,7 +61,7 @@ impl Spare {
 #[derive(Debug, Default)]
 pub(super) struct Footprint {
     /// Whether it has written a list or stream, copied a collection, or grown a string that is no lock or counter.
-    pub(super) adds_lasting_data: bool,
+    pub(super) produces: bool,
     /// Whether it has written a hash, a set or a sorted set.
     writes_record: bool,
     removes_element: bool,
@@ -74,15 +73,20 @@ pub(super) struct Footprint {
 
 impl Footprint {
     /// Notes a string that is new, or longer than before.
-    pub(super) fn note_grown_string(&mut self, existed: bool, length: usize, time_to_live: Left) {
-        let may_be_lock = matches!(time_to_live, Left::Time(time) if time <= LOCK_TIME);
+    pub(super) fn note_grown_string(
+        &mut self,
+        existed: bool,
+        length: usize,
+        time_left: Option<Duration>,
+    ) {
+        let may_be_lock = time_left.is_some_and(|time| time <= LOCK_TIME);
         let may_be_counter = existed && length <= COUNTER_BYTES;
-        self.adds_lasting_data |= !may_be_lock && !may_be_counter;
+        self.produces |= !may_be_lock && !may_be_counter;
     }
 
     pub(super) const fn note_field(&mut self, kind: MapKind) {
         match kind {
-            MapKind::List | MapKind::Stream => self.adds_lasting_data = true,
+            MapKind::List | MapKind::Stream => self.produces = true,
             MapKind::Hash | MapKind::Set | MapKind::SortedSet => self.writes_record = true,
         }
     }
@@ -95,11 +99,11 @@ impl Footprint {
     }
 
     const fn is_record(&self) -> bool {
-        self.removes_element || (self.writes_record && !self.adds_lasting_data)
+        self.removes_element || (self.writes_record && !self.produces)
     }
 
     const fn is_lock(&self, added_bytes: u64) -> bool {
-        !self.writes_record && !self.adds_lasting_data && added_bytes <= LOCK_BYTES as u64
+        !self.writes_record && !self.produces && added_bytes <= LOCK_BYTES as u64
     }
 
     /// As in a script of Redis, the first write decides for the whole call.

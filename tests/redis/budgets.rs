@@ -218,6 +218,7 @@ fn workers_have_a_reserve_for_their_records_that_no_producer_can_take() {
     }
     for worker in [
         &["SADD workers me"][..],
+        &["SET lease me EX 60", &format!("APPEND lease {long}")],
         &["ZADD started 1 job", "HSET unacked job body"],
         &["ZADD beats 1 me", "LPOP jobs", "SADD fetched a"],
         &["HSET job state done", "XADD results * job 1", "ZREM started job"],

@@ -13,6 +13,7 @@ fn reaches(faults: &[Fault], beside: &[Fault], expected: &[&str]) {
     let time = Some(Duration::from_secs(8));
     let choices = Choices { faults: Some(all), time, ..Choices::default() };
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
+    // With three kinds of fault, only one seed in ten draws them all.
     for seed in 0..3000 {
         let scenario = Scenario::draw(seed, &choices);
         if !faults.iter().all(|fault| scenario.has(*fault)) {

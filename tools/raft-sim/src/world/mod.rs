@@ -112,7 +112,7 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> Outcome {
         Some(accident) => world.live_through(accident),
         None => world.live(),
     }
-    world.fill_the_store();
+    world.try_a_full_store();
     world.empty_the_majority();
     world.outcome()
 }

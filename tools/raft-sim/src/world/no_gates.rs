@@ -21,7 +21,7 @@ impl Gates {
 impl World {
     pub(super) const fn start_gates(&self) {}
 
-    pub(super) const fn fill_the_store(&self) {}
+    pub(super) const fn try_a_full_store(&self) {}
 
     pub(super) const fn wake_gate(&self, _number: usize, _connection: usize) {}
 

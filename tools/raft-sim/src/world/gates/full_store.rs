@@ -32,7 +32,7 @@ type Exchange = (String, &'static str);
 
 impl World {
     /// Runs the trial, after the checks of the history.
-    pub(in crate::world) fn fill_the_store(&mut self) {
+    pub(in crate::world) fn try_a_full_store(&mut self) {
         if self.gates.all.is_empty() || self.finding.is_some() || self.phase != Phase::Over {
             return;
         }
