@@ -14,8 +14,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(10);
 /// The longest pause.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
-/// After this many answers that any node could have given, the client moves on to the next node. So
-/// clients spread over all nodes again after one was down and theirs moved away.
+/// After this many answers in a row that any node could have given, the client moves on to the next node.
+/// So clients spread over all nodes again after one was down and theirs moved away.
 const STAY: u32 = 1 << 16;
 
 /// Decides which node to ask next.
@@ -38,7 +38,7 @@ pub struct Finder {
     followed: Option<Term>,
     /// How many nodes were asked without success since the last pause.
     in_vain: usize,
-    /// How many answers any node could have given, since the client last moved on to the next node.
+    /// How many answers in a row any node could have given, since the client last moved on to the next node.
     served: u32,
     /// The longest that the next pause may be.
     pause: Duration,
@@ -107,6 +107,7 @@ impl Finder {
 
     /// The node that was asked has answered properly: it stays the first choice.
     pub(super) fn found(&mut self, endpoint: &Endpoint) {
+        self.served = 0;
         if self.next.as_ref() != Some(endpoint) {
             self.next = Some(endpoint.clone());
         }
@@ -121,10 +122,10 @@ impl Finder {
 
     /// The node that was asked has answered a request that any node could have answered.
     pub(super) fn served(&mut self, endpoint: &Endpoint) {
+        let served = self.served + 1;
         self.found(endpoint);
-        self.served += 1;
-        if self.served == STAY {
-            self.served = 0;
+        self.served = served % STAY;
+        if served == STAY {
             self.next = None;
         }
     }
@@ -259,6 +260,17 @@ mod tests {
         }
         finder.served(&endpoint(1));
         assert_eq!(asked(&mut finder), 2);
+    }
+
+    #[test]
+    fn a_client_that_also_needs_the_leader_stays_there() {
+        let mut finder = finder();
+        assert_eq!(asked(&mut finder), 1);
+        for _ in 0..STAY {
+            finder.found(&endpoint(1));
+            finder.served(&endpoint(1));
+            assert_eq!(asked(&mut finder), 1);
+        }
     }
 
     #[test]
