@@ -223,6 +223,7 @@ fn name(request: &RequestBody) -> &'static str {
                 NodeQuestion::Archive { .. } => "backup follow",
                 NodeQuestion::Clients => "top",
                 NodeQuestion::Sightings => "status",
+                NodeQuestion::Roster(_) => "its announcement",
             }
         }
         RequestBody::Read { query, .. } if Lookup::decode(query).is_ok() => "get",
@@ -311,6 +312,7 @@ fn examples() -> Vec<RequestBody> {
         levels,
         NodeQuestion::Clients,
         NodeQuestion::Sightings,
+        NodeQuestion::Roster(Default::default()),
         NodeQuestion::LogLevels { set: Some(String::new()) },
         NodeQuestion::Permits(Intent::Transfer),
         NodeQuestion::Report(Vec::new()),
@@ -518,7 +520,7 @@ fn a_node_may_only_fetch_what_it_has_lost() {
     names.dedup();
     let (fetches, of_all) = (
         ["repair", "snapshot ls", "snapshot save"],
-        ["status", "--dry-run", "a gate's report of refusals", "health"],
+        ["status", "its announcement", "--dry-run", "a gate's report of refusals", "health"],
     );
     assert_eq!(names, [&["ping", "status", "user whoami"][..], &fetches, &of_all].concat());
 }

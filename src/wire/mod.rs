@@ -28,6 +28,7 @@ mod polled;
 mod reader;
 mod reply;
 mod request;
+mod roster;
 mod sighting;
 mod status;
 #[cfg(test)]
@@ -79,6 +80,7 @@ pub use self::{
         open_events, open_part,
     },
     request::{encode_read, encode_write},
+    roster::{Announcement, GatePort, ListedGate, Roster},
 };
 
 /// The protocol versions that this program supports.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::Announcement;
 use crate::model::{ByteReader, Incident, Index, Malformed, PutBytes};
 
 /// The first bytes of the questions. The queries of the state machine have lower ones.
@@ -14,6 +15,7 @@ const PERMITS: u8 = 67;
 const REPORT: u8 = 68;
 const ARCHIVE: u8 = 69;
 const SIGHTINGS: u8 = 70;
+const ROSTER: u8 = 71;
 
 /// The most incidents of a report.
 #[doc(hidden)]
@@ -50,6 +52,9 @@ pub enum NodeQuestion {
     /// At which IP addresses the node sees the members that have host names.
     #[doc(hidden)]
     Sightings,
+    /// A gate announces itself, and gets the [`Roster`](super::Roster) of its group.
+    #[doc(hidden)]
+    Roster(Announcement),
 }
 
 /// How far an archiver has got.
@@ -160,6 +165,10 @@ impl NodeQuestion {
             }
             NodeQuestion::Clients => out.put_u8(CLIENTS),
             NodeQuestion::Sightings => out.put_u8(SIGHTINGS),
+            NodeQuestion::Roster(announcement) => {
+                out.put_u8(ROSTER);
+                announcement.encode(out);
+            }
             NodeQuestion::Permits(intent) => {
                 out.put_u8(PERMITS);
                 intent.encode(out);
@@ -189,6 +198,7 @@ impl NodeQuestion {
             }
             CLIENTS => NodeQuestion::Clients,
             SIGHTINGS => NodeQuestion::Sightings,
+            ROSTER => NodeQuestion::Roster(Announcement::decode(&mut reader)?),
             PERMITS => NodeQuestion::Permits(Intent::decode(&mut reader)?),
             REPORT => {
                 let incidents = (0..reader.u8("incidents")?).map(|_| Incident::decode(&mut reader));
@@ -224,6 +234,7 @@ mod tests {
         let others = others.chain([NodeQuestion::Report(vec![incident; 2]), events]);
         let reports = [None, Some(ArchiveReport { age: Duration::from_secs(3), last: Index(9) })];
         let others = others.chain(reports.map(|report| NodeQuestion::Archive { report }));
+        let others = others.chain([NodeQuestion::Roster(Announcement::default())]);
         for question in others.chain([None, Some("info,wire=debug"), Some("")].map(levels)) {
             let mut bytes = Vec::new();
             question.encode(&mut bytes);

@@ -320,6 +320,8 @@ fn authorize_query(
             }
             // A gate whose clients must log in needn't be a user. The events name the reporter.
             NodeQuestion::Permits(_) | NodeQuestion::Report(_) => Ok(()),
+            // Each user has rosters of its own.
+            NodeQuestion::Roster(_) => Ok(()),
         };
     }
     if Permissions::is_query(query) {

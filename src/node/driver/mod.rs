@@ -57,6 +57,7 @@ mod replica;
 mod reply_memory;
 mod requests;
 mod reserves;
+mod roster;
 mod service;
 mod shutdown;
 mod slow_jobs;
@@ -99,6 +100,7 @@ use self::preference::Preference;
 use self::recent::Recent;
 use self::replica::{Applying, Replica};
 use self::requests::Requests;
+use self::roster::Rosters;
 use self::shutdown::Stopping;
 use self::snapshots::SnapshotState;
 use self::status::Facts;
@@ -286,6 +288,7 @@ pub struct Driver {
     access: Access,
     audit: Audit,
     archive: ArchiveWatch,
+    rosters: Rosters,
     stopping: Stopping,
     facts: Facts,
     figures: Figures,
@@ -360,6 +363,7 @@ impl Driver {
             access: Access::default(),
             audit: Audit::default(),
             archive: ArchiveWatch::default(),
+            rosters: Rosters::default(),
             stopping: Stopping::No,
             facts: Facts::new(&parts.about, now),
             figures: Figures::default(),

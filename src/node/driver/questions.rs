@@ -44,6 +44,10 @@ impl Driver {
                 let answer = self.archive.state(self.now).encode();
                 self.answer_about_node(client, request, Ok(answer));
             }
+            Ok(NodeQuestion::Roster(announcement)) => {
+                let answer = self.note_gate(client, announcement).encode();
+                self.answer_about_node(client, request, Ok(answer));
+            }
             Ok(question) => {
                 self.outputs.push_back(DriverOutput::Question { client, request, question });
             }
