@@ -25,6 +25,8 @@ LIBRARIES = {
     "ioredis": ["node", str(HERE / "with_ioredis.js")],
     "sidekiq": ["ruby", str(HERE / "with_sidekiq.rb")],
     "celery": [sys.executable, str(HERE / "with_celery.py")],
+    "predis": ["php", str(HERE / "with_predis.php")],
+    "jedis": ["java", str(HERE / "WithJedis.java")],
     "go-redis": ["with_go_redis"],
 }
 FAULTS: dict[str, Callable[[Gate], None]] = {
@@ -84,12 +86,14 @@ class Trial:
     def __init__(self, host: Host, binaries: Path, way: str, names: list[str]) -> None:
         self.log = host.directory / "log"
         nodes = network.RemoteNodes(host, binaries)
-        self.gates = [Gate(nodes, address) for address in network.GATES]
+        self.gates = [Gate(nodes, address, way) for address in network.GATES]
         self.libraries: list[Library] = []
         self.heal()
         # All clients begin at the first gate, so that the first fault hits them.
         for gate in self.gates[1:]:
             gate.kill()
+        if way == "sentinel" and not self.flow_until(self.gates[0].is_master):
+            raise TimeoutError("the only gate doesn't become the master")
         urls = network.open_way(way, host)
         for database, name in enumerate(names, 1):
             self.libraries.append(Library(name, database, urls, host))
@@ -172,7 +176,7 @@ class Trial:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
-    add("way", choices=["sentinel", "haproxy", "name"], help="how clients find a gate")
+    add("way", choices=["sentinel", "redis-port", "haproxy", "name"], help="how clients find a gate")
     add("--faults", nargs="+", choices=[*FAULTS, "upgrade"], default=["kill", "cut", "upgrade"])
     add("--libraries", nargs="+", choices=list(LIBRARIES), default=list(LIBRARIES))
     add("--timeouts", action="store_true", help="set those that docs/gates.md names")

@@ -14,6 +14,7 @@ CLIENTS = "10.0.0.100"
 NODES = "10.0.0.200"
 GATES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 PORT = 6379
+SENTINEL_PORT = 26379
 NAME = "gates.example.com"
 # No interface has this address, so packets for it vanish without an error.
 NOWHERE = "02:00:00:00:00:01"
@@ -52,9 +53,11 @@ class RemoteNodes(Nodes):
 class Gate(ProcessGroup):
     """A gate with default settings, which listens at the wildcard address of its host."""
 
-    def __init__(self, nodes: Nodes, address: str) -> None:
+    def __init__(self, nodes: Nodes, address: str, way: str) -> None:
         self.address = address
         words = nodes.command("raft-gate", "--redis", f"0.0.0.0:{PORT}", "--etcd", "off")
+        if way == "sentinel":
+            words += ["--sentinel", f"0.0.0.0:{SENTINEL_PORT}", "--sentinel-on-redis-port", "no"]
         super().__init__(nodes.host, address, "ip", "netns", "exec", address, *words)
 
     def cut_off(self, *peers: str) -> None:
@@ -74,6 +77,11 @@ class Gate(ProcessGroup):
             return bool(client.ping())
         return False
 
+    def is_master(self) -> bool:
+        with suppress(RedisError), Redis(self.address, SENTINEL_PORT) as sentinel:
+            return f"{self.address}:{PORT}" in str(sentinel.info("sentinel"))
+        return False
+
     def connections(self) -> set[tuple[int, str]]:
         """Returns the database and the address of each connection."""
         with self.client() as client:
@@ -83,6 +91,8 @@ class Gate(ProcessGroup):
 def open_way(way: str, host: Host) -> list[str]:
     """Returns the URLs that clients get, and starts what these need."""
     if way == "sentinel":
+        return [f"sentinel://{gate}:{SENTINEL_PORT}" for gate in GATES]
+    if way == "redis-port":
         return [f"sentinel://{gate}:{PORT}" for gate in GATES]
     if way == "name":
         return [f"redis://{NAME}:{PORT}"]

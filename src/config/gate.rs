@@ -20,6 +20,14 @@ pub struct Gate {
     pub redis: Option<SocketAddr>,
     /// The Unix socket at which it also listens for them, if it has one.
     pub redis_socket: Option<PathBuf>,
+    /// Where it listens for clients of Redis Sentinel, if they have a port of their own.
+    pub sentinel: Option<SocketAddr>,
+    /// The address of that port that other gates list, if it can't be derived.
+    pub sentinel_announce: Option<Address>,
+    /// The file with the password of that port, if it has one.
+    pub sentinel_password_file: Option<PathBuf>,
+    /// Whether it also answers `SENTINEL` where it serves Redis clients.
+    pub sentinel_on_redis_port: bool,
     /// The names of the masters that it lists for clients of Redis Sentinel.
     pub sentinel_names: Vec<String>,
     /// Where it sends these clients, if not to the address at which they have reached it.
@@ -68,6 +76,16 @@ pub(super) const GATE: &[Key<Gate>] = &[
         doc: "An additional Unix socket without TLS, for the gate's user and group.",
     },
     Key {
+        name: "Sentinel",
+        default: Fallback::Absent("off"),
+        kind: Kind::Text {
+            allowed: "IP:PORT or off",
+            store: |gate, text| parse_listener(text).map(|address| gate.sentinel = address),
+            show: |gate| gate.sentinel.as_ref().map(SocketAddr::to_string),
+        },
+        doc: "Where the gate listens as a [Sentinel](gates.md#sentinel), usually at port 26379.",
+    },
+    Key {
         name: "SentinelNames",
         default: Fallback::Text("mymaster"),
         kind: Kind::Text {
@@ -76,11 +94,11 @@ pub(super) const GATE: &[Key<Gate>] = &[
             show: |gate| Some(gate.sentinel_names.join(",")),
         },
         doc: "The names that `SENTINEL MASTERS` lists, where redis-py and Celery look for theirs. \
-              Clients that ask by name may use any.",
+              Events name them too. Gates with the same first name agree on one master.",
     },
     Key {
         name: "SentinelAddress",
-        default: Fallback::Absent("the address that the client reached"),
+        default: Fallback::Absent("the gate's own address"),
         kind: Kind::Text {
             allowed: "HOST:PORT",
             store: |gate, text| {
@@ -88,7 +106,32 @@ pub(super) const GATE: &[Key<Gate>] = &[
             },
             show: |gate| gate.sentinel_address.as_ref().map(Address::to_string),
         },
-        doc: "The master's address for Sentinel clients. Set it behind NAT or a published port.",
+        doc: "Where Sentinel clients reach this gate's `Redis` port. Set it behind NAT or a \
+              published port, or to a name in the `Certificate`.",
+    },
+    Key {
+        name: "SentinelAnnounce",
+        default: Fallback::Absent("the host of SentinelAddress, and the port of Sentinel"),
+        kind: Kind::Text {
+            allowed: "HOST:PORT",
+            store: |gate, text| {
+                parse_address(text).map(|address| gate.sentinel_announce = Some(address))
+            },
+            show: |gate| gate.sentinel_announce.as_ref().map(Address::to_string),
+        },
+        doc: "Where they reach its `Sentinel` port. The other gates list this address.",
+    },
+    Key {
+        name: "SentinelPasswordFile",
+        default: Fallback::Absent("no login"),
+        kind: Kind::File(|gate| &mut gate.sentinel_password_file),
+        doc: "A file with the password of the `Sentinel` port. Any user's token works too.",
+    },
+    Key {
+        name: "SentinelOnRedisPort",
+        default: Fallback::Text("True"),
+        kind: Kind::Switch(|gate| &mut gate.sentinel_on_redis_port),
+        doc: "Answer `SENTINEL` [on the `Redis` port](gates.md#sentinel-on-the-redis-port) too.",
     },
     Key {
         name: "Etcd",
@@ -210,6 +253,10 @@ impl Default for Gate {
         let blank = Gate {
             redis: None,
             redis_socket: None,
+            sentinel: None,
+            sentinel_announce: None,
+            sentinel_password_file: None,
+            sentinel_on_redis_port: false,
             sentinel_names: Vec::new(),
             sentinel_address: None,
             etcd: None,

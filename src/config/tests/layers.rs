@@ -276,6 +276,7 @@ fn the_settings_of_the_gate_are_overridden_like_all_others() {
     assert_eq!((gate.redis, gate.max_clients), (None, 6));
     assert_eq!(gate.timeout, Duration::from_secs(3));
     let shown = "\n[Gate]\n; raft.ini:2\nRedis = off\nSentinelNames = mymaster\n\
+                 SentinelOnRedisPort = True\n\
                  Etcd = 127.0.0.1:2379\n; --set Gate.Timeout=3s\nTimeout = 3s\n; \
                  environment RAFT_GATE_MAXCLIENTS\nMaxClients = 6\nMaxTxnOps = 128\n\
                  AllowFlush = False\nRequireLogin = False\n";

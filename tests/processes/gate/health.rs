@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::process::Command;
+use std::{fs, thread};
 
 use redis::{RedisResult, Value};
 use rustix::process::Signal;
@@ -11,11 +12,14 @@ use super::etcd::Client;
 use super::{Gate, ask, cluster_with_gate, in_project, python, start};
 use crate::bench::{
     Cluster, Image, PATIENCE, Process, Ran, Shape, Taps, assert_contains, label, lead, run,
-    wait_until,
+    wait_for, wait_until,
 };
 
 /// With these flags, an obstacle shows soon.
 const HASTY: [&str; 2] = ["--timeout", "1s"];
+
+/// The checks by which clients decide whether to look for another gate.
+const ROLE_CHECKS: [&str; 4] = ["INFO", "ROLE", "SENTINEL", "HELLO"];
 
 /// The status code and the body of a page.
 fn get(address: (IpAddr, u16), target: &str) -> (u16, String) {
@@ -74,9 +78,23 @@ impl Gate {
         });
     }
 
-    /// Waits until `PING` names this reason. Then all checks must fail, except those of liveness.
+    fn passing_checks(&self) -> Vec<&'static str> {
+        self.verdicts().into_iter().filter_map(|(name, passes)| passes.then_some(name)).collect()
+    }
+
     #[track_caller]
-    fn assert_unwritable(&self, reason: &str) {
+    fn assert_without_leader(&self, reason: &str) {
+        self.assert_unwritable(reason, &[]);
+        let info = ask::<String>(&mut self.connect(), "INFO replication");
+        assert_contains(
+            &info.expect("ioredis needs an answer"),
+            &["role:slave\r\n", "master_link_status:down\r\n"],
+        );
+    }
+
+    /// Waits until `PING` names this reason. Then all checks must fail, except these and those of liveness.
+    #[track_caller]
+    fn assert_unwritable(&self, reason: &str, passing: &[&str]) {
         let mut client = self.connect();
         wait_until(reason, || {
             let reply: RedisResult<String> = ask(&mut client, "PING");
@@ -84,14 +102,11 @@ impl Gate {
                 error.code() == Some("LOADING") && error.to_string().contains(reason)
             })
         });
-        let verdicts = self.verdicts();
-        assert!(verdicts.iter().all(|(_, passes)| !passes), "{verdicts:?}");
+        assert_eq!(self.passing_checks(), passing);
         let (status, health) = self.page("/health");
         assert_eq!(status, 503, "{health}");
         assert_contains(&health, &[r#""health":"false""#, r#""reason":""#]);
         assert_contains(&self.page("/readyz").1, &["[-]linearizable_read failed: "]);
-        let info: String = ask(&mut client, "INFO replication").expect("ioredis needs an answer");
-        assert_contains(&info, &["role:slave\r\n", "master_link_status:down\r\n"]);
         for target in ["/livez", "/health?serializable=true", "/readyz?exclude=linearizable_read"] {
             assert_eq!(self.page(target).0, 200, "{target}");
         }
@@ -105,11 +120,11 @@ fn all_checks_fail_without_a_majority_and_without_any_node() {
     for follower in cluster.wait_for_followers() {
         cluster.node(follower).kill();
     }
-    gate.assert_unwritable("no leader that a majority follows");
+    gate.assert_without_leader("no leader that a majority follows");
     cluster.start_all();
     gate.wait_until_writable();
     cluster.end_all(Signal::KILL);
-    gate.assert_unwritable("can't reach any node");
+    gate.assert_without_leader("can't reach any node");
 }
 
 #[test]
@@ -128,12 +143,12 @@ fn all_checks_fail_if_the_gate_reaches_only_followers() {
     wait_until("the tap to close", || TcpStream::connect(cluster.address(1)).is_err());
     let gate = Gate::start_with(&cluster, &HASTY);
     assert_eq!(gate.page("/readyz").0, 503, "it has never reached the leader");
-    gate.assert_unwritable("reaches a follower, but not its leader");
+    gate.assert_without_leader("reaches a follower, but not its leader");
 }
 
 #[test]
 #[ignore = "needs root"]
-fn all_checks_of_gate_and_node_fail_with_a_full_disk_and_reads_go_on() {
+fn gate_and_node_are_unhealthy_with_a_full_disk_and_the_gate_stays_the_master() {
     let mut cluster = Cluster::new(&Shape::LONE);
     let disk = Image::mount_tmpfs(&cluster.data_directory(1), 96);
     let http = (cluster.address(1).0, cluster.another_port());
@@ -146,7 +161,7 @@ fn all_checks_of_gate_and_node_fail_with_a_full_disk_and_reads_go_on() {
     wait_until("a read", || ask::<String>(&mut reader, "GET greeting").is_ok());
 
     cluster.fill(&disk);
-    gate.assert_unwritable("disk is full");
+    gate.assert_unwritable("disk is full", &ROLE_CHECKS);
     assert_eq!([get(http, "/health").0, get(http, "/readyz").0], [503, 503]);
     assert_contains(&cluster.try_ctl("health").expect(1), &["disk_full"]);
     wait_until("the alarm", || gate.page("/health").1.contains("ALARM NOSPACE"));
@@ -270,4 +285,48 @@ fn maintenance_jobs_and_installers_get_what_etcd_3_5_24_promises() {
     watch.send("watch", r#"{"create_request":{"key":"YQ==","start_revision":-1}}"#);
     let answer = watch.wait_for("\"created\"");
     assert_contains(&answer, &[r#""canceled":true"#, "required revision has been compacted"]);
+}
+
+/// Starts HAProxy as the manual configures it, with this gate as each of its servers.
+fn start_haproxy(cluster: &Cluster, gate: &Gate) -> (Process, redis::Client) {
+    let manual = include_str!("../../../docs/gates.md");
+    let block = manual.split("```").find_map(|block| block.strip_prefix("haproxy"));
+    let address = format!("{}:{}", gate.host, cluster.another_port());
+    let localize = |line: &str| match line.trim().split(' ').collect::<Vec<_>>()[..] {
+        ["bind", ..] => format!("bind {address}\n"),
+        ["server", name, ..] => format!("server {name} {}:{}\n", gate.host, gate.port),
+        _ => format!("{line}\n"),
+    };
+    let configuration: String = block.expect("the page has it").lines().map(localize).collect();
+    fs::write(cluster.directory().join("haproxy.cfg"), configuration).expect("it can be written");
+    let mut command = Command::new("haproxy");
+    command.args(["-f", "haproxy.cfg"]);
+    let client = redis::Client::open(format!("redis://{address}")).expect("it is an address");
+    (cluster.launch(command, "haproxy"), client)
+}
+
+#[test]
+#[ignore = "needs HAProxy"]
+fn a_long_script_shows_in_monitoring_and_closes_no_connection() {
+    // The stall lasts long enough for node, gate and HAProxy to notice it in turn.
+    let cluster = Cluster::start_with(&Shape::LONE, "[Client]\nMaxScriptTime = 10s");
+    let sentinel = format!("{}:0", cluster.address(1).0);
+    let gate = Gate::start_with(&cluster, &["--timeout", "2s", "--sentinel", &sentinel]);
+    gate.wait_until_writable();
+    let (_haproxy, proxy) = start_haproxy(&cluster, &gate);
+    let [mut listener, mut worker, mut caller] =
+        [(); 3].map(|()| wait_for("HAProxy", || proxy.get_connection().ok()));
+    let mut subscriber = listener.as_pubsub();
+    subscriber.subscribe("news").expect("it is confirmed");
+
+    let script =
+        thread::spawn(move || redis::cmd("EVAL").arg("while true do end").arg(0).exec(&mut caller));
+    wait_until("the stall", || !gate.passing_checks().contains(&"RAFT.METRICS"));
+    let passing = gate.passing_checks();
+    let popped = ask::<()>(&mut worker, "BLPOP jobs 1");
+    let error = script.join().expect("it doesn't panic").expect_err("it takes too long");
+    assert!(!error.is_io_error(), "{error}");
+    assert_eq!(ask(&mut worker, "PUBLISH news over"), Ok(1), "after {popped:?}");
+    assert_eq!(subscriber.get_message().expect("it is connected").get_payload_bytes(), b"over");
+    assert_eq!(passing, [&["PING"], &ROLE_CHECKS[..], &["/readyz"]].concat());
 }

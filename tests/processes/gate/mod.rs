@@ -18,6 +18,7 @@ mod queues;
 mod real_etcd;
 mod resuming;
 mod scans;
+mod sentinel;
 mod several;
 mod stale_names;
 mod unattended;

@@ -1,7 +1,7 @@
 //! Real Redis clients find another gate when theirs fails, in each way of `docs/gates.md`.
 
-use super::{in_project, python, users};
-use crate::bench::{program, run, tool};
+use super::{Gate, ask, cluster_with_gate, in_project, python, users};
+use crate::bench::{Shape, assert_contains, program, run, tool};
 
 const LIBRARIES: [&str; 4] = ["redis-py", "ioredis", "sidekiq", "celery"];
 
@@ -22,7 +22,15 @@ fn survive(way: &str, libraries: &[&str], faults: &[&str]) {
 #[test]
 #[ignore = "needs root, redis-py, ioredis, Sidekiq and Celery"]
 fn clients_of_sentinel_survive_gates_that_are_killed_cut_off_and_upgraded() {
-    survive("sentinel", &LIBRARIES, &["kill", "cut", "upgrade"]);
+    survive("redis-port", &LIBRARIES, &["kill", "cut", "upgrade"]);
+}
+
+#[test]
+#[ignore = "needs root, PHP, Predis, redis-py, ioredis, Sidekiq and Celery"]
+fn clients_of_the_sentinel_port_survive_the_loss_of_each_gate() {
+    let libraries = [&LIBRARIES[..], &["predis"]].concat();
+    // The master is another gate in each of three rounds.
+    survive("sentinel", &libraries, &["kill", "kill", "kill", "cut", "cut", "cut", "upgrade"]);
 }
 
 #[test]
@@ -45,4 +53,16 @@ fn a_client_of_sentinel_logs_in_with_its_token() {
     let mut script = program(&python());
     script.arg(in_project("tests/processes/gate/sentinel.py"));
     run(script.args([gate.host.to_string(), gate.port.to_string(), token])).expect(0);
+}
+
+#[test]
+fn the_id_of_a_client_names_nobody_at_another_gate() {
+    let (cluster, first) = cluster_with_gate(&Shape::LONE);
+    let second = Gate::start(&cluster);
+    let [mut receiver, _stranger, mut cache] = [&first, &second, &second].map(Gate::connect);
+    let id: u64 = ask(&mut receiver, "CLIENT ID").expect("it has one");
+    assert!(id < 1 << f64::MANTISSA_DIGITS);
+    let redirected = ask::<()>(&mut cache, &format!("CLIENT TRACKING ON REDIRECT {id}"));
+    assert_contains(&redirected.expect_err("it is refused").to_string(), &["does not exist"]);
+    assert_eq!(ask(&mut cache, &format!("CLIENT KILL ID {id}")), Ok(0));
 }

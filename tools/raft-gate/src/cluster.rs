@@ -1,5 +1,6 @@
 //! The cluster as a whole: whether it takes writes, and whether its version can do what the gate asks.
 
+mod announcer;
 mod continuity;
 mod health;
 
@@ -18,6 +19,7 @@ use raft_node::wire::{
     Consistency, Intent, NodeQuestion, RefusalCause, RefusalCode, StatusReply, StatusRole,
 };
 
+pub(crate) use self::announcer::{ANNOUNCEMENT_PAUSE, Presence, announce};
 use self::continuity::Continuity;
 pub(crate) use self::health::{Health, Obstacle};
 use crate::audit;

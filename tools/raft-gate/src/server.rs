@@ -8,6 +8,7 @@ mod stopping;
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mio::event::Event;
@@ -24,7 +25,7 @@ use self::listener::Arrival;
 pub(crate) use self::listener::{BACKLOG, Listener};
 use self::polls::Polls;
 use self::stopping::SHUTDOWN_CHECK_INTERVAL;
-use crate::cluster::Cluster;
+use crate::cluster::{ANNOUNCEMENT_PAUSE, Cluster, Presence, announce};
 use crate::etcd::Etcd;
 use crate::exit::Exit;
 use crate::redis::gate::{Gate, Now, Settings};
@@ -80,6 +81,8 @@ pub(crate) struct Server {
     handshake_failed: Option<Time>,
     options: Options,
     cluster: Arc<Cluster>,
+    /// The gates that are present. `None` without a Sentinel port, and during shutdown.
+    rosters: Option<Receiver<Presence>>,
     dialer: Dialer,
     upstreams: Pool,
     links: Links,
@@ -124,6 +127,8 @@ impl Server {
         registry.register(&mut signals, SIGNALS, Interest::READABLE)?;
         let dialer = Dialer::new(Waker::new(registry, WAKER)?);
         let greeting = Greeting::new(options.cluster.as_deref(), StartNumber(rand::random()));
+        let announcement = settings.sentinel.announcement.clone();
+        let rosters = announcement.map(|own| announce(own, options, access)).transpose()?;
         let now = now();
         Ok(Server {
             polls,
@@ -138,6 +143,7 @@ impl Server {
             options: options.clone(),
             gate: Gate::new(settings, now).with_health(Arc::clone(&cluster.health)),
             cluster,
+            rosters,
             dialer,
             upstreams: Pool::new(options, &greeting, access, Token(FIRST_UPSTREAM)),
             links: Links::new(options, &greeting),
@@ -169,6 +175,7 @@ impl Server {
                 self.handle_event(event, now)?;
             }
             self.advance_restart(now);
+            self.take_roster();
             self.accept();
             self.links.read(&mut self.gate, now.time);
             self.let_time_pass(now);
@@ -188,10 +195,13 @@ impl Server {
             return Duration::ZERO;
         }
         let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
-        let others = [self.gate.deadline(), self.links.deadline(&self.gate), self.stops_by()]
-            .into_iter()
-            .flatten();
-        upstreams.chain(others).fold(self.next_check, Time::min).since(now().time)
+        let now = now().time;
+        let next_roster = self.rosters.as_ref().map(|_| now + ANNOUNCEMENT_PAUSE);
+        let others =
+            [self.gate.deadline(), self.links.deadline(&self.gate), self.stops_by(), next_roster]
+                .into_iter()
+                .flatten();
+        upstreams.chain(others).fold(self.next_check, Time::min).since(now)
     }
 
     fn handle_event(&mut self, event: &Event, now: Now) -> Result<(), Exit> {
@@ -278,6 +288,16 @@ impl Server {
         }
     }
 
+    fn take_roster(&mut self) {
+        if let Some(Ok(presence)) = self.rosters.as_ref().map(Receiver::try_recv) {
+            self.has_arrivals |= self.gate.awaits_roster();
+            match presence {
+                Some(gates) => self.gate.note_roster(&gates),
+                None => self.gate.lose_roster(),
+            }
+        }
+    }
+
     fn accept(&mut self) {
         if std::mem::take(&mut self.has_arrivals) && self.restarting.is_none() {
             (0..self.listeners.len()).for_each(|number| self.accept_at(number));
@@ -285,9 +305,13 @@ impl Server {
     }
 
     fn accept_at(&mut self, listener: usize) {
+        let is_for_sentinel = self.listeners[listener].is_for_sentinel;
+        if is_for_sentinel && self.gate.awaits_roster() {
+            return;
+        }
         for _ in 0..TURN_CONNECTIONS {
             match self.listeners[listener].accept() {
-                Ok(arrival) => self.admit(arrival),
+                Ok(arrival) => self.admit(arrival, is_for_sentinel),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 // The next check tries again.
@@ -305,16 +329,21 @@ impl Server {
         }
     }
 
-    fn admit(&mut self, mut arrival: Arrival) {
+    fn admit(&mut self, mut arrival: Arrival, is_for_sentinel: bool) {
         if self.gate.clients.len() >= self.max_clients {
             self.gate.counters.refused_connections += 1;
-            if arrival.tls.is_none() {
+            // After an error, Predis wouldn't try the next sentinel.
+            if arrival.tls.is_none() && !is_for_sentinel {
                 // If it can't be told, it still sees that the connection ends.
                 let _ = arrival.stream.write(b"-ERR max number of clients reached\r\n");
             }
             return;
         }
-        let client = self.gate.connect(arrival.address.clone());
+        let client = match is_for_sentinel {
+            true => self.gate.connect_to_sentinel(arrival.address.clone()),
+            false => Some(self.gate.connect(arrival.address.clone())),
+        };
+        let Some(client) = client else { return };
         let token = Token(CLIENTS + client.place);
         if let Err(error) = arrival.register(self.polls.clients.registry(), token) {
             self.gate.disconnect(client.place);

@@ -67,6 +67,15 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "FILE", value_parser = value_of("RedisSocket"), env = "RAFT_GATE_REDISSOCKET")]
     redis_socket: Option<String>,
 
+    /// Listen for clients of Redis Sentinel at this address [default: off]
+    #[arg(
+        long,
+        value_name = "ADDRESS:PORT",
+        value_parser = value_of("Sentinel"),
+        env = "RAFT_GATE_SENTINEL"
+    )]
+    sentinel: Option<String>,
+
     /// List masters of these names for clients of Redis Sentinel [default: mymaster]
     #[arg(
         long,
@@ -76,7 +85,7 @@ pub(crate) struct Arguments {
     )]
     sentinel_names: Option<String>,
 
-    /// Send clients of Redis Sentinel to this address [default: the address that a client uses]
+    /// Send clients of Redis Sentinel to this address [default: the gate's own]
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -84,6 +93,33 @@ pub(crate) struct Arguments {
         env = "RAFT_GATE_SENTINELADDRESS"
     )]
     sentinel_address: Option<String>,
+
+    /// Let other gates list the Sentinel port with this address
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_parser = value_of("SentinelAnnounce"),
+        env = "RAFT_GATE_SENTINELANNOUNCE"
+    )]
+    sentinel_announce: Option<String>,
+
+    /// Require the password in this file, or a token, on the Sentinel port
+    #[arg(
+        long,
+        value_name = "FILE",
+        value_parser = value_of("SentinelPasswordFile"),
+        env = "RAFT_GATE_SENTINELPASSWORDFILE"
+    )]
+    sentinel_password_file: Option<String>,
+
+    /// Answer SENTINEL on the Redis port too [default: True]
+    #[arg(
+        long,
+        value_name = "SWITCH",
+        value_parser = value_of("SentinelOnRedisPort"),
+        env = "RAFT_GATE_SENTINELONREDISPORT"
+    )]
+    sentinel_on_redis_port: Option<String>,
 
     /// Listen for etcd clients at this address, or nowhere (off) [default:
     /// 127.0.0.1:2379]
@@ -205,8 +241,12 @@ impl Arguments {
         let options = [
             ("Redis", &self.redis),
             ("RedisSocket", &self.redis_socket),
+            ("Sentinel", &self.sentinel),
             ("SentinelNames", &self.sentinel_names),
             ("SentinelAddress", &self.sentinel_address),
+            ("SentinelAnnounce", &self.sentinel_announce),
+            ("SentinelPasswordFile", &self.sentinel_password_file),
+            ("SentinelOnRedisPort", &self.sentinel_on_redis_port),
             ("Etcd", &self.etcd),
             ("EtcdUrls", &self.etcd_urls),
             ("Certificate", &self.server_cert),
@@ -250,7 +290,7 @@ mod tests {
         let help = help.split_whitespace().collect::<Vec<&str>>().join(" ");
         let values = section.lines().filter_map(|line| Some(line.split_once(" = ")?.1));
         let values: Vec<&str> = values.filter(|value| *value != "False").collect();
-        assert_eq!(values.len(), 6, "{section}");
+        assert_eq!(values.len(), 7, "{section}");
         for value in values {
             assert!(help.contains(&format!("[default: {value}]")), "{value} isn't in\n{help}");
         }

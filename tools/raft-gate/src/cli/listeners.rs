@@ -50,6 +50,7 @@ impl Inherited {
 pub(super) struct Listeners {
     pub(super) redis: Option<TcpListener>,
     pub(super) etcd: Option<TcpListener>,
+    pub(super) sentinel: Option<TcpListener>,
     pub(super) unix: Option<Listener>,
 }
 
@@ -63,6 +64,7 @@ impl Listeners {
         let path = gate.redis_socket.as_deref();
         let mut redis = gate.redis.and_then(|address| inherited.take_tcp(address));
         let mut etcd = gate.etcd.and_then(|address| inherited.take_tcp(address));
+        let mut sentinel = gate.sentinel.and_then(|address| inherited.take_tcp(address));
         let mut unix = path.and_then(|path| inherited.take_unix(path));
         // A changed address may need the port of a socket that is left over.
         drop(inherited);
@@ -72,15 +74,18 @@ impl Listeners {
         if etcd.is_none() {
             etcd = listen_for_etcd(gate, wants_etcd)?;
         }
+        if sentinel.is_none() {
+            sentinel = gate.sentinel.map(|address| listen(address, "--sentinel")).transpose()?;
+        }
         if unix.is_none() {
             unix = path.map(listen_at_socket).transpose()?;
         }
-        Ok(Listeners { redis, etcd, unix })
+        Ok(Listeners { redis, etcd, sentinel, unix })
     }
 
     /// All sockets, in the order in which [`Listeners::open`] takes them.
     pub(super) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
-        let tcp = self.redis.iter().chain(&self.etcd).map(AsFd::as_fd);
+        let tcp = self.redis.iter().chain(&self.etcd).chain(&self.sentinel).map(AsFd::as_fd);
         tcp.chain(self.unix.iter().map(AsFd::as_fd)).collect()
     }
 }

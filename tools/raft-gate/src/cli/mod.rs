@@ -2,6 +2,7 @@
 
 mod arguments;
 mod listeners;
+mod sentinel;
 
 use std::env;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -164,7 +165,9 @@ fn access(arguments: &Arguments, loaded: Option<&Loaded>) -> Result<Access, Exit
 
 /// Loads the files that the configuration names.
 fn check_files(arguments: &Arguments, loaded: Option<&Loaded>) -> Result<(), Exit> {
-    certificate(&settings(arguments, loaded))?;
+    let gate = settings(arguments, loaded);
+    certificate(&gate)?;
+    sentinel::settings(&gate, gate.redis, gate.sentinel)?;
     access(arguments, loaded).map(drop)
 }
 
@@ -183,11 +186,13 @@ fn serve(
     let opened = Listeners::open(&gate, wants_etcd, inherited)?;
     let kept = restart.keep(&opened.descriptors());
     kept.map_err(|error| Exit::System { what: "a file descriptor", error })?;
-    let Listeners { redis, etcd, unix } = opened;
-    let redis_address = redis.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
-    let etcd_address = etcd.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
+    let Listeners { redis, etcd, sentinel, unix } = opened;
+    let redis_address = bound_address(redis.as_ref());
+    let etcd_address = bound_address(etcd.as_ref());
+    let sentinel_address = bound_address(sentinel.as_ref());
     let mut listeners =
         Vec::from_iter(redis.map(|redis| Listener::tcp(redis, certificate.clone())));
+    listeners.extend(sentinel.map(|sentinel| Listener::sentinel(sentinel, certificate.clone())));
     listeners.extend(unix);
     let own_descriptors = OWN_DESCRIPTORS + etcd.as_ref().map_or(0, |_| etcd::DESCRIPTORS);
     let few_descriptors =
@@ -216,8 +221,7 @@ fn serve(
         requires_login: gate.require_login,
         access: access.clone(),
         port: redis_address.map_or(0, |address| address.port()),
-        sentinel_names: gate.sentinel_names.clone(),
-        sentinel_address: gate.sentinel_address.clone(),
+        sentinel: sentinel::settings(&gate, redis_address, sentinel_address)?,
         etcd: etcd.as_ref().map(Etcd::metrics),
     };
     let max_clients = usize::try_from(gate.max_clients).unwrap_or(usize::MAX);
@@ -225,7 +229,7 @@ fn serve(
     let server =
         Server::new(listeners, etcd, signals, reach, settings, max_clients, Arc::clone(&cluster));
     let server = server.map_err(|error| Exit::System { what: "to wait for events", error })?;
-    log_start(&options, (redis_address, etcd_address), &gate);
+    log_start(&options, [redis_address, etcd_address, sentinel_address], &gate);
     if let Some(detail) = few_descriptors {
         warn!(detail; "few_descriptors");
     }
@@ -234,6 +238,10 @@ fn serve(
     let is_stopping = true;
     crate::audit::sum_up(is_stopping);
     result
+}
+
+fn bound_address(listener: Option<&TcpListener>) -> Option<SocketAddr> {
+    listener?.local_addr().ok()
 }
 
 /// The certificate that clients are shown, if they must use TLS.
@@ -257,11 +265,7 @@ fn certificate(gate: &Gate) -> Result<Option<ServerCertificate>, Exit> {
 }
 
 /// Logs where the gate serves whom, and warns if others can reach it.
-fn log_start(
-    options: &Options,
-    (redis, etcd): (Option<SocketAddr>, Option<SocketAddr>),
-    gate: &Gate,
-) {
+fn log_start(options: &Options, [redis, etcd, sentinel]: [Option<SocketAddr>; 3], gate: &Gate) {
     let nodes: Vec<String> =
         options.endpoints.iter().map(|node| node.address.to_string()).collect();
     let cluster = options.cluster.as_deref().unwrap_or("-");
@@ -270,6 +274,9 @@ fn log_start(
     };
     let redis_at = shown(redis);
     let etcd_at = shown(etcd);
+    if let Some(sentinel) = sentinel {
+        info!(sentinel:%; "sentinel_listens");
+    }
     info!(redis = redis_at, etcd = etcd_at, cluster, nodes = nodes.join(","); "serving");
     let detail = match (gate.require_login, gate.certificate.is_some()) {
         (true, true) => return,

@@ -1,7 +1,13 @@
-//! Whether a client can write through this gate now. Every health check of both protocols shows this answer.
+//! Whether a client can write through this gate now, and whether it should look for another.
 //!
-//! A thread probes the leader regularly, and notes each success or [`Obstacle`] in [`Health`]. The
-//! threads that serve clients read the verdict with [`Health::check`].
+//! A thread probes the leader regularly, and notes each success or [`Obstacle`] in [`Health`]. The threads that
+//! serve clients read one of three verdicts:
+//!
+//! | Verdict | For | Ignores |
+//! |---|---|---|
+//! | [`Health::check`] | monitoring | |
+//! | [`Health::check_ready`] | load balancers | a passing stall of the leader |
+//! | [`Health::check_contact`] | Sentinel | all that the leader itself reports |
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,6 +19,9 @@ use crate::metrics::Metric;
 
 /// How long a node may take to name its leader, after a request to the leader has failed.
 const DIAGNOSIS_TIME: Duration = Duration::from_millis(500);
+
+/// How long a stall of the leader counts as passing. A script gets as much time beyond the timeout.
+const PASSING_STALL: Duration = Duration::from_secs(60);
 
 /// Why writes through this gate fail.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -34,7 +43,7 @@ pub(crate) enum Obstacle {
 
 impl Obstacle {
     /// Whether the leader itself has reported it, so that no other gate can write either.
-    pub(crate) const fn affects_all_gates(&self) -> bool {
+    const fn affects_all_gates(&self) -> bool {
         matches!(self, Obstacle::DiskFull | Obstacle::LeaderStalled(_))
     }
 
@@ -95,13 +104,35 @@ struct Outage {
     obstacle: Obstacle,
     /// Health checks fail from this time on. The first failed probe sets it.
     report_at: Instant,
+    /// The same, but set by the first probe since the leader last answered.
+    lost_at: Option<Instant>,
 }
 
 impl Health {
     /// Succeeds if a client can write through this gate now.
     pub(crate) fn check(&self) -> Result<(), Obstacle> {
+        self.verdict(|outage| Some(outage.report_at))
+    }
+
+    /// Succeeds if a load balancer should keep this gate. One that drops all gates during a long script closes
+    /// every connection, and the script's client sends it again.
+    pub(crate) fn check_ready(&self) -> Result<(), Obstacle> {
+        self.check_contact()?;
+        self.verdict(|outage| match outage.obstacle {
+            Obstacle::DiskFull => Some(outage.report_at),
+            _ => Some(outage.report_at + PASSING_STALL),
+        })
+    }
+
+    /// Succeeds if the gate reaches the leader, so that no other gate would serve a client better.
+    pub(crate) fn check_contact(&self) -> Result<(), Obstacle> {
+        self.verdict(|outage| outage.lost_at)
+    }
+
+    fn verdict(&self, fails_at: impl Fn(&Outage) -> Option<Instant>) -> Result<(), Obstacle> {
+        let is_due = |outage: &Outage| fails_at(outage).is_some_and(|time| time <= Instant::now());
         match &self.probes().outage {
-            Some(outage) if outage.report_at <= Instant::now() => Err(outage.obstacle.clone()),
+            Some(outage) if is_due(outage) => Err(outage.obstacle.clone()),
             _ => Ok(()),
         }
     }
@@ -127,7 +158,9 @@ impl Health {
     pub(super) fn note_failure(&self, obstacle: Obstacle, deadline: Instant) {
         let mut probes = self.probes();
         let report_at = probes.outage.as_ref().map_or(deadline, |outage| outage.report_at);
-        probes.outage = Some(Outage { obstacle, report_at });
+        let lost_at = probes.outage.as_ref().and_then(|outage| outage.lost_at).unwrap_or(deadline);
+        let lost_at = (!obstacle.affects_all_gates()).then_some(lost_at);
+        probes.outage = Some(Outage { obstacle, report_at, lost_at });
     }
 
     fn probes(&self) -> MutexGuard<'_, Probes> {
@@ -138,6 +171,26 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_monitoring_sees_a_passing_stall_even_if_it_ends_in_an_election() {
+        let health = Health::default();
+        let verdicts = || {
+            [health.check(), health.check_ready(), health.check_contact()]
+                .map(|verdict| verdict.is_ok())
+        };
+        let stall = || Obstacle::LeaderStalled(String::new());
+        health.note_failure(stall(), Instant::now());
+        assert_eq!(verdicts(), [false, true, true]);
+        health.note_failure(Obstacle::NoLeader, Instant::now() + PASSING_STALL);
+        assert_eq!(verdicts(), [false, true, true]);
+
+        health.note_success();
+        health.note_failure(Obstacle::CutOff, Instant::now() - PASSING_STALL);
+        assert_eq!(verdicts(), [false, false, false]);
+        health.note_failure(stall(), Instant::now());
+        assert_eq!(verdicts(), [false, false, true]);
+    }
 
     #[test]
     fn an_obstacle_counts_from_the_deadline_of_the_first_failed_probe_until_one_succeeds() {

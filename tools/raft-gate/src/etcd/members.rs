@@ -212,11 +212,11 @@ impl Call {
         Ok(Headed { header: self.now().await? })
     }
 
-    /// Succeeds if the gate's background probe has found that clients can write through it. It ignores the
+    /// Succeeds if the gate's background probe has found that it should get clients. It ignores the
     /// node that this gate stands for.
     pub(super) fn check_ready(&self) -> Result<(), Problem> {
         let health = &self.api.cluster.health;
-        health.check().map_err(unavailable)?;
+        health.check_ready().map_err(unavailable)?;
         if !health.has_succeeded() {
             return Err(unavailable("the gate hasn't reached the leader yet"));
         }

@@ -115,8 +115,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
             requires_login: false,
             access: access.clone(),
             port: 0,
-            sentinel_names: Vec::new(),
-            sentinel_address: None,
+            sentinel: Default::default(),
             etcd: None,
         };
         let gate = Gate::new(settings, clocks_at(Time::ZERO)).with_seed(random.random());

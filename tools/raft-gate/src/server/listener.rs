@@ -28,6 +28,7 @@ pub(crate) struct Listener {
     certificate: Option<ServerCertificate>,
     /// The file of a Unix socket. It is removed with the listener.
     path: Option<PathBuf>,
+    pub(super) is_for_sentinel: bool,
 }
 
 /// A connection that was just accepted.
@@ -41,7 +42,14 @@ pub(super) struct Arrival {
 
 impl Listener {
     pub(crate) fn tcp(listener: TcpListener, certificate: Option<ServerCertificate>) -> Listener {
-        Listener { socket: listener.into(), certificate, path: None }
+        Listener { socket: listener.into(), certificate, path: None, is_for_sentinel: false }
+    }
+
+    pub(crate) fn sentinel(
+        listener: TcpListener,
+        certificate: Option<ServerCertificate>,
+    ) -> Listener {
+        Listener { socket: listener.into(), certificate, path: None, is_for_sentinel: true }
     }
 
     /// Creates a Unix socket. It replaces one that a killed gate has left, but no other file.
@@ -52,7 +60,7 @@ impl Listener {
         }
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         socket.bind(&address)?;
-        let listener = Listener { socket, certificate: None, path: Some(path.to_owned()) };
+        let listener = Listener::at_path(socket, path);
         // Nobody can connect before `listen`.
         fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
         listener.socket.listen(BACKLOG)?;
@@ -61,7 +69,11 @@ impl Listener {
 
     /// Takes over the Unix socket at this path after a restart.
     pub(crate) fn inherited(listener: UnixListener, path: &Path) -> Listener {
-        Listener { socket: listener.into(), certificate: None, path: Some(path.to_owned()) }
+        Listener::at_path(listener.into(), path)
+    }
+
+    fn at_path(socket: Socket, path: &Path) -> Listener {
+        Listener { socket, certificate: None, path: Some(path.to_owned()), is_for_sentinel: false }
     }
 
     /// Leaves the file of a Unix socket to the next program.

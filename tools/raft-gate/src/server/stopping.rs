@@ -75,6 +75,8 @@ impl Server {
         for (_, client) in &mut self.gate.clients {
             client.must_reconnect |= self.restart.is_some();
         }
+        // This lets another gate become the master.
+        self.rosters = None;
         self.gate.stop_waiting();
         self.etcd.iter().for_each(Etcd::begin_to_stop);
         self.stopping = Some(now.time);

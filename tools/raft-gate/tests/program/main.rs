@@ -23,6 +23,8 @@ mod running;
 #[cfg(test)]
 mod sentinel;
 #[cfg(test)]
+mod sentinel_port;
+#[cfg(test)]
 mod sessions;
 #[cfg(test)]
 mod support;

@@ -1,4 +1,4 @@
-//! The gate's answers to the questions for Redis Sentinel.
+//! The gate's answers to the questions for Redis Sentinel on its Redis port.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use crate::support::{Client, Gate, cluster};
 const WHO_IS_MASTER: &str = "SENTINEL get-master-addr-by-name any";
 
 /// The lines of all replies with spaces between them, without the lengths of strings.
-fn replies(mut client: Client, commands: &str) -> String {
+pub(crate) fn replies(mut client: Client, commands: &str) -> String {
     client.send(&format!("{commands}\n"));
     let text = String::from_utf8(client.finish()).unwrap();
     Vec::from_iter(text.lines().filter(|line| !line.starts_with('$'))).join(" ")

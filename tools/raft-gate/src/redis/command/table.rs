@@ -99,7 +99,7 @@ const SERVER: &[Entry] = &[
     own("config", -2, "subcommand", "Tells and changes settings."),
     own("info", -1, "[section ...]", "Tells about the gate and the keys."),
     own("role", 1, "", "Tells whether clients can write through the gate."),
-    own("sentinel", -2, "subcommand", "Names the gate as the master while it can write."),
+    own("sentinel", -2, "subcommand", "Names a gate as the master."),
     own("latency", -2, "subcommand", "Answers as if the latency monitor were off."),
     own("slowlog", -2, "subcommand", "Tells the commands that the leader took long to execute."),
 ];

@@ -51,6 +51,7 @@ pub(crate) struct Client {
     pub(crate) local_address: String,
     /// The host name that it has asked for in its TLS handshake.
     pub(crate) server_name: Option<String>,
+    pub(super) is_on_sentinel_port: bool,
     /// Whether one of its commands has needed the cluster.
     pub(super) uses_cluster: bool,
     /// The user as which it acts.

@@ -52,6 +52,9 @@ impl Gate {
                 [name, token] => self.log_in(place, Some(name), token, None, now),
                 _ => Err(Mistake::Syntax),
             },
+            "info" if self.clients[place].is_on_sentinel_port => {
+                Ok(self.sentinel_info(place, words.rest()).into())
+            }
             "info" => Ok(self.begin_info(place, words.rest(), now)),
             "config" => match self.begin_config(place, words.rest(), now)? {
                 Some(outcome) => Ok(outcome),
@@ -84,6 +87,7 @@ impl Gate {
         let arguments = words.rest();
         let reply = match name {
             "ping" => self.ping(place, words)?,
+            "role" if client.is_on_sentinel_port => self.sentinel_role(),
             "role" => self.role(),
             "sentinel" => self.about_sentinel(place, words)?,
             "echo" => Reply::Bulk(words.next()?),
@@ -361,14 +365,19 @@ impl Client {
         if let Some(name) = hello.name {
             self.name = name;
         }
-        Reply::map([
+        let mode = if self.is_on_sentinel_port { "sentinel" } else { "standalone" };
+        let fields = [
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(HELLO_VERSION)),
             ("proto", Reply::Integer(self.version as i64)),
             ("id", Reply::Integer(self.id.number.cast_signed())),
-            ("mode", Reply::bulk("standalone")),
+            ("mode", Reply::bulk(mode)),
             ("role", Reply::bulk(role)),
             ("modules", Reply::Array(Vec::new())),
-        ])
+        ];
+        // A Sentinel has no role.
+        Reply::map(
+            fields.into_iter().filter(|(name, _)| !(self.is_on_sentinel_port && *name == "role")),
+        )
     }
 }

@@ -1,7 +1,7 @@
 //! How `PING`, `INFO`, `ROLE` and `HELLO` show that a client can't write through this gate.
 //!
 //! A thread probes the leader regularly, and `Gate::health` has its verdict: fine, or an [`Obstacle`].
-//! With an obstacle the gate looks like a replica that has lost its master. Clients and load balancers
+//! Without a leader the gate looks like a replica that has lost its master. Clients and load balancers
 //! know that state.
 
 use raft_node::redis::{Mistake, Reply, Words};
@@ -20,7 +20,8 @@ impl Gate {
         }
         // A subscriber pings only to keep its connection alive. After an error it would reconnect, and
         // lose messages.
-        if let Err(obstacle) = self.health.check()
+        if let Err(obstacle) = self.health.check_ready()
+            && !self.clients[place].is_on_sentinel_port
             && !self.clients[place].subscriber.is_subscribed()
         {
             return Ok(unwritable(&obstacle));
@@ -39,19 +40,20 @@ impl Gate {
 
     /// The section `Replication` of `INFO`.
     pub(super) fn about_replication(&self) -> String {
-        let role = match self.health.check() {
-            Ok(()) => "role:master".to_owned(),
-            Err(obstacle) => {
-                let reason = single_line(&obstacle);
-                format!("role:slave\r\nmaster_link_status:down\r\nraft_unwritable:{reason}")
-            }
+        let role = match self.health.check_contact() {
+            Ok(()) => "role:master\r\n",
+            Err(_) => "role:slave\r\nmaster_link_status:down\r\n",
         };
-        format!("{role}\r\nconnected_slaves:0\r\n")
+        let reason = match self.health.check() {
+            Ok(()) => String::new(),
+            Err(obstacle) => format!("raft_unwritable:{}\r\n", single_line(&obstacle)),
+        };
+        format!("{role}{reason}connected_slaves:0\r\n")
     }
 
     /// The reply to `ROLE`.
     pub(super) fn role(&self) -> Reply {
-        Reply::Array(match self.health.check() {
+        Reply::Array(match self.health.check_contact() {
             // The offset of replication, and the replicas.
             Ok(()) => vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())],
             // The master's host and port, the state of the link, and the offset.
@@ -67,7 +69,7 @@ impl Gate {
 
     /// The role in the reply to `HELLO`.
     pub(super) fn hello_role(&self) -> &'static str {
-        if self.health.check().is_ok() { "master" } else { "replica" }
+        if self.health.check_contact().is_ok() { "master" } else { "replica" }
     }
 }
 

@@ -111,9 +111,7 @@ impl Gate {
             ("Etcd", self.settings.etcd.as_ref().map_or_else(String::new, |etcd| etcd.lines())),
         ];
         let sections = sections.into_iter().chain(keyspace_lines.map(|lines| ("Keyspace", lines)));
-        let sections = sections.filter(|(name, _)| is_wanted(wanted, name));
-        let texts: Vec<_> = sections.map(|(name, lines)| format!("# {name}\r\n{lines}")).collect();
-        Reply::text(texts.join("\r\n"))
+        render_sections(sections, wanted)
     }
 
     /// The metrics, in the text format of Prometheus.
@@ -145,6 +143,16 @@ impl Gate {
         metrics.extend(self.settings.etcd.iter().flat_map(|etcd| etcd.list()));
         prometheus(&[metrics, audit::metrics(), certificate_metrics()].concat())
     }
+}
+
+/// The reply to `INFO`: those of the sections, each a name and its lines, that are `wanted`.
+pub(super) fn render_sections(
+    sections: impl IntoIterator<Item = (&'static str, String)>,
+    wanted: &[Bytes],
+) -> Reply {
+    let sections = sections.into_iter().filter(|(name, _)| is_wanted(wanted, name));
+    let texts: Vec<_> = sections.map(|(name, lines)| format!("# {name}\r\n{lines}")).collect();
+    Reply::text(texts.join("\r\n"))
 }
 
 /// Whether `INFO` with these words has this section.

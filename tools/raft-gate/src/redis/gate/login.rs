@@ -56,6 +56,9 @@ impl Gate {
         let access = self.settings.access.clone().token(token).ok();
         // A password that isn't a well-formed token is replaced by an empty one, which no user has.
         let token = TokenHash::of(if access.is_some() { token } else { b"" });
+        if name.is_none_or(|name| name == NO_NAME) && self.is_password_of_port(place, token) {
+            return Ok(self.welcome(place, hello).into());
+        }
         let name = name.map(Bytes::copy_from_slice);
         let client = &mut self.clients[place];
         client.stage = Stage::Login(Box::new(Login { name, token, access, hello }));
@@ -111,7 +114,7 @@ impl Gate {
         let Some(login) = self.client(id).and_then(|client| client.stage.login()) else { return };
         let Login { name, token, access, hello } = *login;
         let is_named = name.as_ref().is_some_and(|name| name != NO_NAME);
-        let needs_token = is_named || has_permissions || self.settings.requires_login;
+        let needs_token = is_named || has_permissions || self.requires_login(id.place);
         let user = match (owner, access) {
             (Some(owner), Some(access))
                 if !is_named || name.as_deref() == Some(owner.as_bytes()) =>
@@ -128,11 +131,16 @@ impl Gate {
             }
         };
         self.act_as(id.place, user);
-        let role = self.hello_role();
-        let client = &mut self.clients[id.place];
-        client.needs_login = false;
-        let reply = hello.map_or(Reply::OK, |hello| client.greet(hello, role));
+        let reply = self.welcome(id.place, hello);
         self.finish(id, &reply);
+    }
+
+    /// Notes that a client has logged in, and returns its reply.
+    fn welcome(&mut self, place: usize, hello: Option<Hello>) -> Reply {
+        let role = self.hello_role();
+        let client = &mut self.clients[place];
+        client.needs_login = false;
+        hello.map_or(Reply::OK, |hello| client.greet(hello, role))
     }
 
     /// Lets a client act as this user from now on.
@@ -155,8 +163,9 @@ impl Gate {
     pub(super) fn reset(&mut self, place: usize) {
         self.unsubscribe_all(place);
         self.act_as(place, UserId::GATE);
+        let needs_login = self.requires_login(place);
         let client = &mut self.clients[place];
-        client.needs_login = self.settings.requires_login;
+        client.needs_login = needs_login;
         client.version = Version::Two;
         client.reply_mode = ReplyMode::On;
         client.database = Database::default();

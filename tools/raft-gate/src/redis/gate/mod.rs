@@ -50,6 +50,7 @@ mod waiting;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,11 +64,11 @@ pub(crate) use clients::{Client, ClientId};
 pub(crate) use info::Counters;
 pub(crate) use login::Logins;
 use raft_node::client::{Access, Failure, Reason};
-use raft_node::config::Address;
 use raft_node::model::Time;
 use raft_node::redis::report::{REPORTS_LEVEL, ReportRequest};
 use raft_node::redis::{Cursors, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
-use raft_node::wire::{HelloRefusal, RefusalCause};
+use raft_node::wire::{HelloRefusal, ListedGate, RefusalCause};
+pub(crate) use sentinel::SentinelSettings;
 pub(crate) use users::{UserId, Users};
 
 use self::clients::Timer;
@@ -78,6 +79,10 @@ use self::users::User;
 use crate::cluster::{Cluster, Health};
 use crate::etcd::Metrics;
 use crate::redis::scripts::Scripts;
+
+/// Each gate numbers its clients from a random start, so that the id from another gate, or from before a restart,
+/// names nobody here. Ids stay below 2^53, and so exact in JavaScript.
+const FIRST_CLIENT_NUMBERS: Range<u64> = 1..1 << 52;
 
 /// What doesn't change while the gate runs.
 #[derive(Clone, Debug)]
@@ -96,10 +101,7 @@ pub(crate) struct Settings {
     pub(crate) access: Access,
     /// Where clients connect.
     pub(crate) port: u16,
-    /// The masters that `SENTINEL MASTERS` lists.
-    pub(crate) sentinel_names: Vec<String>,
-    /// Their address, unless it is the one at which a client has reached the gate.
-    pub(crate) sentinel_address: Option<Address>,
+    pub(crate) sentinel: SentinelSettings,
     /// The metrics of the etcd side, if the gate serves etcd clients.
     pub(crate) etcd: Option<Arc<Metrics>>,
 }
@@ -147,6 +149,10 @@ pub(crate) struct Gate {
     health: Arc<Health>,
     /// The hosts that have most recently asked `SENTINEL` for a master.
     sentinel_hosts: LruCache<IpAddr, ()>,
+    /// The gates with a Sentinel port that reach the leader, the master first.
+    roster: Vec<ListedGate>,
+    /// Whether no leader has confirmed that list within the timeout.
+    is_roster_stale: bool,
     /// Whether all nodes are known to have [`REPORTS_LEVEL`].
     nodes_report: bool,
     /// How many voters are a majority, once that is known.
@@ -197,11 +203,13 @@ impl Gate {
             parameters: Parameters::default(),
             health: Arc::default(),
             sentinel_hosts: LruCache::sparse(sentinel::MAX_HOSTS),
+            roster: Vec::new(),
+            is_roster_stale: false,
             nodes_report: false,
             majority: None,
             deferred_waits: BTreeSet::new(),
             clients: Slab::new(),
-            next_client: 1,
+            next_client: rand::random_range(FIRST_CLIENT_NUMBERS),
             logins: VecDeque::new(),
             checks_logins: false,
             timers: BTreeSet::new(),
@@ -236,7 +244,7 @@ impl Gate {
     /// Lets a simulation be repeated: seeds the random numbers, and keeps the nodes from timing commands.
     pub(super) fn with_seed(self, seed: u64) -> Gate {
         let parameters = self.parameters.without_slow_log();
-        Gate { random: StdRng::seed_from_u64(seed), parameters, ..self }
+        Gate { random: StdRng::seed_from_u64(seed), next_client: 1, parameters, ..self }
     }
 
     /// Names something that the gate keeps for clients. After the last one has gone, that is a leak.

@@ -22,7 +22,6 @@ use super::Gate;
 use super::clients::{Client, ClientId, Stage};
 use super::read_table::ReadTable;
 use super::requests::{Handled, Outcome};
-use super::sentinel::is_sentinel_channel;
 use super::tracking::Options;
 use super::users::UserId;
 
@@ -216,6 +215,9 @@ impl Gate {
             [] => self.clients[place].subscriber.topics(kind).collect(),
             _ => topics.collect::<Result<Vec<_>, _>>().map_err(Mistake::Other)?,
         };
+        if action == Action::Subscribe {
+            self.clients[place].check_room_for_topics(topics.iter().map(Topic::weight).sum())?;
+        }
         self.change_topics(place, action, topics, Purpose::Messages(kind));
         Ok(Outcome::Begun)
     }
@@ -233,13 +235,16 @@ impl Gate {
         purpose: Purpose,
     ) {
         let subscribes = action == Action::Subscribe;
-        let Client { id, user, subscriber, stage, .. } = &mut self.clients[place];
+        let Client { id, user, subscriber, stage, is_on_sentinel_port, .. } =
+            &mut self.clients[place];
         let id = *id;
         let registry = &mut self.users[*user].registry;
         let mut is_changed = false;
         // Only the topics that the client doesn't have yet, or still has, concern the leader.
         let changed = topics.iter().filter(|topic| subscriber.has(topic) != subscribes);
-        for topic in changed.filter(|topic| !is_sentinel_channel(topic)) {
+        // Sentinel's topics don't, so they need no permission, and get no published messages.
+        let is_of_sentinel = |topic| *is_on_sentinel_port || self.settings.sentinel.reserves(topic);
+        for topic in changed.filter(|topic| !is_of_sentinel(topic)) {
             registry.edit(topic, |members| {
                 if subscribes {
                     members.joining.insert(id);

@@ -48,6 +48,7 @@ impl Gate {
     pub(super) fn begin(&mut self, place: usize, request: Request, now: Now) -> Begun {
         let words = if let Request::Words(words) = &request { &words[..] } else { &[] };
         let entry = words.first().and_then(|name| find(name));
+        let entry = entry.filter(|entry| self.offers(place, entry.name, words));
         let unanswered = entry.map(|entry| self.statistics.begin(entry, words, now.time));
         self.clients[place].unanswered.push_back(unanswered.unwrap_or_default());
         let begun = self.try_to_begin(place, entry, request, now);

@@ -135,7 +135,7 @@ impl Gate {
     fn find_receiver(&self, place: usize, number: i64) -> Result<ClientId, Mistake> {
         let mut clients = self.clients.iter().map(|(_, client)| client);
         let found = clients.find(|client| client.id.number == number.cast_unsigned());
-        match found {
+        match found.filter(|other| !other.is_on_sentinel_port) {
             Some(other) if self.have_same_user(&self.clients[place], other) => Ok(other.id),
             _ => Err(Mistake::Other("The client ID you want redirect to does not exist")),
         }

@@ -64,11 +64,10 @@ impl Store {
             requires_login: false,
             access: Access::new(),
             port: 6379,
-            sentinel_names: Vec::new(),
-            sentinel_address: None,
+            sentinel: Default::default(),
             etcd: None,
         };
-        let gate = Gate::new(settings, now);
+        let gate = Gate { next_client: 1, ..Gate::new(settings, now) };
         let mut local = Local::new(Box::new(Interpreter::new()));
         local.log_time = LogTime(now.time.as_nanos());
         Store { gate, local, max_calls: usize::MAX, once: BTreeMap::new(), now }

@@ -1,0 +1,72 @@
+//! Turns the keys of `[Gate]` about Sentinel into the gate's settings.
+
+use std::fs::File;
+use std::io::Read;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use raft_node::config::{Address, Gate};
+use raft_node::kv::TokenHash;
+use raft_node::wire::{Announcement, GatePort, ListedGate};
+use sha2::{Digest, Sha256};
+
+use crate::exit::Exit;
+use crate::redis::gate::SentinelSettings;
+
+const MAX_PASSWORD_FILE_BYTES: usize = 1024;
+
+/// `redis` and `sentinel` are the addresses at which the gate listens.
+pub(super) fn settings(
+    gate: &Gate,
+    redis: Option<SocketAddr>,
+    sentinel: Option<SocketAddr>,
+) -> Result<SentinelSettings, Exit> {
+    if sentinel.is_some() && redis.is_none() {
+        let text = "Sentinel in [Gate] sends clients to the Redis port, which is off";
+        return Err(Exit::Configuration(text.to_owned()));
+    }
+    Ok(SentinelSettings {
+        names: gate.sentinel_names.clone(),
+        address: gate.sentinel_address.clone(),
+        is_off_on_data_port: !gate.sentinel_on_redis_port,
+        password: gate.sentinel_password_file.as_deref().map(read_password).transpose()?,
+        announcement: redis
+            .zip(sentinel)
+            .map(|(redis, sentinel)| announcement(gate, redis, sentinel)),
+    })
+}
+
+fn announcement(gate: &Gate, redis: SocketAddr, sentinel: SocketAddr) -> Announcement {
+    let public_data = gate.sentinel_address.clone();
+    let on_same_host = public_data.clone().map(|data| Address { port: sentinel.port(), ..data });
+    let listed = ListedGate {
+        id: rand::random(),
+        data: announced_port(public_data, redis),
+        sentinel: announced_port(gate.sentinel_announce.clone().or(on_same_host), sentinel),
+    };
+    let hash = Sha256::digest(&gate.sentinel_names[0]);
+    let group = u64::from_le_bytes(*hash.first_chunk().expect("the hash is longer"));
+    Announcement { group, rank: Announcement::NEWCOMER, gate: listed }
+}
+
+fn announced_port(public: Option<Address>, bound: SocketAddr) -> GatePort {
+    match public {
+        Some(Address { host, port }) => GatePort { host, port },
+        None if bound.ip().is_unspecified() => GatePort { host: String::new(), port: bound.port() },
+        None => GatePort { host: bound.ip().to_string(), port: bound.port() },
+    }
+}
+
+fn read_password(path: &Path) -> Result<TokenHash, Exit> {
+    let mistake =
+        |what| Exit::Configuration(format!("SentinelPasswordFile {} {what}", path.display()));
+    let mut text = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_PASSWORD_FILE_BYTES as u64 + 1).read_to_end(&mut text))
+        .map_err(|error| mistake(format!("can't be read: {error}")))?;
+    let password = text.trim_ascii();
+    if password.is_empty() || text.len() > MAX_PASSWORD_FILE_BYTES {
+        return Err(mistake(format!("must have 1 to {MAX_PASSWORD_FILE_BYTES} bytes")));
+    }
+    Ok(TokenHash::of(password))
+}

@@ -1,0 +1,125 @@
+//! How connections to the Sentinel port differ from others: their commands, their login, and their `INFO`.
+
+use bytes::Bytes;
+use raft_node::kv::TokenHash;
+use raft_node::redis::table::VERSION;
+use raft_node::redis::{Mistake, Reply};
+
+use super::run_id;
+use crate::redis::command::name_with_subcommand;
+use crate::redis::gate::Gate;
+use crate::redis::gate::clients::{Client, ClientId};
+use crate::redis::gate::info::render_sections;
+
+/// All that the port offers. None of it reaches the data, or other connections.
+const COMMANDS: [&str; 17] = [
+    "auth",
+    "client|getname",
+    "client|id",
+    "client|info",
+    "client|setinfo",
+    "client|setname",
+    "hello",
+    "info",
+    "ping",
+    "psubscribe",
+    "punsubscribe",
+    "quit",
+    "reset",
+    "role",
+    "sentinel",
+    "subscribe",
+    "unsubscribe",
+];
+
+/// The most memory for the subscriptions of a connection, which is enough for all of Sentinel's channels. No
+/// leader bounds them, and each event is matched against all patterns.
+const MAX_SUBSCRIPTION_BYTES: usize = 16 << 10;
+
+impl Gate {
+    /// Whether new connections should wait in the kernel's queue, because the gate has just started.
+    pub(crate) fn awaits_roster(&self) -> bool {
+        self.roster.is_empty() && !self.is_roster_stale
+    }
+
+    /// Adds a client of the Sentinel port, unless the gate has lost the leader. Some clients take any reply as
+    /// final, but all try the next sentinel after a closed connection.
+    pub(crate) fn connect_to_sentinel(&mut self, address: String) -> Option<ClientId> {
+        if self.is_roster_stale {
+            return None;
+        }
+        let id = self.connect(address);
+        self.clients[id.place].is_on_sentinel_port = true;
+        self.clients[id.place].needs_login = self.requires_login(id.place);
+        Some(id)
+    }
+
+    pub(super) fn clients_on_sentinel_port(&self) -> Vec<ClientId> {
+        let clients = self.clients.iter().map(|(_, client)| client);
+        clients.filter(|client| client.is_on_sentinel_port).map(|client| client.id).collect()
+    }
+
+    /// Whether the client's port has the command of this `name`. `words` are the whole request.
+    pub(crate) fn offers(&self, place: usize, name: &str, words: &[Bytes]) -> bool {
+        if !self.clients[place].is_on_sentinel_port {
+            return !(self.settings.sentinel.is_off_on_data_port && name == "sentinel");
+        }
+        let full_name = words.get(1).and_then(|word| name_with_subcommand(name, word));
+        COMMANDS.iter().any(|offered| *offered == name || Some(*offered) == full_name)
+    }
+
+    /// Whether the client's port serves only those that have logged in.
+    pub(crate) fn requires_login(&self, place: usize) -> bool {
+        match self.clients[place].is_on_sentinel_port {
+            true => self.settings.sentinel.password.is_some(),
+            false => self.settings.requires_login,
+        }
+    }
+
+    pub(crate) fn is_password_of_port(&self, place: usize, password: TokenHash) -> bool {
+        self.clients[place].is_on_sentinel_port && self.settings.sentinel.password == Some(password)
+    }
+
+    /// The reply to `ROLE`.
+    pub(crate) fn sentinel_role(&self) -> Reply {
+        let names = self.settings.sentinel.names.iter().cloned().map(Reply::bulk);
+        Reply::Array(vec![Reply::bulk("sentinel"), Reply::Array(names.collect())])
+    }
+
+    /// The reply to `INFO` for the `wanted` sections.
+    pub(crate) fn sentinel_info(&self, place: usize, wanted: &[Bytes]) -> Reply {
+        let client = &self.clients[place];
+        let server = format!(
+            "redis_version:{VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\n\
+             uptime_in_seconds:{}\r\n",
+            self.settings.sentinel.own_gate().map(run_id).unwrap_or_default(),
+            client.dialed_address().map_or(0, |address| address.port),
+            self.now.time.since(self.started).as_secs(),
+        );
+        render_sections([("Server", server), ("Sentinel", self.about_masters(client))], wanted)
+    }
+
+    fn about_masters(&self, client: &Client) -> String {
+        let names = &self.settings.sentinel.names;
+        let mut lines = format!("sentinel_masters:{}\r\nsentinel_tilt:0\r\n", names.len());
+        let Some(master) = self.master_for(client) else { return lines };
+        let sentinels = self.roster.len();
+        for (index, name) in names.iter().enumerate() {
+            lines += &format!(
+                "master{index}:name={name},status=ok,address={master},slaves=0,sentinels={sentinels}\r\n"
+            );
+        }
+        lines
+    }
+}
+
+impl Client {
+    /// Checks that its port allows further subscriptions that take this much memory.
+    pub(crate) fn check_room_for_topics(&self, bytes: usize) -> Result<(), Mistake> {
+        if self.is_on_sentinel_port && self.subscriber.held_bytes() + bytes > MAX_SUBSCRIPTION_BYTES
+        {
+            return Err(Mistake::Other("too many subscriptions for a connection to Sentinel"));
+        }
+        Ok(())
+    }
+}
