@@ -10,6 +10,7 @@ x-node: &node
     RAFT_CLUSTER_FORMCLUSTER: ${RAFT_CLUSTER_FORMCLUSTER:-yes}
     RAFT_CLUSTER_AUTOJOIN: "True"
     RAFT_CLUSTER_DATADIRECTORY: /var/lib/raft
+    RAFT_GATE_SENTINEL: 0.0.0.0:26379
     # The rest of mem_limit is for the gate and the kernel.
     RAFT_STORAGE_MAXMEMORY: 1GiB
   mem_limit: 2g
@@ -31,17 +32,17 @@ services:
     <<: *node
     command: raft --node 1 --gate --listen 0.0.0.0 --http 0.0.0.0:8111
     volumes: ["data-1:/var/lib/raft"]
-    ports: ["127.0.0.1:6379:6379", "127.0.0.1:2379:2379"]
+    ports: ["127.0.0.1:6379:6379", "127.0.0.1:26379:26379", "127.0.0.1:2379:2379"]
   raft-2:
     <<: *node
     command: raft --node 2 --gate --listen 0.0.0.0 --http 0.0.0.0:8111
     volumes: ["data-2:/var/lib/raft"]
-    ports: ["127.0.0.1:6380:6379", "127.0.0.1:2380:2379"]
+    ports: ["127.0.0.1:6380:6379", "127.0.0.1:26380:26379", "127.0.0.1:2380:2379"]
   raft-3:
     <<: *node
     command: raft --node 3 --gate --listen 0.0.0.0 --http 0.0.0.0:8111
     volumes: ["data-3:/var/lib/raft"]
-    ports: ["127.0.0.1:6381:6379", "127.0.0.1:2381:2379"]
+    ports: ["127.0.0.1:6381:6379", "127.0.0.1:26381:26379", "127.0.0.1:2381:2379"]
 
 volumes:
   data-1:

@@ -25,6 +25,7 @@ BRIDGE_ADDRESS = f"{SUBNET}.1"
 HOST_NUMBERS = itertools.count(2)
 BUNDLE = Path("/run/bundle")
 ROOT = BUNDLE / "rootfs"
+WHO_IS_MASTER = ("sentinel", "get-master-addr-by-name", "mymaster")
 
 
 def run(*words, **options):

@@ -7,7 +7,7 @@ import ssl
 from functools import partial
 
 from control_plane import HOSTS, ControlPlane
-from engine import CONTAINERS, ROOT, EngineTest, redis, run
+from engine import CONTAINERS, ROOT, WHO_IS_MASTER, EngineTest, redis, run
 from kubelet import ASSIGNED_IDS, Kubelet, Pod
 from scenarios.apiserver import CORE
 from scenarios.load import Failed, Load, eventually, retry, wait
@@ -88,8 +88,9 @@ class Chart(EngineTest):
         self.settle(voters=3)
         retry("a write", lambda: redis(self.gate(), "set", "greeting", "hello"))
         self.assertRegex(self.gate().execute("raft", "--check-config"), "MaxMemory += 1638MiB")
-        master = partial(redis, self.gate(), "sentinel", "get-master-addr-by-name", "mymaster")
-        eventually("the master", master, "raft.default.svc\n6379")
+        for port in ("6379", "26379"):
+            master = partial(redis, self.gate(), "-p", port, *WHO_IS_MASTER)
+            eventually("the master", master, "raft.default.svc\n6379")
         nodes = self.nodes()
         survivors = [nodes["raft-1"], *self.kubelet.behind("raft").values()]
 

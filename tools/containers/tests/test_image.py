@@ -6,7 +6,7 @@ import tarfile
 from functools import partial
 from pathlib import Path
 
-from engine import CONTAINERS, IMAGE, EngineTest, Spec, redis, run
+from engine import CONTAINERS, IMAGE, WHO_IS_MASTER, EngineTest, Spec, redis, run
 from scenarios.load import retry
 
 DATA = "/var/lib/raft"
@@ -72,6 +72,9 @@ class Compose(EngineTest):
         self.up("raft-1")
         for container in self.containers.values():
             self.assertEqual(retry("a read", partial(redis, container, "get", "greeting")), "hello")
+        master = redis(self.containers["raft-1"], "-p", "26379", *WHO_IS_MASTER)
+        survivors = [f"{self.containers[name].address}\n6379" for name in ("raft-2", "raft-3")]
+        self.assertIn(master, survivors)
 
     def test_a_name_makes_another_cluster_with_other_volumes(self):
         for name, variables in {"raft": [], "billing": ["RAFT_CLUSTER_NAME=billing"]}.items():

@@ -13,7 +13,7 @@ spec:
     {{- include "raft.selector" $component | nindent 4 }}
   ports:
     - {name: redis, port: 6379, targetPort: redis}
-    - {name: sentinel, port: 26379, targetPort: redis}
+    - {name: sentinel, port: 26379, targetPort: sentinel}
     - {name: etcd, port: 2379, targetPort: etcd}
 ---
 apiVersion: apps/v1
@@ -49,6 +49,7 @@ spec:
           command:
             - raft-gate
             - --redis={{ .Values.listenAddress }}:6379
+            - --sentinel={{ .Values.listenAddress }}:26379
             - --etcd={{ .Values.listenAddress }}:2379
             {{- if $hasTls }}
             - --server-cert=/etc/raft/gate/tls.crt
@@ -56,6 +57,7 @@ spec:
             {{- end }}
           ports:
             - {name: redis, containerPort: 6379}
+            - {name: sentinel, containerPort: 26379}
             - {name: etcd, containerPort: 2379}
           lifecycle:
             preStop:
