@@ -101,7 +101,10 @@ fn a_read_moves_to_the_next_node_when_one_is_silent() {
     let seen = client.get(&[b"k"]).unwrap();
     assert_eq!(seen.answer, [None]);
     assert_eq!(seen.read_index, Index(9));
-    assert_eq!(silent.count(), 1);
+    // While the second node is dialed, the lookout may ask the first for its status.
+    let mut requests = silent.requests();
+    requests.retain(|request| request.body != RequestBody::Status);
+    assert_eq!(requests.len(), 1, "{requests:?}");
 }
 
 #[test]
