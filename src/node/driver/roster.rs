@@ -82,8 +82,10 @@ impl Driver {
         let Some(owner) = self.owner_of_gate(client) else {
             return Roster { is_complete: true, gates: Vec::new() };
         };
-        if let Ok(remote) = self.clients.origin(client).address.parse::<SocketAddr>() {
-            fill_in_hosts(&mut announcement.gate, remote.ip().to_canonical());
+        let (_, configuration) = self.raft.configuration();
+        let own_address = configuration.member(self.about.me).map_or("", |me| me.address.as_str());
+        if let Some(host) = public_host(&self.clients.origin(client).address, own_address) {
+            fill_in_hosts(&mut announcement.gate, &host);
         }
         self.rosters.drop_absent(self.now, |client| self.clients.is_connected(client));
         self.rosters.note(client, owner, announcement, self.now)
@@ -102,11 +104,24 @@ impl Driver {
     }
 }
 
-/// Gives a gate with wildcard addresses the one that it calls from, unless that is useless on other hosts.
-fn fill_in_hosts(gate: &mut ListedGate, remote: IpAddr) {
+/// The host of a gate that calls from this address, unless it is useless on other hosts. One that calls over
+/// loopback has the leader's host.
+fn public_host(gate_address: &str, leader_address: &str) -> Option<String> {
+    let remote = gate_address.parse::<SocketAddr>().ok()?.ip().to_canonical();
+    if !remote.is_loopback() {
+        return Some(remote.to_string());
+    }
+    let (host, _) = leader_address.rsplit_once(':')?;
+    let host = host.trim_matches(['[', ']']);
+    let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    (!is_loopback).then(|| host.to_owned())
+}
+
+/// Replaces the wildcard addresses of a gate.
+fn fill_in_hosts(gate: &mut ListedGate, host: &str) {
     for port in [&mut gate.data, &mut gate.sentinel] {
-        if port.host.is_empty() && !remote.is_loopback() {
-            port.host = remote.to_string();
+        if port.host.is_empty() {
+            host.clone_into(&mut port.host);
         }
     }
 }
@@ -138,6 +153,19 @@ mod tests {
         // If all are silent, it was probably the leader that paused.
         assert_eq!(announce(60, 7, 2), (false, vec![7]));
         assert_eq!(announce(60, 8, 0), (false, vec![8, 7]));
+    }
+
+    #[test]
+    fn a_gate_that_calls_over_loopback_has_the_host_of_the_leader() {
+        for (gate, leader, host) in [
+            ("10.0.0.2:9", "a.example:1", Some("10.0.0.2")),
+            ("127.0.0.1:9", "a.example:1", Some("a.example")),
+            ("[::1]:9", "[fd00::1]:1", Some("fd00::1")),
+            ("127.0.0.1:9", "127.0.0.1:1", None),
+            ("127.0.0.1:9", "localhost:1", None),
+        ] {
+            assert_eq!(public_host(gate, leader).as_deref(), host);
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Turns the keys of `[Gate]` about Sentinel into the gate's settings.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -25,6 +25,11 @@ pub(super) fn settings(
         let text = "Sentinel in [Gate] sends clients to the Redis port, which is off";
         return Err(Exit::Configuration(text.to_owned()));
     }
+    let is_public = |address: SocketAddr| !address.ip().is_loopback();
+    if sentinel.is_some_and(is_public) && redis.is_some_and(|redis| is_local(gate, redis)) {
+        let text = "Sentinel in [Gate] would send clients of other hosts to a loopback address: change Redis, or set SentinelAddress";
+        return Err(Exit::Configuration(text.to_owned()));
+    }
     Ok(SentinelSettings {
         names: gate.sentinel_names.clone(),
         address: gate.sentinel_address.clone(),
@@ -44,9 +49,20 @@ fn announcement(gate: &Gate, redis: SocketAddr, sentinel: SocketAddr) -> Announc
         data: announced_port(public_data, redis),
         sentinel: announced_port(gate.sentinel_announce.clone().or(on_same_host), sentinel),
     };
-    let hash = Sha256::digest(&gate.sentinel_names[0]);
+    let mut name = gate.sentinel_names[0].clone();
+    if is_local(gate, redis) {
+        // As the master of other hosts' gates, it would send their clients to whatever listens there.
+        name += "@";
+        name += &fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    }
+    let hash = Sha256::digest(name);
     let group = u64::from_le_bytes(*hash.first_chunk().expect("the hash is longer"));
     Announcement { group, rank: Announcement::NEWCOMER, gate: listed }
+}
+
+/// Whether only clients on the gate's own host can reach its Redis port.
+const fn is_local(gate: &Gate, redis: SocketAddr) -> bool {
+    redis.ip().is_loopback() && gate.sentinel_address.is_none()
 }
 
 fn announced_port(public: Option<Address>, bound: SocketAddr) -> GatePort {

@@ -164,10 +164,16 @@ fn the_port_serves_monitoring_and_reaches_neither_data_nor_other_clients() {
 #[test]
 fn gates_list_their_public_addresses_and_only_those_with_the_same_name() {
     let (file, _) = cluster();
-    let _jobs = Sentinel::start(&file, &["--sentinel-names", "jobs"]);
+    let _jobs =
+        Sentinel::start(&file, &["--sentinel-names", "jobs", "--sentinel-address", "j.example:7"]);
+    let only_on_loopback = Sentinel::start(&file, &[]);
     let first = Sentinel::start(&file, &["--sentinel-address", "a.example:7"]);
-    let _second = Sentinel::start(&file, &["--sentinel-announce", "b.example:8"]);
-    let third = Sentinel::start(&file, &[]);
+    let _second = Sentinel::start(
+        &file,
+        &["--sentinel-announce", "b.example:8", "--sentinel-address", "b.example:7"],
+    );
+    let third = Sentinel::start(&file, &["--sentinel-address", "c.example:7"]);
+    only_on_loopback.expect(WHO_IS_MASTER, &[&only_on_loopback.as_master()]);
     assert_eq!(third.ask(WHO_IS_MASTER), "*2 a.example 7");
     let derived = format!(" ip a.example port {} ", first.address.port());
     third.expect(OTHERS, &["*2 *10 ", &derived, " ip b.example port 8 "]);
@@ -202,4 +208,6 @@ fn the_password_opens_only_the_sentinel_port() {
     start("true", &["--check-config"]).ends_with(78, &["can't be read"]);
     start("echo >word", &["--check-config"]).ends_with(78, &["must have 1 to"]);
     start("true", &["--check-config", "--redis", "off"]).ends_with(78, &["which is off"]);
+    let public = ["--check-config", "--sentinel", "0.0.0.0:26379"];
+    Gate::run("true", &file, &public).ends_with(78, &["to a loopback address"]);
 }
