@@ -28,7 +28,7 @@ use self::stopping::SHUTDOWN_CHECK_INTERVAL;
 use crate::cluster::{ANNOUNCEMENT_PAUSE, Cluster, Presence, announce};
 use crate::etcd::Etcd;
 use crate::exit::Exit;
-use crate::redis::gate::{Gate, Now, Settings};
+use crate::redis::gate::{Client, Gate, Now, Settings};
 use crate::redis::resp::{Filled, Reader};
 use crate::redis::socket::Socket;
 use crate::redis::upstream::{Dialer, Ended, FIRST_LINK, Io, Links, Pool, UPSTREAMS, Upstream};
@@ -340,7 +340,7 @@ impl Server {
             return;
         }
         let client = match is_for_sentinel {
-            true => self.gate.connect_to_sentinel(arrival.address.clone()),
+            true => self.gate.connect_to_sentinel(arrival.address.clone(), self.max_clients),
             false => Some(self.gate.connect(arrival.address.clone())),
         };
         let Some(client) = client else { return };
@@ -423,6 +423,9 @@ impl Server {
             && let Some(heaviest) = self.gate.weigh(place)
         {
             self.expel(heaviest, TOO_HEAVY);
+        }
+        if self.gate.clients.get(place).is_some_and(Client::overloads_sentinel_port) {
+            self.expel(place, "it takes more memory than a client of Sentinel needs");
         }
     }
 

@@ -211,3 +211,18 @@ fn the_password_opens_only_the_sentinel_port() {
     let public = ["--check-config", "--sentinel", "0.0.0.0:26379"];
     Gate::run("true", &file, &public).ends_with(78, &["to a loopback address"]);
 }
+
+#[test]
+fn the_clients_of_one_port_cannot_drive_out_those_of_the_other() {
+    let (file, _) = cluster();
+    let gate = Gate::start(&file, &[WITH_PORT, ["--max-clients", "4"]].concat());
+    let mut sentinel = Sentinel::of(gate);
+    let [mut heavy, _idle] = [(); 2].map(|()| sentinel.subscribe("SUBSCRIBE +switch-master"));
+    assert_eq!(Client::connect(sentinel.address).rest(), b"");
+    assert_eq!(sentinel.gate.connect().ask("CLIENT KILL TYPE pubsub"), ":0");
+    let request = format!("*2\r\n$4\r\nPING\r\n$900000\r\n{}", "x".repeat(300_000));
+    // The gate may close the connection before it has read all of it.
+    let _ = heavy.try_send(&request);
+    sentinel.gate.wait_for_output("client_expelled");
+    assert_eq!(sentinel.ask("PING"), "+PONG");
+}

@@ -153,6 +153,8 @@ pub(crate) struct Gate {
     roster: Vec<ListedGate>,
     /// Whether no leader has confirmed that list within the timeout.
     is_roster_stale: bool,
+    /// How many of the clients are on the Sentinel port.
+    sentinel_connections: usize,
     /// Whether all nodes are known to have [`REPORTS_LEVEL`].
     nodes_report: bool,
     /// How many voters are a majority, once that is known.
@@ -205,6 +207,7 @@ impl Gate {
             sentinel_hosts: LruCache::sparse(sentinel::MAX_HOSTS),
             roster: Vec::new(),
             is_roster_stale: false,
+            sentinel_connections: 0,
             nodes_report: false,
             majority: None,
             deferred_waits: BTreeSet::new(),
@@ -276,6 +279,7 @@ impl Gate {
         self.unsubscribe_all(place);
         let client = self.clients.remove(place);
         self.held_bytes -= client.held_bytes;
+        self.sentinel_connections -= usize::from(client.is_on_sentinel_port);
         // The client had commands under way. An unsent batch that now serves nobody is dropped.
         if !client.is_free() {
             let clients = &self.clients;

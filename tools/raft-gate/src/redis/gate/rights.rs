@@ -100,7 +100,7 @@ impl Gate {
     /// Whether the client at `place` may list, kill or unblock the `other` connection.
     pub(super) fn may_manage(&self, place: usize, other: &Client) -> bool {
         let own = &self.clients[place];
-        own.is_admin || self.have_same_user(own, other)
+        !other.is_on_sentinel_port && (own.is_admin || self.have_same_user(own, other))
     }
 
     pub(super) fn have_same_user(&self, one: &Client, other: &Client) -> bool {

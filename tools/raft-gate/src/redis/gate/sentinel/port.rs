@@ -36,6 +36,9 @@ const COMMANDS: [&str; 17] = [
 /// leader bounds them, and each event is matched against all patterns.
 const MAX_SUBSCRIPTION_BYTES: usize = 16 << 10;
 
+/// The most memory for all buffers of a connection. Its requests and replies are short.
+const MAX_HELD_BYTES: usize = 256 << 10;
+
 impl Gate {
     /// Whether new connections should wait in the kernel's queue, because the gate has just started.
     pub(crate) fn awaits_roster(&self) -> bool {
@@ -44,10 +47,16 @@ impl Gate {
 
     /// Adds a client of the Sentinel port, unless the gate has lost the leader. Some clients take any reply as
     /// final, but all try the next sentinel after a closed connection.
-    pub(crate) fn connect_to_sentinel(&mut self, address: String) -> Option<ClientId> {
-        if self.is_roster_stale {
+    pub(crate) fn connect_to_sentinel(
+        &mut self,
+        address: String,
+        max_clients: usize,
+    ) -> Option<ClientId> {
+        // The port may need no login, so it leaves half of the connections to the data port.
+        if self.is_roster_stale || self.sentinel_connections >= max_clients.div_ceil(2) {
             return None;
         }
+        self.sentinel_connections += 1;
         let id = self.connect(address);
         self.clients[id.place].is_on_sentinel_port = true;
         self.clients[id.place].needs_login = self.requires_login(id.place);
@@ -114,6 +123,11 @@ impl Gate {
 }
 
 impl Client {
+    /// Whether it takes memory that the clients of the data port need.
+    pub(crate) const fn overloads_sentinel_port(&self) -> bool {
+        self.is_on_sentinel_port && self.held_bytes > MAX_HELD_BYTES
+    }
+
     /// Checks that its port allows further subscriptions that take this much memory.
     pub(crate) fn check_room_for_topics(&self, bytes: usize) -> Result<(), Mistake> {
         if self.is_on_sentinel_port && self.subscriber.held_bytes() + bytes > MAX_SUBSCRIPTION_BYTES
