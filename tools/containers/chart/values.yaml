@@ -61,6 +61,8 @@ gate:
   topologyKey: kubernetes.io/hostname
   # How long a gate goes on serving once its pod is deleted, so that the Service stops sending it clients first.
   drainSeconds: 5
+  # The port of the gates that serves the Service's 26379. Gates of version 0.9 have only `redis`.
+  sentinelTarget: sentinel
   # TLS between clients and gates.
   tls:
     enabled: false

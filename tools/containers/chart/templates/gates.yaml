@@ -13,7 +13,7 @@ spec:
     {{- include "raft.selector" $component | nindent 4 }}
   ports:
     - {name: redis, port: 6379, targetPort: redis}
-    - {name: sentinel, port: 26379, targetPort: sentinel}
+    - {name: sentinel, port: 26379, targetPort: {{ .Values.gate.sentinelTarget | default "redis" }}}
     - {name: etcd, port: 2379, targetPort: etcd}
 ---
 apiVersion: apps/v1
