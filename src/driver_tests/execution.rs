@@ -330,6 +330,12 @@ fn pushes_leave_room_for_records_and_records_for_locks_in_memory_and_on_the_volu
         let moved = call(&mut cluster, leader, write("LMOVE jobs active LEFT LEFT"));
         assert_eq!(moved, Reply::bulk("0"));
 
+        // What a deletion frees belongs to the reserve, also within its batch.
+        let freeing = write("DEL lock; HSET unacked more 1; HDEL unacked 0; RPUSH jobs more");
+        let request = cluster.ask(leader, 0, freeing);
+        let [one, full] = [Reply::Integer(1), refusal];
+        assert_eq!(replies(&mut cluster, request), [one.clone(), full.clone(), one, full]);
+
         let mut after_restarts = 0;
         for start in 0..3 {
             cluster.kill(leader);

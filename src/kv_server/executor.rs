@@ -143,10 +143,10 @@ impl Executor for StoreService {
     fn write_job(&self, writes: Writes) -> Job {
         let size = self.store().size();
         let spare = Spare {
-            max_bytes: size.saturating_add(writes.spare_bytes.for_all),
-            max_bytes_for_records: size.saturating_add(writes.spare_bytes.for_records),
-            max_bytes_for_locks: size.saturating_add(writes.spare_bytes.for_locks),
-            max_bytes_for_consumers: size.saturating_add(writes.spare_bytes.for_consumers),
+            max_bytes: size.saturating_add_signed(writes.spare_bytes.for_all),
+            max_bytes_for_records: size.saturating_add_signed(writes.spare_bytes.for_records),
+            max_bytes_for_locks: size.saturating_add_signed(writes.spare_bytes.for_locks),
+            max_bytes_for_consumers: size.saturating_add_signed(writes.spare_bytes.for_consumers),
             is_of_volume: writes.spare_bytes.is_of_volume,
         };
         let environment = Environment {

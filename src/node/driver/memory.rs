@@ -10,12 +10,15 @@ use std::iter;
 use std::time::Duration;
 
 use super::refusal::RequestRefusal;
-use super::reserves::{Baseline, SpareBytes};
+use super::reserves::{Baseline, SpareBytes, headroom};
 use super::{Driver, Notice};
 use crate::model::{Member, NodeId, Time};
 
 /// What a node needs without any data, mostly for buffers.
 const EMPTY_BYTES: u64 = 24 << 20;
+
+/// Stands in for an unknown limit, and still allows sums. It is far above the highest `MaxMemory`.
+const UNLIMITED_BYTES: u64 = 1 << 60;
 
 /// The part of the limit that must be free again before a notice says so, so that a node at its limit
 /// doesn't say it again and again. Scans can always take as much, too.
@@ -86,7 +89,7 @@ impl Driver {
         let told = self.memory.others.entry(member).or_default();
         told.has_excess = max_memory == Some(0);
         if !told.has_excess {
-            told.limit = max_memory;
+            told.limit = max_memory.map(|limit| limit.min(UNLIMITED_BYTES));
         }
     }
 
@@ -210,7 +213,7 @@ impl Driver {
             return None;
         }
         let free = match growth.is_for_locks {
-            true => with_allocator(self.spare_memory().for_locks),
+            true => with_allocator(self.spare_memory().for_locks.max(0).cast_unsigned()),
             false => limit.saturating_sub(needed),
         };
         if awaited < free {
@@ -231,18 +234,17 @@ impl Driver {
 
     pub(super) fn spare_memory(&self) -> SpareBytes {
         let data_bytes = self.data_bytes();
-        let limit = self.lowest_max_memory().unwrap_or(u64::MAX);
+        let limit = self.lowest_max_memory().unwrap_or(UNLIMITED_BYTES);
         let room = without_allocator(self.free_memory());
         // Only the data counts here. Recent entries, answers and Lua grow while a queue is emptied, and would take
         // the whole reserve.
-        let below_ceiling = |reserve: u64| {
-            let ceiling = limit.saturating_add(reserve);
-            without_allocator(ceiling.saturating_sub(memory_for(data_bytes)))
-        };
+        let below_ceiling =
+            |reserve: u64| without_allocator(headroom(limit + reserve, memory_for(data_bytes)));
         // Each leader has a baseline of its own, so only the ceiling holds through elections.
         let above_baseline = |reserve: u64| {
-            let left = self.memory.baseline.left_of(without_allocator(reserve), data_bytes);
-            (room + left).min(below_ceiling(reserve))
+            let reserved_data = without_allocator(reserve.cast_signed());
+            let left = self.memory.baseline.left_of(reserved_data, data_bytes);
+            (room.max(0) + left).min(below_ceiling(reserve))
         };
         let step = limit / RESERVED_PART;
         let records_reserve = step.max(LEAST_RESERVE_BYTES);
@@ -261,14 +263,14 @@ impl Driver {
         let needed = self.needed_memory();
         let of_memory = self.lowest_max_memory();
         let of_volume = self.at_full_volume(needed);
-        let of_excess = (self.free_memory() == 0).then_some(needed);
+        let of_excess = (self.free_memory() <= 0).then_some(needed);
         (needed, [of_memory, of_volume, of_excess].into_iter().flatten().min())
     }
 
     /// What the member with the least memory has left.
-    fn free_memory(&self) -> u64 {
-        let free = |(_, limit): (NodeId, u64)| limit.saturating_sub(self.needed_memory());
-        self.least_memory().map_or(u64::MAX, free)
+    fn free_memory(&self) -> i64 {
+        let limit = self.least_memory().map_or(UNLIMITED_BYTES, |(_, limit)| limit);
+        headroom(limit, self.needed_memory())
     }
 
     fn lowest_max_memory(&self) -> Option<u64> {
@@ -320,7 +322,7 @@ impl Driver {
     }
 
     pub(super) fn check_memory(&mut self) {
-        let refuses_data = self.leadership.leads.is_some() && self.free_memory() == 0;
+        let refuses_data = self.leadership.leads.is_some() && self.free_memory() <= 0;
         self.memory.baseline = match refuses_data {
             true => self.settled(self.memory.baseline, self.data_bytes()),
             false => Baseline::Unneeded,
@@ -369,7 +371,7 @@ const fn with_allocator(bytes: u64) -> u64 {
     bytes + bytes / 4
 }
 
-const fn without_allocator(bytes: u64) -> u64 {
+const fn without_allocator(bytes: i64) -> i64 {
     bytes / 5 * 4
 }
 

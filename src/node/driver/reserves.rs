@@ -7,13 +7,14 @@
 use super::Driver;
 use crate::model::Index;
 
-/// By how much each kind of write may still grow the data.
+/// By how much each kind of write may still grow the data. Above its limit this is negative: otherwise a push could
+/// take what a deletion in the same job has freed, and so use up a reserve bit by bit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpareBytes {
-    pub(crate) for_all: u64,
-    pub(crate) for_records: u64,
-    pub(crate) for_locks: u64,
-    pub(crate) for_consumers: u64,
+    pub(crate) for_all: i64,
+    pub(crate) for_records: i64,
+    pub(crate) for_locks: i64,
+    pub(crate) for_consumers: i64,
     /// Whether the volume sets `for_all`, and not the memory.
     pub(crate) is_of_volume: bool,
 }
@@ -33,12 +34,17 @@ pub(super) enum Baseline {
 
 impl Baseline {
     /// What data of this size leaves of a reserve.
-    pub(super) const fn left_of(self, reserve_bytes: u64, data_bytes: u64) -> u64 {
+    pub(super) const fn left_of(self, reserve_bytes: i64, data_bytes: u64) -> i64 {
         match self {
             Baseline::Unneeded | Baseline::After(_) => reserve_bytes,
-            Baseline::Bytes(bytes) => (bytes + reserve_bytes).saturating_sub(data_bytes),
+            Baseline::Bytes(bytes) => reserve_bytes + headroom(bytes, data_bytes),
         }
     }
+}
+
+/// `limit - used`. No size reaches 2^63.
+pub(super) const fn headroom(limit: u64, used: u64) -> i64 {
+    limit.cast_signed() - used.cast_signed()
 }
 
 impl Driver {

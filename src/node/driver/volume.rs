@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::refusal::RequestRefusal;
-use super::reserves::{Baseline, SpareBytes};
+use super::reserves::{Baseline, SpareBytes, headroom};
 use super::{Driver, Notice};
 use crate::model::{MAX_ENTRY_BYTES, Time};
 use crate::raft::LogLimits;
@@ -42,11 +42,11 @@ const UNPERSISTED_PART: u64 = 8;
 const MIN_UNPERSISTED_BYTES: u64 = MAX_ENTRY_BYTES as u64 + (1 << 20);
 
 /// The [reserves](super::reserves): that for records, and what locks and consumers share beyond it.
-const RECORDS_RESERVE_BYTES: u64 = 3 << 20;
-const LOCKS_RESERVE_BYTES: u64 = 1 << 20;
+const RECORDS_RESERVE_BYTES: i64 = 3 << 20;
+const LOCKS_RESERVE_BYTES: i64 = 1 << 20;
 
 /// Each node has a baseline of its own, and forgets it at a restart. So records also end this far above the limit.
-const RECORDS_CEILING_BYTES: u64 = 2 * RECORDS_RESERVE_BYTES;
+const RECORDS_CEILING_BYTES: i64 = 2 * RECORDS_RESERVE_BYTES;
 
 /// With less free space, other programs have filled the volume, and refusing data can't help. The
 /// node then uses up its segments, and a leader hands over to a node that has room.
@@ -211,14 +211,11 @@ impl Driver {
     /// `None` if the volume sets no limit.
     pub(super) fn spare_volume(&self) -> Option<SpareBytes> {
         let schedule = &self.snapshots.schedule;
-        let max_bytes = self.volume.max_data_bytes()?;
-        let below = |ceiling: u64| ceiling.saturating_sub(schedule.next_bytes());
-        let room = below(max_bytes);
+        let room = headroom(self.volume.max_data_bytes()?, schedule.next_bytes());
         let above_baseline =
-            |reserve| room + self.volume.baseline.left_of(reserve, schedule.data_bytes());
+            |reserve| room.max(0) + self.volume.baseline.left_of(reserve, schedule.data_bytes());
         let above_records = |more| {
-            let ceiling = max_bytes + RECORDS_CEILING_BYTES + more;
-            above_baseline(RECORDS_RESERVE_BYTES + more).min(below(ceiling))
+            above_baseline(RECORDS_RESERVE_BYTES + more).min(room + RECORDS_CEILING_BYTES + more)
         };
         // Locks must work even if other programs have pushed the limit far below the data.
         let for_locks = above_records(LOCKS_RESERVE_BYTES).max(above_baseline(LOCKS_RESERVE_BYTES));
@@ -271,7 +268,7 @@ mod tests {
         for usable_bytes in [128 * MIB, 700 * MIB, 1 << 40] {
             let space = Some(Space { free_bytes: usable_bytes, usable_bytes });
             let max_bytes = Volume { space, ..Volume::new(configured) }.max_data_bytes().unwrap();
-            let ceiling = max_bytes + RECORDS_CEILING_BYTES + LOCKS_RESERVE_BYTES;
+            let ceiling = max_bytes + (RECORDS_CEILING_BYTES + LOCKS_RESERVE_BYTES).cast_unsigned();
             for data_bytes in [0, max_bytes / 2, ceiling] {
                 let budget = LogBudget::new(usable_bytes, data_bytes, 64 * MIB);
                 let peak = 3 * (data_bytes + budget.interval_bytes + budget.unpersisted_bytes);
