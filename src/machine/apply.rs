@@ -104,7 +104,7 @@ pub enum ApplyError {
 
 /// What an entry asks for.
 enum DecodedEntry<'a, M: Native> {
-    /// A no-op or a configuration, which concern only Raft.
+    /// A no-op or a configuration, which concern only Raft, or a clock offset for readers of the log.
     Nothing,
     /// The cluster's first entry, with its initial settings.
     Bootstrap(Settings),
@@ -131,7 +131,7 @@ impl<'a, M: Native> DecodedEntry<'a, M> {
         let id = entry.id();
         let payload = entry.payload();
         Ok(match entry.kind() {
-            EntryKind::NOOP | EntryKind::CONFIGURATION => DecodedEntry::Nothing,
+            EntryKind::NOOP | EntryKind::CONFIGURATION | EntryKind::CLOCK => DecodedEntry::Nothing,
             EntryKind::BOOTSTRAP => {
                 let bootstrap = Bootstrap::decode(payload)?;
                 let (settings, _) = Settings::decode_first(&bootstrap.settings)?;

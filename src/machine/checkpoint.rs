@@ -2,7 +2,7 @@
 //! itself, not for a client.
 
 use super::fields::read_up_to;
-use crate::model::{ByteReader, Index, Malformed, PutBytes};
+use crate::model::{ByteReader, ClockOffset, Index, Malformed, PutBytes};
 
 /// The highest feature level that this version supports. Level 2 added conditions on numbers and
 /// the relations "or equal", level 3 the steps of an [`Action`](crate::kv::Action) and the condition on
@@ -13,13 +13,13 @@ use crate::model::{ByteReader, Index, Malformed, PutBytes};
 /// sessions that belong to the [user](crate::kv::UserCommand) who has opened them, level 7 values that
 /// are maps, and commands that the leader executes, level 8 the changes of etcd's clients, and their long
 /// and large leases, level 9 roles that permit monitoring and backups, level 10 restored clusters that
-/// continue at a later index than their backup. An entry that raises the cluster's level above this stops
-/// the node.
-pub const FEATURE_LEVEL: u32 = 10;
+/// continue at a later index than their backup, level 11 the dates of entries. An entry that raises the
+/// cluster's level above this stops the node.
+pub const FEATURE_LEVEL: u32 = 11;
 
 /// The first version of this program that supports [`FEATURE_LEVEL`]. A node that doesn't support the
 /// level names this version when it stops.
-pub const FEATURE_LEVEL_SINCE: &str = "0.9.0";
+pub const FEATURE_LEVEL_SINCE: &str = "0.10.0";
 
 /// The first version that supports this level, which is from 1 to [`FEATURE_LEVEL`].
 #[cfg(feature = "node")]
@@ -34,6 +34,7 @@ pub(crate) const fn version_of_level(level: u32) -> &'static str {
         "0.6.0",
         "0.7.0",
         "0.8.0",
+        "0.9.0",
         FEATURE_LEVEL_SINCE,
     ];
     VERSIONS[level as usize - 1]
@@ -57,11 +58,11 @@ impl Checkpoint {
         out.put_u8(if self.snapshot { TAKE_SNAPSHOT } else { 0 });
     }
 
-    /// Reads what [`Checkpoint::encode`] wrote; nothing may follow it.
+    /// Reads what [`Checkpoint::encode`] wrote. Only the leader's clock offset may follow it.
     pub fn decode(payload: &[u8]) -> Result<Checkpoint, Malformed> {
         let mut reader = ByteReader::new(payload);
         let flags = read_up_to(TAKE_SNAPSHOT, "flags", &mut reader)?;
-        reader.finish()?;
+        ClockOffset::of_checkpoint(payload)?;
         Ok(Checkpoint { snapshot: flags == TAKE_SNAPSHOT })
     }
 }

@@ -43,6 +43,8 @@ impl EntryKind {
     pub const PERMISSIONS: EntryKind = EntryKind(7);
     /// A client's command, with the user who has sent it.
     pub const USER_COMMAND: EntryKind = EntryKind(8);
+    /// A [`ClockOffset`](super::ClockOffset), which dates the entries around it.
+    pub const CLOCK: EntryKind = EntryKind(9);
 
     /// The name that `raft-ctl log` shows. `None` for a kind that a newer version added.
     #[must_use]
@@ -57,6 +59,7 @@ impl EntryKind {
             EntryKind::FEATURE_LEVEL => "feature_level",
             EntryKind::PERMISSIONS => "permissions",
             EntryKind::USER_COMMAND => "user_command",
+            EntryKind::CLOCK => "clock",
             EntryKind(_) => return None,
         })
     }
@@ -165,6 +168,16 @@ impl<'a> EntryRef<'a> {
             }
         }
         Ok(entry)
+    }
+
+    /// The length and the index that the start of `bytes` has, if it is an entry. Nothing is verified.
+    #[cfg(feature = "node")]
+    pub(crate) fn peek(bytes: &[u8]) -> Option<(usize, Index)> {
+        let mut reader = ByteReader::new(bytes);
+        let length = reader.u32("length").ok()? as usize;
+        reader.take("checksum, format, flags and kind", 8).ok()?;
+        let index = Index(reader.u64("index").ok()?);
+        (ENTRY_HEADER_BYTES..=MAX_ENTRY_BYTES).contains(&length).then_some((length, index))
     }
 
     /// Reads the entry at the start of `bytes`, whose checksum was verified earlier.

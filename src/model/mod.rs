@@ -12,6 +12,7 @@ mod batch;
 mod bootstrap;
 mod codec;
 mod configuration;
+mod date;
 #[doc(hidden)]
 mod deprecated;
 mod entry;
@@ -46,6 +47,7 @@ pub use time::{LogTime, Time};
 pub use self::{
     batch::{Batch, BatchBuilder, EntryMark},
     bootstrap::{Bootstrap, BootstrapEntry, History},
+    date::ClockOffset,
     deprecated::*,
     entry::{ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef},
     hash::Hash128,

@@ -70,6 +70,7 @@ mod status;
 mod suspects;
 mod turn;
 mod volume;
+mod wall_clock;
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -107,6 +108,7 @@ use self::status::Facts;
 use self::suspects::Suspects;
 use self::turn::Budget;
 use self::volume::Volume;
+use self::wall_clock::WallClock;
 use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::settings::Settings;
 use crate::machine::state::Common;
@@ -260,6 +262,7 @@ pub struct Driver {
     /// The `MaxFeatureLevel` of the nodes that have one.
     max_levels: BTreeMap<NodeId, u32>,
     now: Time,
+    wall_clock: WallClock,
     pause: Option<Pause>,
     raft: Raft,
     backlog: Backlog,
@@ -337,6 +340,7 @@ impl Driver {
             max_levels: BTreeMap::new(),
             bootstrap: parts.bootstrap,
             now,
+            wall_clock: WallClock::default(),
             pause: None,
             volume: Volume::new(parts.raft.log_limits()),
             raft: parts.raft,

@@ -105,6 +105,7 @@ impl Driver {
         header: EntryHeader,
         configuration: Option<&Configuration>,
     ) {
+        self.wall_clock.observe(header, self.now);
         self.access.cut(header.id.index.previous());
         if let Some(configuration) = configuration {
             let mut payload = Vec::new();

@@ -276,6 +276,9 @@ impl Driver {
     pub(super) fn propose_checkpoint(&mut self, checkpoint: Checkpoint) {
         let mut payload = BytesMut::new();
         checkpoint.encode(&mut payload);
+        if let Some(offset) = self.offset_for_checkpoint() {
+            offset.encode(&mut payload);
+        }
         self.propose_own(EntryKind::CHECKPOINT, payload);
     }
 

@@ -87,6 +87,10 @@ impl Driver {
             self.core(Input::Read { token: Asked::Read(number).token(), by_lease });
             return true;
         }
+        // An offset is sent and written together with the first entry that it dates.
+        if self.record_clock_offset() {
+            return true;
+        }
         // Others wait for what is sent and written, and nobody for what this node applies meanwhile.
         // Frames come first, because they have to cross the network.
         if let Some((peer, frames)) = self.peers.take_urgent() {

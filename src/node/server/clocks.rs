@@ -74,13 +74,17 @@ impl<O: Outside> Server<O> {
         self.watch_wall_clock();
     }
 
-    /// Logs if the wall clock was set. The node doesn't depend on it, but the times in its log do.
+    /// Tells the driver the wall clock, and logs if that was set. Only dates depend on it.
     fn watch_wall_clock(&mut self) {
         let wall = self.outside.wall_time();
         // The thread may have been interrupted after it has read the first clock.
-        if self.outside.now().since(self.now) < SET / 4
-            && let Some(seconds) = self.state.clocks.set_by(self.now, wall)
-        {
+        if self.outside.now().since(self.now) >= SET / 4 {
+            return;
+        }
+        if let Phase::Serving(serving) = &mut self.phase {
+            serving.driver.set_wall_clock(self.now, wall);
+        }
+        if let Some(seconds) = self.state.clocks.set_by(self.now, wall) {
             self.journal.clock_set(self.now, seconds);
         }
     }

@@ -85,6 +85,7 @@ impl<O: Outside> Server<O> {
         self.close_unverified();
         self.close_clients_of_others(cluster, history);
         let mut driver = Driver::new(parts, self.now);
+        driver.set_wall_clock(self.outside.now(), self.outside.wall_time());
         driver.set_max_archive_age(self.max_archive_age);
         if self.ignores_permissions {
             driver.ignore_permissions();
