@@ -97,6 +97,8 @@ pub use crate::machine::sessions::{
 pub use crate::machine::sessions::{GATE_SESSION_PREFIX, LEASE_PREFIX};
 pub use crate::machine::settings::{Settings, check_settings};
 pub use crate::machine::snapshot::{Image, LAYOUT as IMAGE_LAYOUT, LoadError};
+#[doc(hidden)]
+pub use crate::machine::users::FOREIGN_SESSION_ANSWER;
 pub use crate::machine::users::{
     KeyRange, KnownUsers, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES,
     MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,

@@ -12,7 +12,7 @@ use super::living::Living;
 use super::query::Scan;
 use super::read::PageEnd;
 use super::store::Store;
-use super::{Image, Permissions, SessionState, Settings};
+use super::{EventKind, Image, Permissions, SessionState, Settings};
 use crate::machine::apply::{Applied, ApplyError};
 use crate::machine::key::Key;
 use crate::machine::state::Replicated;
@@ -255,6 +255,17 @@ impl Machine {
     ) -> (impl Iterator<Item = &[u8]> + Clone, impl Iterator<Item = &[u8]> + Clone) {
         let changes = &self.machine.changes;
         (changes.keys(ChangeKind::ExpiredBefore), changes.keys(ChangeKind::ExpiredAfter))
+    }
+
+    /// The keys that `entry`, which was applied last, has changed, and how. `None` means that only the
+    /// expiry has changed.
+    #[doc(hidden)]
+    pub fn changes<'a>(
+        &'a self,
+        entry: EntryRef<'a>,
+    ) -> impl Iterator<Item = (&'a [u8], Option<EventKind<'a>>)> {
+        let changes = self.machine.changes.iter(entry.payload());
+        changes.map(|change| (change.key, change.event().map(|detailed| detailed.event.kind)))
     }
 
     /// The creation indexes of the keys that the last entry has written and not created, in the order

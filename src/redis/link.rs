@@ -36,7 +36,7 @@ const MAX_TAIL_BYTES: usize = 256;
 const SHARD_MARK: &[u8] = b"\xffshard/";
 
 /// An entry with a message on this channel has flushed a database. It is a shard channel, so no pattern matches it.
-pub(crate) const FLUSH_CHANNEL: &[u8] = b"\xffshard/\xffflush";
+pub const FLUSH_CHANNEL: &[u8] = b"\xffshard/\xffflush";
 
 /// The first byte of each kind of [`Change`].
 const SUBSCRIBERS: u8 = 1;

@@ -38,9 +38,9 @@ pub mod typed_scan;
 mod words;
 
 pub use batch::{Appendix, Batch, Call, Outcome, Script, Undecoded, Wait, Watched};
-pub use commands::hyperloglog_registers;
 pub use commands::pubsub::Subscriptions;
 pub use commands::scripting::{Invocation, Scripts};
+pub use commands::{FieldChange, hyperloglog_registers};
 pub use counts::Counts;
 pub use cursors::Cursors;
 pub use encoded_reply::EncodedReply;

@@ -64,6 +64,11 @@ impl BlockHead {
         })
     }
 
+    /// The salt of the segment, if `bytes` begin with the head of one of its blocks.
+    pub(super) fn salt_in(bytes: &[u8]) -> Option<u64> {
+        bytes.first_chunk().map(|mark| u64::from_le_bytes(*mark) ^ MARK)
+    }
+
     pub(super) fn entries_at(&self) -> u64 {
         self.offset + BLOCK_HEAD_BYTES as u64
     }

@@ -228,6 +228,12 @@ impl Corruption {
         }
     }
 
+    /// The last entry before the damage.
+    #[must_use]
+    pub fn intact_to(&self) -> Index {
+        self.entries.map_or(Index::ZERO, |(first, _)| first.previous())
+    }
+
     /// Whether other nodes hold what is damaged. A node's promises are nowhere but here.
     #[must_use]
     pub fn is_held_by_others(&self) -> bool {

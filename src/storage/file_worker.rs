@@ -125,7 +125,7 @@ impl<D: Disk> FileWorker<D> {
         let mut bytes = BytesMut::new();
         for (extent, head) in &extents {
             let (disk, layout) = (&self.shared.disk, &self.shared.layout);
-            let flow = self.reader.read(disk, layout, head, extent, &mut |entry, _| {
+            let flow = self.reader.read(disk, layout, head, extent, &mut |entry| {
                 let index = entry.id().index;
                 if index < first {
                     return ControlFlow::Continue(());

@@ -1,6 +1,6 @@
 //! Reads a data directory without changing it, even while its node runs.
 
-use std::io::ErrorKind::{NotFound, UnexpectedEof};
+use std::io::ErrorKind::NotFound;
 use std::ops::ControlFlow;
 use std::path::Path;
 
@@ -11,9 +11,7 @@ use crate::model::{Boot, EntryHeader, HardState, Index, LogId, Term};
 use super::hard_state::{self, Record, RecordFound};
 use super::identity::{self, IdentityFound};
 use super::layout::Layout;
-use super::reader::EntryReader;
-use super::recover::{LogFound, SegmentRead, read_log};
-use super::{Access, Corruption, Disk, Floor, Identity, StorageError, TornTail};
+use super::{Access, Corruption, Disk, Floor, Identity, LogItem, LogView, StorageError, TornTail};
 
 /// A data directory that is only read. If its node runs, the log is never mapped, and is read up to
 /// its last whole block.
@@ -105,10 +103,6 @@ pub enum Finding {
     Note(String),
 }
 
-/// How often the log of a running node is read if it seems damaged. The node may have written
-/// meanwhile.
-const LIVE_READS: usize = 4;
-
 impl<D: Disk> Inspection<D> {
     pub fn open(disk: D, path: &Path) -> Result<Inspection<D>, StorageError> {
         let layout = Layout::new(path);
@@ -146,8 +140,14 @@ impl<D: Disk> Inspection<D> {
         })
     }
 
-    /// Reads and verifies everything. Damage is a finding, not an error.
+    /// Reads and verifies everything but the snapshots. Damage is a finding, not an error.
     pub fn verify(&self) -> Result<Verification, StorageError> {
+        let findings = self.verify_meta()?;
+        Ok(Verification::new(&self.view()?, findings))
+    }
+
+    /// Verifies the identity and the hard state.
+    pub fn verify_meta(&self) -> Result<Vec<Finding>, StorageError> {
         let mut findings = Vec::new();
         match self.identity() {
             Ok(found) => note_copies(&mut findings, "identity", found.copies),
@@ -159,37 +159,7 @@ impl<D: Disk> Inspection<D> {
             Err(StorageError::Corrupt(damage)) => findings.push(Finding::Damage(*damage)),
             Err(error) => return Err(error),
         }
-        let log = self.log()?;
-        for name in &log.unknown {
-            findings.push(Finding::Note(format!("log/{name} isn't a file of the log")));
-        }
-        for name in &log.void {
-            let text = format!("log/{name} is void: a later segment begins the log anew");
-            findings.push(Finding::Note(text));
-        }
-        if log.map.base() != LogId::ORIGIN {
-            let text =
-                format!("the log begins after {}: a snapshot holds the rest", log.map.base());
-            findings.push(Finding::Note(text));
-        }
-        if !self.live {
-            // In the log of a running node, an unfinished block is a write in progress.
-            findings.extend(log.torn.clone().map(Finding::Torn));
-        }
-        for name in &log.kept {
-            let text = format!("log/{name} is the copy of a damaged segment; it doesn't count");
-            findings.push(Finding::Note(text));
-        }
-        let damage = self.all_damage(&log, &self.record()?)?;
-        findings.extend(damage.into_iter().map(Finding::Damage));
-        let verdict = findings.iter().map(Finding::verdict).max().unwrap_or(Integrity::Ok);
-        let segments = log.segments.iter().map(summary).collect();
-        Ok(Verification { verdict, entries: range_of(&log), segments, findings })
-    }
-
-    /// The first and last index of the log, up to the first damage.
-    pub fn range(&self) -> Result<Option<(Index, Index)>, StorageError> {
-        Ok(range_of(&self.log()?))
+        Ok(findings)
     }
 
     /// Calls `each` for the entries from `first` to `last`, in order, until it returns `false`.
@@ -200,40 +170,30 @@ impl<D: Disk> Inspection<D> {
         last: Index,
         each: &mut dyn FnMut(StoredEntry) -> bool,
     ) -> Result<(), StorageError> {
-        let log = self.log()?;
-        let mut next = first.max(log.map.base().index + 1);
-        let mut reader = EntryReader::new();
-        while next <= last
-            && let Some(extent) = log.map.extents_from(next, last, 1).first()
-        {
-            let head =
-                log.map.head(extent.ordinal).expect("an extent lies in a segment of the map");
-            let segment = head.file_name();
-            let flow =
-                reader.read(&self.disk, &self.layout, &head, extent, &mut |entry, place| {
-                    let index = entry.id().index;
-                    if index < next {
-                        return ControlFlow::Continue(());
-                    }
-                    let wanted = index <= last
-                        && each(StoredEntry {
-                            header: entry.header(),
-                            payload: Bytes::copy_from_slice(entry.payload()),
-                            checksum: entry.checksum(),
-                            encoded_bytes: entry.bytes().len() as u32,
-                            segment: segment.clone(),
-                            offset: place.offset,
-                            ends_block: place.ends_block,
-                        });
-                    if wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-                })?;
-            if flow.is_break() {
-                return Ok(());
-            }
-            next = extent.last + 1;
-        }
-        match log.damage {
-            Some(damage) if next <= last => Err(damage.into()),
+        let view = self.view()?;
+        let damage = view.damage().first();
+        let intact_to = damage.map_or(last, |damage| damage.intact_to().min(last));
+        let mut wants_more = true;
+        let mut is_overtaken = false;
+        view.read(first..=intact_to, &mut |item| {
+            let LogItem::Entry(placed) = item else {
+                is_overtaken = matches!(item, LogItem::Compacted { .. });
+                return ControlFlow::Break(());
+            };
+            wants_more = each(StoredEntry {
+                header: placed.entry.header(),
+                payload: Bytes::copy_from_slice(placed.entry.payload()),
+                checksum: placed.entry.checksum(),
+                encoded_bytes: placed.entry.bytes().len() as u32,
+                segment: placed.segment.to_owned(),
+                offset: placed.offset,
+                ends_block: placed.ends_block,
+            });
+            if wants_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        match damage {
+            _ if is_overtaken => Err(StorageError::disk("read", &self.layout.log)(NotFound.into())),
+            Some(damage) if wants_more && intact_to < last => Err(damage.clone().into()),
             _ => Ok(()),
         }
     }
@@ -247,32 +207,7 @@ impl<D: Disk> Inspection<D> {
         found.ok_or_else(|| StorageError::NoDirectory { path: self.layout.root.clone() })
     }
 
-    /// Reads the log. If the node runs, damage only counts if it is found twice in the same place.
-    pub(super) fn log(&self) -> Result<LogFound, StorageError> {
-        let mut seen = None;
-        for _ in 1..LIVE_READS {
-            match self.read_log() {
-                Ok(log) if !self.live || log.damage.is_none() || log.damage == seen => {
-                    return Ok(log);
-                }
-                Ok(log) => seen = log.damage,
-                // A node removes segments, and shortens the last one when it starts. It may have
-                // started since the directory was opened.
-                Err(StorageError::Disk { source, .. })
-                    if [NotFound, UnexpectedEof].contains(&source.kind()) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        self.read_log()
-    }
-
-    fn read_log(&self) -> Result<LogFound, StorageError> {
-        // The hard state is read first: what it says about the log held when it was written.
-        let record = self.record()?;
-        read_log(&self.disk, &self.layout, self.access(), &record)
-    }
-
-    fn record(&self) -> Result<Record, StorageError> {
+    pub(super) fn record(&self) -> Result<Record, StorageError> {
         Ok(match hard_state::read(&self.disk, &self.layout, self.access()) {
             Ok(RecordFound { record, .. }) => record,
             // Without it, the terms and the floor can't be checked, but the log can be read.
@@ -283,6 +218,17 @@ impl<D: Disk> Inspection<D> {
             }
             Err(error) => return Err(error),
         })
+    }
+}
+
+impl Verification {
+    /// The result for a log, with these findings about other files.
+    #[must_use]
+    pub fn new<D: Disk>(view: &LogView<D>, mut findings: Vec<Finding>) -> Verification {
+        findings.extend(view.findings());
+        let verdict = findings.iter().map(Finding::verdict).max().unwrap_or(Integrity::Ok);
+        let segments = view.segments().cloned().collect();
+        Verification { verdict, entries: view.range(), segments, findings }
     }
 }
 
@@ -302,24 +248,5 @@ fn note_copies(findings: &mut Vec<Finding>, name: &str, copies: [bool; 2]) {
             let text = format!("copy {} of the {name} is bad; the other is used", copy + 1);
             findings.push(Finding::Note(text));
         }
-    }
-}
-
-fn range_of(log: &LogFound) -> Option<(Index, Index)> {
-    let (base, last) = (log.map.base().index, log.map.last().index);
-    (last > base).then(|| (base + 1, last))
-}
-
-fn summary(read: &SegmentRead) -> SegmentSummary {
-    SegmentSummary {
-        name: read.name.clone(),
-        ordinal: read.head.ordinal,
-        before: read.head.before,
-        reset: read.head.reset,
-        file_bytes: read.file_bytes,
-        end: read.end,
-        blocks: read.blocks,
-        entries: read.entries,
-        entry_count: read.entry_count,
     }
 }

@@ -7,7 +7,7 @@ use crate::model::{LogId, SnapshotId};
 use super::inspect::Inspection;
 use super::layout::{SNAPSHOT, snapshot_name};
 use super::snapshot;
-use super::{Disk, SnapshotFault, SnapshotFile, SnapshotHead, StorageError};
+use super::{Corruption, Disk, SnapshotFault, SnapshotFile, SnapshotHead, StorageError};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredSnapshot {
@@ -28,6 +28,34 @@ impl<D: Disk> Inspection<D> {
             }
         }
         Ok(stored)
+    }
+
+    /// Reads every byte of the snapshots, and checks that one has the entries up to `base`, after which
+    /// the log begins.
+    pub fn verify_snapshots(&self, base: LogId) -> Result<Vec<Corruption>, StorageError> {
+        let mut damage = Vec::new();
+        let names = snapshot::find(&self.disk, &self.layout, self.access())?.files;
+        if base != LogId::ORIGIN && names.iter().all(|last| last.index < base.index) {
+            let what = format!("the snapshot with the entries up to {base} is missing");
+            damage.push(self.layout.damage(&self.layout.snapshots, 0, what));
+        }
+        for last in names {
+            let read = match self.open_snapshot(last)? {
+                Some(Ok(file)) => file.read(&mut |_| Ok(()))?,
+                Some(Err(fault)) => Err(fault),
+                None => continue,
+            };
+            damage.extend(read.err().map(|fault| self.snapshot_damage(last, fault)));
+        }
+        Ok(damage)
+    }
+
+    pub(super) fn snapshot_damage(&self, last: LogId, fault: SnapshotFault) -> Corruption {
+        let (offset, what) = match fault {
+            SnapshotFault::Damaged { offset, what } => (offset, what),
+            SnapshotFault::Refused(refusal) => (0, refusal.to_string()),
+        };
+        self.layout.damage(&self.layout.snapshot(last), offset, what)
     }
 
     /// Opens the snapshot with this name; `None` if the running node has removed it.

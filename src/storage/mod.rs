@@ -12,7 +12,7 @@
 //! - [`Directory::begin_epoch`] begins a new epoch after a majority was lost for good.
 //! - [`Repair`] repairs a damaged log with the entries that other nodes hold.
 //! - [`SettingAside`] keeps data that the cluster has left behind.
-//! - [`Inspection`] reads a directory without changing it.
+//! - [`Inspection`] reads a directory without changing it, and a [`LogView`] its entries.
 
 mod block;
 mod directory;
@@ -24,10 +24,10 @@ mod file_worker;
 mod hard_state;
 mod identity;
 mod inspect;
-mod inspect_damage;
 mod inspect_snapshots;
 mod layout;
 mod lineage;
+mod listing;
 mod log_map;
 mod log_writer;
 mod mapping;
@@ -52,6 +52,7 @@ mod space;
 mod start;
 mod survey;
 mod unformed;
+mod view;
 mod work;
 
 #[cfg(test)]
@@ -94,4 +95,5 @@ pub use snapshot::{
 pub use space::Space;
 pub use survey::Survey;
 pub use unformed::{Beginning, Opened, Unformed};
+pub use view::{LogItem, LogView, PlacedEntry};
 pub use work::{FileReport, FileWork, LogDone, LogReport, LogWork, Memo, Rotated};

@@ -15,12 +15,6 @@ use super::{Access, Corruption, Disk, DiskFile, StorageError};
 /// How many files are kept open.
 const OPEN_FILES: usize = 8;
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct EntryPlace {
-    pub(super) offset: u64,
-    pub(super) ends_block: bool,
-}
-
 /// Reads entries, keeping a few files open.
 #[derive(Debug)]
 pub(super) struct EntryReader<D: Disk> {
@@ -47,7 +41,7 @@ impl<D: Disk> EntryReader<D> {
         layout: &Layout,
         head: &SegmentHead,
         extent: &Extent,
-        each: &mut dyn FnMut(&EntryRef<'_>, EntryPlace) -> ControlFlow<()>,
+        each: &mut dyn FnMut(&EntryRef<'_>) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, StorageError> {
         let path = layout.log.join(head.file_name());
         let mut bytes = std::mem::take(&mut self.bytes);
@@ -105,7 +99,7 @@ fn read_entries(
     head: &SegmentHead,
     extent: &Extent,
     bytes: &[u8],
-    each: &mut dyn FnMut(&EntryRef<'_>, EntryPlace) -> ControlFlow<()>,
+    each: &mut dyn FnMut(&EntryRef<'_>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, ReadFault> {
     let mut at = extent.offset;
     let mut block_end = if extent.at_head { at } else { extent.end };
@@ -134,9 +128,7 @@ fn read_entries(
             return Err(fault(format!("entry {} is in the place of {index}", entry.id()), None));
         }
         let end = at + entry.bytes().len() as u64;
-        let ends_block = if extent.at_head || extent.ends_block { end == block_end } else { false };
-        let place = EntryPlace { offset: at, ends_block };
-        if each(&entry, place).is_break() {
+        if each(&entry).is_break() {
             return Ok(ControlFlow::Break(()));
         }
         at = end;

@@ -7,14 +7,13 @@ use std::path::PathBuf;
 
 use crate::model::{BootstrapEntry, Configuration, Index, LogId, LogTime, PermissionEntries};
 
-use super::disk::if_found;
 use super::hard_state::Record;
-use super::layout::{BAD, Layout, UNFINISHED, parse_segment_name};
+use super::layout::Layout;
+use super::listing::{Listing, SegmentFile};
 use super::log_map::LogMap;
-use super::page::{PAGE_BYTES, PageFault};
 use super::scan::{BlockFound, Fault, Meanwhile, NOTHING, SegmentScan, Window, scan, search_rest};
 use super::segment::SegmentHead;
-use super::{Access, Corruption, Disk, DiskFile, StorageError, TornTail, outline};
+use super::{Access, Corruption, Disk, StorageError, TornTail, outline};
 
 /// The contents of the log, up to the first damage.
 #[derive(Debug, Default)]
@@ -38,8 +37,6 @@ pub(super) struct LogFound {
     pub(super) damage: Option<Corruption>,
     /// The segment with the damage, if a disk can have caused it. Only such damage can be repaired.
     pub(super) hole: Option<Hole>,
-    /// Damaged segments that a repair has kept as `.bad` files.
-    pub(super) kept: Vec<String>,
     pub(super) bytes_read: u64,
 }
 
@@ -61,17 +58,6 @@ pub(super) struct SegmentRead {
     pub(super) end: u64,
     /// The number of blocks that count.
     pub(super) blocks: u64,
-    /// The number of entries in these blocks, and the lowest and highest index.
-    pub(super) entry_count: u64,
-    pub(super) entries: Option<(Index, Index)>,
-}
-
-#[derive(Debug)]
-pub(super) struct SegmentFile {
-    pub(super) name: String,
-    pub(super) ordinal: u64,
-    pub(super) first: Index,
-    pub(super) head: Result<SegmentHead, PageFault>,
 }
 
 /// Reads the log. `record` is the hard state of the same directory.
@@ -96,16 +82,6 @@ pub(super) fn read_log_while<D: Disk>(
         .read()
 }
 
-/// The names and heads of all segments, in the order of their ordinals.
-pub(super) fn read_heads<D: Disk>(
-    disk: &D,
-    layout: &Layout,
-    access: Access,
-    record: &Record,
-) -> Result<Vec<SegmentFile>, StorageError> {
-    LogReader::new(disk, layout, access, record).heads()
-}
-
 impl Hole {
     const fn missing(ordinal: u64) -> Hole {
         Hole { ordinal, name: None, head: None }
@@ -116,14 +92,6 @@ impl SegmentFile {
     fn hole(&self) -> Option<Hole> {
         let (ordinal, name, head) = (self.ordinal, Some(self.name.clone()), self.head.ok());
         Some(Hole { ordinal, name, head })
-    }
-}
-
-/// Whether a segment belongs to the cluster of the previous one. Its epoch may be a later one.
-fn is_same_cluster(before: &SegmentHead, head: &SegmentHead) -> bool {
-    match (before.identity.cluster, head.identity.cluster) {
-        (Some((before, ended)), Some((cluster, begun))) => cluster == before && begun >= ended,
-        (before, after) => before == after,
     }
 }
 
@@ -155,58 +123,15 @@ impl<'a, D: Disk> LogReader<'a, D> {
     }
 
     fn read(mut self) -> Result<LogFound, StorageError> {
-        let mut segments = self.heads()?;
-        let begin = segments
-            .iter()
-            .rposition(|segment| segment.head.is_ok_and(|head| head.reset))
-            .unwrap_or(0);
-        self.found.void = segments.drain(..begin).map(|segment| segment.name).collect();
-        match self.segments(&segments)? {
+        let mut listing = Listing::read(self.disk, self.layout, self.access)?;
+        self.found.void = listing.take_void();
+        self.found.unfinished = listing.unfinished;
+        self.found.unknown = listing.unknown;
+        match self.segments(&listing.segments)? {
             Ok(()) => self.found.hole = None,
             Err(damage) => self.found.damage = Some(damage),
         }
         Ok(self.found)
-    }
-
-    /// The names and heads of all segments, in the order of their ordinals.
-    fn heads(&mut self) -> Result<Vec<SegmentFile>, StorageError> {
-        let log = &self.layout.log;
-        let names = if_found(self.disk.list(log)).map_err(StorageError::disk("list", log))?;
-        let mut segments = Vec::new();
-        for name in names.unwrap_or_default() {
-            if let Some((ordinal, first)) = parse_segment_name(&name) {
-                let head = self.head(&name)?;
-                segments.push(SegmentFile { name, ordinal, first, head });
-            } else if name.ends_with(UNFINISHED) {
-                self.found.unfinished.push(name);
-            } else if name.ends_with(BAD) {
-                self.found.kept.push(name);
-            } else {
-                self.found.unknown.push(name);
-            }
-        }
-        segments.sort_by_key(|segment| (segment.ordinal, segment.first));
-        Ok(segments)
-    }
-
-    fn head(&self, name: &str) -> Result<Result<SegmentHead, PageFault>, StorageError> {
-        let (file, path) = self.open(name)?;
-        let length = file.length().map_err(StorageError::disk("read the length of", &path))?;
-        if length < PAGE_BYTES as u64 {
-            return Ok(Err(PageFault::Empty));
-        }
-        let mut page = vec![0; PAGE_BYTES];
-        file.read_at(0, &mut page).map_err(StorageError::disk("read", &path))?;
-        let head = SegmentHead::decode(&page);
-        if let Err(PageFault::Newer { found, supported }) = head {
-            return Err(StorageError::Newer { path, what: "a segment", found, supported });
-        }
-        // A segment under another segment's name isn't trusted, not even its reset flag.
-        let own = |head: SegmentHead| match head.file_name() == name {
-            true => Ok(head),
-            false => Err(PageFault::OtherSegment { ordinal: head.ordinal }),
-        };
-        Ok(head.and_then(own))
     }
 
     fn open(&self, name: &str) -> Result<(D::File, PathBuf), StorageError> {
@@ -263,21 +188,10 @@ impl<'a, D: Disk> LogReader<'a, D> {
     ) -> Result<SegmentHead, Corruption> {
         let entries = Some((self.found.map.last().index + 1, None));
         let damage = |what| self.damage(&segment.name, 0, what, entries);
-        let head = match segment.head {
-            Ok(head) => head,
-            Err(fault) => return Err(damage(format!("the segment's head is bad: {fault}"))),
-        };
-        let own = &self.record.identity;
-        if (head.identity.node, head.identity.incarnation) != (own.node, own.incarnation) {
-            let node = head.identity.node;
-            let what = format!("the segment belongs to node {node}, or to another incarnation");
-            return Err(damage(what));
-        }
-        let before = self.found.map.segments().back();
+        let previous = self.found.map.segments().back().map(|last| &last.head);
+        let head = segment.checked_head(Some(&self.record.identity), previous).map_err(damage)?;
         if first {
             self.found.map = LogMap::new(head.before);
-        } else if before.is_some_and(|last| !is_same_cluster(&last.head, &head)) {
-            return Err(damage("the segment belongs to another cluster or epoch".to_owned()));
         }
         self.found.map.add_segment(head);
         Ok(head)
@@ -349,15 +263,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
     ) -> Result<(), Corruption> {
         let name = segment.name.clone();
         let (end, count) = (super::segment::FIRST_BLOCK, blocks.len() as u64);
-        let mut read = SegmentRead {
-            name,
-            head,
-            file_bytes,
-            end,
-            blocks: count,
-            entry_count: 0,
-            entries: None,
-        };
+        let mut read = SegmentRead { name, head, file_bytes, end, blocks: count };
         for block in blocks {
             let block_head = block.place.head;
             if let Err(what) = self.add(block) {
@@ -370,12 +276,6 @@ impl<'a, D: Disk> LogReader<'a, D> {
                 return Err(self.damage(&segment.name, block_head.offset, what, entries));
             }
             read.end = block_head.end();
-            read.entry_count += u64::from(block_head.count);
-            if block_head.count > 0 {
-                let (first, last) = (block_head.before.index + 1, block_head.last_index());
-                let (lowest, highest) = read.entries.unwrap_or((first, last));
-                read.entries = Some((lowest.min(first), highest.max(last)));
-            }
         }
         self.found.segments.push(read);
         Ok(())

@@ -45,6 +45,11 @@ pub(super) struct SegmentScan {
 }
 
 impl SegmentScan {
+    /// A scan that has stopped at `end`, and knows nothing yet about the rest.
+    pub(super) const fn ending_at(end: u64, fault: Fault) -> SegmentScan {
+        SegmentScan { blocks: Vec::new(), end, fault, written_to: end, watermark: 0, resumes: None }
+    }
+
     /// Whether something durable is missing after the last whole block of the last segment. This
     /// follows from the floor and from what was found after that block.
     pub(super) fn is_end_lost(&self, head: &SegmentHead, floor: Floor) -> bool {
@@ -99,6 +104,16 @@ impl<'a, F: DiskFile> Window<'a, F> {
     /// Calls `meanwhile` after each read.
     pub(super) fn with(self, meanwhile: &'a Meanwhile<'a>) -> Window<'a, F> {
         Window { meanwhile, ..self }
+    }
+
+    /// Never reads beyond `end`, where a starting node may cut the file.
+    pub(super) fn up_to(self, end: u64) -> Window<'a, F> {
+        Window { length: self.length.min(end), ..self }
+    }
+
+    /// Forgets what it has read, since a running node may have written there.
+    pub(super) fn invalidate(&mut self) {
+        self.bytes.clear();
     }
 
     pub(super) fn length(&self) -> u64 {
@@ -166,7 +181,7 @@ fn scan_from<F: DiskFile>(
         let at = head.aligned(end);
         let bytes = window.get(at, BLOCK_HEAD_BYTES)?;
         let Some(block) = BlockHead::decode(bytes, head.salt, at) else { break Fault::NoHead };
-        match read_block(window, head.ordinal, block)? {
+        match read_block(window, head.ordinal, block, |_| {})? {
             Ok(found) => {
                 end = found.place.head.end();
                 blocks.push(found);
@@ -174,14 +189,15 @@ fn scan_from<F: DiskFile>(
             Err(fault) => break fault,
         }
     };
-    Ok(SegmentScan { blocks, end, fault, written_to: end, watermark: 0, resumes: None })
+    Ok(SegmentScan { blocks, ..SegmentScan::ending_at(end, fault) })
 }
 
-/// Reads and verifies the entries of a block.
-fn read_block<F: DiskFile>(
+/// Reads and verifies the entries of a block, and shows them to `each`.
+pub(super) fn read_block<F: DiskFile>(
     window: &mut Window<'_, F>,
     ordinal: u64,
     head: BlockHead,
+    mut each: impl FnMut(&EntryRef<'_>),
 ) -> Result<Result<BlockFound, Fault>, StorageError> {
     let entries = (head.count > 0).then(|| (head.before.index + 1, head.last_index()));
     let fault =
@@ -221,6 +237,7 @@ fn read_block<F: DiskFile>(
         if let Err(what) = found.add(&entry) {
             return fault(at, what, true);
         }
+        each(&entry);
         let end = at + length as u64;
         cutter.push(entry.id().index, entry.id().index, at, end);
         at = end;

@@ -3,7 +3,7 @@
 use crate::model::{Configuration, Index, LogId, LogTime, SnapshotId, TermRun};
 
 use super::inspect::{Inspection, Meta};
-use super::recover::LogFound;
+use super::recover::{LogFound, read_log};
 use super::start::cluster_of;
 use super::{Disk, SnapshotFault, SnapshotHead, StorageError, TornTail};
 
@@ -37,7 +37,7 @@ impl<D: Disk> Inspection<D> {
             return Err(StorageError::InUse { path: self.layout.root.clone() });
         }
         let meta = self.meta()?;
-        let log = self.log()?;
+        let log = read_log(&self.disk, &self.layout, self.access(), &self.record()?)?;
         if let Some(damage) = &log.damage {
             return Err(damage.clone().into());
         }
@@ -67,15 +67,11 @@ impl<D: Disk> Inspection<D> {
     ) -> Result<Vec<(SnapshotId, SnapshotHead)>, StorageError> {
         let mut found = Vec::new();
         for stored in self.snapshots()? {
-            let path = self.layout.snapshot(stored.last);
-            let damage = |offset, what| StorageError::from(self.layout.damage(&path, offset, what));
-            let fault = |fault| match fault {
-                SnapshotFault::Damaged { offset, what } => damage(offset, what),
-                SnapshotFault::Refused(refusal) => damage(0, refusal.to_string()),
-            };
+            let fault = |fault| StorageError::from(self.snapshot_damage(stored.last, fault));
             let (id, head) = stored.about.map_err(fault)?;
             if !head.is_of(cluster_of(log).or(meta.identity.cluster)) {
-                return Err(damage(0, "it is a snapshot of another cluster".to_owned()));
+                let what = "it is a snapshot of another cluster".to_owned();
+                return Err(fault(SnapshotFault::Damaged { offset: 0, what }));
             }
             let file = super::snapshot::open(&self.disk, &self.layout, id.last, self.access())?;
             file.map_err(fault)?.read(&mut |_| Ok(()))?.map_err(fault)?;

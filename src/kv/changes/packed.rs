@@ -155,6 +155,15 @@ impl EntryChanges {
         Span { start, length: bytes.len() as u32 }
     }
 
+    /// All changes in order. `payload` is that of the entry.
+    pub(in crate::kv) fn iter<'a>(&'a self, payload: &'a [u8]) -> impl Iterator<Item = Change<'a>> {
+        let source = Source { payload, copied: &self.copied };
+        let unpack = move |(packed, position): (&Packed, u32)| {
+            source.unpack(*packed, ChangeId { index: self.index, position })
+        };
+        self.packed.iter().zip(0..).filter_map(unpack)
+    }
+
     /// The keys that have had a change of this kind. Writes are never found.
     pub(in crate::kv) fn keys(&self, wanted: ChangeKind) -> impl Iterator<Item = &[u8]> + Clone {
         self.packed.iter().filter_map(move |packed| match *packed {

@@ -11,7 +11,7 @@ pub(crate) const OWNERS_LEVEL: u32 = 6;
 
 /// The whole answer to a command that uses another user's session. No client gets it: the node
 /// refuses the request instead.
-pub(crate) const FOREIGN_SESSION_ANSWER: &[u8] = &[19];
+pub const FOREIGN_SESSION_ANSWER: &[u8] = &[19];
 
 /// The payload of an entry of the kind [`EntryKind::USER_COMMAND`]. Only a leader makes one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -14,8 +14,9 @@ pub use change::{
     MAX_ROLES, MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
     PermissionRefusal,
 };
+pub use command::FOREIGN_SESSION_ANSWER;
 pub use command::UserCommand;
-pub(crate) use command::{FOREIGN_SESSION_ANSWER, OWNERS_LEVEL, command_of};
+pub(crate) use command::{OWNERS_LEVEL, command_of};
 pub(super) use permissions::element;
 pub use permissions::{Permissions, User};
 pub use query::{KnownUsers, UserQuery};

@@ -42,6 +42,12 @@ pub(in crate::redis) fn unhashed<'a>(prefix: &[u8], field: &'a [u8]) -> &'a [u8]
     &field[prefix.len() + HASH_BYTES..]
 }
 
+/// The same for any bytes: `None` unless they have this prefix and the right hash.
+pub(super) fn name_if_hashed<'a>(prefix: &[u8], field: &'a [u8]) -> Option<&'a [u8]> {
+    let name = field.get(prefix.len() + HASH_BYTES..)?;
+    (hashed(prefix, name) == field).then_some(name)
+}
+
 /// Charges the work of looking a field up to the command's budget.
 pub(super) fn charge_lookup(keyspace: &Keyspace<'_>, field: &[u8]) -> Result<()> {
     keyspace.spend(LOOKUP_STEPS)?;

@@ -14,6 +14,7 @@ mod collection_scan;
 mod databases;
 mod decimal;
 mod expiration;
+mod field_change;
 mod hashed_names;
 mod hashes;
 mod hyperloglog;
@@ -34,6 +35,7 @@ mod streams;
 mod strings;
 
 pub(super) use self::arguments::double;
+pub use self::field_change::FieldChange;
 pub(super) use self::hashed_names::unhashed;
 pub use self::hyperloglog::hyperloglog_registers;
 pub(super) use self::sorted_sets::scored_members;

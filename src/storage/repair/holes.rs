@@ -5,8 +5,9 @@ use std::collections::VecDeque;
 use crate::model::{Index, LogId};
 use crate::storage::hard_state::Record;
 use crate::storage::layout::{Layout, parse_segment_name};
+use crate::storage::listing::{Listing, SegmentFile};
 use crate::storage::log_map::{BlockPlace, LogMap};
-use crate::storage::recover::{Hole, SegmentFile, read_heads};
+use crate::storage::recover::Hole;
 use crate::storage::scan::{SegmentScan, Window, scan_past_damage};
 use crate::storage::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK, SegmentHead};
 use crate::storage::{Access, Disk, StorageError};
@@ -46,7 +47,7 @@ pub(super) fn look<D: Disk>(
     map: &LogMap,
     hole: &Hole,
 ) -> Result<Result<Option<Remains>, NotRepairable>, StorageError> {
-    let heads = read_heads(disk, layout, Access::ReadDevice, record)?;
+    let heads = Listing::read(disk, layout, Access::ReadDevice)?.segments;
     let later: Vec<&SegmentFile> =
         heads.iter().filter(|next| next.ordinal > hole.ordinal).collect();
     match (hole.head, &hole.name) {

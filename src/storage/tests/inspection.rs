@@ -22,7 +22,7 @@ fn entries_are_shown_where_they_lie() {
     let disk = disk.after_process_end();
     let inspection = inspect(&disk);
     assert!(!inspection.is_live());
-    assert_eq!(inspection.range().unwrap(), Some((Index(1), Index(7))));
+    assert_eq!(inspection.view().unwrap().range(), Some((Index(1), Index(7))));
     let entries = dump(&inspection, 0, u64::MAX);
     assert_eq!(entries.len(), 7);
     for (entry, bytes) in entries.iter().zip(&expected) {

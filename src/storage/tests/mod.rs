@@ -19,6 +19,7 @@ mod snapshot_damage;
 mod snapshot_rows;
 mod snapshots;
 mod space;
+mod view;
 mod work;
 
 use std::path::{Path, PathBuf};

@@ -1,12 +1,13 @@
 //! A start from a directory whose files were changed.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use raft_node::model::{
     BatchBuilder, EntryHeader, EntryKind, EntryRef, HardState, Index, LogId, Term, WriteSeq,
 };
 use raft_node::storage::{
-    Inspection, LogWork, MemoryDisk, Opened, Recovered, StorageError, Verdict,
+    Inspection, LogItem, LogWork, MemoryDisk, Opened, Recovered, StorageError, Verdict,
 };
 
 use super::directory::{
@@ -86,16 +87,24 @@ fn look_at(disk: &MemoryDisk) -> Option<Verdict> {
             return None;
         }
     };
-    let mut read = 0;
-    let all = (Index(0), Index(u64::MAX));
-    let ended = inspection.entries(all.0, all.1, &mut |_| {
-        read += 1;
-        true
+    let view = inspection.view().expect("it was just verified");
+    let mut next = view.base().index.next();
+    let read = view.read(Index(0)..=Index(u64::MAX), &mut |item| {
+        let (first, last) = match item {
+            LogItem::Entry(placed) => (placed.entry.id().index, placed.entry.id().index),
+            LogItem::Damaged { first, last } if verification.verdict == Verdict::Corrupt => {
+                (first, last)
+            }
+            other => panic!("{other:?} without a finding"),
+        };
+        assert_eq!(first, next, "entries are skipped or repeated");
+        next = last.next();
+        ControlFlow::Continue(())
     });
+    read.expect("what was verified can be read");
     if let Some((first, last)) = verification.entries {
-        assert_eq!(read, last.0 - first.0 + 1, "entries are missing from {first}..{last}");
+        assert_eq!(next, last.next(), "entries are missing from {first}..{last}");
     }
-    assert!(ended.is_ok() || verification.verdict == Verdict::Corrupt, "{ended:?}");
     Some(verification.verdict)
 }
 

@@ -1,5 +1,6 @@
 //! The global options, evaluated: which nodes to use, and how.
 
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use raft_node::client::{Access, Client, Endpoint, Failure, Options, Setup};
@@ -157,14 +158,31 @@ pub(crate) fn configuration(global: &Global) -> Result<Loaded, CliError> {
     })
 }
 
+/// The given data directory, or else that of `--node` in the configuration.
+pub(crate) fn data_directory(given: Option<&Path>, global: &Global) -> Result<PathBuf, CliError> {
+    match (given, &global.node) {
+        (Some(given), _) => Ok(given.to_owned()),
+        (None, Some(name)) => {
+            let config = configuration(global)?.config;
+            Ok(config.data_directory(node_named(name, &config)?))
+        }
+        (None, None) => Err(CliError::usage("the data directory <DIR> is missing")
+            .hint("give one, such as datasets/raft/3, or name a node of the configuration: -n 3")),
+    }
+}
+
+fn node_named<'a>(name: &str, config: &'a Config) -> Result<&'a config::Node, CliError> {
+    config.node(name).ok_or_else(|| {
+        let nodes: Vec<String> =
+            config.nodes.iter().map(|node| format!("{} ({})", node.id, node.label)).collect();
+        CliError::usage(format!("--node {name}: there is no such node"))
+            .hint(format!("the configuration has {}", nodes.join(", ")))
+    })
+}
+
 fn select(name: &str, all: &[Endpoint], config: Option<&Config>) -> Result<Endpoint, CliError> {
     if let Some(config) = config {
-        let node = config.node(name).ok_or_else(|| {
-            let nodes: Vec<String> =
-                config.nodes.iter().map(|node| format!("{} ({})", node.id, node.label)).collect();
-            CliError::usage(format!("--node {name}: there is no such node"))
-                .hint(format!("the configuration has {}", nodes.join(", ")))
-        })?;
+        let node = node_named(name, config)?;
         if let Some(endpoint) = all.iter().find(|endpoint| endpoint.node == Some(node.id)) {
             return Ok(endpoint.clone());
         }

@@ -70,6 +70,13 @@ fn decode(field: &[u8]) -> impl Iterator<Item = i64> {
     })
 }
 
+/// A position as text, such as `5.-1`. `None` if these bytes are no position.
+pub(in crate::redis) fn position_text(field: &[u8]) -> Option<String> {
+    let position: Vec<i64> = decode(field).collect();
+    let numbers: Vec<String> = position.iter().map(i64::to_string).collect();
+    (!field.is_empty() && encode(&position) == field).then(|| numbers.join("."))
+}
+
 /// A short position between those in two fields. An empty field stands for an end of the list.
 ///
 /// For example, between 5 and 9 it is 7, between 5 and 6 it is 5.0, and between 5.0 and 6 it is 5.1.

@@ -1,7 +1,7 @@
 //! The commands for lists. [`layout`] says how a list is stored in a map.
 
 mod indexed;
-mod layout;
+pub(super) mod layout;
 mod queue;
 mod search;
 

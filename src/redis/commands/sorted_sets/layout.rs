@@ -26,7 +26,7 @@ use crate::redis::notifications::Class;
 use crate::redis::reply::Shape;
 use crate::redis::stop::Result;
 
-pub(super) const BY_MEMBER: &[u8] = b"m";
+pub(in crate::redis) const BY_MEMBER: &[u8] = b"m";
 const BY_SCORE: &[u8] = b"s";
 const SIGN_BIT: u64 = 1 << 63;
 const SCORE_BYTES: usize = size_of::<u64>();
@@ -46,7 +46,7 @@ fn encode_score(score: f64) -> u64 {
 }
 
 /// The score at the beginning of these bytes; 0 if they are too few.
-pub(super) fn decode_score(bytes: &[u8]) -> f64 {
+pub(in crate::redis) fn decode_score(bytes: &[u8]) -> f64 {
     let Some(encoded) = bytes.first_chunk() else { return 0.0 };
     let encoded = u64::from_be_bytes(*encoded);
     let is_negative = encoded & SIGN_BIT == 0;
@@ -59,6 +59,11 @@ fn member_field(member: &[u8]) -> Vec<u8> {
 
 fn score_field(encoded_score: u64, member: &[u8]) -> Vec<u8> {
     [BY_SCORE, &encoded_score.to_be_bytes(), member].concat()
+}
+
+/// Whether a field has the form of those in the index by score.
+pub(in crate::redis) fn is_score_field(field: &[u8]) -> bool {
+    field.starts_with(BY_SCORE) && field.len() >= BY_SCORE.len() + SCORE_BYTES
 }
 
 /// The member and the score in a field of the index by score.

@@ -2,7 +2,7 @@
 
 mod algebra;
 mod interval;
-mod layout;
+pub(super) mod layout;
 mod members;
 mod queue;
 mod ranges;

@@ -8,6 +8,7 @@ mod claims;
 mod codec;
 mod entries;
 mod export;
+pub(super) mod field_change;
 mod group;
 mod id;
 mod info;

@@ -20,7 +20,7 @@ const ENCRYPTED: &str = ".age";
 
 const NANOS_PER_MILLISECOND: u64 = 1_000_000;
 
-/// A time of the archiver's clock, in milliseconds since 1970.
+/// A time of a wall clock, in milliseconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct WallTime(pub(crate) u64);
 
@@ -70,6 +70,10 @@ impl WallTime {
     /// Rounded up, so that no entry seems older than it is.
     pub(crate) fn now() -> WallTime {
         WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64 + 1)
+    }
+
+    pub(crate) const fn of_nanos(nanoseconds: u64) -> WallTime {
+        WallTime(nanoseconds / NANOS_PER_MILLISECOND)
     }
 
     /// The folder of the log files of this hour, such as `log/2026-12-28T04/`.

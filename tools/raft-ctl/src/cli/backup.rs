@@ -1,15 +1,12 @@
 //! The options of `backup`.
 
-use std::cmp::Ordering;
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use raft_node::model::Index;
 
+use super::entries::{ListingArgs, Point, point};
 use super::{KeysArgs, parse};
-use crate::archive::WallTime;
 
 /// Keep a continuous backup, and restore any moment from it.
 #[derive(Subcommand, Debug)]
@@ -45,13 +42,6 @@ pub(crate) enum BackupCommand {
 const HELP: &str = "\
 TARGET is a directory, or s3://BUCKET/PREFIX. S3 needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
 and AWS_REGION or AWS_ENDPOINT_URL in the environment. Only follow needs the cluster.";
-
-/// A place in an archive.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Point {
-    Entry(Index),
-    Time(WallTime),
-}
 
 #[derive(Args, Debug)]
 pub(crate) struct TargetArgs {
@@ -110,6 +100,8 @@ pub(crate) struct ArchivedLogArgs {
     pub(crate) from: Option<Point>,
     #[command(flatten)]
     pub(crate) end: UntilArgs,
+    #[command(flatten)]
+    pub(crate) listing: ListingArgs,
 }
 
 /// `backup restore`
@@ -146,51 +138,4 @@ pub(crate) struct VerifyArchiveArgs {
     pub(crate) archive: ReadArgs,
     #[command(flatten)]
     pub(crate) machine: ProgramArgs,
-}
-
-/// A time must name its zone, since a guess could restore the wrong hour.
-fn point(text: &str) -> Result<Point, &'static str> {
-    if let Ok(index) = text.parse() {
-        return Ok(Point::Entry(Index(index)));
-    }
-    let time = text.parse::<jiff::Timestamp>().ok();
-    let milliseconds = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    milliseconds.map(WallTime).map(Point::Time).ok_or(
-        "expected an index, or a time with its zone: 2026-12-28T14:05:00Z, 2026-12-28T15:05+01:00",
-    )
-}
-
-impl Point {
-    /// Whether this point is before, at or after an entry with this index and time.
-    pub(crate) fn compared_to(self, index: Index, time: WallTime) -> Ordering {
-        match self {
-            Point::Entry(own) => own.cmp(&index),
-            Point::Time(own) => own.cmp(&time),
-        }
-    }
-}
-
-impl fmt::Display for Point {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Point::Entry(index) => write!(f, "entry {index}"),
-            Point::Time(time) => write!(f, "{time}"),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_point_is_an_index_or_a_time_with_its_zone() {
-        assert_eq!(point("1798329600"), Ok(Point::Entry(Index(1_798_329_600))));
-        for text in ["2026-12-27T00:00:00.000Z", "2026-12-27 01:00+01:00"] {
-            assert_eq!(point(text), Ok(Point::Time(WallTime(1_798_329_600_000))));
-        }
-        for text in ["2026-12-27T00:00:00", "1969-01-01T00:00:00Z", "-1", "yesterday"] {
-            assert!(point(text).is_err(), "{text}");
-        }
-    }
 }

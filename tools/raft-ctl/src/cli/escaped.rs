@@ -5,7 +5,10 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 
-use super::{ArchivedKeysArgs, BackupCommand, Cli, Command, ExportArgs, RoleCommand, ScanArgs};
+use super::{
+    ArchivedKeysArgs, BackupCommand, Cli, Command, ExportArgs, LogCommand, RoleCommand, ScanArgs,
+    SnapshotCommand,
+};
 use crate::output;
 
 /// Replaces the escapes in the keys of a command, or warns of escapes that will be taken literally.
@@ -69,6 +72,11 @@ fn keys_of(command: &mut Command) -> Vec<&mut OsString> {
             let keys = [&mut args.prefix, &mut args.key, &mut args.from, &mut args.to];
             keys.into_iter().flatten().collect()
         }
+        Command::Log(LogCommand::Dump(args)) => args.listing.filter.keys_mut(),
+        Command::Log(LogCommand::Tail(args)) => args.listing.filter.keys_mut(),
+        Command::Log(LogCommand::Stat(args)) => args.filter.keys_mut(),
+        Command::Backup(BackupCommand::Log(args)) => args.listing.filter.keys_mut(),
+        Command::Snapshot(SnapshotCommand::Show(args)) => args.prefix.iter_mut().collect(),
         Command::Import(args) => args.prefix.iter_mut().collect(),
         Command::Role(RoleCommand::Set(args)) => {
             args.reads.iter_mut().chain(&mut args.writes).collect()
@@ -98,6 +106,11 @@ mod tests {
             "scan K --from K --to K",
             "export K --from K --to K",
             "backup export target K --from K --to K",
+            "backup log target --key K --prefix K",
+            "log dump --key K --prefix K",
+            "log tail --key K --prefix K",
+            "log stat --key K --prefix K",
+            "snapshot show file --prefix K",
             "watch K",
             "watch --key K",
             "watch --from K --to K",

@@ -5,6 +5,7 @@ mod backup;
 mod bench;
 mod check;
 mod cluster;
+mod entries;
 mod escaped;
 mod events;
 mod explain;
@@ -30,7 +31,7 @@ mod watch;
 
 pub(crate) use arguments::{as_variables, read};
 pub(crate) use backup::{
-    ArchivedKeysArgs, ArchivedLogArgs, BackupCommand, FollowArgs, Point, ReadArgs, RestoreArgs,
+    ArchivedKeysArgs, ArchivedLogArgs, BackupCommand, FollowArgs, ReadArgs, RestoreArgs,
     TargetArgs, VerifyArchiveArgs,
 };
 pub(crate) use bench::{BenchArgs, Operation};
@@ -38,6 +39,7 @@ pub(crate) use check::CheckCommand;
 pub(crate) use cluster::{
     HashArgs, HealthArgs, LogLevelArgs, PingArgs, StatusArgs, TopArgs, TransferArgs, WaitArgs,
 };
+pub(crate) use entries::{FilterArgs, ListingArgs, Point};
 pub(crate) use events::EventsArgs;
 pub(crate) use explain::ExplainArgs;
 pub(crate) use global::{Consistency, Format, Global};
@@ -49,7 +51,7 @@ pub(crate) use lock::{ElectArgs, Holding, LockArgs};
 pub(crate) use members::{ChangeOptions, MembersCommand};
 pub(crate) use moving::{ExportArgs, ExportFormat, ImportArgs};
 pub(crate) use offline::{
-    DiffArgs, DirArgs, DumpArgs, LogCommand, MetaCommand, ShowArgs, TailArgs,
+    DiffArgs, DirArgs, DumpArgs, LogCommand, MetaCommand, ShowArgs, StatArgs, TailArgs,
 };
 pub(crate) use pages::{CompletionsArgs, ManArgs, ShellArgs};
 pub(crate) use parse::time;
@@ -58,10 +60,10 @@ pub(crate) use recover::{ApplyArgs, PlanArgs, RecoverCommand};
 pub(crate) use repair::RepairCommand;
 pub(crate) use report::ReportArgs;
 pub(crate) use session::SessionCommand;
-pub(crate) use snapshot::{SaveArgs, SnapshotCommand, SnapshotFileArgs};
+pub(crate) use snapshot::{SaveArgs, SnapshotCommand, SnapshotFileArgs, SnapshotShowArgs};
 pub(crate) use tls::TlsCommand;
 pub(crate) use ui::UiArgs;
-pub(crate) use usage::DuArgs;
+pub(crate) use usage::{DuArgs, GroupingArgs};
 pub(crate) use watch::WatchArgs;
 
 use clap::{CommandFactory, Parser, Subcommand};

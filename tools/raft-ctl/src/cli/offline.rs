@@ -1,10 +1,11 @@
 //! The options of commands that read a data directory.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
-use super::parse;
+use super::entries::{FilterArgs, ListingArgs, Point, point};
+use super::{GroupingArgs, parse};
 
 /// Read a log on disk, also while its node runs. Changes nothing.
 #[derive(Subcommand, Debug)]
@@ -21,57 +22,91 @@ pub(crate) enum LogCommand {
     Show(ShowArgs),
     /// Check every byte, and tell damage from the torn end that a crash leaves
     ///
-    /// Exit code 0 if the log is intact or has a torn end, 7 if data that was durable is
-    /// damaged.
+    /// Checks the snapshots too. Exit code 0 if all is intact or the log has a torn end, 7 if
+    /// data that was durable is damaged.
     Verify(DirArgs),
-    /// Count entries by type
-    Stat(DirArgs),
+    /// Count entries by type, prefix and user
+    Stat(StatArgs),
     /// Compare the logs of two nodes
     ///
-    /// Exit code 0 if all entries that both hold are equal, else 1.
+    /// Exit code 0 if all entries that both hold are equal, 1 if not or if the logs are of
+    /// different clusters, 7 if one is damaged.
     Diff(DiffArgs),
     /// Print the last entries
     Tail(TailArgs),
 }
 
 const LOG_HELP: &str = "\
-DIR is the data directory of one node, such as datasets/raft/3. Entries that a running node \
-writes after the command has started are left out.";
+DIR is the data directory of one node, such as datasets/raft/3, or one of its .seg files. \
+Without DIR, --node names a node of the configuration. Entries that a running node writes after \
+the command has started are left out. Each command reads on after damage, names it, and exits \
+with 7.";
 
-/// `log ls`, `log verify`, `log stat`
+/// `log ls`, `log verify`
 #[derive(Args, Debug)]
 pub(crate) struct DirArgs {
-    /// Data directory of the node
-    pub(crate) dir: PathBuf,
+    /// Data directory of the node, or a segment [default: that of --node]
+    pub(crate) dir: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RangeArgs {
+    /// Begin with this entry, or at this time, such as 2026-12-28T14:05:00Z
+    #[arg(long, value_name = "TIME|INDEX", value_parser = point)]
+    pub(crate) from: Option<Point>,
+    /// End with this entry, or at this time
+    #[arg(long, alias = "until", value_name = "TIME|INDEX", value_parser = point)]
+    pub(crate) to: Option<Point>,
 }
 
 /// `log dump`
 #[derive(Args, Debug)]
 pub(crate) struct DumpArgs {
-    /// Data directory of the node
-    pub(crate) dir: PathBuf,
-    /// Begin at this index
-    #[arg(long, value_name = "INDEX", value_parser = parse::index)]
-    pub(crate) from: Option<u64>,
-    /// End with this index
-    #[arg(long, value_name = "INDEX", value_parser = parse::index)]
-    pub(crate) to: Option<u64>,
-    /// Print whole values and all columns, even if the terminal is too narrow
-    #[arg(long)]
-    pub(crate) full: bool,
+    #[command(flatten)]
+    pub(crate) source: DirArgs,
+    #[command(flatten)]
+    pub(crate) range: RangeArgs,
+    #[command(flatten)]
+    pub(crate) listing: ListingArgs,
+}
+
+/// `log stat`
+#[derive(Args, Debug)]
+pub(crate) struct StatArgs {
+    #[command(flatten)]
+    pub(crate) source: DirArgs,
+    #[command(flatten)]
+    pub(crate) range: RangeArgs,
+    #[command(flatten)]
+    pub(crate) filter: FilterArgs,
+    #[command(flatten)]
+    pub(crate) grouping: GroupingArgs,
 }
 
 /// `log show`
 #[derive(Args, Debug)]
+#[command(override_usage = "raft-ctl log show [OPTIONS] [DIR] <INDEX>")]
 pub(crate) struct ShowArgs {
-    /// Data directory of the node
-    pub(crate) dir: PathBuf,
+    /// Data directory of the node, or a segment [default: that of --node]
+    dir: Option<PathBuf>,
     /// Index of the entry
     #[arg(value_parser = parse::index)]
-    pub(crate) index: u64,
+    index: Option<u64>,
     /// Print whole values and all bytes of the payload
     #[arg(long)]
     pub(crate) full: bool,
+}
+
+impl ShowArgs {
+    /// A single argument is the index. clap's own way to omit the first one fails if an option stands
+    /// between the two.
+    pub(crate) fn dir_and_index(&self) -> Option<(Option<&Path>, u64)> {
+        let first = self.dir.as_deref()?;
+        match self.index {
+            Some(index) => Some((Some(first), index)),
+            None => Some((None, first.to_str()?.parse().ok()?)),
+        }
+    }
 }
 
 /// `log diff`
@@ -79,24 +114,23 @@ pub(crate) struct ShowArgs {
 pub(crate) struct DiffArgs {
     /// Data directory of one node
     pub(crate) dir: PathBuf,
-    /// Data directory of another node, or a copy of it
-    pub(crate) other: PathBuf,
+    /// Data directory of another node, or a copy of it [default: that of --node]
+    pub(crate) other: Option<PathBuf>,
 }
 
 /// `log tail`
 #[derive(Args, Debug)]
 pub(crate) struct TailArgs {
-    /// Data directory of the node
-    pub(crate) dir: PathBuf,
+    #[command(flatten)]
+    pub(crate) source: DirArgs,
     /// Print this many entries
     #[arg(long, value_name = "N", default_value = "10", value_parser = parse::index)]
     pub(crate) lines: u64,
     /// Print new entries as they are written, until interrupted
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Print whole values and all columns, even if the terminal is too narrow
-    #[arg(long)]
-    pub(crate) full: bool,
+    #[command(flatten)]
+    pub(crate) listing: ListingArgs,
 }
 
 /// Read the identity, term and vote of a node on disk.
@@ -109,6 +143,6 @@ pub(crate) enum MetaCommand {
 /// `meta show`
 #[derive(Args, Debug)]
 pub(crate) struct MetaShowArgs {
-    /// Data directory of the node
-    pub(crate) dir: PathBuf,
+    /// Data directory of the node [default: that of --node]
+    pub(crate) dir: Option<PathBuf>,
 }

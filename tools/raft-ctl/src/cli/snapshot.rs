@@ -1,5 +1,6 @@
 //! The options of `snapshot`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -20,8 +21,8 @@ pub(crate) enum SnapshotCommand {
     Trigger,
     /// List the snapshots that the nodes keep
     ///
-    /// Works without a leader. Snapshots of the same entry must be equal: if any differ, they are
-    /// marked, and the exit code is 1.
+    /// Works without a leader. The store's snapshots of the same entry must be equal: if any differ,
+    /// they are marked, and the exit code is 1.
     #[command(alias = "list")]
     Ls,
     /// Save a snapshot to a local file, as a backup of all data
@@ -34,11 +35,11 @@ pub(crate) enum SnapshotCommand {
     /// FILE appears only when every byte is on the disk and verified. Until then the data is in
     /// FILE.NUMBER.tmp, which can be removed if raft-ctl was killed.
     Save(SaveArgs),
-    /// Print the cluster, entry and members of a snapshot file
+    /// Print the cluster, entry and members of a snapshot file, or its keys
     ///
     /// FILE is a saved snapshot, or one in the data directory of a node, such as
     /// datasets/raft/3/snapshots. The node may be running.
-    Show(SnapshotFileArgs),
+    Show(SnapshotShowArgs),
     /// Check every byte of a snapshot file
     ///
     /// Checks the checksums and the hash, and loads the content as a node would, which takes as
@@ -48,8 +49,8 @@ pub(crate) enum SnapshotCommand {
 }
 
 const HELP: &str = "\
-A snapshot is a file with the whole state after one log entry. All nodes that take one after \
-the same entry write the same bytes.";
+A snapshot is a file with the whole state after one log entry. With the key-value store, all \
+nodes that take one after the same entry write the same bytes.";
 
 /// `snapshot save`
 #[derive(Args, Debug)]
@@ -67,7 +68,23 @@ pub(crate) struct SaveArgs {
     pub(crate) force: bool,
 }
 
-/// `snapshot show`, `snapshot verify`
+/// `snapshot show`
+#[derive(Args, Debug)]
+pub(crate) struct SnapshotShowArgs {
+    /// Snapshot file
+    pub(crate) file: PathBuf,
+    /// List the keys, which takes as much memory as they do on a node
+    #[arg(long)]
+    pub(crate) keys: bool,
+    /// List only the keys that begin with this
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) prefix: Option<OsString>,
+    /// List the keys with their values
+    #[arg(long)]
+    pub(crate) values: bool,
+}
+
+/// `snapshot verify`
 #[derive(Args, Debug)]
 pub(crate) struct SnapshotFileArgs {
     /// Snapshot file

@@ -10,6 +10,12 @@ pub(crate) struct DuArgs {
     /// Only keys that begin with this
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: OsString,
+    #[command(flatten)]
+    pub(crate) grouping: GroupingArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct GroupingArgs {
     /// How many parts of the keys to tell apart, after PREFIX
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..))]

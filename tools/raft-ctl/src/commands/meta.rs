@@ -5,7 +5,8 @@ use raft_node::storage::Meta;
 use serde::Serialize;
 
 use super::log::{failed, open};
-use crate::cli::MetaCommand;
+use crate::cli::{Global, MetaCommand};
+use crate::context::data_directory;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{BOLD, GOOD, Output, VERSION, WARN, styled};
@@ -37,9 +38,13 @@ struct SnapshotName {
     term: u64,
 }
 
-pub(crate) fn run(command: &MetaCommand, out: &mut Output) -> Result<Exit, CliError> {
+pub(crate) fn run(
+    command: &MetaCommand,
+    global: &Global,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
     let MetaCommand::Show(args) = command;
-    let inspection = open(&args.dir)?;
+    let inspection = open(&data_directory(args.dir.as_deref(), global)?)?;
     let meta = inspection.meta().map_err(|error| failed(&error))?;
     let snapshots = inspection.snapshots().map_err(|error| failed(&error))?;
     let snapshots: Vec<LogId> = snapshots.iter().map(|stored| stored.last).collect();

@@ -8,6 +8,7 @@ mod child;
 mod collections;
 mod descendants;
 mod du;
+mod entries;
 mod events;
 mod explain;
 mod export;
@@ -101,8 +102,8 @@ pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliEr
         Command::Snapshot(command) => snapshot::run(command, &context()?, out),
         Command::Backup(command) => backup::run(command, cli.global, out),
         Command::Bench(args) => bench::run(args, &context()?, out),
-        Command::Log(command) => log::run(command, out),
-        Command::Meta(command) => meta::run(command, out),
+        Command::Log(command) => log::run(command, &cli.global, out),
+        Command::Meta(command) => meta::run(command, &cli.global, out),
         Command::Recover(command) => recover::run(command, &cli.global, out),
         Command::Check(command) => check::run(command, out),
         Command::Events(args) => events::run(args, cli.global, out),

@@ -92,15 +92,7 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
     reading.each_page(|page, _| {
         oldest = Age::of(page, context).map(|age| age.or_older(oldest));
         for record in &page.answer.records {
-            let pair = |value| answers::pair(&record.key, value, room);
-            match &record.content {
-                _ if out.is_json() => out.json(&RecordObject::new(record))?,
-                Content::Value(value) => out.line(pair(Some(value)))?,
-                Content::Collection(collection) if !args.keys_only => {
-                    out.line(format!("{} = {}", pair(None), collections::summary(collection)))?;
-                }
-                _ => out.line(pair(None))?,
-            }
+            print(record, args.keys_only, room, out)?;
         }
         out.flush()
     })?;
@@ -131,6 +123,24 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
     Ok(Exit::Done)
 }
 
+/// Prints a key in about `room` columns.
+pub(super) fn print(
+    record: &TypedRecord,
+    keys_only: bool,
+    room: usize,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let pair = |value| answers::pair(&record.key, value, room);
+    match &record.content {
+        _ if out.is_json() => out.json(&RecordObject::new(record)),
+        Content::Value(value) => out.line(pair(Some(value))),
+        Content::Collection(collection) if !keys_only => {
+            out.line(format!("{} = {}", pair(None), collections::summary(collection)))
+        }
+        _ => out.line(pair(None)),
+    }
+}
+
 /// A key as arguments that can be pasted into a POSIX shell, or into `raft-ctl shell`.
 fn as_argument(key: &[u8], context: &Context) -> String {
     let escaped = output::escaped(key);
@@ -149,7 +159,7 @@ pub(super) fn scan_of(keys: &KeysArgs) -> Result<Scan<'_>, CliError> {
     })
 }
 
-fn bounded<'a>(what: &str, key: &'a OsString) -> Result<&'a [u8], CliError> {
+pub(super) fn bounded<'a>(what: &str, key: &'a OsString) -> Result<&'a [u8], CliError> {
     let bytes = key.as_bytes();
     if bytes.len() <= MAX_KEY_BYTES as usize {
         return Ok(bytes);

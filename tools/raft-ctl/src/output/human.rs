@@ -133,7 +133,12 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
 
 /// What [`quoted`] has between the quotation marks.
 pub(crate) fn escaped(bytes: &[u8]) -> String {
-    letters(bytes).collect()
+    // Most values need no escape, and a listing of the log prints gigabytes of them.
+    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
+    match bytes.iter().all(is_plain) {
+        true => String::from_utf8_lossy(bytes).into_owned(),
+        false => letters(bytes).collect(),
+    }
 }
 
 /// Like [`quoted`], but short enough to name a key in a message.

@@ -1,8 +1,7 @@
 //! `backup export`: print the keys of an archived moment, so that `import` can put them back.
 
-use bytes::BytesMut;
 use raft_node::kv::{KeyEnd, State};
-use raft_node::redis::typed_scan::{Detail, Resume, TypedPage, TypedRecord, TypedScan};
+use raft_node::redis::typed_scan::{Detail, TypedRecord};
 
 use super::open;
 use super::replayer::Replayer;
@@ -10,11 +9,10 @@ use super::restore::replay;
 use crate::archive::{Moment, WallTime};
 use crate::cli::ArchivedKeysArgs;
 use crate::commands::scan::{RecordObject, scan_of};
+use crate::commands::snapshot::state::each_record;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
-
-const PAGE_BYTES: u32 = 1 << 20;
 
 /// A replayed state.
 struct Past<'a> {
@@ -25,21 +23,13 @@ struct Past<'a> {
 }
 
 pub(super) fn run(args: &ArchivedKeysArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let scan =
-        TypedScan { scan: scan_of(&args.keys)?, detail: Detail::All, resume: Resume::default() };
+    let scan = scan_of(&args.keys)?;
     let (reader, catalog) = open(&args.archive)?;
     let mut replayer = Replayer::start(None)?;
     let moment = replay(&reader, &catalog, args.end.until, &mut replayer)?;
     let state = replayer.store().expect("it has replayed the store");
     let past = Past { state, moment, now: WallTime::now() };
-    let mut next_query = Some(scan.encode());
-    while let Some(query) = next_query {
-        let scan = TypedScan::decode(&query).expect("it was just encoded");
-        let mut page = BytesMut::new();
-        next_query = scan.put_page(past.state, PAGE_BYTES, &mut page);
-        let page = TypedPage::decode(&page.freeze()).expect("it was just encoded");
-        page.records.iter().try_for_each(|record| past.print(record, out))?;
-    }
+    each_record(state, scan, Detail::All, |record| past.print(record, out))?;
     Ok(Exit::Done)
 }
 

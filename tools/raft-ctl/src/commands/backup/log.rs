@@ -1,40 +1,34 @@
 //! `backup log`: print archived entries, so that an operator can find the one that did harm.
 
-use raft_node::model::{EntryRef, Index};
-use serde::Serialize;
-use serde_json::{Map, Value};
+use raft_node::model::Index;
 
-use super::{check_is_unique, open, read_logs};
-use crate::archive::{Name, WallTime};
+use super::{check_is_unique, nothing_archived, open, read_logs};
+use crate::archive::{Catalog, Name, Reader};
 use crate::cli::ArchivedLogArgs;
-use crate::commands::log::{Content, shortened};
+use crate::codes::Code;
+use crate::commands::entries::{Date, Filter, Layout, Printer, Replay, Selector};
+use crate::commands::snapshot::state;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 
-#[derive(Serialize)]
-struct EntryObject {
-    index: u64,
-    term: u64,
-    time: WallTime,
-    #[serde(rename = "type")]
-    kind: String,
-    #[serde(flatten)]
-    fields: Map<String, Value>,
-}
-
 pub(super) fn run(args: &ArchivedLogArgs, out: &mut Output) -> Result<Exit, CliError> {
     let (reader, catalog) = open(&args.archive)?;
     check_is_unique(args.end.until, &catalog)?;
-    let is_early =
-        |index, time| args.from.is_some_and(|from| from.compared_to(index, time).is_gt());
-    let is_late =
-        |index, time| args.end.until.is_some_and(|end| end.compared_to(index, time).is_lt());
+    let filter = Filter::new(&args.listing.filter, args.from, args.end.until);
+    let replay =
+        args.listing.replay.then(|| begin_replay(&reader, &catalog, &filter)).transpose()?;
+    let replayed_to = replay.as_ref().map(|replay| replay.applied().index);
     let mut names: Vec<Name> = catalog.logs;
-    names.retain(|name| !is_early(name.last.index, name.moment.wall));
+    names.retain(|name| {
+        let is_replayed = replayed_to.is_some_and(|index| name.last.index > index);
+        is_replayed || !filter.is_early(name.last.index, name.moment.wall)
+    });
+    let mut selector = Selector::new(filter.clone(), replay)?;
+    let mut printer = Printer::new(Layout::of(out, args.listing.full), filter.clone());
     let mut exit = Exit::Done;
-    let mut printed: Option<Index> = None;
-    for read in read_logs(&reader, &names) {
+    let mut seen: Option<Index> = None;
+    'files: for read in read_logs(&reader, &names) {
         let file = match read? {
             Ok(file) => file,
             Err(finding) => {
@@ -47,29 +41,34 @@ pub(super) fn run(args: &ArchivedLogArgs, out: &mut Output) -> Result<Exit, CliE
             let index = entry.id().index;
             let time = file.name.moment.at(entry.time()).wall;
             // Files may overlap.
-            if Some(index) <= printed || is_early(index, time) {
+            if Some(index) <= seen {
                 continue;
             }
-            if is_late(index, time) {
-                return Ok(exit);
+            if filter.is_late(index, time) {
+                break 'files;
             }
-            if let Some(expected) = printed.map(Index::next).filter(|expected| *expected < index) {
+            if let Some(expected) = seen.map(Index::next).filter(|expected| *expected < index) {
                 log::warn!("the archive lacks entries {expected} to {}", index.previous());
             }
-            print(entry, time, out)?;
-            printed = Some(index);
+            if let Some(selected) = selector.select(entry, Date::Known(time))? {
+                printer.print(&selected, None, out)?;
+            }
+            seen = Some(index);
         }
     }
+    printer.finish(out)?;
+    selector.warn();
     Ok(exit)
 }
 
-fn print(entry: EntryRef<'_>, time: WallTime, out: &mut Output) -> Result<(), CliError> {
-    let id = entry.id();
-    let room = (out.is_terminal() && !out.is_json()).then(|| out.width());
-    let Content { kind, text, fields } = Content::of_payload(entry.kind(), entry.payload(), room);
-    if out.is_json() {
-        return out.json(&EntryObject { index: id.index.0, term: id.term.0, time, kind, fields });
-    }
-    let line = format!("{:<8} {time} {kind:<5} {text}", id.index.0);
-    out.line(shortened(line.trim_end(), room.unwrap_or(usize::MAX)))
+/// Loads the newest base before the wanted entries, or else the oldest.
+fn begin_replay(reader: &Reader, catalog: &Catalog, filter: &Filter) -> Result<Replay, CliError> {
+    let is_early = |base: &&Name| filter.is_early(base.last.index, base.moment.wall);
+    let name = catalog.bases.iter().rfind(is_early).or(catalog.bases.first());
+    let name = name.ok_or_else(|| nothing_archived(&reader.target))?;
+    let base = reader.base(name, &mut |_| {})?.map_err(|finding| {
+        CliError::new(Code::Corrupt, finding.to_string())
+            .hint("another --from begins the replay with another base")
+    })?;
+    state::load(&base.path()).map(Replay::new)
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use self::usage::{Largest, Sum, Usage};
 use super::reading::Reading;
 use crate::age::Age;
-use crate::cli::DuArgs;
+use crate::cli::{DuArgs, GroupingArgs};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -49,7 +49,8 @@ pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<
     let scan = Scan { prefix, keys_only: true, ..Scan::ALL };
     let mut reading = Reading::new(context, scan, Detail::Nothing);
     reading.needs_lengths = true;
-    let mut usage = Usage::new(prefix.len(), args.depth, args.delimiter.as_bytes(), args.limit);
+    let GroupingArgs { depth, delimiter, limit } = &args.grouping;
+    let mut usage = Usage::new(prefix.len(), *depth, delimiter.as_bytes(), *limit);
     let mut progress = Progress::counting("keys read");
     let mut age = None;
     reading.each_page(|page, keys_read| {

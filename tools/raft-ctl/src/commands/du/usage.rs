@@ -72,28 +72,14 @@ impl Usage<'_> {
         while let Some((prefix, sum)) = self.open.pop_if(|(prefix, _)| !key.starts_with(prefix)) {
             self.close(prefix, sum);
         }
-        let prefix = &key[..self.common + self.end_of_parts(&key[self.common..])];
+        let prefix =
+            &key[..self.common + end_of_parts(&key[self.common..], self.depth, self.delimiters)];
         if self.open.last().is_none_or(|(open, _)| open != prefix) {
             self.open.push((prefix.to_vec(), Sum::default()));
         }
         if let Some((_, sum)) = self.open.last_mut() {
             *sum += Sum { bytes: key.len() as u64 + value_bytes, keys: 1 };
         }
-    }
-
-    /// Where the last of the first `depth` parts ends. Delimiters at the beginning of a part belong to
-    /// it, as in `/registry/pods`.
-    fn end_of_parts(&self, rest: &[u8]) -> usize {
-        let is_delimiter = |byte: &u8| self.delimiters.contains(byte);
-        let mut end = 0;
-        for _ in 0..self.depth {
-            let Some(begin) = rest[end..].iter().position(|byte| !is_delimiter(byte)) else {
-                break;
-            };
-            let Some(length) = rest[end + begin..].iter().position(is_delimiter) else { break };
-            end += begin + length + 1;
-        }
-        end
     }
 
     fn close(&mut self, prefix: Vec<u8>, sum: Sum) {
@@ -114,6 +100,21 @@ impl Usage<'_> {
         let prefixes = sorted.map(|Reverse((sum, prefix))| (prefix, sum)).collect();
         Largest { prefixes, left_out: self.left_out, others: self.others }
     }
+}
+
+/// Where the last of the first `depth` parts ends. Delimiters at the beginning of a part belong to
+/// it, as in `/registry/pods`.
+pub(crate) fn end_of_parts(rest: &[u8], depth: u32, delimiters: &[u8]) -> usize {
+    let is_delimiter = |byte: &u8| delimiters.contains(byte);
+    let mut end = 0;
+    for _ in 0..depth {
+        let Some(begin) = rest[end..].iter().position(|byte| !is_delimiter(byte)) else {
+            break;
+        };
+        let Some(length) = rest[end + begin..].iter().position(is_delimiter) else { break };
+        end += begin + length + 1;
+    }
+    end
 }
 
 #[cfg(test)]

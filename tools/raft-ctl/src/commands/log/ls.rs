@@ -4,8 +4,9 @@ use raft_node::model::Index;
 use raft_node::storage::SegmentSummary;
 use serde::Serialize;
 
-use super::{Range, note_live, open};
-use crate::cli::DirArgs;
+use super::Range;
+use super::source::{Source, print_object};
+use crate::cli::{DirArgs, Global};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Output, Table, VERSION};
@@ -53,19 +54,28 @@ struct Listing<'a> {
     segments: Vec<SegmentObject<'a>>,
 }
 
-pub(super) fn run(args: &DirArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let inspection = open(&args.dir)?;
-    let verification = inspection.verify()?;
-    let segments = &verification.segments;
+pub(super) fn run(args: &DirArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
+    let source = Source::open(args.dir.as_deref(), global)?;
+    let outcome = source.check().map(|()| Exit::Done);
     if out.is_json() {
-        let segments = segments.iter().map(SegmentObject::from).collect();
-        out.json(&Listing { v: VERSION, live: inspection.is_live(), segments })?;
-        return Ok(Exit::Done);
+        let segments = source.view.segments().map(SegmentObject::from).collect();
+        return print_object(
+            &Listing { v: VERSION, live: source.is_live(), segments },
+            outcome,
+            out,
+        );
     }
     let mut table = Table::new(COLUMNS);
-    for (place, segment) in segments.iter().enumerate() {
+    for (place, segment) in source.view.segments().enumerate() {
         // Every log begins with such a segment; only a later one replaces something.
         let replaces = segment.reset && (place > 0 || segment.before.index > Index::ZERO);
+        let is_damaged =
+            source.view.damage().iter().any(|damage| damage.file.ends_with(&segment.name));
+        let remark = match (is_damaged, replaces) {
+            (true, _) => "damaged",
+            (false, true) => "replaces the earlier ones",
+            (false, false) => "",
+        };
         let cells = vec![
             format!("{:016x}", segment.ordinal),
             output::or_dash(segment.entries, |(first, _)| output::count(first.0)),
@@ -74,11 +84,11 @@ pub(super) fn run(args: &DirArgs, out: &mut Output) -> Result<Exit, CliError> {
             output::count(segment.blocks),
             output::bytes(segment.end),
             output::bytes(segment.file_bytes),
-            if replaces { "replaces the earlier ones" } else { "" }.to_owned(),
+            remark.to_owned(),
         ];
         table.row(cells, None);
     }
     out.table(&table)?;
-    note_live(&inspection, verification.entries.map(|entries| entries.1.0), out)?;
-    Ok(Exit::Done)
+    source.note_live(out)?;
+    outcome
 }

@@ -1,14 +1,14 @@
 //! Commands that read a log on disk. They change nothing, and the node may be running.
 
-mod command;
 mod diff;
 mod dump;
-mod entry;
-mod executed;
+mod listing;
 mod ls;
 mod show;
+mod source;
 mod stat;
 mod tail;
+mod tally;
 mod verify;
 
 use std::io::ErrorKind;
@@ -18,12 +18,11 @@ use raft_node::model::Index;
 use raft_node::storage::{ErrorClass, Inspection, RealDisk, StorageError};
 use serde::Serialize;
 
-pub(super) use self::entry::{Content, shortened};
-use crate::cli::LogCommand;
+use crate::cli::{Global, LogCommand};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{DIM, Output, WARN, styled};
+use crate::output::Output;
 
 /// The first and the last index of some entries, as `--json` prints them.
 #[derive(Clone, Copy, Default, Serialize)]
@@ -38,15 +37,19 @@ impl Range {
     }
 }
 
-pub(crate) fn run(command: &LogCommand, out: &mut Output) -> Result<Exit, CliError> {
+pub(crate) fn run(
+    command: &LogCommand,
+    global: &Global,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
     match command {
-        LogCommand::Ls(args) => ls::run(args, out),
-        LogCommand::Dump(args) => dump::run(args, out),
-        LogCommand::Show(args) => show::run(args, out),
-        LogCommand::Verify(args) => verify::run(args, out),
-        LogCommand::Stat(args) => stat::run(args, out),
-        LogCommand::Diff(args) => diff::run(args, out),
-        LogCommand::Tail(args) => tail::run(args, out),
+        LogCommand::Ls(args) => ls::run(args, global, out),
+        LogCommand::Dump(args) => dump::run(args, global, out),
+        LogCommand::Show(args) => show::run(args, global, out),
+        LogCommand::Verify(args) => verify::run(args, global, out),
+        LogCommand::Stat(args) => stat::run(args, global, out),
+        LogCommand::Diff(args) => diff::run(args, global, out),
+        LogCommand::Tail(args) => tail::run(args, global, out),
     }
 }
 
@@ -99,19 +102,4 @@ const fn remedy(kind: ErrorKind) -> &'static str {
         }
         _ => "the kernel's log (`dmesg`) says whether the disk fails",
     }
-}
-
-/// Warns that the last entries of a running node may not be durable yet.
-pub(super) fn note_live(
-    inspection: &Inspection<RealDisk>,
-    last: Option<u64>,
-    out: &mut Output,
-) -> Result<(), CliError> {
-    if !inspection.is_live() || out.is_json() {
-        return Ok(());
-    }
-    let beyond =
-        last.map_or(String::new(), |last| format!("; entries after {last} may not be durable yet"));
-    let use_text = styled(DIM, format!("a node uses this directory{beyond}"));
-    out.words(&format!("{} {use_text}", styled(WARN, "live")), 2)
 }

@@ -1,77 +1,90 @@
 //! `log show`: print everything about one entry.
 
 use raft_node::model::Index;
-use raft_node::storage::StoredEntry;
+use raft_node::storage::{LogItem, PlacedEntry};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::entry::{Content, EntryObject};
-use super::open;
-use crate::cli::ShowArgs;
+use super::source::{Source, print_object};
+use crate::cli::{Global, ShowArgs};
 use crate::codes::Code;
+use crate::commands::entries::Selected;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::log_time;
 use crate::output::{self, BOLD, Output, OwnedBlob, styled};
 
 /// How many bytes of a payload are shown without `--full`.
 const SHOWN_BYTES: usize = 512;
 
-pub(super) fn run(args: &ShowArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let inspection = open(&args.dir)?;
-    let index = Index(args.index);
-    let mut found = None;
-    inspection.entries(index, index, &mut |entry| {
-        found = Some(entry);
-        false
+pub(super) fn run(args: &ShowArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
+    let missing =
+        || CliError::usage("<INDEX> is missing").hint("as in `raft-ctl -n 3 log show 812`");
+    let (dir, index) = args.dir_and_index().ok_or_else(missing)?;
+    let index = Index(index);
+    let source = Source::open(dir, global)?;
+    let checked = source.check_up_to(index).map(|()| Exit::Done);
+    let mut shown = None;
+    source.read(index..=index, |item| {
+        let LogItem::Entry(placed) = item else { return Ok(()) };
+        let selected = Selected::alone(placed.entry, source.date(placed.entry.header()));
+        shown = Some(match out.is_json() {
+            true => print_object(&selected.object(Some(placed)), checked.clone(), out),
+            false => text(&selected, placed, args.full, out).and(checked.clone()),
+        });
+        Ok(())
     })?;
-    let Some(entry) = found else {
-        let holds = match inspection.range()? {
-            Some((first, last)) => format!("holds {first}..{last}"),
-            None => "is empty".to_owned(),
-        };
-        let message = format!("there is no entry {index}: the log {holds}");
-        return Err(CliError::new(Code::NotFound, message));
-    };
-    if out.is_json() {
-        out.json(&EntryObject::new(&entry))?;
-    } else {
-        text(&entry, args.full, out)?;
-        out.flush()?;
-        log_time::compare_entry(entry.header.id.index.0, entry.header.time.0);
-    }
-    Ok(Exit::Done)
+    shown.unwrap_or_else(|| checked.and(Err(not_found(index, &source))))
 }
 
-fn text(entry: &StoredEntry, full: bool, out: &mut Output) -> Result<(), CliError> {
-    let content = Content::of(entry, None);
-    out.line(styled(BOLD, format!("entry {}  {}", entry.header.id.index, content.kind)))?;
-    out.line(format!("  term      {}", entry.header.id.term))?;
-    out.line(format!("  log time  {}", output::wall_time(entry.header.time.0)))?;
-    out.line(format!("  bytes     {}", entry.encoded_bytes))?;
-    out.line(format!("  crc       {:08x}, correct", entry.checksum))?;
-    out.line(format!("  segment   {}", entry.segment))?;
-    let end = if entry.ends_block { ", last entry of its block" } else { "" };
-    out.line(format!("  offset    {:#x}{end}", entry.offset))?;
-    let name_columns = content.fields.keys().map(String::len).max().unwrap_or(0).max(9);
+fn not_found(index: Index, source: &Source) -> CliError {
+    let holds = match source.view.range() {
+        Some((first, last)) => format!("holds {first}..{last}"),
+        None => "is empty".to_owned(),
+    };
+    CliError::new(Code::NotFound, format!("there is no entry {index}: the log {holds}"))
+}
+
+fn text(
+    selected: &Selected<'_>,
+    placed: PlacedEntry<'_>,
+    full: bool,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let entry = placed.entry;
+    let date =
+        selected.date.known().map_or_else(|| "not in the log".to_owned(), |date| date.to_string());
+    out.line(styled(
+        BOLD,
+        format!("entry {}  {}", entry.id().index, selected.decoded.type_name()),
+    ))?;
+    out.line(format!("  term      {}", entry.id().term))?;
+    out.line(format!("  date      {date}"))?;
+    out.line(format!("  log time  {}", output::wall_time(entry.time().0)))?;
+    out.line(format!("  bytes     {}", entry.bytes().len()))?;
+    out.line(format!("  crc       {:08x}, correct", entry.checksum()))?;
+    out.line(format!("  segment   {}", placed.segment))?;
+    let end = if placed.ends_block { ", last entry of its block" } else { "" };
+    out.line(format!("  offset    {:#x}{end}", placed.offset))?;
+    let fields = selected.fields();
+    let name_columns = fields.keys().map(String::len).max().unwrap_or(0).max(9);
     let room = if full { usize::MAX } else { out.width().saturating_sub(name_columns + 3) };
-    for (name, value) in &content.fields {
+    for (name, value) in &fields {
         let mut name = name.as_str();
         for line in field(value, room) {
             out.line(format!("  {name:<name_columns$} {line}"))?;
             name = "";
         }
     }
-    if entry.payload.is_empty() {
+    if entry.payload().is_empty() {
         return Ok(());
     }
     out.line("")?;
-    out.line(format!("payload, {} bytes", entry.payload.len()))?;
+    out.line(format!("payload, {} bytes", entry.payload().len()))?;
     let shown = if full { usize::MAX } else { SHOWN_BYTES };
-    for (row, bytes) in entry.payload.chunks(16).take(shown.div_ceil(16)).enumerate() {
+    for (row, bytes) in entry.payload().chunks(16).take(shown.div_ceil(16)).enumerate() {
         out.line(dumped(row * 16, bytes))?;
     }
-    let more = entry.payload.len().saturating_sub(shown) as u64;
+    let more = entry.payload().len().saturating_sub(shown) as u64;
     if more > 0 {
         out.line(format!("  ... {} more; --full shows all", output::count(more)))?;
     }

@@ -1,21 +1,29 @@
-//! `log stat`: count entries by type.
+//! `log stat`: count entries by type and user, and their writes by prefix.
 
 use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
 
-use raft_node::model::Index;
-use raft_node::storage::StoredEntry;
+use raft_node::model::EntryHeader;
+use raft_node::storage::{LogItem, PlacedEntry};
 use serde::Serialize;
 
-use super::entry::Content;
-use super::{note_live, open};
-use crate::cli::DirArgs;
+use super::listing::COMPACTED;
+use super::source::{Source, print_object};
+use super::tally::{Sum, Tally};
+use crate::archive::WallTime;
+use crate::cli::{Global, StatArgs};
+use crate::commands::du::usage::end_of_parts;
+use crate::commands::entries::{Decoded, Filter, UNDATED_NOTE, Write};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::log_time;
-use crate::output::{self, Output, Table, VERSION};
+use crate::output::{self, Blob, Output, Table, VERSION};
 
-#[derive(Default, Serialize)]
-struct Statistics {
+/// A longer prefix is cut in the table.
+const PREFIX_COLUMNS: usize = 28;
+
+#[derive(Serialize)]
+struct StatObject<'a> {
     v: u32,
     live: bool,
     first: Option<u64>,
@@ -28,95 +36,216 @@ struct Statistics {
     first_time: Option<String>,
     last_time: Option<String>,
     seconds: f64,
-    types: BTreeMap<String, Kind>,
+    types: BTreeMap<String, EntriesObject>,
+    first_date: Option<WallTime>,
+    last_date: Option<WallTime>,
+    users: BTreeMap<String, EntriesObject>,
+    prefixes: Vec<PrefixObject<'a>>,
+    approximate: bool,
 }
 
-#[derive(Default, Serialize)]
-struct Kind {
+#[derive(Serialize)]
+struct EntriesObject {
     entries: u64,
     bytes: u64,
-    largest_bytes: u32,
+    largest_bytes: u64,
 }
 
-pub(super) fn run(args: &DirArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let inspection = open(&args.dir)?;
-    let mut statistics =
-        Statistics { v: VERSION, live: inspection.is_live(), ..Statistics::default() };
-    let mut times = None;
-    inspection.entries(Index(0), Index(u64::MAX), &mut |entry| {
-        let time = entry.header.time.0;
-        times = Some((times.map_or(time, |(first, _)| first), time));
-        statistics.add(&entry);
-        true
-    })?;
-    if let Some((first, last)) = times {
-        statistics.first_time = Some(output::wall_time(first));
-        statistics.last_time = Some(output::wall_time(last));
-        statistics.seconds = last.saturating_sub(first) as f64 / 1e9;
+#[derive(Serialize)]
+struct PrefixObject<'a> {
+    prefix: Blob<'a>,
+    writes: u64,
+    bytes: u64,
+}
+
+#[derive(Default)]
+struct Statistics {
+    first: Option<EntryHeader>,
+    last: Option<EntryHeader>,
+    blocks: u64,
+    types: Tally,
+    users: Tally,
+    /// The bytes of keys and values.
+    prefixes: Tally,
+}
+
+pub(super) fn run(args: &StatArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
+    let filter = Filter::new(&args.filter, args.range.from, args.range.to).checked()?;
+    if filter.asks_for_expiries() {
+        return Err(CliError::usage("the log has no entry for an expiry")
+            .hint("`raft-ctl log dump --replay --type expired` lists them"));
     }
-    if out.is_json() {
-        out.json(&statistics)?;
-    } else {
-        statistics.text(out)?;
-        if let (Some(index), Some((_, time))) = (statistics.last, times) {
-            log_time::compare_entry(index, time);
+    let source = Source::open(args.source.dir.as_deref(), global)?;
+    let has_times = filter.has_times();
+    let is_in_time =
+        |entry: EntryHeader| !has_times || filter.admits_place(entry.id.index, source.date(entry));
+    let mut statistics = Statistics::default();
+    source.read(filter.indexes.clone(), |item| {
+        match item {
+            LogItem::Entry(placed) if is_in_time(placed.entry.header()) => {
+                statistics.add(placed, &filter, args)
+            }
+            LogItem::Compacted { first, last } => {
+                log::warn!("entries {first}..{last}: {COMPACTED}")
+            }
+            LogItem::Entry(_) | LogItem::Damaged { .. } => {}
         }
-        note_live(&inspection, statistics.last, out)?;
+        Ok(())
+    })?;
+    let outcome = source.check_up_to(*filter.indexes.end()).map(|()| Exit::Done);
+    let limit = args.grouping.limit as usize;
+    if out.is_json() {
+        return print_object(&statistics.object(&source, limit), outcome, out);
     }
-    Ok(Exit::Done)
+    statistics.print(&source, limit, out)?;
+    source.note_live(out)?;
+    outcome
+}
+
+/// As in `du`, the parts are counted after the prefix that was asked for.
+fn prefix_of<'a>(key: &'a [u8], args: &StatArgs) -> &'a [u8] {
+    let asked = args.filter.prefixes.iter().find(|prefix| key.starts_with(prefix.as_bytes()));
+    let common = asked.map_or(0, |prefix| prefix.len());
+    let grouping = &args.grouping;
+    &key[..common + end_of_parts(&key[common..], grouping.depth, grouping.delimiter.as_bytes())]
 }
 
 impl Statistics {
-    fn add(&mut self, entry: &StoredEntry) {
-        let id = entry.header.id;
-        self.first.get_or_insert(id.index.0);
-        self.last = Some(id.index.0);
-        self.first_term.get_or_insert(id.term.0);
-        self.last_term = Some(id.term.0);
-        self.entries += 1;
-        self.bytes += u64::from(entry.encoded_bytes);
-        self.blocks += u64::from(entry.ends_block);
-        let kind = self.types.entry(Content::of(entry, None).kind).or_default();
-        kind.entries += 1;
-        kind.bytes += u64::from(entry.encoded_bytes);
-        kind.largest_bytes = kind.largest_bytes.max(entry.encoded_bytes);
+    fn add(&mut self, placed: PlacedEntry<'_>, filter: &Filter, args: &StatArgs) {
+        let entry = placed.entry;
+        let decoded = Decoded::of(entry);
+        if !filter.admits(&decoded) {
+            return;
+        }
+        self.first.get_or_insert(entry.header());
+        self.last = Some(entry.header());
+        self.blocks += u64::from(placed.ends_block);
+        self.types.add(decoded.type_name().as_bytes(), entry.bytes().len());
+        if let Some(user) = decoded.user {
+            self.users.add(user.as_bytes(), entry.bytes().len());
+        }
+        decoded.each_write(&mut |write| {
+            let (key, more_bytes) = match write {
+                Write::Key { key, value_bytes } => (key, value_bytes),
+                Write::Range { from, to } => (from, to.len()),
+            };
+            if filter.admits_write(write) {
+                self.prefixes.add(prefix_of(key, args), key.len() + more_bytes);
+            }
+        });
     }
 
-    fn text(&self, out: &mut Output) -> Result<(), CliError> {
+    fn object(&self, source: &Source, limit: usize) -> StatObject<'_> {
+        let ends = [self.first, self.last];
+        let [first, last] = ends.map(|end| Some(end?.id.index.0));
+        let [first_term, last_term] = ends.map(|end| Some(end?.id.term.0));
+        let [first_time, last_time] = ends.map(|end| Some(output::wall_time(end?.time.0)));
+        let [first_date, last_date] = ends.map(|end| source.date(end?).known());
+        let [began, ended] = ends.map(|end| end.map_or(0, |end| end.time.0));
+        let prefixes = self.prefixes.ranked().take(limit);
+        StatObject {
+            v: VERSION,
+            live: source.is_live(),
+            first,
+            last,
+            entries: self.types.total.count,
+            bytes: self.types.total.bytes,
+            blocks: self.blocks,
+            first_term,
+            last_term,
+            first_time,
+            last_time,
+            seconds: Duration::from_nanos(ended.saturating_sub(began)).as_secs_f64(),
+            types: entries_by_name(&self.types),
+            first_date,
+            last_date,
+            users: entries_by_name(&self.users),
+            prefixes: prefixes
+                .map(|(prefix, sum)| PrefixObject {
+                    prefix: Blob(prefix),
+                    writes: sum.count,
+                    bytes: sum.bytes,
+                })
+                .collect(),
+            approximate: self.prefixes.is_approximate,
+        }
+    }
+
+    fn print(&self, source: &Source, limit: usize, out: &mut Output) -> Result<(), CliError> {
         let (Some(first), Some(last)) = (self.first, self.last) else {
-            return out.line("the log is empty");
+            return out.line(if source.view.range().is_some() {
+                "no entry matches"
+            } else {
+                "the log is empty"
+            });
         };
+        let total = self.types.total;
         out.line(format!(
             "entries {}..{}  {}  {} blocks, {:.1} entries each",
-            output::count(first),
-            output::count(last),
-            output::bytes(self.bytes),
+            output::count(first.id.index.0),
+            output::count(last.id.index.0),
+            output::bytes(total.bytes),
             output::count(self.blocks),
-            self.entries as f64 / self.blocks.max(1) as f64
+            total.count as f64 / self.blocks.max(1) as f64
         ))?;
-        out.line(format!(
-            "terms {}..{}  log time {} .. {}",
-            self.first_term.unwrap_or_default(),
-            self.last_term.unwrap_or_default(),
-            self.first_time.as_deref().unwrap_or("-"),
-            self.last_time.as_deref().unwrap_or("-")
-        ))?;
-        out.line("")?;
-        let mut kinds: Vec<_> = self.types.iter().collect();
-        kinds.sort_by_key(|(_, kind)| std::cmp::Reverse(kind.entries));
-        let mut table = Table::new(&["TYPE", ">ENTRIES", ">SHARE", ">BYTES", ">MEAN", ">LARGEST"]);
-        for (name, kind) in kinds {
-            let share = 100.0 * kind.entries as f64 / self.entries as f64;
-            let cells = vec![
-                name.clone(),
-                output::count(kind.entries),
-                format!("{share:.1} %"),
-                output::bytes(kind.bytes),
-                output::bytes(kind.bytes / kind.entries.max(1)),
-                output::bytes(u64::from(kind.largest_bytes)),
-            ];
-            table.row(cells, None);
+        let [began, ended] = [first, last].map(|end| source.date(end));
+        out.line(format!("terms {}..{}  {began} .. {ended}", first.id.term, last.id.term))?;
+        let named = |(name, sum)| (output::escaped(name), sum);
+        let quoted = |(prefix, sum)| (output::quoted_within(prefix, PREFIX_COLUMNS), sum);
+        print_table(["TYPE", ">ENTRIES"], self.types.ranked().map(named), total, out)?;
+        print_table(
+            ["PREFIX", ">WRITES"],
+            self.prefixes.ranked().take(limit).map(quoted),
+            self.prefixes.total,
+            out,
+        )?;
+        print_table(["USER", ">ENTRIES"], self.users.ranked().take(limit).map(named), total, out)?;
+        out.flush()?;
+        if self.prefixes.is_approximate {
+            output::note(
+                "note: there are too many prefixes to count all; these sums may be too low",
+            );
         }
-        out.table(&table)
+        if began.known().and(ended.known()).is_none() {
+            output::note(UNDATED_NOTE);
+        }
+        Ok(())
     }
+}
+
+fn entries_by_name(tally: &Tally) -> BTreeMap<String, EntriesObject> {
+    let pair = |(name, Sum { count, bytes, largest_bytes })| {
+        (
+            String::from_utf8_lossy(name).into_owned(),
+            EntriesObject { entries: count, bytes, largest_bytes },
+        )
+    };
+    tally.ranked().map(pair).collect()
+}
+
+/// Prints nothing without rows.
+fn print_table(
+    [name, count]: [&'static str; 2],
+    rows: impl Iterator<Item = (String, Sum)>,
+    total: Sum,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let mut rows = rows.peekable();
+    if rows.peek().is_none() {
+        return Ok(());
+    }
+    let mut table = Table::new(&[name, count, ">BYTES", ">SHARE", ">MEAN", ">LARGEST"]);
+    for (name, sum) in rows {
+        let cells = vec![
+            name,
+            output::count(sum.count),
+            output::bytes(sum.bytes),
+            format!("{:.1} %", 100.0 * sum.bytes as f64 / total.bytes as f64),
+            output::bytes(sum.bytes / sum.count),
+            output::bytes(sum.largest_bytes),
+        ];
+        table.row(cells, None);
+    }
+    out.line("")?;
+    out.table(&table)
 }

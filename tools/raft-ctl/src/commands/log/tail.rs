@@ -1,48 +1,84 @@
 //! `log tail`: print the last entries, and new ones as they are written.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_node::model::Index;
+use raft_node::storage::LogItem;
 
-use super::dump::{compare, print};
-use super::entry::Layout;
-use super::{note_live, open};
-use crate::cli::TailArgs;
+use super::listing::{Listing, selector};
+use super::source::Source;
+use crate::cli::{Global, TailArgs};
+use crate::commands::entries::{Filter, Layout};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 use crate::signals;
 
 /// How often the log is checked for new entries.
-const INTERVAL: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) fn run(args: &TailArgs, out: &mut Output) -> Result<Exit, CliError> {
+const NO_END: Index = Index(u64::MAX);
+
+pub(super) fn run(args: &TailArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
     if args.follow {
         signals::end_is_success()?;
     }
-    let inspection = open(&args.dir)?;
-    let range = inspection.range()?;
-    let layout = Layout::of(out, args.full);
+    let mut source = Source::open(args.source.dir.as_deref(), global)?;
+    if args.follow && source.directory.is_none() {
+        return Err(CliError::usage(
+            "--follow needs a data directory, since the log goes on in other files",
+        ));
+    }
+    let mut filter = Filter::new(&args.listing.filter, None, None);
+    filter.indexes = first_shown(&source, &filter, args)?..=NO_END;
+    let mut listing = Listing::new(&source, &filter, &args.listing, out)?;
     if !out.is_json() {
-        out.line(layout.header())?;
+        out.line(Layout::of(out, args.listing.full).header())?;
     }
-    let last = range.map_or(Index::ZERO, |range| range.1);
-    let first = Index(last.0.saturating_sub(args.lines) + 1);
-    if range.is_some() && args.lines > 0 {
-        compare(print(&inspection, (first, last), layout, out)?, out);
-    }
-    if !args.follow {
-        note_live(&inspection, range.map(|range| range.1.0), out)?;
-        return Ok(Exit::Done);
-    }
-    let mut seen = last;
-    loop {
+    listing.print(&source, NO_END, out)?;
+    listing.warn();
+    source.check()?;
+    while let Some(directory) = source.directory.as_ref().filter(|_| args.follow) {
         out.pause(INTERVAL)?;
-        // An inspection sees only the files that existed when it was opened.
-        let inspection = open(&args.dir)?;
-        let rest = (seen.next(), Index(u64::MAX));
-        if let Some(last) = print(&inspection, rest, layout, out)? {
-            seen = last.id.index;
+        let last_seen = source.last();
+        let first_new = source.view.advance(directory)?;
+        if first_new <= last_seen {
+            listing.printer.remark(
+                (first_new, last_seen),
+                "never committed, and now replaced",
+                out,
+            )?;
+            // A replay can't go back, so everything begins anew.
+            drop(listing);
+            source = Source::at(source.path)?;
+            filter.indexes = first_new..=NO_END;
+            listing = Listing::new(&source, &filter, &args.listing, out)?;
         }
+        listing.print(&source, NO_END, out)?;
+        source.check()?;
     }
+    source.note_live(out)?;
+    Ok(Exit::Done)
+}
+
+/// The first of the last entries that pass the filter.
+fn first_shown(source: &Source, filter: &Filter, args: &TailArgs) -> Result<Index, CliError> {
+    if filter.admits_all() || args.lines == 0 {
+        return Ok(Index(source.last().0.saturating_sub(args.lines)).next());
+    }
+    let mut selector = selector(source, filter, &args.listing)?;
+    let mut latest = VecDeque::new();
+    source.read(Index::ZERO..=NO_END, |item| {
+        if let LogItem::Entry(placed) = item
+            && selector.select(placed.entry, source.date(placed.entry.header()))?.is_some()
+        {
+            if latest.len() as u64 == args.lines {
+                latest.pop_front();
+            }
+            latest.push_back(placed.entry.id().index);
+        }
+        Ok(())
+    })?;
+    Ok(latest.front().copied().unwrap_or(source.last().next()))
 }

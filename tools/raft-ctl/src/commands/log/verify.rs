@@ -3,9 +3,10 @@
 use raft_node::storage::{Corruption, Finding, SegmentSummary, TornTail, Verdict, Verification};
 use serde::Serialize;
 
+use super::Range;
 use super::ls::SegmentObject;
-use super::{Range, note_live, open};
-use crate::cli::DirArgs;
+use super::source::Source;
+use crate::cli::{DirArgs, Global};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
@@ -32,9 +33,14 @@ struct FindingObject {
     message: String,
 }
 
-pub(super) fn run(args: &DirArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let inspection = open(&args.dir)?;
-    let verification = inspection.verify()?;
+pub(super) fn run(args: &DirArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
+    let source = Source::open(args.dir.as_deref(), global)?;
+    let mut findings = source.meta_findings.clone();
+    if let Some(directory) = &source.directory {
+        let damage = directory.verify_snapshots(source.view.base())?;
+        findings.extend(damage.into_iter().map(Finding::Damage));
+    }
+    let verification = Verification::new(&source.view, findings);
     let (verdict, exit) = match verification.verdict {
         Verdict::Ok => ("ok", Exit::Done),
         Verdict::Torn => ("torn", Exit::Done),
@@ -45,14 +51,15 @@ pub(super) fn run(args: &DirArgs, out: &mut Output) -> Result<Exit, CliError> {
         out.json(&VerifyObject {
             v: VERSION,
             verdict,
-            live: inspection.is_live(),
+            live: source.is_live(),
             range,
             segments: verification.segments.iter().map(SegmentObject::from).collect(),
             findings: verification.findings.iter().map(finding_object).collect(),
         })?;
     } else {
         text(&verification, out)?;
-        note_live(&inspection, range.last, out)?;
+        conclusion(&verification, &source, out)?;
+        source.note_live(out)?;
     }
     Ok(exit)
 }
@@ -113,7 +120,7 @@ fn text(verification: &Verification, out: &mut Output) -> Result<(), CliError> {
             Finding::Note(note) => out.words(&format!("note {note}"), 2)?,
         }
     }
-    conclusion(verification, out)
+    Ok(())
 }
 
 fn segment_line(segment: &SegmentSummary, damaged: bool) -> String {
@@ -128,11 +135,15 @@ fn segment_line(segment: &SegmentSummary, damaged: bool) -> String {
     )
 }
 
-fn conclusion(verification: &Verification, out: &mut Output) -> Result<(), CliError> {
+fn conclusion(
+    verification: &Verification,
+    source: &Source,
+    out: &mut Output,
+) -> Result<(), CliError> {
     for finding in &verification.findings {
         match finding {
             Finding::Torn(torn) => out.words(&format!("torn tail: {}", torn_text(torn)), 2)?,
-            Finding::Damage(damage) => out.words(&damage_text(damage), 2)?,
+            Finding::Damage(damage) => out.words(&damage_text(damage, source), 2)?,
             Finding::Note(_) => {}
         }
     }
@@ -146,7 +157,14 @@ fn conclusion(verification: &Verification, out: &mut Output) -> Result<(), CliEr
     Ok(())
 }
 
-fn damage_text(damage: &Corruption) -> String {
+fn damage_text(damage: &Corruption, source: &Source) -> String {
+    let label = styled(BAD, "damaged");
+    if damage.file.starts_with("snapshots") {
+        return format!(
+            "{label}: a snapshot; start the node while the others are up, and run `raft-ctl snapshot \
+             trigger` twice, which replaces both of its snapshots"
+        );
+    }
     let entries = match damage.entries {
         Some((first, Some(last))) => {
             format!("entries {}..{}", output::count(first.0), output::count(last.0))
@@ -154,9 +172,13 @@ fn damage_text(damage: &Corruption) -> String {
         Some((first, None)) => format!("entries from {} on", output::count(first.0)),
         None => "something".to_owned(),
     };
-    let advice = match damage.file.starts_with("log") {
+    let advice = match damage.is_held_by_others() {
+        _ if source.directory.is_none() => "the other nodes' logs have the same entries",
+        true if source.is_live() => {
+            "restart the node while the others are up, and it repairs itself"
+        }
         true => "start the node while the others are up, and it repairs itself",
         false => "keep this directory as it is: no other node has this data",
     };
-    format!("{}: {entries} that may have been acknowledged; {advice}", styled(BAD, "damaged"))
+    format!("{label}: {entries} that may have been acknowledged; {advice}")
 }

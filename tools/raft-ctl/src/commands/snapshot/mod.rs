@@ -7,6 +7,7 @@ mod ls;
 mod object;
 mod save;
 mod show;
+pub(super) mod state;
 pub(super) mod trigger;
 mod verify;
 

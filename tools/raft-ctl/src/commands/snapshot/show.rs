@@ -1,16 +1,19 @@
-//! `snapshot show`: print the head of a snapshot file.
+//! `snapshot show`: print the head of a snapshot file, or its keys.
 
 use std::os::unix::ffi::OsStrExt;
 
+use raft_node::kv::Scan;
 use raft_node::model::SnapshotId;
-use raft_node::storage::{RealDisk, SnapshotFile, SnapshotHead};
+use raft_node::redis::typed_scan::Detail;
+use raft_node::storage::SnapshotHead;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::object::{SnapshotObject, hash, name};
-use crate::cli::SnapshotFileArgs;
-use crate::codes::Code;
+use super::state;
+use crate::cli::SnapshotShowArgs;
 use crate::commands::member_list::{member_role_name, members_json};
+use crate::commands::{answers, scan};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::log_time;
@@ -40,13 +43,11 @@ struct RestoredObject {
     hash: String,
 }
 
-pub(crate) fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let file = SnapshotFile::open(&RealDisk, &args.file)?.map_err(|fault| {
-        CliError::new(Code::Corrupt, format!("{}: {fault}", args.file.display())).hint(
-            "use the snapshot of the same entry from another node: it has the same bytes; nothing \
-             was changed",
-        )
-    })?;
+pub(crate) fn run(args: &SnapshotShowArgs, out: &mut Output) -> Result<Exit, CliError> {
+    if args.keys || args.values || args.prefix.is_some() {
+        return list_keys(args, out);
+    }
+    let file = state::open(&args.file)?;
     let (head, (chunks, content_bytes)) = (file.head(), file.contents());
     if !out.is_json() {
         text(head, file.id(), (chunks, content_bytes), out)?;
@@ -70,6 +71,19 @@ pub(crate) fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, Cli
             bytes: id.bytes,
             hash: hash(id),
         }),
+    })?;
+    Ok(Exit::Done)
+}
+
+fn list_keys(args: &SnapshotShowArgs, out: &mut Output) -> Result<Exit, CliError> {
+    let prefix =
+        args.prefix.as_ref().map(|prefix| scan::bounded("--prefix", prefix)).transpose()?;
+    let keys_only = !args.values;
+    let scan = Scan { prefix: prefix.unwrap_or_default(), keys_only, ..Scan::ALL };
+    let room = answers::room(false, out);
+    let machine = state::load(&args.file)?;
+    state::each_record(&machine, scan, Detail::Nothing, |record| {
+        scan::print(record, keys_only, room, out)
     })?;
     Ok(Exit::Done)
 }

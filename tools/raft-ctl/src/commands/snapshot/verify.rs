@@ -164,8 +164,8 @@ fn text(path: &Path, verified: &Verified, out: &mut Output) -> Result<(), CliErr
         out.words(&format!("{}  {}{offset}  {what}", styled(BAD, "BAD"), path.display()), 2)?;
     }
     if !is_intact {
-        let advice = "don't restore from this file; the snapshot of the same entry from another node \
-                      has the same bytes";
+        let advice =
+            "don't restore from this file; use the snapshot of the same entry from another node";
         return out.words(&format!("{}: {advice}", styled(BAD, "damaged")), 2);
     }
     let Some(machine) = &verified.machine else { return Ok(()) };

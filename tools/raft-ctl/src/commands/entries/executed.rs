@@ -1,44 +1,97 @@
 //! Formats what a leader has executed: the effects of Redis commands and of etcd's calls, and the replies
 //! to the former.
 
+use std::time::Duration;
+
 use raft_node::kv::{Effect, Executed, KeyEnd};
+use raft_node::model::LogTime;
+use raft_node::redis::FieldChange;
 use serde_json::{Value, json};
 
-use super::command::in_session;
-use super::entry::Content;
+use super::decoded::Write;
+use super::filter::Filter;
+use super::flush::{Flush, is_flush_mark};
+use super::style::Style;
 use crate::commands::replies;
 use crate::output::{self, Blob};
 
-const SEPARATOR: &str = "; ";
+/// A part of an entry's text.
+pub(super) enum Part<'a> {
+    Effect(&'a [u8], Effect<'a>),
+    Flush(Flush),
+}
 
-/// Formats the entry in about `room` columns.
-pub(super) fn executed(executed: &Executed<'_>, room: Option<usize>) -> Content {
+pub(super) fn json(executed: &Executed<'_>) -> Value {
     let effects: Vec<Value> =
         executed.effects().map(|(key, effect)| effect_json(key, effect)).collect();
     let replies = replies::decode(executed.answer).map(|(json, _text)| json);
-    let fields = json!({ "effects": effects, "replies": replies });
-    in_session("exec", executed.session.as_ref(), fields, room, |room| effects_text(executed, room))
+    json!({ "effects": effects, "replies": replies })
 }
 
-/// Lists the effects until they fill `room` columns. The caller cuts the line there.
-fn effects_text(executed: &Executed<'_>, room: Option<usize>) -> String {
-    let room = room.unwrap_or(usize::MAX);
-    let mut texts = Vec::new();
-    let mut used_columns = 0;
-    for (key, effect) in executed.effects() {
-        if used_columns > room {
-            break;
-        }
-        // A key and a value each get half of the line.
-        let text = effect_text(key, effect, room / 2);
-        used_columns += output::columns(&text) + SEPARATOR.len();
-        texts.push(text);
+/// `time` is the log time of the entry.
+pub(super) fn text(executed: &Executed<'_>, time: LogTime, style: Style<'_>) -> String {
+    let parts = parts(executed, style.filter);
+    if parts.is_empty() {
+        return "no change".to_owned();
     }
-    if texts.is_empty() { "no change".to_owned() } else { texts.join(SEPARATOR) }
+    let text = style.joined(parts.iter().filter_map(|part| match *part {
+        Part::Flush(ref flush) => Some(flush.text(style)),
+        // A key and a value each get half of the line.
+        Part::Effect(key, effect) => match FieldChange::of(effect) {
+            None => Some(effect_text(key, effect, time, style.half())),
+            Some(FieldChange::Command(verb, words)) => {
+                let words = [key].into_iter().chain(words.iter().map(|word| &word[..]));
+                let words: Vec<String> = words.map(|word| style.half().word(word)).collect();
+                Some(format!("{verb} {}", words.join(" ")))
+            }
+            Some(_) => None,
+        },
+    }));
+    match parts[0] {
+        Part::Effect(key, _) if text.is_empty() => {
+            format!("update the counters of {}", style.quoted(key))
+        }
+        _ => text,
+    }
 }
 
-fn effect_text(key: &[u8], effect: Effect<'_>, room: usize) -> String {
-    let shown = |bytes| output::quoted_within(bytes, room);
+/// The effects on the wanted keys, with the deletions of a flush as one part.
+pub(super) fn parts<'a>(executed: &Executed<'a>, filter: &Filter) -> Vec<Part<'a>> {
+    let mut parts = Vec::new();
+    // The deletions since the last other effect. If a mark follows, they are those of a flush.
+    let mut deleted: Vec<&[u8]> = Vec::new();
+    let mut deletions_start = 0;
+    for (key, effect) in executed.effects() {
+        if is_flush_mark(key, effect) {
+            parts.truncate(deletions_start);
+            if !deleted.is_empty() || !filter.has_keys() {
+                add_flush(&mut parts, Flush::of(&deleted));
+            }
+        } else if Write::of_effect((key, effect))
+            .map_or(!filter.has_keys(), |write| filter.admits_write(write))
+        {
+            parts.push(Part::Effect(key, effect));
+            deleted.push(key);
+        }
+        if !matches!(effect, Effect::Delete | Effect::Expire) {
+            deleted.clear();
+            deletions_start = parts.len();
+        }
+    }
+    parts
+}
+
+fn add_flush(parts: &mut Vec<Part<'_>>, flush: Flush) {
+    match parts.last_mut() {
+        Some(Part::Flush(earlier)) if earlier.is_continued_by(&flush) => earlier.extend(flush),
+        _ => parts.push(Part::Flush(flush)),
+    }
+}
+
+fn effect_text(key: &[u8], effect: Effect<'_>, time: LogTime, style: Style<'_>) -> String {
+    let shown = |bytes| style.quoted(bytes);
+    // An expiry is a log time, which isn't a date.
+    let left = |end: LogTime| output::duration(Duration::from_nanos(end.0.saturating_sub(time.0)));
     let key = shown(key);
     match effect {
         Effect::Put(value) => format!("put {key} {}", shown(value)),
@@ -46,7 +99,7 @@ fn effect_text(key: &[u8], effect: Effect<'_>, room: usize) -> String {
         Effect::Delete => format!("del {key}"),
         Effect::Expire => format!("expire {key}"),
         Effect::SetEnd(None) => format!("ttl {key} ever"),
-        Effect::SetEnd(Some(end)) => format!("ttl {key} until {}", output::wall_time(end.0)),
+        Effect::SetEnd(Some(end)) => format!("ttl {key} {}", left(end)),
         Effect::SetField { kind, field, value } => {
             format!("{} {key} {} = {}", kind.name(), shown(field), shown(value))
         }
@@ -61,7 +114,7 @@ fn effect_text(key: &[u8], effect: Effect<'_>, room: usize) -> String {
         Effect::JournaledPut { value, end } => {
             let end = match end {
                 KeyEnd::Never => String::new(),
-                KeyEnd::At(end) => format!(" until {}", output::wall_time(end.0)),
+                KeyEnd::At(end) => format!(" for {}", left(end)),
                 KeyEnd::WithSession(name) => format!(" for session {}", shown(name)),
             };
             format!("etcd put {key} {}{end}", shown(value))
@@ -105,6 +158,10 @@ fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
         Effect::Compact(revision) => return json!({ "type": "compact", "revision": revision.0 }),
         _ => ("unknown", json!({})),
     };
+    if let Some(FieldChange::Command(verb, words)) = FieldChange::of(effect) {
+        fields["verb"] = json!(verb);
+        fields["words"] = words.iter().map(|word| json!(Blob(word))).collect();
+    }
     fields["type"] = json!(name);
     fields["key"] = json!(Blob(key));
     fields

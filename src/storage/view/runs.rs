@@ -1,0 +1,93 @@
+//! Where the intact entries of a log are.
+//!
+//! Unlike the map of a node, this allows gaps, and has only one record for each segment and term.
+
+use crate::model::{Index, LogId, Term};
+
+/// Consecutive entries of one term that follow each other in one segment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Run {
+    pub(super) term: Term,
+    pub(super) first: Index,
+    pub(super) last: Index,
+    /// The segment's number in the view.
+    pub(super) segment: usize,
+    /// The offset of the entry `first`, or of an earlier one in its block.
+    pub(super) offset: u64,
+    /// The end of that block.
+    pub(super) block_end: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Runs {
+    /// The entry after which the log begins.
+    pub(super) base: LogId,
+    /// The last entry that is known to exist. It may be damaged.
+    pub(super) last: Index,
+    /// The entries up to here haven't been replaced since [`Runs::forget`].
+    pub(super) unchanged_to: Index,
+    runs: Vec<Run>,
+    /// Whether the next entry in the file directly follows the last run.
+    is_contiguous: bool,
+}
+
+impl Runs {
+    /// An empty log that begins after `base`.
+    pub(super) fn after(base: LogId) -> Runs {
+        Runs { base, last: base.index, unchanged_to: base.index, ..Runs::default() }
+    }
+
+    /// The runs with entries from `first` on.
+    pub(super) fn from(&self, first: Index) -> &[Run] {
+        &self.runs[self.runs.partition_point(|run| run.last < first)..]
+    }
+
+    /// The term of an entry, if it is intact or the base.
+    pub(super) fn term_at(&self, index: Index) -> Option<Term> {
+        if index == self.base.index {
+            return Some(self.base.term);
+        }
+        self.from(index).first().filter(|run| run.first <= index).map(|run| run.term)
+    }
+
+    /// Makes `last` the end of the log: drops later entries, or leaves a gap for those that are lacking.
+    pub(super) fn end_at(&mut self, last: Index) {
+        let last = last.max(self.base.index);
+        if last == self.last {
+            return;
+        }
+        self.runs.truncate(self.runs.partition_point(|run| run.first <= last));
+        if let Some(run) = self.runs.last_mut() {
+            run.last = run.last.min(last);
+        }
+        self.last = last;
+        self.unchanged_to = self.unchanged_to.min(last);
+        self.interrupt();
+    }
+
+    /// Notes that other bytes lie between the last run and the next entry.
+    pub(super) const fn interrupt(&mut self) {
+        self.is_contiguous = false;
+    }
+
+    /// Adds entries after the base. They replace those from `run.first` on.
+    pub(super) fn push(&mut self, run: Run) {
+        self.end_at(run.first.previous());
+        match self.runs.last_mut() {
+            Some(last)
+                if self.is_contiguous && (last.segment, last.term) == (run.segment, run.term) =>
+            {
+                last.last = run.last;
+            }
+            _ => self.runs.push(run),
+        }
+        self.last = run.last;
+        self.is_contiguous = true;
+    }
+
+    /// Forgets the entries so far. A follower of the log has seen them, and may run for months.
+    pub(super) fn forget(&mut self) {
+        self.runs.clear();
+        self.unchanged_to = self.last;
+    }
+}

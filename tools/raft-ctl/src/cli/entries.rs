@@ -1,0 +1,138 @@
+//! The options that choose entries, in a node's log or in an archive.
+
+use std::cmp::Ordering;
+use std::ffi::OsString;
+use std::fmt;
+use std::time::Duration;
+
+use clap::Args;
+use raft_node::model::Index;
+
+use super::parse;
+use crate::archive::WallTime;
+
+/// The types that this version gives entries, and two that only filters know: `flush` and `expired`.
+const TYPES: [&str; 27] = [
+    "put",
+    "del",
+    "cas",
+    "incr",
+    "ttl",
+    "txn",
+    "exec",
+    "flush",
+    "apply",
+    "expired",
+    "session_open",
+    "session_close",
+    "user_add",
+    "user_rm",
+    "role_set",
+    "role_rm",
+    "token_add",
+    "token_rm",
+    "permissions_on",
+    "permissions_off",
+    "founding",
+    "configuration",
+    "settings",
+    "feature_level",
+    "noop",
+    "point",
+    "clock",
+];
+
+// An entry must match each option that is given, and any of that option's values.
+#[derive(Args, Debug, Default)]
+pub(crate) struct FilterArgs {
+    /// Only writes of this key; can be repeated
+    #[arg(long = "key", value_name = "KEY")]
+    pub(crate) keys: Vec<OsString>,
+    /// Only writes of keys that begin with this; can be repeated
+    #[arg(long = "prefix", value_name = "PREFIX")]
+    pub(crate) prefixes: Vec<OsString>,
+    /// Only writes of this user; can be repeated
+    #[arg(long = "user", value_name = "NAME")]
+    pub(crate) users: Vec<String>,
+    /// Only entries of these types, such as put,txn,flush
+    #[arg(long = "type", value_name = "LIST", value_delimiter = ',', value_parser = TYPES)]
+    #[arg(hide_possible_values = true)]
+    pub(crate) types: Vec<String>,
+    /// Only entries of this last time, for example 10m or 2d
+    #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
+    pub(crate) since: Option<Duration>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ListingArgs {
+    #[command(flatten)]
+    pub(crate) filter: FilterArgs,
+    /// Show what each entry has done, and expired keys
+    ///
+    /// Applies the entries to a snapshot, which takes as much memory as the data does on a node.
+    #[arg(long)]
+    pub(crate) replay: bool,
+    /// Print whole values and all columns, even if the terminal is too narrow
+    #[arg(long)]
+    pub(crate) full: bool,
+}
+
+impl FilterArgs {
+    pub(super) fn keys_mut(&mut self) -> Vec<&mut OsString> {
+        self.keys.iter_mut().chain(&mut self.prefixes).collect()
+    }
+}
+
+/// A place in a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Point {
+    Entry(Index),
+    Time(WallTime),
+}
+
+/// A time must name its zone, since a guess could restore the wrong hour.
+pub(super) fn point(text: &str) -> Result<Point, &'static str> {
+    if let Ok(index) = text.parse() {
+        return Ok(Point::Entry(Index(index)));
+    }
+    let time = text.parse::<jiff::Timestamp>().ok();
+    let milliseconds = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    milliseconds.map(WallTime).map(Point::Time).ok_or(
+        "expected an index, or a time with its zone: 2026-12-28T14:05:00Z, 2026-12-28T15:05+01:00",
+    )
+}
+
+impl Point {
+    /// Whether this point is before, at or after an entry with this index and time.
+    pub(crate) fn compared_to(self, index: Index, time: WallTime) -> Ordering {
+        match self {
+            Point::Entry(own) => own.cmp(&index),
+            Point::Time(own) => own.cmp(&time),
+        }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Point::Entry(index) => write!(f, "entry {index}"),
+            Point::Time(time) => write!(f, "{time}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_is_an_index_or_a_time_with_its_zone() {
+        assert_eq!(point("1798329600"), Ok(Point::Entry(Index(1_798_329_600))));
+        for text in ["2026-12-27T00:00:00.000Z", "2026-12-27 01:00+01:00"] {
+            assert_eq!(point(text), Ok(Point::Time(WallTime(1_798_329_600_000))));
+        }
+        for text in ["2026-12-27T00:00:00", "1969-01-01T00:00:00Z", "-1", "yesterday"] {
+            assert!(point(text).is_err(), "{text}");
+        }
+    }
+}
