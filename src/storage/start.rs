@@ -513,7 +513,7 @@ fn last_time<D: Disk>(
     let mut time = LogTime(0);
     for extent in log.map.extents_from(last, last, 1) {
         let head = log.map.head(extent.ordinal).expect("an extent lies in a segment of the map");
-        let _ = EntryReader::new().read(disk, layout, &head, &extent, &mut |entry, _| {
+        let _ = EntryReader::new().read(disk, layout, &head, &extent, &mut |entry| {
             time = entry.time();
             ControlFlow::Continue(())
         })?;

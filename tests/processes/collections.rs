@@ -98,7 +98,7 @@ fn every_command_that_shows_keys_tells_their_types() {
 
     let data = cluster.data_directory(1).display().to_string();
     let log = cluster.ctl(&format!("log dump {data}"));
-    assert_contains(&log, &["exec  list \"list\" \"\\x80\" = \"b\"; ", "= \"\\u{1b}[2J\""]);
+    assert_contains(&log, &["exec  list put list b at 0; ", "list \"\\u{1b}[2J\" at 2"]);
     let log = cluster.ctl(&format!("log dump {data} --json"));
     let line = log.lines().find(|line| line.contains("\"key\":\"list\"")).expect("it was written");
     assert_contains(line, &["\"type\":\"exec\"", "\"type\":\"set_field\"", "\"replies\":[[0,3]]"]);

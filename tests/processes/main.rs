@@ -28,6 +28,7 @@ mod import;
 mod inspection;
 mod leader;
 mod limits;
+mod log_reading;
 mod long_run;
 mod lost_directory;
 mod members;

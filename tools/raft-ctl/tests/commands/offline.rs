@@ -109,26 +109,22 @@ fn entries_are_printed_with_what_they_do() {
     assert_eq!(ran.code, 0, "{ran:?}");
     let lines: Vec<&str> = ran.out.lines().collect();
     assert_eq!(lines[0], "# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 4");
-    assert!(lines[1].starts_with("index    term  log time "), "{}", ran.out);
+    assert!(lines[1].starts_with("index    term  date "), "{}", ran.out);
     assert!(lines[2].contains("founding") && lines[2].contains("2 10.0.0.2:3111"), "{}", ran.out);
     assert!(lines[3].starts_with("2        7     2026-11-23T13:05:19.000Z"), "{}", ran.out);
     assert!(lines[3].ends_with("put   \"user:1\" = \"ann\""), "{}", ran.out);
-    assert!(lines[4].ends_with("cas   \"cfg\" \"v1\" -> \"v2\""), "{}", ran.out);
-    assert!(lines[5].ends_with("incr  \"n\" -2"), "{}", ran.out);
+    assert!(lines[4].ends_with("cas?  \"cfg\" \"v1\" -> \"v2\""), "{}", ran.out);
+    assert!(lines[5].ends_with("incr? \"n\" -2"), "{}", ran.out);
     assert_eq!(lines.len(), 6);
 }
 
-/// After a cluster was off for a month, new entries are dated a month early.
+/// After a cluster was off for a month, its log time is a month early.
 #[test]
-fn dates_of_the_log_are_compared_with_the_clock() {
+fn log_time_is_never_shown_as_a_date() {
     let (_parent, path) = directory();
     let told = path.display().to_string();
     for (arguments, date) in [
-        (&["log", "dump", &told][..], "index    term  log time"),
-        (&["log", "tail", &told], "index    term  log time"),
-        (&["log", "show", &told, "4"], "\n  log time  20"),
-        (&["log", "stat", &told], "  log time 20"),
-        (&["recover", "survey", &told], "4@7 at log time 20"),
+        (&["recover", "survey", &told][..], "4@7 at log time 20"),
         (&["recover", "plan", "--no-probe", &told], "  LOG TIME "),
     ] {
         let ran = raft_ctl(arguments, b"");
@@ -138,6 +134,12 @@ fn dates_of_the_log_are_compared_with_the_clock() {
         let note = ran.err.lines().find_map(|line| line.strip_prefix(note));
         assert!(note.is_some_and(|note| note.ends_with(" this clock")), "{ran:?}");
     }
+    for command in ["dump", "tail", "stat"] {
+        let ran = run_on(&["log", command], &path);
+        assert!(ran.out.contains("21.000Z~") && ran.err.contains("~ marks log time"), "{ran:?}");
+    }
+    let ran = raft_ctl(&["log", "show", &told, "4"], b"");
+    assert!(ran.out.contains("\n  date      not in the log\n  log time  20"), "{ran:?}");
     let ran = run_on(&["log", "dump", "--json"], &path);
     assert_eq!((ran.code, ran.err.as_str()), (0, ""));
 }

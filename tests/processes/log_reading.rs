@@ -1,0 +1,328 @@
+//! `raft-ctl log` on the logs of real nodes, as docs/log.md describes it.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use serde_json::Value;
+
+use crate::archive::Archive;
+use crate::bench::{
+    Cluster, NOTHING_STAYS, Shape, assert_contains, copy, files, flip, number_after, offset_of,
+    wait_until,
+};
+use crate::collections::start;
+use crate::gate::{Gate, ask};
+
+fn objects(lines: &str) -> Vec<Value> {
+    lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
+}
+
+fn indexes(lines: &str) -> Vec<u64> {
+    objects(lines).iter().filter_map(|object| object["index"].as_u64()).collect()
+}
+
+fn put(cluster: &Cluster, key_and_value: &str) -> u64 {
+    number_after(&cluster.ctl(&format!("put {key_and_value} --json")), "\"index\":")
+}
+
+/// Type and data of each line of a listing, without the session.
+fn contents(listing: &str, skipped_columns: usize) -> Vec<String> {
+    let entries =
+        listing.lines().filter(|line| line.starts_with(|first: char| first.is_ascii_digit()));
+    let content = |line: &str| {
+        let line = line.split("  [").next().unwrap_or(line);
+        line.split_whitespace().skip(skipped_columns).collect::<Vec<_>>().join(" ")
+    };
+    entries.map(content).collect()
+}
+
+fn listed(cluster: &Cluster, line: &str) -> Vec<String> {
+    contents(&cluster.ctl(&format!("-n 1 log {line}")), 6)
+}
+
+/// Writes and takes snapshots until the node has removed all segments that it has now.
+fn compact(cluster: &Cluster) {
+    let newest = files(cluster, 1, "log", ".seg").pop().expect("there is a segment");
+    let value = "x".repeat(1 << 19);
+    let mut client = cluster.client();
+    wait_until("the compaction", || {
+        client.put_until_done("filler", &value);
+        cluster.ctl("snapshot trigger");
+        !newest.exists()
+    });
+}
+
+#[test]
+fn every_command_names_damage_fails_and_reads_on() {
+    let mut cluster = start();
+    let written: Vec<u64> =
+        (0..20).map(|number| put(&cluster, &format!("k{number} value-{number}-"))).collect();
+    cluster.node(1).shut_down();
+    copy(&cluster.data_directory(1), &cluster.directory().join("good"));
+    let mut intact = indexes(&cluster.ctl("log dump good --json"));
+    let segment = files(&cluster, 1, "log", ".seg").remove(0);
+    flip(&segment, offset_of(&segment, "value-4-"));
+    let (damaged, later) = (written[4], written[15]);
+    intact.retain(|index| *index != damaged);
+
+    let data = cluster.data_directory(1).display().to_string();
+    let run = |line: &str| {
+        let ran = cluster.try_ctl(&format!("log {}", line.replace("DIR", &data)));
+        assert_contains(&ran.err, &["is damaged", "checksum", &damaged.to_string()]);
+        ran.expect(7)
+    };
+    assert!(!run("diff good DIR").contains("equal"));
+    assert_eq!(objects(&run("diff DIR good --json"))[0]["agree"], Value::Null);
+    assert_eq!(indexes(&run("dump DIR --json")), intact);
+    assert_eq!(indexes(&run(&format!("dump {} --json", segment.display()))), intact);
+    assert_eq!(indexes(&run("tail DIR --json")), intact[intact.len() - 10..]);
+    assert_eq!(indexes(&run(&format!("dump DIR --from {later} --to {later} --json"))), [later]);
+    assert_contains(&run("dump DIR"), &[&format!("\n# entry {damaged}: damaged\n")]);
+    assert_contains(&run(&format!("show DIR --full {later}")), &["value-15-"]);
+    assert_eq!(run(&format!("show DIR {damaged}")), "");
+    assert_eq!(
+        objects(&run("ls DIR --json"))[0]["segments"][0]["last"].as_u64(),
+        intact.last().copied()
+    );
+    let [stat] = &objects(&run("stat DIR --json"))[..] else { panic!("it is one object") };
+    assert_eq!(stat["types"]["put"]["entries"], 19);
+    assert_eq!(stat["error"]["code"], "corrupt");
+
+    let before = cluster.try_ctl(&format!("-n 1 log show {}", written[0]));
+    assert_contains(&before.err, &["warning: ", "is damaged"]);
+    assert_contains(&before.expect(0), &["value-0-"]);
+}
+
+#[test]
+fn a_snapshot_is_listed_and_its_damage_is_found_and_mended_as_advised() {
+    let mut cluster = start();
+    for pair in ["a:1 first", "a:2 second", "b third"] {
+        put(&cluster, pair);
+    }
+    cluster.ctl("snapshot trigger");
+    cluster.node(1).shut_down();
+    let snapshot = files(&cluster, 1, "snapshots", ".snap").remove(0);
+    let show = |options| format!("snapshot show {} {options}", snapshot.display());
+    assert_eq!(cluster.ctl(&show("--keys")), "\"a:1\"\n\"a:2\"\n\"b\"\n");
+    assert_eq!(cluster.ctl(&show("--prefix b --values")), "\"b\" = \"third\"\n");
+
+    flip(&snapshot, offset_of(&snapshot, "second"));
+    assert_eq!(cluster.try_ctl(&show("--keys")).expect(7), "");
+    let verified = cluster.try_ctl("-n 1 log verify").expect(7);
+    assert_contains(&verified, &["BAD  snapshots/", "snapshot trigger"]);
+    cluster.start_node(1);
+    cluster.ctl("snapshot trigger");
+    cluster.ctl("snapshot trigger");
+    wait_until("intact snapshots", || cluster.try_ctl("-n 1 log verify").code == 0);
+}
+
+#[test]
+fn the_logs_of_two_clusters_are_said_to_be_that() {
+    let (one, other) = (start(), start());
+    let line = format!("-n 1 log diff {}", other.data_directory(1).display());
+    let printed = one.try_ctl(&line).expect(1);
+    assert!(printed.contains("different clusters: ") && !printed.contains("No crash"), "{printed}");
+}
+
+#[test]
+fn readers_of_a_running_node_outlast_its_compactions_and_restarts() {
+    let mut cluster = Cluster::start_with(&Shape::LONE, NOTHING_STAYS);
+    let value = "x".repeat(1 << 19);
+    let mut client = cluster.client();
+    wait_until("several segments", || {
+        client.put_until_done("filler", &value);
+        files(&cluster, 1, "log", ".seg").len() > 2
+    });
+    let last = put(&cluster, "mark before");
+    let mut follower = cluster.start_ctl("-n 1 log tail -f --key mark");
+    follower.wait_for_output("before");
+
+    // As under a pager, it stands still once the pipe is full.
+    let mut dump = cluster.ctl_command(&format!("-n 1 log dump --json --to {last}"));
+    let mut dump = dump.stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut lines = BufReader::new(dump.stdout.take().expect("it is piped")).lines();
+    let mut next_index = || Some(number_after(&lines.next()?.ok()?, "\"index\":"));
+    assert_eq!(next_index(), Some(1));
+    compact(&cluster);
+    assert!(std::iter::from_fn(next_index).eq(2..=last));
+    assert!(dump.wait().expect("it ends").success());
+
+    put(&cluster, "mark between");
+    follower.wait_for_output("between");
+    cluster.node(1).kill();
+    cluster.start_node(1);
+    put(&cluster, "mark after");
+    follower.wait_for_output("after");
+    assert_eq!(contents(&follower.output(), 9), ["\"before\"", "\"between\"", "\"after\""]);
+}
+
+/// Writes a key, and returns when that began.
+#[track_caller]
+fn assert_gets_true_date(cluster: &Cluster, key: &str) -> SystemTime {
+    const TOLERANCE: Duration = Duration::from_millis(300);
+    let before = SystemTime::now();
+    let index = put(cluster, &format!("{key} v"));
+    let after = SystemTime::now();
+    let entry = objects(&cluster.ctl(&format!("-n 1 log show {index} --json"))).remove(0);
+    let [date, log_time] = ["date", "time"].map(|name| {
+        humantime::parse_rfc3339(entry[name].as_str().expect("it has one")).expect("it is one")
+    });
+    assert!((before - TOLERANCE..after + TOLERANCE).contains(&date), "{entry}");
+    assert!(log_time + Duration::from_secs(1) < date, "log time must not catch up: {entry}");
+    before - TOLERANCE
+}
+
+#[test]
+fn dates_are_true_after_an_outage_and_after_compaction() {
+    const OUTAGE: Duration = Duration::from_secs(2);
+    let mut cluster = Cluster::start_with(&Shape::LONE, NOTHING_STAYS);
+    put(&cluster, "early v");
+    cluster.node(1).shut_down();
+    thread::sleep(OUTAGE);
+    cluster.start_node(1);
+    let restart = humantime::format_rfc3339_millis(assert_gets_true_date(&cluster, "late"));
+    assert_eq!(
+        listed(&cluster, &format!("dump --type put --from {restart}")),
+        [r#"put "late" = "v""#]
+    );
+    assert_eq!(
+        listed(&cluster, &format!("dump --type put --to {restart}")),
+        [r#"put "early" = "v""#]
+    );
+    assert_eq!(listed(&cluster, "dump --type put --since 1h").len(), 2);
+    compact(&cluster);
+    assert_gets_true_date(&cluster, "compacted");
+}
+
+#[test]
+fn a_log_below_the_level_of_dates_says_that_it_has_none() {
+    let cluster = Cluster::elected(&Shape { cluster: "MaxFeatureLevel = 10", ..Shape::LONE });
+    put(&cluster, "k v");
+    cluster.ctl("snapshot trigger");
+    assert_contains(&cluster.try_ctl("-n 1 log dump --key k").all(), &["Z~ ", "~ marks log time"]);
+    let ran = cluster.try_ctl("-n 1 log dump --since 1h --type put,clock --json");
+    assert_contains(&ran.err, &["some entries have no date"]);
+    let [entry] = &objects(&ran.out)[..] else { panic!("{ran:?}") };
+    assert_eq!(entry["date"], Value::Null);
+}
+
+#[test]
+fn writes_that_did_not_happen_and_expiries_can_be_seen_in_log_and_archive() {
+    let cluster = start();
+    let archive = Archive::local();
+    let _archiver = archive.follow(&cluster, "");
+    archive.wait_until_complete(&cluster);
+    put(&cluster, "k text");
+    cluster.try_ctl("cas k other new").expect(1);
+    cluster.try_ctl("incr k").expect(2);
+    let first = put(&cluster, "k 1 --client-id job --seq 1");
+    put(&cluster, "k 1 --client-id job --seq 1");
+    cluster.ctl("snapshot trigger");
+    let last = number_after(&cluster.ctl("incr k --json"), "\"index\":");
+    put(&cluster, "other v");
+    cluster.ctl("ttl k 10ms");
+    wait_until("the expiry", || cluster.try_ctl("get k").code == 1);
+    archive.wait_until_complete(&cluster);
+
+    let repeated = format!(r#"put REPEATS {first}: "k" = "1""#);
+    let as_logged = [
+        r#"put "k" = "text""#,
+        r#"cas? "k" "other" -> "new""#,
+        r#"incr? "k" +1"#,
+        r#"put "k" = "1""#,
+        &repeated,
+        r#"incr? "k" +1"#,
+        r#"ttl? "k" 10ms"#,
+    ];
+    let replayed = [
+        r#"put "k" = "text""#,
+        r#"cas UNCHANGED: "k" "other" -> "new""#,
+        r#"incr REFUSED (not_a_number): "k" +1"#,
+        r#"put "k" = "1""#,
+        &repeated,
+        r#"incr "k" +1 = 2"#,
+        r#"ttl "k" 10ms"#,
+        r#"expired "k""#,
+    ];
+    for (options, expected) in [
+        ("--key k", &as_logged[..]),
+        ("--key k --replay", &replayed),
+        (&format!("--key k --replay --from {last}"), &replayed[5..]),
+        ("--type expired --replay", &replayed[7..]),
+    ] {
+        assert_eq!(listed(&cluster, &format!("dump {options}")), expected);
+        assert_eq!(
+            contents(&archive.run(&cluster, &format!("log {options}")).expect(0), 2),
+            expected
+        );
+    }
+    assert_eq!(listed(&cluster, "tail --key k --lines 3"), as_logged[4..]);
+    let entries = objects(&cluster.ctl("-n 1 log dump --type incr --replay --json"));
+    assert_eq!([&entries[0]["result"], &entries[0]["reason"]], ["refused", "not_a_number"]);
+    assert_eq!(entries[1]["changes"][0]["value"], "2");
+}
+
+#[test]
+fn users_and_prefixes_are_shown_filtered_and_summed_up() {
+    let cluster = start();
+    cluster.ctl("role set root --admin");
+    for user in ["ann", "bob"] {
+        cluster.ctl(&format!("user add {user} --role root"));
+        let token = cluster.ctl(&format!("user token {user}"));
+        fs::write(cluster.directory().join(user), token).expect("a file can be written");
+    }
+    cluster.ctl("user enable ann --token-file ann");
+    put(&cluster, "user:1 a --token-file ann");
+    put(&cluster, "user:2 b --token-file bob");
+    put(&cluster, "job/1 c --token-file bob");
+    assert_eq!(listed(&cluster, "dump --key user:1"), [r#"put ann: "user:1" = "a""#]);
+    assert_eq!(listed(&cluster, "dump --prefix user: --user bob"), [r#"put bob: "user:2" = "b""#]);
+    let stat = objects(&cluster.ctl("-n 1 log stat --type put --json")).remove(0);
+    assert_eq!([&stat["users"]["ann"]["entries"], &stat["users"]["bob"]["entries"]], [1, 2]);
+    let prefixes = serde_json::json!([
+        { "prefix": "user:", "writes": 2, "bytes": 14 },
+        { "prefix": "job/", "writes": 1, "bytes": 6 },
+    ]);
+    assert_eq!(stat["prefixes"], prefixes);
+}
+
+#[test]
+fn commands_of_redis_read_in_its_own_words() {
+    let cluster = start();
+    let gate = Gate::start_with(&cluster, &["--allow-flush"]);
+    let mut client = gate.connect();
+    let commands = [
+        ("HSET c:h name ann age 7", "HSET c:h name ann; HSET c:h age 7"),
+        ("HDEL c:h age", "HDEL/SREM c:h age"),
+        ("SADD c:s \x1b[2J", r#"SADD c:s "\u{1b}[2J""#),
+        ("ZADD c:z 1.5 ann -2 bob", "ZADD c:z 1.5 ann; ZADD c:z -2 bob"),
+        ("ZINCRBY c:z 1 ann", "ZADD c:z 2.5 ann"),
+        ("ZREM c:z bob", "ZREM c:z bob"),
+        ("LPUSH c:l a b", "list put c:l a at 0; list put c:l b at -1"),
+        ("LPOP c:l", "list remove c:l -1"),
+        ("XADD c:x 5-1 job mail", "XADD c:x 5-1 job mail"),
+        ("XGROUP CREATE c:x g 0", "XGROUP SETID c:x g 0-0"),
+        ("XDEL c:x 5-1", "XDEL c:x 5-1"),
+    ];
+    for (command, _) in commands {
+        ask::<redis::Value>(&mut client, command).expect("it succeeds");
+    }
+    assert_eq!(
+        listed(&cluster, "dump --prefix c:"),
+        commands.map(|(_, text)| format!("exec {text}"))
+    );
+
+    let pairs: Vec<String> = (0..9000).map(|number| format!("k{number:04} v")).collect();
+    ask::<()>(&mut client, &format!("MSET {}", pairs.join(" "))).expect("it succeeds");
+    ask::<()>(&mut client, "FLUSHALL").expect("it succeeds");
+    let [flush] = &listed(&cluster, "dump --type flush")[..] else { panic!("it is one line") };
+    assert_contains(
+        flush,
+        &[r#"exec FLUSHALL/FLUSHDB 9,005 keys, "c:h" to "k8999", up to entry "#],
+    );
+    let history = [r#"exec put "k5000" "v""#, r#"exec FLUSHALL/FLUSHDB "k5000""#];
+    assert_eq!(listed(&cluster, "dump --key k5000"), history);
+}
