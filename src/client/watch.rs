@@ -82,7 +82,7 @@ impl Watch {
     ///
     /// If the options have no endpoint.
     pub fn open_with(setup: Setup, keys: KeyRange, from: Option<Index>) -> Result<Watch, WatchEnd> {
-        Watch::open_as(setup, WatchQuery { keys, is_detailed: false }, from)
+        Watch::open_as(setup, WatchQuery { keys, is_detailed: false }, from, rand::random())
     }
 
     /// Like [`Watch::open_with`], but the watch knows more about each key that is written: see
@@ -113,13 +113,26 @@ impl Watch {
         keys: KeyRange,
         from: Option<Index>,
     ) -> Result<Watch, WatchEnd> {
-        Watch::open_as(setup, WatchQuery { keys, is_detailed: true }, from)
+        Watch::open_as(setup, WatchQuery { keys, is_detailed: true }, from, rand::random())
     }
 
-    fn open_as(setup: Setup, query: WatchQuery, from: Option<Index>) -> Result<Watch, WatchEnd> {
+    /// Begins now, at the first endpoint that answers instead of a random one. A benchmark needs that
+    /// for repeatable results.
+    #[doc(hidden)]
+    pub fn open_in_order(setup: Setup, keys: KeyRange) -> Result<Watch, WatchEnd> {
+        let seed = 0;
+        Watch::open_as(setup, WatchQuery { keys, is_detailed: false }, None, seed)
+    }
+
+    fn open_as(
+        setup: Setup,
+        query: WatchQuery,
+        from: Option<Index>,
+        seed: u64,
+    ) -> Result<Watch, WatchEnd> {
         let greeting = setup.greeting();
         let options = setup.options;
-        let finder = Finder::new(options.endpoints.clone(), options.fixed, rand::random());
+        let finder = Finder::new(options.endpoints.clone(), options.fixed, seed);
         let clock = Clock::start();
         let mut watch = Watch {
             rules: Watching::with(options.clone(), query, from),

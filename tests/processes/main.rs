@@ -4,6 +4,7 @@ mod archive;
 mod asynchronous;
 mod auto_join;
 mod bench;
+mod benchmark;
 mod changing;
 mod collections;
 mod command_line;

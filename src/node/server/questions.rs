@@ -26,6 +26,7 @@ impl<O: Outside> Server<O> {
         };
         match (question, &mut answer) {
             (NodeQuestion::Clients, Ok(lines)) => {
+                lines.extend(self.setup_lines().into_bytes());
                 lines.extend(self.busiest_clients(client).into_bytes());
             }
             (NodeQuestion::LogLevels { set: Some(_) }, Ok(levels)) => {
@@ -34,6 +35,13 @@ impl<O: Outside> Server<O> {
             _ => {}
         }
         self.tell_driver(DriverInput::Answer { client, request, answer });
+    }
+
+    /// What a benchmark must know to describe its result.
+    fn setup_lines(&self) -> String {
+        let debug_build = u8::from(cfg!(debug_assertions));
+        let lease_reads = u8::from(self.config.cluster.lease_reads);
+        format!("debug_build={debug_build}\nlease_reads={lease_reads}\n")
     }
 
     /// How many requests were answered, then the clients with the highest load since this was last

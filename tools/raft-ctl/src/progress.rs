@@ -33,8 +33,12 @@ impl Progress {
 
     /// Shows progress through a known time.
     pub(crate) fn time(total: Duration) -> Progress {
-        let bar = ProgressBar::new(total.as_millis() as u64);
-        Progress::new(bar, "{wide_bar} {msg}")
+        Progress::steps(total.as_millis() as u64)
+    }
+
+    /// Shows progress through a known number of steps.
+    pub(crate) fn steps(total: u64) -> Progress {
+        Progress::new(ProgressBar::new(total), "{wide_bar} {msg}")
     }
 
     /// Shows how long a task has taken whose progress is unknown.

@@ -1,34 +1,37 @@
 //! What the load generator needs to know about the cluster.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use raft_node::client::{Access, Client, Options, survey_with};
-use raft_node::model::{Boot, Index};
-use raft_node::wire::StatusRole;
+use raft_node::client::{Access, Client, Endpoint, Options, ask_each, survey_with};
+use raft_node::model::{Index, LogTime, NodeId, Term};
+use raft_node::wire::{Consistency, NodeQuestion};
 
-use super::plan::Plan;
-use super::targets::Targets;
+use super::observer::{Node, Observer, asking, client_of};
+use super::plan::{PREFIX, Plan};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::explain;
 
-/// How long nodes may take to report their status.
-const SURVEY_TIME: Duration = Duration::from_secs(1);
-
 /// The cluster that gets the load.
 pub(super) struct Cluster {
-    pub(super) targets: Targets,
+    pub(super) observer: Observer,
+    /// How many of the observer's first nodes were given as endpoints.
+    given: usize,
     /// The number of voters.
     pub(super) voters: Option<usize>,
     /// The storage class of the log.
     pub(super) storage: Option<&'static str>,
+    /// Whether any node is a debug build. `None` if none tells.
+    pub(super) debug_build: Option<bool>,
+    /// Whether the leader can hold a lease. `None` if it doesn't tell.
+    pub(super) lease_reads: Option<bool>,
     pub(super) access: Access,
 }
 
-/// How much a node has written to its log.
+/// How much a leader has written to its log.
 #[derive(Clone, Copy)]
 pub(super) struct Written {
-    boot: Boot,
+    term: Term,
     last: Index,
     writes: u64,
 }
@@ -36,7 +39,7 @@ pub(super) struct Written {
 impl Written {
     /// The average number of entries in each write since `before`.
     pub(super) fn entries_per_write(self, before: Written) -> Option<f64> {
-        if self.boot != before.boot {
+        if self.term != before.term {
             return None;
         }
         let entries = self.last.0.checked_sub(before.last.0)?;
@@ -49,44 +52,102 @@ impl Cluster {
     /// Finds the leader. Fails if the cluster couldn't carry out the load at all.
     pub(super) fn find(plan: &Plan, context: &Context) -> Result<Cluster, CliError> {
         // A read with the same options as the load meets the same obstacles.
-        let mut options = context.options();
-        if plan.read_ratio < 1.0 {
-            options.consistency = raft_node::wire::Consistency::Linearizable;
+        let consistency = if plan.writes() { Consistency::Linearizable } else { plan.consistency };
+        read_log_time(consistency, context)?;
+        let mut nodes = survey(context.endpoints.clone(), context);
+        let given = nodes.len();
+        if !context.fixed {
+            nodes.extend(survey(other_members(&nodes), context));
         }
-        let mut client = Client::with(options.with(&context.access));
-        client.get(&[b"bench:"]).map_err(|failure| explain::failed(&failure, context))?;
-        let options = Options { timeout: SURVEY_TIME, ..context.options() };
-        let mut targets = Targets::default();
-        let mut voters = None;
-        let mut storage = None;
-        for (mut endpoint, answer) in survey_with(&options, &context.access) {
-            let Ok(status) = answer else { continue };
-            endpoint.node = Some(status.node.id);
-            options.check_name(&status.cluster_name);
-            if status.role == StatusRole::Leader
-                && targets.leader.as_ref().is_none_or(|(term, _)| *term < status.term)
-            {
-                targets.leader = Some((status.term, endpoint.clone()));
-                let members = status.configuration.members().iter();
-                voters = Some(members.filter(|member| member.standing.votes()).count());
-                storage = Some(status.storage.name());
-            }
-            targets.endpoints.push(endpoint);
+        for status in nodes.iter().filter_map(|node| node.status.as_ref()) {
+            context.options().check_name(&status.cluster_name);
         }
-        if targets.endpoints.is_empty() {
-            targets.endpoints.clone_from(&context.endpoints);
-        }
-        Ok(Cluster { targets, voters, storage, access: context.access.clone() })
+        let setups = ask_setups(&nodes, context);
+        let observer = Observer::start(nodes, context)
+            .map_err(|error| CliError::local("can't observe the nodes", error))?;
+        let view = observer.view();
+        let ids: Vec<NodeId> = view.voters.keys().copied().collect();
+        let voters = view.leader().map(|_| ids.len());
+        let storage = view.leader().map(|leader| leader.storage.name());
+        let lease_reads =
+            view.leader().and_then(|leader| has_leases(leader.node.id, &ids, &setups));
+        drop(view);
+        let debug_build = setups.values().map(|setup| setup.debug_build).max();
+        let access = context.access.clone();
+        Ok(Cluster { observer, given, voters, storage, debug_build, lease_reads, access })
+    }
+
+    /// The given endpoints that answer, or all of them if none does.
+    pub(super) fn answering(&self) -> Vec<Endpoint> {
+        let view = self.observer.view();
+        let given = &view.nodes[..self.given];
+        let are_all_silent = given.iter().all(|node| node.status.is_none());
+        let usable = given.iter().filter(|node| are_all_silent || node.status.is_some());
+        usable.map(|node| node.endpoint.clone()).collect()
     }
 
     /// The leader's last entry, and the number of writes to its log.
     pub(super) fn written(&self, context: &Context) -> Option<Written> {
-        let (_, leader) = self.targets.leader.as_ref()?;
-        let endpoints = vec![leader.clone()];
-        let fixed = true;
-        let timeout = SURVEY_TIME;
-        let options = Options { endpoints, fixed, timeout, ..context.options() };
-        let status = Client::with(options.with(&context.access)).status().ok()?;
-        Some(Written { boot: status.boot, last: status.last, writes: status.writes })
+        let (term, leader) = self.observer.view().leader_endpoint()?;
+        let status = client_of(&leader, context).status().ok()?;
+        (status.term == term).then_some(Written { term, last: status.last, writes: status.writes })
     }
+}
+
+/// Reads a key, and returns the log time of the reply.
+pub(super) fn read_log_time(
+    consistency: Consistency,
+    context: &Context,
+) -> Result<LogTime, CliError> {
+    let options = Options { consistency, ..context.options() };
+    let seen = Client::with(options.with(&context.access)).get(&[PREFIX]);
+    seen.map(|seen| seen.log_time).map_err(|failure| explain::failed(&failure, context))
+}
+
+fn survey(endpoints: Vec<Endpoint>, context: &Context) -> Vec<Node> {
+    let answers = survey_with(&asking(endpoints, context), &context.access);
+    answers.into_iter().map(|(endpoint, answer)| Node::new(endpoint, answer.ok())).collect()
+}
+
+/// The members that these nodes name, other than themselves.
+fn other_members(nodes: &[Node]) -> Vec<Endpoint> {
+    let statuses = nodes.iter().filter_map(|node| node.status.as_deref());
+    let newest = statuses.max_by_key(|status| status.configuration_index);
+    let members = newest.into_iter().flat_map(|status| status.configuration.members());
+    let endpoints = members.filter_map(|info| {
+        let endpoint = Endpoint::parse(&info.address).ok()?;
+        Some(Endpoint { node: Some(info.id), ..endpoint })
+    });
+    endpoints.filter(|other| nodes.iter().all(|node| node.endpoint.node != other.node)).collect()
+}
+
+/// How a node is built and configured.
+#[derive(Clone, Copy)]
+struct Setup {
+    debug_build: bool,
+    lease_reads: bool,
+}
+
+impl Setup {
+    fn parse(answer: &[u8]) -> Option<Setup> {
+        let text = String::from_utf8_lossy(answer);
+        let switch = |name| Some(text.lines().find_map(|line| line.strip_prefix(name))? == "1");
+        Some(Setup { debug_build: switch("debug_build=")?, lease_reads: switch("lease_reads=")? })
+    }
+}
+
+/// Older nodes don't tell their setup, and none tells a user without the privilege `monitor`.
+fn ask_setups(nodes: &[Node], context: &Context) -> BTreeMap<NodeId, Setup> {
+    let up = nodes.iter().filter(|node| node.status.is_some());
+    let options = asking(up.map(|node| node.endpoint.clone()).collect(), context);
+    let ask = |client: &mut Client| Setup::parse(&client.ask_node(&NodeQuestion::Clients).ok()?);
+    let answers = ask_each(&options, &context.access, ask);
+    answers.into_iter().filter_map(|(endpoint, setup)| endpoint.node.zip(setup)).collect()
+}
+
+/// A lease needs `LeaseReads` on the leader, and on a majority that grants it.
+fn has_leases(leader: NodeId, voters: &[NodeId], setups: &BTreeMap<NodeId, Setup>) -> Option<bool> {
+    let may_grant = |id: &&NodeId| setups.get(id).is_none_or(|setup| setup.lease_reads);
+    let granting = voters.iter().filter(may_grant).count();
+    Some(setups.get(&leader)?.lease_reads && granting > voters.len() / 2)
 }

@@ -1,7 +1,7 @@
 //! A connection of the load generator, with its requests in flight.
 //!
 //! Handshake, TLS, frames, buffers and the reading of replies are the client library's. Its dispatcher
-//! isn't used: that keeps a copy of each request for retries, and a benchmark counts failures instead.
+//! isn't used: that keeps a copy of each request for retries, while the benchmark can make it again.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,11 +11,15 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use raft_node::client::rules::{self, Greeting, Lost};
 use raft_node::client::{Broken, ReplyReader};
-use raft_node::kv::{Command, Operation, Query};
 use raft_node::model::NodeId;
 use raft_node::wire::ReplyBody;
 
-use super::plan::{Maker, Mark, Plan};
+use super::plan::{Maker, Plan};
+use super::request::Request;
+use super::session::Session;
+
+/// The id of the request that opens the session. No slot has it.
+const OPENING_ID: u64 = u64::MAX;
 
 /// How long to wait before a connection that failed or was refused is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -28,28 +32,20 @@ pub(super) struct Connection {
     begun: Instant,
     /// Nothing is sent and no connection is opened before this time.
     resume_at: Instant,
-    /// When each request in flight began; its index is its number on the wire.
-    slots: Vec<Option<Slot>>,
+    /// The requests in flight; the index of each is its id on the wire.
+    slots: Vec<Option<Request>>,
     free: Vec<usize>,
-}
-
-/// A request in flight.
-#[derive(Clone, Copy)]
-pub(super) struct Slot {
-    pub(super) start: Instant,
-    /// The key and value that it writes, or `None` for a read.
-    pub(super) put: Option<Put>,
-}
-
-/// A key and the value that is written to it.
-#[derive(Clone, Copy)]
-pub(super) struct Put {
-    pub(super) key: u64,
-    pub(super) mark: Mark,
+    /// Requests that have failed. They are sent again before any new one.
+    retries: Vec<Request>,
+    session: Option<Session>,
+    /// Whether the node has yet to confirm the session.
+    is_opening: bool,
+    /// The node at the other end.
+    pub(super) node: Option<NodeId>,
 }
 
 impl Connection {
-    pub(super) fn new(token: Token, depth: u16) -> Connection {
+    pub(super) fn new(token: Token, depth: u16, session: Option<Session>) -> Connection {
         let now = Instant::now();
         Connection {
             token,
@@ -58,6 +54,10 @@ impl Connection {
             resume_at: now,
             slots: vec![None; usize::from(depth)],
             free: (0..usize::from(depth)).rev().collect(),
+            retries: Vec::new(),
+            session,
+            is_opening: false,
+            node: None,
         }
     }
 
@@ -65,8 +65,8 @@ impl Connection {
         self.link.is_some()
     }
 
-    pub(super) fn is_ready(&self) -> bool {
-        self.link.as_ref().is_some_and(rules::Connection::is_accepted)
+    fn is_ready(&self) -> bool {
+        !self.is_opening && self.link.as_ref().is_some_and(rules::Connection::is_accepted)
     }
 
     pub(super) fn may_act(&self, now: Instant) -> bool {
@@ -82,8 +82,19 @@ impl Connection {
         self.slots.len() - self.free.len()
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        self.is_ready() && !self.free.is_empty()
+    pub(super) fn has_retries(&self) -> bool {
+        !self.retries.is_empty()
+    }
+
+    /// How many new requests may begin.
+    pub(super) fn room(&self, now: Instant) -> usize {
+        if self.free.is_empty() || self.has_retries() || !self.is_ready() || !self.may_act(now) {
+            return 0;
+        }
+        match &self.session {
+            Some(session) => session.room().min(self.free.len()),
+            None => self.free.len(),
+        }
     }
 
     pub(super) fn connect(
@@ -91,18 +102,24 @@ impl Connection {
         to: (SocketAddr, Option<NodeId>),
         greeting: &Greeting,
         registry: &Registry,
+        timeout: Duration,
     ) -> io::Result<()> {
         let mut stream = TcpStream::connect(to.0)?;
         stream.set_nodelay(true)?;
         registry.register(&mut stream, self.token, Interest::READABLE | Interest::WRITABLE)?;
         let begun = rules::Connection::begin(greeting, to.1, stream, to.0.ip());
-        self.link = Some(begun.map_err(io::Error::other)?);
+        let link = self.link.insert(begun.map_err(io::Error::other)?);
+        if let Some(session) = &self.session {
+            link.channel.change(OPENING_ID, timeout, &session.open());
+            self.is_opening = true;
+        }
+        self.node = to.1;
         self.begun = Instant::now();
         Ok(())
     }
 
     /// Closes the connection, and returns the requests that were in flight on it.
-    pub(super) fn close(&mut self) -> Vec<Slot> {
+    pub(super) fn close(&mut self) -> Vec<Request> {
         // Closing the socket also removes it from the poll.
         self.link = None;
         self.pause();
@@ -115,27 +132,54 @@ impl Connection {
         self.resume_at = Instant::now() + PAUSE;
     }
 
-    /// Adds a request to the send buffer. Its latency counts from `start`.
+    /// Adds a new request to the send buffer.
     ///
     /// # Panics
     ///
-    /// If the connection has no free slot.
-    pub(super) fn begin(&mut self, number: u64, start: Instant, plan: &Plan, maker: &mut Maker) {
+    /// If the connection has no [room](Connection::room).
+    pub(super) fn begin(&mut self, mut request: Request, plan: &Plan, maker: &mut Maker) {
+        if let (Some(session), Some(_)) = (&mut self.session, request.mark) {
+            request.number = Some(session.take_number());
+        }
+        self.send(request, plan, maker);
+    }
+
+    fn send(&mut self, request: Request, plan: &Plan, maker: &mut Maker) {
         let slot = self.free.pop().expect("there is room for a request");
         let link = self.link.as_mut().expect("the connection is ready");
-        let is_read = maker.chance(plan.read_ratio);
-        let mark = maker.mark();
-        let (key, value) = maker.record(number, mark);
-        if is_read {
-            let query = Query::Get { keys: vec![key] };
-            link.channel.question(slot as u64, plan.timeout, plan.consistency, &query);
-        } else {
-            let operation = Operation::Put { key, value };
-            let command = Command::Change { session: None, operation };
-            link.channel.change(slot as u64, plan.timeout, &command);
+        let part = match (&self.session, request.number) {
+            (Some(session), Some(number)) => Some(session.part(number)),
+            _ => None,
+        };
+        request.encode(slot as u64, part, plan, maker, &mut link.channel);
+        self.slots[slot] = Some(request);
+    }
+
+    /// Notes that a request won't be sent again.
+    pub(super) fn finish(&mut self, request: &Request) {
+        if let (Some(session), Some(number)) = (&mut self.session, request.number) {
+            session.finish(number);
         }
-        let put = (!is_read).then_some(Put { key: number, mark });
-        self.slots[slot] = Some(Slot { start, put });
+    }
+
+    pub(super) fn retry_later(&mut self, request: Request) {
+        self.retries.push(request);
+    }
+
+    pub(super) fn take_retries(&mut self) -> Vec<Request> {
+        std::mem::take(&mut self.retries)
+    }
+
+    /// Adds the failed requests to the send buffer, if the connection is ready. Returns their number.
+    pub(super) fn resend(&mut self, now: Instant, plan: &Plan, maker: &mut Maker) -> u64 {
+        if !self.has_retries() || !self.is_ready() || !self.may_act(now) {
+            return 0;
+        }
+        let count = self.retries.len() as u64;
+        for request in self.take_retries() {
+            self.send(request, plan, maker);
+        }
+        count
     }
 
     /// Sends the buffered requests.
@@ -143,16 +187,20 @@ impl Connection {
         self.link.as_mut().map_or(Ok(()), |link| link.write().map(drop))
     }
 
-    /// Returns the next reply that has arrived, with its request.
+    /// Returns the next reply that has arrived, with its request. The opening of the session has none.
     pub(super) fn reply(
         &mut self,
         reader: &mut ReplyReader,
-    ) -> Result<Option<(Slot, ReplyBody)>, Broken> {
+    ) -> Result<Option<(Option<Request>, ReplyBody)>, Broken> {
         const CUT: Broken = Broken::Lost(Lost::Cut);
         let Some(reply) = reader.read(self.link.as_mut().ok_or(CUT)?)? else { return Ok(None) };
+        if reply.id == OPENING_ID {
+            self.is_opening = false;
+            return Ok(Some((None, reply.body)));
+        }
         let at = usize::try_from(reply.id).unwrap_or(usize::MAX);
-        let slot = self.slots.get_mut(at).and_then(Option::take).ok_or(CUT)?;
+        let request = self.slots.get_mut(at).and_then(Option::take).ok_or(CUT)?;
         self.free.push(at);
-        Ok(Some((slot, reply.body)))
+        Ok(Some((Some(request), reply.body)))
     }
 }

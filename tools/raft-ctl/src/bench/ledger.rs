@@ -6,7 +6,6 @@ use raft_node::model::Index;
 use raft_node::wire::Consistency;
 use serde::Serialize;
 
-use super::connection::{Put, Slot};
 use super::plan::{Maker, Mark, Plan};
 use crate::context::Context;
 use crate::output;
@@ -21,6 +20,13 @@ pub(super) struct Ledger {
     acknowledged: Vec<(Index, Mark)>,
     /// Puts with an unknown outcome.
     in_doubt: Vec<Put>,
+}
+
+/// A key and the value that is written to it.
+#[derive(Clone, Copy)]
+pub(super) struct Put {
+    pub(super) key: u64,
+    pub(super) mark: Mark,
 }
 
 /// The result of reading everything back.
@@ -50,8 +56,7 @@ impl Ledger {
     }
 
     /// Records that this entry carried out a request.
-    pub(super) fn done(&mut self, slot: &Slot, at: Index) {
-        let Some(put) = slot.put else { return };
+    pub(super) fn done(&mut self, put: Put, at: Index) {
         if let Some(last) = self.acknowledged.get_mut(put.key as usize)
             && last.0 < at
         {
@@ -60,9 +65,9 @@ impl Ledger {
     }
 
     /// Records a request with an unknown outcome.
-    pub(super) fn doubt(&mut self, slot: &Slot) {
+    pub(super) fn doubt(&mut self, put: Put) {
         if !self.acknowledged.is_empty() {
-            self.in_doubt.extend(slot.put);
+            self.in_doubt.push(put);
         }
     }
 
@@ -151,13 +156,11 @@ impl Checked {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::super::plan::tests::plan;
     use super::*;
 
-    fn slot(key: u64, mark: u64) -> Slot {
-        Slot { start: Instant::now(), put: Some(Put { key, mark: Mark(mark) }) }
+    fn put(key: u64, mark: u64) -> Put {
+        Put { key, mark: Mark(mark) }
     }
 
     /// A key was acknowledged with value 1 by entry 4 and with value 2 by entry 9, value 3 is in
@@ -165,11 +168,11 @@ mod tests {
     fn is_good(found: Option<(u64, u64)>) -> bool {
         let mut maker = Maker::new(&plan("put").unwrap(), 0);
         let mut ledger = Ledger::of(100);
-        ledger.done(&slot(7, 2), Index(9));
-        ledger.doubt(&slot(7, 3));
-        ledger.doubt(&slot(8, 5));
+        ledger.done(put(7, 2), Index(9));
+        ledger.doubt(put(7, 3));
+        ledger.doubt(put(8, 5));
         let mut other = Ledger::of(100);
-        other.done(&slot(7, 1), Index(4));
+        other.done(put(7, 1), Index(4));
         ledger.add(other);
         let value = found.map(|(entry, mark)| Value {
             value: maker.record(7, Mark(mark)).1.to_vec(),

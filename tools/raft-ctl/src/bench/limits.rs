@@ -177,7 +177,12 @@ pub(crate) fn microseconds() -> Histogram<u64> {
 
 /// Records a latency.
 pub(crate) fn record(histogram: &mut Histogram<u64>, latency: Duration) {
-    histogram.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+    record_many(histogram, latency, 1);
+}
+
+/// Records a latency that this many requests had.
+pub(super) fn record_many(histogram: &mut Histogram<u64>, latency: Duration, count: u64) {
+    histogram.saturating_record_n(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX), count);
 }
 
 /// The latency in microseconds that this share of all requests doesn't exceed.

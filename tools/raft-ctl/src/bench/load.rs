@@ -2,31 +2,32 @@
 //!
 //! Without a rate, the load is *closed-loop*: each reply makes room for the next request. With one, it is
 //! *open-loop*: requests begin on a fixed schedule, however slow the replies are.
+//!
+//! A request that is late, retried or never sent keeps its start time. Otherwise the latencies would omit
+//! the very moments in which the cluster was slow.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
-use hdrhistogram::Histogram;
 use mio::{Events, Poll, Token};
 use raft_node::client::{Greeting, ReplyReader};
-use raft_node::model::{Index, LogId, StartNumber};
-use raft_node::wire::ReplyBody;
+use raft_node::model::{Index, StartNumber};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::cluster::Cluster;
-use super::connection::{Connection, Slot};
+use super::connection::Connection;
 use super::ledger::Ledger;
-use super::limits::{microseconds, record};
 use super::plan::{Maker, Plan};
+use super::request::{self, Fault, Request, Success};
+use super::schedule::Schedule;
+use super::session::Session;
+use super::shared::{DRAIN_TIME, Shared};
 use super::targets::Targets;
-use crate::explain;
+use super::timeline::{Kind, Recorder};
 
-/// How long requests in flight at the end may take to be counted.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+/// How often connections are checked, opened, and resumed after a pause.
+const UPKEEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The longest wait of the event loop.
 const MAX_WAIT: Duration = Duration::from_millis(20);
@@ -35,209 +36,167 @@ const MAX_WAIT: Duration = Duration::from_millis(20);
 /// that time are seen up to this much later.
 const SHORTEST_WAIT: Duration = Duration::from_micros(100);
 
-/// Which keys the requests use.
-pub(super) enum Keys {
-    /// Keys chosen according to the plan.
-    Drawn,
-    /// Each key once.
-    Each(Arc<AtomicU64>),
-}
-
-/// The times that delimit the measurement.
-#[derive(Clone, Copy)]
-pub(super) struct Window {
-    /// The first requests begin.
-    pub(super) start: Instant,
-    /// Requests that finish from here on are counted.
-    pub(super) measured_from: Instant,
-    /// No more requests begin.
-    pub(super) end: Instant,
-}
-
-/// State that the threads share with the main thread.
+/// The results of a thread, other than those of its [`Recorder`].
 #[derive(Default)]
-pub(super) struct Watch {
-    /// The number of requests done so far.
-    pub(super) done: AtomicU64,
-    /// Whether the threads must stop.
-    pub(super) stop: AtomicBool,
-}
-
-/// The results of a thread.
-pub(super) struct Seen {
-    pub(super) reads: Histogram<u64>,
-    pub(super) writes: Histogram<u64>,
-    /// Requests done within the window.
-    pub(super) done: u64,
-    pub(super) errors: BTreeMap<&'static str, u64>,
+pub(super) struct Tally {
+    /// How long it has measured.
+    pub(super) measured: Duration,
     pub(super) reconnects: u64,
+    pub(super) retries: u64,
     pub(super) unsent: u64,
     /// The share of the window in which the thread was running.
     pub(super) busy_share: f64,
+    /// The last entry that was acknowledged, if watchers must reach it.
+    pub(super) last_index: Index,
     /// The writes, if they are to be checked.
     pub(super) ledger: Ledger,
 }
 
-impl Default for Seen {
-    fn default() -> Seen {
-        Seen {
-            reads: microseconds(),
-            writes: microseconds(),
-            done: 0,
-            errors: BTreeMap::new(),
-            reconnects: 0,
-            unsent: 0,
-            busy_share: 0.0,
-            ledger: Ledger::default(),
-        }
-    }
-}
-
-impl Seen {
-    /// Records the latency of a request that has ended or timed out.
-    fn record_latency(&mut self, slot: &Slot, now: Instant) {
-        let histogram = if slot.put.is_none() { &mut self.reads } else { &mut self.writes };
-        record(histogram, now.saturating_duration_since(slot.start));
-    }
-
-    /// Records a request that took effect in this entry, or that read the state as of it.
-    fn record_done(&mut self, slot: &Slot, at: Index, now: Instant, window: &Window) {
-        self.ledger.done(slot, at);
-        if now >= window.measured_from {
-            self.record_latency(slot, now);
-            self.done += u64::from(now <= window.end);
-        }
-    }
-
-    /// Counts a request with an unknown outcome as this error.
-    fn record_unknown(&mut self, slot: &Slot, code: &'static str) {
-        *self.errors.entry(code).or_default() += 1;
-        self.ledger.doubt(slot);
-    }
-
+impl Tally {
     /// Adds the results of another thread.
-    pub(super) fn add(&mut self, other: Seen) {
-        self.reads += other.reads;
-        self.writes += other.writes;
-        self.done += other.done;
-        for (code, count) in other.errors {
-            *self.errors.entry(code).or_default() += count;
-        }
+    pub(super) fn add(&mut self, other: Tally) {
+        self.measured = self.measured.max(other.measured);
         self.reconnects += other.reconnects;
+        self.retries += other.retries;
         self.unsent += other.unsent;
         self.busy_share = self.busy_share.max(other.busy_share);
+        self.last_index = self.last_index.max(other.last_index);
         self.ledger.add(other.ledger);
-    }
-
-    /// The latencies of reads and writes together.
-    pub(super) fn both(&self) -> Histogram<u64> {
-        let mut both = self.reads.clone();
-        both += &self.writes;
-        both
     }
 }
 
 /// One thread of the load generator.
-pub(super) struct Load {
-    plan: Plan,
-    window: Window,
-    keys: Keys,
+pub(super) struct Load<'a> {
+    plan: &'a Plan,
+    shared: &'a Shared,
     greeting: Greeting,
-    targets: Targets,
+    targets: Targets<'a>,
     connections: Vec<Connection>,
     maker: Maker,
     poll: Poll,
-    seen: Seen,
-    /// The number of open-loop requests that have begun.
-    issued: u64,
-    /// How many requests per second this thread has to begin.
-    rate: Option<f64>,
-    /// The connection that gets the next open-loop request.
-    next_connection: usize,
-    watch: Arc<Watch>,
-    /// Whether no more requests begin: all keys of [`Keys::Each`] have been used, or the time is over.
-    exhausted: bool,
+    recorder: Recorder,
+    tally: Tally,
+    /// Only an open loop has one.
+    schedule: Option<Schedule>,
+    /// The connection that got the last open-loop request, modulo their number.
+    turn: usize,
+    /// Whether the run has ended, so that nothing more is sent.
+    is_draining: bool,
 }
 
-impl Load {
-    /// Creates a thread with this many of the connections.
+impl<'a> Load<'a> {
+    /// Creates the thread of this number, with its share of the connections.
     pub(super) fn new(
-        plan: &Plan,
-        window: Window,
-        keys: Keys,
-        cluster: &Cluster,
-        connections: u16,
-        watch: Arc<Watch>,
-    ) -> io::Result<Load> {
-        let greeting = Greeting::new(None, StartNumber(rand::random())).with(&cluster.access);
-        let connections = (0..connections)
-            .map(|number| Connection::new(Token(usize::from(number)), plan.depth))
-            .collect::<Vec<_>>();
+        number: u16,
+        plan: &'a Plan,
+        cluster: &'a Cluster,
+        shared: &'a Shared,
+        recorder: Recorder,
+    ) -> io::Result<Load<'a>> {
+        let count = plan.clients / plan.threads + u16::from(number < plan.clients % plan.threads);
+        let connection = |index| {
+            let session = shared.opened_at.map(|opened_at| Session::new(opened_at, plan));
+            Connection::new(Token(index), plan.depth, session)
+        };
+        let share = f64::from(count) / f64::from(plan.clients);
+        let lead = f64::from(number) / f64::from(plan.threads);
         let ledger = if plan.check { Ledger::of(plan.keys) } else { Ledger::default() };
-        let rate = plan.rate.map(|rate| rate * connections.len() as f64 / f64::from(plan.clients));
         Ok(Load {
-            plan: plan.clone(),
-            window,
-            keys,
-            greeting,
-            targets: cluster.targets.clone(),
-            connections,
+            plan,
+            shared,
+            greeting: Greeting::new(None, StartNumber(rand::random())).with(&cluster.access),
+            targets: Targets::new(cluster, plan.route()),
+            connections: (0..usize::from(count)).map(connection).collect(),
             maker: Maker::new(plan, rand::random()),
             poll: Poll::new()?,
-            seen: Seen { ledger, ..Seen::default() },
-            issued: 0,
-            rate,
-            next_connection: 0,
-            watch,
-            exhausted: false,
+            recorder,
+            tally: Tally { ledger, ..Tally::default() },
+            schedule: plan.rate.map(|rate| Schedule::new(shared.window.start, rate * share, lead)),
+            turn: 0,
+            is_draining: false,
         })
     }
 
-    pub(super) fn run(mut self) -> io::Result<Seen> {
+    pub(super) fn run(mut self) -> io::Result<Tally> {
+        let window = self.shared.window;
         let mut events = Events::with_capacity(1024);
         let mut cpu_before = None;
-        loop {
+        let mut upkeep_at = window.start;
+        let end = loop {
             let now = Instant::now();
-            if cpu_before.is_none() && now >= self.window.measured_from {
+            if cpu_before.is_none() && now >= window.measured_from {
                 cpu_before = Some((cpu_time(), now));
             }
-            if now >= self.window.end || self.is_finished() {
-                break;
+            if now >= window.end || self.is_finished() {
+                break now.min(window.end);
             }
-            self.connect(now);
+            if now >= upkeep_at {
+                upkeep_at = now + UPKEEP_INTERVAL;
+                self.recorder.advance(now);
+                self.keep_connections(now);
+            }
             self.issue_due(now);
             self.poll_once(&mut events, self.wait(now))?;
-        }
+        };
         if let Some((cpu, at)) = cpu_before {
             let wall = at.elapsed().as_secs_f64().max(1e-9);
-            self.seen.busy_share = cpu_time().saturating_sub(cpu).as_secs_f64() / wall;
+            self.tally.busy_share = cpu_time().saturating_sub(cpu).as_secs_f64() / wall;
         }
+        self.tally.measured = end.saturating_duration_since(window.measured_from);
+        self.recorder.end = end;
+        self.recorder.advance(end);
         // A request that became due since the last round isn't late.
-        self.issue_due(Instant::now());
-        self.seen.unsent = self.due(self.window.end).saturating_sub(self.issued);
-        // From here on no request begins, and those in flight get some time to end.
-        self.exhausted = true;
-        let deadline = Instant::now() + DRAIN_TIME;
-        while self.under_way() > 0 && Instant::now() < deadline {
-            self.poll_once(&mut events, MAX_WAIT)?;
-        }
-        self.give_up(Instant::now());
-        Ok(self.seen)
+        self.issue_due(end);
+        self.drain(&mut events)?;
+        self.record_unsent(end);
+        Ok(self.tally)
     }
 
-    /// Counts unanswered requests as failed. They took at least until now.
-    fn give_up(&mut self, now: Instant) {
-        for slot in self.connections.iter_mut().flat_map(Connection::close) {
-            self.seen.record_unknown(&slot, "unanswered");
-            if now >= self.window.measured_from {
-                self.seen.record_latency(&slot, now);
+    /// Gives the requests in flight some time to end. The others took at least until then.
+    fn drain(&mut self, events: &mut Events) -> io::Result<()> {
+        self.is_draining = true;
+        let deadline = Instant::now() + DRAIN_TIME;
+        while self.under_way() > 0 && Instant::now() < deadline {
+            self.poll_once(events, MAX_WAIT)?;
+        }
+        let now = Instant::now();
+        for index in 0..self.connections.len() {
+            self.close(index, "unanswered");
+            for request in self.connections[index].take_retries() {
+                self.record_unfinished(request.kind(), now - request.start, 1);
             }
+        }
+        Ok(())
+    }
+
+    /// Records the requests that were due and never sent. They took at least until the end.
+    fn record_unsent(&mut self, end: Instant) {
+        let Some(schedule) = &mut self.schedule else { return };
+        let mut unsent = schedule.backlog(end);
+        if let Some(requests) = self.plan.requests {
+            unsent = unsent.min(requests.saturating_sub(self.shared.claim(unsent)));
+        }
+        self.tally.unsent = unsent;
+        for (due_at, count) in schedule.take_groups(unsent) {
+            let kind =
+                if self.maker.chance(self.plan.read_ratio) { Kind::Read } else { Kind::Write };
+            self.record_unfinished(kind, end - due_at, count);
+        }
+    }
+
+    fn record_unfinished(&mut self, kind: Kind, waited: Duration, count: u64) {
+        self.recorder.latency(kind, waited, count);
+        if self.plan.watchers > 0 {
+            self.recorder.latency(Kind::Event, waited, count * u64::from(self.plan.watchers));
         }
     }
 
     fn is_finished(&self) -> bool {
-        let is_stopped = self.watch.stop.load(Ordering::Relaxed);
-        is_stopped || (self.exhausted && self.under_way() == 0)
+        let is_idle =
+            |connection: &Connection| connection.under_way() == 0 && !connection.has_retries();
+        let have_all_begun = self.plan.requests.is_some_and(|all| self.shared.claimed() >= all);
+        let is_stopped = self.shared.stop.load(Ordering::Relaxed);
+        is_stopped || (have_all_begun && self.connections.iter().all(is_idle))
     }
 
     fn under_way(&self) -> usize {
@@ -264,47 +223,73 @@ impl Load {
 
     /// Reads replies, begins as many requests as fit, and writes once.
     fn serve(&mut self, index: usize, has_ended: bool) {
-        let connection = &mut self.connections[index];
-        if !connection.is_connected() {
+        if !self.connections[index].is_connected() {
             return;
         }
         let mut reader = ReplyReader::new(!has_ended);
         let now = Instant::now();
+        self.recorder.advance(now);
         let mut done = 0;
-        let mut has_failed = false;
         let mut named_leader = None;
-        let is_open = loop {
-            match connection.reply(&mut reader) {
-                Ok(Some((slot, ReplyBody::Done { at: LogId { index, .. }, .. })))
-                | Ok(Some((slot, ReplyBody::Answer { read_index: index, .. }))) => {
-                    self.seen.record_done(&slot, index, now, &self.window);
-                    done += 1;
-                }
-                Ok(Some((_, ReplyBody::Refused { code, leader, text }))) => {
-                    *self.seen.errors.entry(explain::name_of(code, &text)).or_default() += 1;
-                    has_failed = true;
-                    named_leader = leader.or(named_leader);
-                }
-                Ok(Some((slot, _))) => {
-                    self.seen.record_unknown(&slot, "unknown");
-                    has_failed = true;
-                }
+        let is_usable = loop {
+            let (request, reply) = match self.connections[index].reply(&mut reader) {
+                Ok(Some(replied)) => replied,
                 Ok(None) => break true,
                 Err(_) => break false,
+            };
+            match (request, request::outcome(&reply, self.plan)) {
+                (Some(request), Ok(success)) => {
+                    self.record_success(index, &request, &success, now);
+                    done += 1;
+                }
+                (Some(request), Err(fault)) => {
+                    self.record_fault(index, request, &fault);
+                    self.connections[index].pause();
+                    named_leader = fault.leader.or(named_leader);
+                }
+                // These answer the opening of the session.
+                (None, Ok(_)) => {}
+                (None, Err(fault)) => {
+                    self.recorder.error(fault.code);
+                    named_leader = fault.leader;
+                    break false;
+                }
             }
         };
-        self.watch.done.fetch_add(done, Ordering::Relaxed);
-        if has_failed {
-            connection.pause();
-        }
+        self.shared.done.fetch_add(done, Ordering::Relaxed);
         if let Some(leader) = named_leader {
             self.targets.told(&leader);
             self.lose(index);
-        } else if is_open {
-            self.refill(index, now);
-            self.write(index);
+        } else if is_usable {
+            self.refill(index);
         } else {
             self.fail(index);
+        }
+    }
+
+    fn record_success(&mut self, index: usize, request: &Request, success: &Success, now: Instant) {
+        self.recorder.latency(request.kind(), now - request.start, 1);
+        self.recorder.done(success.keys);
+        if self.plan.session {
+            self.connections[index].finish(request);
+        }
+        if self.plan.watchers > 0 {
+            self.tally.last_index = self.tally.last_index.max(success.at);
+        }
+        if self.plan.check {
+            request.puts(self.plan).for_each(|put| self.tally.ledger.done(put, success.at));
+        }
+    }
+
+    fn record_fault(&mut self, index: usize, request: Request, fault: &Fault) {
+        self.recorder.error(fault.code);
+        if fault.is_in_doubt {
+            request.puts(self.plan).for_each(|put| self.tally.ledger.doubt(put));
+        }
+        if fault.is_final {
+            self.connections[index].finish(&request);
+        } else {
+            self.connections[index].retry_later(request);
         }
     }
 
@@ -316,111 +301,121 @@ impl Load {
 
     /// Closes a connection that has failed. Another node may lead by now.
     fn fail(&mut self, index: usize) {
-        self.targets.leader = None;
+        self.targets.forget_leader();
         self.lose(index);
     }
 
-    /// Closes a connection. The requests in flight on it have failed.
+    /// Closes a connection, to open it again.
     fn lose(&mut self, index: usize) {
-        for slot in self.connections[index].close() {
-            self.seen.record_unknown(&slot, "cut");
-        }
-        self.seen.reconnects += 1;
+        self.close(index, "cut");
+        self.tally.reconnects += 1;
     }
 
-    /// Closes the connections that have timed out, and opens those that are closed.
-    fn connect(&mut self, now: Instant) {
+    /// Closes a connection. The requests in flight on it have failed with this code.
+    fn close(&mut self, index: usize, code: &'static str) {
+        for request in self.connections[index].close() {
+            self.record_fault(index, request, &Fault::unknown(code));
+        }
+    }
+
+    /// Opens closed connections, and closes those that have timed out or lead to the wrong node.
+    fn keep_connections(&mut self, now: Instant) {
+        self.targets.update();
         for index in 0..self.connections.len() {
-            if self.connections[index].is_overdue(now, self.plan.timeout) {
-                self.fail(index);
-            }
-            let connection = &mut self.connections[index];
+            let connection = &self.connections[index];
             if !connection.may_act(now) {
                 continue;
             }
             if !connection.is_connected() {
-                let target = self.targets.next(self.plan.needs_leader());
-                let registry = self.poll.registry();
-                if target.and_then(|to| connection.connect(to, &self.greeting, registry)).is_err() {
-                    self.fail(index);
-                }
-            } else if self.rate.is_none() && connection.is_ready() && connection.under_way() == 0 {
+                self.connect(index);
+            } else if connection.is_overdue(now, self.plan.timeout) {
+                self.fail(index);
+            } else if connection.node.is_some_and(|node| self.targets.is_obsolete(node)) {
+                self.lose(index);
+            } else if connection.under_way() == 0 || connection.has_retries() {
                 // No event would end the poll after a pause.
-                self.refill(index, now);
-                self.write(index);
+                self.refill(index);
             }
         }
     }
 
-    /// Begins as many closed-loop requests as fit.
-    fn refill(&mut self, index: usize, now: Instant) {
-        if self.rate.is_some() || self.exhausted || now >= self.window.end {
-            return;
-        }
-        if !self.connections[index].may_act(now) {
-            return;
-        }
-        let start = Instant::now();
-        while self.connections[index].has_room() {
-            let Some(number) = self.next_key() else { return };
-            self.connections[index].begin(number, start, &self.plan, &mut self.maker);
+    fn connect(&mut self, index: usize) {
+        let connection = &mut self.connections[index];
+        let connect =
+            |to| connection.connect(to, &self.greeting, self.poll.registry(), self.plan.timeout);
+        if self.targets.next().and_then(connect).is_err() {
+            self.fail(index);
         }
     }
 
+    /// Sends the retries of a connection, and as many closed-loop requests as fit.
+    fn refill(&mut self, index: usize) {
+        let now = Instant::now();
+        if !self.is_draining && now < self.shared.window.end {
+            let connection = &mut self.connections[index];
+            self.tally.retries += connection.resend(now, self.plan, &mut self.maker);
+            let room = if self.schedule.is_none() { connection.room(now) } else { 0 };
+            for _ in 0..room {
+                let Some(key) = self.next_key() else { break };
+                self.begin(index, key, now);
+            }
+        }
+        self.write(index);
+    }
+
+    /// The key of the next request, unless all requests have begun.
     fn next_key(&mut self) -> Option<u64> {
-        match &self.keys {
-            Keys::Drawn => Some(self.maker.choose()),
-            Keys::Each(next) => {
-                let number = next.fetch_add(1, Ordering::Relaxed);
-                self.exhausted = number >= self.plan.keys;
-                (!self.exhausted).then_some(number)
-            }
+        let Some(requests) = self.plan.requests else { return Some(self.maker.choose()) };
+        match self.shared.claim(1) {
+            number if number >= requests => None,
+            number if self.plan.is_sequential => Some(number),
+            _ => Some(self.maker.choose()),
         }
     }
 
-    /// How many open-loop requests are due at `now`.
-    fn due(&self, now: Instant) -> u64 {
-        let Some(rate) = self.rate else { return 0 };
-        (now.saturating_duration_since(self.window.start).as_secs_f64() * rate) as u64
+    fn begin(&mut self, index: usize, key: u64, start: Instant) {
+        let mark = if self.maker.chance(self.plan.read_ratio) {
+            None
+        } else if self.plan.watchers > 0 {
+            Some(self.shared.stamp(start))
+        } else {
+            Some(self.maker.mark())
+        };
+        let request = Request { start, key, mark, number: None };
+        self.connections[index].begin(request, self.plan, &mut self.maker);
     }
 
-    /// Begins the open-loop requests that are due. The latency of each counts from its scheduled
-    /// time.
+    /// Begins the open-loop requests that are due. If all connections are full, the requests wait, and
+    /// their latency grows.
     fn issue_due(&mut self, now: Instant) {
-        let Some(rate) = self.rate else { return };
-        let due = self.due(now.min(self.window.end));
+        let Some(mut schedule) = self.schedule.take() else { return };
         let count = self.connections.len();
-        'requests: while self.issued < due {
-            let offset = Duration::from_secs_f64((self.issued + 1) as f64 / rate);
-            for _ in 0..count {
-                self.next_connection = (self.next_connection + 1) % count;
-                let index = self.next_connection;
-                if self.connections[index].has_room() && self.connections[index].may_act(now) {
-                    let Some(number) = self.next_key() else { return };
-                    let start = self.window.start + offset;
-                    self.connections[index].begin(number, start, &self.plan, &mut self.maker);
-                    self.issued += 1;
-                    continue 'requests;
-                }
-            }
-            // All connections are full: the requests wait, and their latency grows.
-            break;
+        let first = self.turn + 1;
+        for _ in 0..schedule.backlog(now) {
+            let Some(index) = self.next_with_room(now) else { break };
+            let Some(key) = self.next_key() else { break };
+            self.begin(index, key, schedule.take(1));
         }
-        for index in 0..count {
-            self.write(index);
+        self.schedule = Some(schedule);
+        for turn in (first..=self.turn).take(count) {
+            self.write(turn % count);
         }
+    }
+
+    fn next_with_room(&mut self, now: Instant) -> Option<usize> {
+        let count = self.connections.len();
+        let mut turns = self.turn + 1..self.turn + 1 + count;
+        self.turn = turns.find(|turn| self.connections[turn % count].room(now) > 0)?;
+        Some(self.turn % count)
     }
 
     /// How long the poll may wait.
     fn wait(&self, now: Instant) -> Duration {
-        let left = self.window.end.saturating_duration_since(now).min(MAX_WAIT);
-        match self.rate {
+        let left = self.shared.window.end.saturating_duration_since(now).min(MAX_WAIT);
+        match &self.schedule {
             // Requests that are due wait for a free slot, which the poll reports.
-            Some(_) if self.issued < self.due(now) => left.min(Duration::from_millis(1)),
-            Some(rate) => {
-                let next = Duration::from_secs_f64((self.issued + 1) as f64 / rate);
-                left.min((self.window.start + next).saturating_duration_since(now))
-            }
+            Some(schedule) if schedule.backlog(now) > 0 => left.min(Duration::from_millis(1)),
+            Some(schedule) => left.min(schedule.next_time().saturating_duration_since(now)),
             None => left,
         }
     }

@@ -2,23 +2,30 @@
 
 use std::time::Duration;
 
-use raft_node::kv::{MAX_COMMAND_BYTES, MAX_KEY_BYTES};
+use raft_node::kv::{MAX_COMMAND_BYTES, MAX_KEY_BYTES, SESSION_WINDOW};
 use raft_node::wire::Consistency;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
+use super::timeline::Kind;
 use crate::cli::{BenchArgs, Operation};
 use crate::error::CliError;
 
 /// The prefix of all keys.
-const PREFIX: &[u8] = b"bench:";
+pub(super) const PREFIX: &[u8] = b"bench:";
 
 /// A prime far above any number of keys. Multiplying by it scatters the keys that are chosen often.
 const SCATTERING: u64 = (1 << 61) - 1;
 
 /// The most keys whose values `--check` can remember: 16 bytes for each, in each thread.
 const MAX_CHECKED_KEYS: u64 = 100_000_000;
+
+/// An upper bound of what a transaction adds to each key and value.
+const STEP_OVERHEAD_BYTES: usize = 128;
+
+/// The time limit of a run that ends after a number of requests.
+const MAX_COUNTED_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The plan of a benchmark.
 #[derive(Clone, Debug)]
@@ -31,6 +38,14 @@ pub(super) struct Plan {
     pub(super) keys: u64,
     /// The exponent of Zipf's law for the choice of keys. Without it, all are equally likely.
     pub(super) zipf: Option<f64>,
+    /// Whether the keys are used in order instead.
+    pub(super) is_sequential: bool,
+    pub(super) keys_per_request: u32,
+    pub(super) watchers: u16,
+    /// Whether each connection writes in a session.
+    pub(super) session: bool,
+    /// The number of requests after which the run ends.
+    pub(super) requests: Option<u64>,
     pub(super) measured: Duration,
     pub(super) warm_up: Duration,
     /// The requests per second of an open loop.
@@ -50,32 +65,22 @@ impl Plan {
         consistency: Consistency,
         timeout: Duration,
     ) -> Result<Plan, CliError> {
-        let digits = (args.keys - 1).to_string().len();
-        let least = PREFIX.len() + digits;
-        if args.key_size < least {
-            let message = format!("--key-size {} is too small", args.key_size);
-            return Err(CliError::usage(message)
-                .hint(format!("{} keys need at least {least} bytes each", args.keys)));
-        }
-        let longest = MAX_KEY_BYTES as usize;
-        if args.key_size > longest {
-            return Err(CliError::usage(format!("--key-size may be at most {longest}")));
-        }
-        if args.value_size > MAX_COMMAND_BYTES / 2 {
-            let most = MAX_COMMAND_BYTES / 2;
-            return Err(CliError::usage(format!("--value-size may be at most {most}")));
-        }
-        if args.check && args.keys > MAX_CHECKED_KEYS {
-            return Err(CliError::usage(format!(
-                "--check remembers what each key holds, of at most {MAX_CHECKED_KEYS} keys"
-            )));
-        }
+        check_sizes(args)?;
         let read_ratio = match args.operation {
-            Operation::Put => 0.0,
-            Operation::Get => 1.0,
+            Operation::Put | Operation::Txn | Operation::Watch | Operation::Clean => 0.0,
+            Operation::Get | Operation::Scan => 1.0,
             Operation::Mixed => args.read_ratio,
         };
-        Ok(Plan {
+        let keys_per_request = match args.operation {
+            Operation::Txn => args.txn_keys,
+            Operation::Scan => args.scan_keys,
+            _ => 1,
+        };
+        let measured = match args.requests {
+            Some(_) => MAX_COUNTED_TIME,
+            None => Duration::from_secs(u64::from(args.seconds)),
+        };
+        let plan = Plan {
             operation: args.operation,
             clients: args.clients,
             depth: args.depth,
@@ -83,7 +88,12 @@ impl Plan {
             value_bytes: args.value_size,
             keys: args.keys,
             zipf: args.zipf,
-            measured: Duration::from_secs(u64::from(args.seconds)),
+            is_sequential: false,
+            keys_per_request: u64::from(keys_per_request).min(args.keys) as u32,
+            watchers: if args.operation == Operation::Watch { args.watchers } else { 0 },
+            session: args.session,
+            requests: args.requests,
+            measured,
             warm_up: Duration::from_secs(u64::from(args.warm_up)),
             rate: args.rate,
             read_ratio,
@@ -91,23 +101,129 @@ impl Plan {
             check: args.check,
             consistency,
             timeout,
-        })
+        };
+        plan.check_workload()?;
+        Ok(plan)
+    }
+
+    fn check_workload(&self) -> Result<(), CliError> {
+        if self.session && !self.writes() {
+            return Err(CliError::usage("--session numbers writes, but this load only reads"));
+        }
+        if self.session && u64::from(self.depth) > SESSION_WINDOW {
+            let message = format!("with --session, --depth may be at most {SESSION_WINDOW}");
+            return Err(CliError::usage(message));
+        }
+        if self.watchers > 0 && self.value_bytes < Mark::BYTES {
+            let message = format!("watch needs a --value-size of at least {}", Mark::BYTES);
+            return Err(CliError::usage(message).hint("each value carries the time of its put"));
+        }
+        let most =
+            MAX_COMMAND_BYTES / (2 * self.key_bytes + self.value_bytes + STEP_OVERHEAD_BYTES);
+        if self.operation == Operation::Txn && self.keys_per_request as usize > most {
+            let message = format!("with these sizes, --txn-keys may be at most {most}");
+            return Err(CliError::usage(message));
+        }
+        Ok(())
     }
 
     /// The plan for writing every key once before the keys are read.
     pub(super) fn filling(&self) -> Plan {
-        Plan { operation: Operation::Put, read_ratio: 0.0, rate: None, ..self.clone() }
+        Plan {
+            operation: Operation::Put,
+            read_ratio: 0.0,
+            rate: None,
+            is_sequential: true,
+            keys_per_request: 1,
+            session: false,
+            requests: Some(self.keys),
+            measured: MAX_COUNTED_TIME,
+            warm_up: Duration::ZERO,
+            ..self.clone()
+        }
     }
 
-    /// Whether only the leader can answer.
-    pub(super) fn needs_leader(&self) -> bool {
-        self.read_ratio < 1.0 || self.consistency != Consistency::Stale
+    /// Whether the keys are written before the measurement.
+    pub(super) fn needs_keys(&self) -> bool {
+        matches!(self.operation, Operation::Get | Operation::Mixed | Operation::Scan)
     }
+
+    pub(super) fn writes(&self) -> bool {
+        self.read_ratio < 1.0
+    }
+
+    /// The latencies that are the result.
+    pub(super) fn kinds(&self) -> &'static [Kind] {
+        if self.watchers > 0 { &[Kind::Event] } else { &[Kind::Read, Kind::Write] }
+    }
+
+    pub(super) fn route(&self) -> Route {
+        match self.consistency {
+            Consistency::Stale if !self.writes() => Route::Spread,
+            Consistency::Linearizable if !self.writes() => Route::LeaderIfGiven,
+            _ => Route::Leader,
+        }
+    }
+
+    /// The time between two requests of an open loop.
+    pub(super) fn request_interval(&self) -> Duration {
+        self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(1.0 / rate))
+    }
+
+    /// The keys of the write that begins with this one. They lie far apart, since neighbours would be
+    /// cheaper for the store.
+    pub(super) fn written_keys(&self, first: u64) -> impl Iterator<Item = u64> + use<> {
+        let keys = u128::from(self.keys);
+        let count = u128::from(self.keys_per_request);
+        (0..count).map(move |step| ((u128::from(first) + keys / count * step) % keys) as u64)
+    }
+}
+
+fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
+    let digits = (args.keys - 1).to_string().len();
+    let least = PREFIX.len() + digits;
+    if args.key_size < least {
+        let message = format!("--key-size {} is too small", args.key_size);
+        return Err(CliError::usage(message)
+            .hint(format!("{} keys need at least {least} bytes each", args.keys)));
+    }
+    let longest = MAX_KEY_BYTES as usize;
+    if args.key_size > longest {
+        return Err(CliError::usage(format!("--key-size may be at most {longest}")));
+    }
+    if args.value_size > MAX_COMMAND_BYTES / 2 {
+        let most = MAX_COMMAND_BYTES / 2;
+        return Err(CliError::usage(format!("--value-size may be at most {most}")));
+    }
+    if args.check && args.keys > MAX_CHECKED_KEYS {
+        return Err(CliError::usage(format!(
+            "--check remembers what each key holds, of at most {MAX_CHECKED_KEYS} keys"
+        )));
+    }
+    Ok(())
+}
+
+/// Which nodes get the load.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Route {
+    Leader,
+    /// The leader if it is one of the endpoints, otherwise all of them.
+    LeaderIfGiven,
+    /// All endpoints.
+    Spread,
 }
 
 /// The first bytes of a value, which are different in each. All other bytes are the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Mark(pub(super) u64);
+
+impl Mark {
+    const BYTES: usize = size_of::<u64>();
+
+    pub(super) fn of(value: &[u8]) -> Option<Mark> {
+        value.first_chunk().map(|bytes| Mark(u64::from_le_bytes(*bytes)))
+    }
+}
 
 /// Makes keys, values and random choices. The same seed gives the same results.
 pub(super) struct Maker {
@@ -141,7 +257,7 @@ impl Maker {
 
     /// Returns true with this probability.
     pub(super) fn chance(&mut self, share: f64) -> bool {
-        self.random.random_bool(share)
+        share > 0.0 && self.random.random_bool(share)
     }
 
     /// The first bytes of a new value.
@@ -233,12 +349,31 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_stale_reads_do_without_the_leader() {
-        assert!(plan("get").unwrap().needs_leader());
+    fn only_reads_do_without_the_leader() {
+        assert_eq!(plan("get").unwrap().route(), Route::LeaderIfGiven);
         let mut stale = plan("get").unwrap();
         stale.consistency = Consistency::Stale;
-        assert!(!stale.needs_leader());
+        assert_eq!(stale.route(), Route::Spread);
         stale.read_ratio = 0.5;
-        assert!(stale.needs_leader());
+        assert_eq!(stale.route(), Route::Leader);
+    }
+
+    #[test]
+    fn impossible_workloads_are_refused() {
+        for (arguments, reason) in [
+            ("scan --session", "only reads"),
+            ("put --session --depth 1025", "at most 1024"),
+            ("watch --value-size 7", "at least 8"),
+            ("txn --txn-keys 8 --value-size 1MiB", "at most 7"),
+        ] {
+            assert!(plan(arguments).unwrap_err().message().ends_with(reason), "{arguments}");
+        }
+    }
+
+    #[test]
+    fn a_transaction_has_different_keys() {
+        let keys = |arguments| plan(arguments).unwrap().written_keys(1).collect::<Vec<_>>();
+        assert_eq!(keys("txn --keys 10 --txn-keys 3"), [1, 4, 7]);
+        assert_eq!(keys("txn --keys 2 --txn-keys 3"), [1, 0]);
     }
 }

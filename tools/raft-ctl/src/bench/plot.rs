@@ -4,8 +4,9 @@ use std::fmt::Write;
 
 use hdrhistogram::Histogram;
 
-use super::load::Seen;
 use super::report::Report;
+use super::runner::Measurement;
+use super::timeline::Kind;
 use crate::output::{self, Svg};
 
 const WIDTH: f64 = 800.0;
@@ -85,12 +86,14 @@ fn tick_below(logarithm: f64) -> f64 {
 }
 
 /// The picture as a complete SVG file.
-pub(super) fn svg(report: &Report, seen: &Seen) -> String {
-    let all = seen.both();
+pub(super) fn svg(report: &Report, measured: &Measurement) -> String {
+    let all = measured.latencies();
+    let reads = measured.total.latencies(&[Kind::Read]);
+    let writes = measured.total.latencies(&[Kind::Write]);
     let scale = Scale::of(&all);
     let mut curves = vec![("all", &all)];
-    if !seen.reads.is_empty() && !seen.writes.is_empty() {
-        curves.extend([("put", &seen.writes), ("get", &seen.reads)]);
+    if !reads.is_empty() && !writes.is_empty() {
+        curves.extend([("put", &writes), ("get", &reads)]);
     }
     let mut svg = Svg::new((WIDTH, HEIGHT), "Latency", STYLES);
     let rate = output::count(report.ops_per_second.round() as u64);

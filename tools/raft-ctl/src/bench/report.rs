@@ -1,127 +1,123 @@
 //! The report of a benchmark.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use hdrhistogram::Histogram;
+use raft_node::wire::Consistency;
 use serde::Serialize;
 
+use super::cluster::Cluster;
+use super::latency::Latency;
 use super::ledger::Checked;
-use super::limits::{DiskLimits, LoopbackLimits, quantile_us, rounded};
-use crate::error::CliError;
-use crate::output::{self, BAD, BOLD, DIM, Output, WARN, styled};
+use super::limits::{DiskLimits, LoopbackLimits, rounded};
+use super::observer::Event;
+use super::plan::Plan;
+use super::runner::Measurement;
+use super::search::Search;
+use super::timeline::{Kind, Second};
+use crate::cli::Operation;
+use crate::output;
 
 /// A thread that is busy for a larger share of its time limits the result.
 const BUSY_SHARE: f64 = 0.9;
 
 /// The result, as `--json` prints it.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Report {
-    pub(crate) v: u32,
-    pub(crate) system: &'static str,
-    pub(crate) version: &'static str,
-    pub(crate) op: &'static str,
-    pub(crate) nodes: Option<usize>,
-    pub(crate) storage: Option<&'static str>,
-    pub(crate) consistency: &'static str,
-    pub(crate) clients: u16,
-    pub(crate) depth: u16,
-    pub(crate) key_size: usize,
-    pub(crate) value_size: usize,
-    pub(crate) keys: u64,
+pub(super) struct Report {
+    pub(super) v: u32,
+    pub(super) system: &'static str,
+    pub(super) version: &'static str,
+    pub(super) op: &'static str,
+    pub(super) nodes: Option<usize>,
+    pub(super) storage: Option<&'static str>,
+    pub(super) consistency: &'static str,
+    pub(super) clients: u16,
+    pub(super) depth: u16,
+    pub(super) key_size: usize,
+    pub(super) value_size: usize,
+    pub(super) keys: u64,
     /// The exponent of Zipf's law for the choice of keys; null if all were equally likely.
-    pub(crate) zipf: Option<f64>,
-    pub(crate) rate: Option<f64>,
-    pub(crate) read_ratio: f64,
-    pub(crate) seconds: f64,
-    pub(crate) warm_up_seconds: f64,
-    pub(crate) ops: u64,
-    pub(crate) ops_per_second: f64,
-    pub(crate) value_bytes_per_second: f64,
+    pub(super) zipf: Option<f64>,
+    pub(super) rate: Option<f64>,
+    pub(super) read_ratio: f64,
+    pub(super) seconds: f64,
+    pub(super) warm_up_seconds: f64,
+    pub(super) ops: u64,
+    pub(super) ops_per_second: f64,
+    pub(super) value_bytes_per_second: f64,
     #[serde(flatten)]
-    pub(crate) latency: Latency,
-    /// Latencies of writes and of reads alone, if there were both.
-    pub(crate) put: Option<Latency>,
-    pub(crate) get: Option<Latency>,
-    pub(crate) errors: u64,
-    pub(crate) errors_by_code: BTreeMap<&'static str, u64>,
-    pub(crate) reconnects: u64,
+    pub(super) latency: Latency,
+    /// Latencies of writes and of reads alone, if `latency` is something else.
+    pub(super) put: Option<Latency>,
+    pub(super) get: Option<Latency>,
+    pub(super) errors: u64,
+    pub(super) errors_by_code: BTreeMap<&'static str, u64>,
+    pub(super) reconnects: u64,
     /// Open-loop requests that were due and hadn't been sent at the end.
-    pub(crate) unsent: u64,
+    pub(super) unsent: u64,
     /// The average number of entries in each write of the leader's log.
-    pub(crate) entries_per_write: Option<f64>,
+    pub(super) entries_per_write: Option<f64>,
     /// The result of reading everything back, if that was requested.
-    pub(crate) check: Option<Checked>,
-    pub(crate) limits: Limits,
+    pub(super) check: Option<Checked>,
+    pub(super) limits: Limits,
     /// Only for writes, and if the limits were measured.
-    pub(crate) shares: Option<Shares>,
-    pub(crate) generator: Generator,
+    pub(super) shares: Option<Shares>,
+    pub(super) generator: Generator,
+    pub(super) requests: Option<u64>,
+    pub(super) session: bool,
+    pub(super) keys_per_request: u32,
+    pub(super) keys_per_second: f64,
+    /// How many of the failed attempts were repeated.
+    pub(super) retries: u64,
+    /// The voters that were down at any time of the run.
+    pub(super) nodes_down: Vec<u16>,
+    pub(super) lease_reads: Option<bool>,
+    /// Whether any node is a debug build.
+    pub(super) debug_build: Option<bool>,
+    pub(super) interrupted: bool,
+    pub(super) watch: Option<Watched>,
+    pub(super) events: Vec<Event>,
+    pub(super) warnings: Vec<String>,
+    pub(super) search: Option<Search>,
+    pub(super) per_second: Option<Vec<Second>>,
 }
 
-/// Quantiles of latency in microseconds.
+/// What the watchers have received.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Latency {
-    pub(crate) mean_us: f64,
-    pub(crate) p50_us: f64,
-    pub(crate) p90_us: f64,
-    pub(crate) p99_us: f64,
-    pub(crate) p999_us: f64,
-    pub(crate) max_us: f64,
+pub(super) struct Watched {
+    pub(super) watchers: u16,
+    pub(super) events: u64,
 }
 
 /// The limits of this machine.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Limits {
-    pub(crate) disk: Option<DiskLimits>,
-    pub(crate) loopback: Option<LoopbackLimits>,
+pub(super) struct Limits {
+    pub(super) disk: Option<DiskLimits>,
+    pub(super) loopback: Option<LoopbackLimits>,
 }
 
 /// The result as a share of the limits of this machine.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Shares {
+pub(super) struct Shares {
     /// The median latency as a multiple of the shortest possible write: a sync and two round trips,
     /// to the leader and from there to a follower.
-    pub(crate) least_latencies: f64,
+    pub(super) least_latencies: f64,
     /// The throughput of values as a share of what a node could store beside two others on this
     /// disk.
-    pub(crate) bandwidth: f64,
+    pub(super) bandwidth: f64,
 }
 
 /// The load of the generator itself.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Generator {
-    pub(crate) threads: u16,
+pub(super) struct Generator {
+    pub(super) threads: u16,
     /// The share of its time in which the busiest thread was running.
-    pub(crate) busy_share: f64,
-    pub(crate) bottleneck: bool,
-}
-
-impl Latency {
-    pub(crate) fn of(histogram: &Histogram<u64>) -> Latency {
-        Latency {
-            mean_us: rounded(histogram.mean() / 1000.0),
-            p50_us: quantile_us(histogram, 0.5),
-            p90_us: quantile_us(histogram, 0.9),
-            p99_us: quantile_us(histogram, 0.99),
-            p999_us: quantile_us(histogram, 0.999),
-            max_us: rounded(histogram.max() as f64 / 1000.0),
-        }
-    }
-
-    fn text(&self) -> String {
-        format!(
-            "p50 {}  p90 {}  p99 {}  p99.9 {}  max {}",
-            microseconds(self.p50_us),
-            microseconds(self.p90_us),
-            microseconds(self.p99_us),
-            microseconds(self.p999_us),
-            microseconds(self.max_us)
-        )
-    }
+    pub(super) busy_share: f64,
+    pub(super) bottleneck: bool,
+    pub(super) debug_build: bool,
 }
 
 impl Shares {
-    pub(crate) fn of(latency: &Latency, bytes_per_second: f64, limits: &Limits) -> Option<Shares> {
+    pub(super) fn of(latency: &Latency, bytes_per_second: f64, limits: &Limits) -> Option<Shares> {
         let disk = limits.disk.as_ref()?;
         let loopback = limits.loopback.as_ref()?;
         let least = disk.sync_p50_us + 2.0 * loopback.round_trip_p50_us;
@@ -134,134 +130,87 @@ impl Shares {
 }
 
 impl Generator {
-    pub(crate) fn new(threads: u16, busy_share: f64) -> Generator {
+    pub(super) fn new(threads: u16, busy_share: f64) -> Generator {
         let busy_share = (busy_share * 1000.0).round() / 1000.0;
-        Generator { threads, busy_share, bottleneck: busy_share > BUSY_SHARE }
+        Generator {
+            threads,
+            busy_share,
+            bottleneck: busy_share > BUSY_SHARE,
+            debug_build: cfg!(debug_assertions),
+        }
     }
 }
 
 impl Report {
-    pub(crate) fn print(&self, out: &mut Output) -> Result<(), CliError> {
-        if out.is_json() {
-            return out.json(self);
-        }
-        out.line(styled(BOLD, self.head()))?;
-        out.line(format!("  {}", self.conditions()))?;
-        let values = output::bytes(self.value_bytes_per_second as u64);
-        let rate = output::count(self.ops_per_second.round() as u64);
-        out.line(format!("  throughput  {} ops/s   {values}/s of values", styled(BOLD, rate)))?;
-        out.line(format!("  latency     {}", self.latency.text()))?;
-        if let (Some(put), Some(get)) = (&self.put, &self.get) {
-            out.line(format!("    put       {}", put.text()))?;
-            out.line(format!("    get       {}", get.text()))?;
-        }
-        if let Some(entries) = self.entries_per_write {
-            out.line(format!(
-                "  batches     {entries:.1} entries in each write of the leader's log"
-            ))?;
-        }
-        self.print_errors(out)?;
-        self.print_check(out)?;
-        self.print_limits(out)?;
-        self.print_warnings(out)
+    pub(super) fn new(measured: &Measurement, cluster: &Cluster, limits: Limits) -> Report {
+        let Measurement { plan, total, tally, .. } = measured;
+        let is_mixed = plan.operation == Operation::Mixed;
+        let is_watched = plan.watchers > 0;
+        let latency = Latency::of(&measured.latencies());
+        let keys_per_second = measured.per_second(total.keys);
+        let value_bytes_per_second = rounded(keys_per_second * plan.value_bytes as f64);
+        let shares = Shares::of(&latency, value_bytes_per_second, &limits);
+        let report = Report {
+            v: output::VERSION,
+            system: "raft",
+            version: env!("CARGO_PKG_VERSION"),
+            op: plan.operation.name(),
+            nodes: cluster.voters,
+            storage: cluster.storage,
+            consistency: plan.consistency.name(),
+            clients: plan.clients,
+            depth: plan.depth,
+            key_size: plan.key_bytes,
+            value_size: plan.value_bytes,
+            keys: plan.keys,
+            zipf: plan.zipf,
+            rate: plan.rate,
+            read_ratio: plan.read_ratio,
+            seconds: tally.measured.as_micros() as f64 / 1e6,
+            warm_up_seconds: plan.warm_up.as_secs_f64(),
+            ops: total.ops,
+            ops_per_second: rounded(measured.per_second(total.ops)),
+            value_bytes_per_second,
+            latency,
+            put: (is_mixed || is_watched).then(|| Latency::of(&total.latencies(&[Kind::Write]))),
+            get: is_mixed.then(|| Latency::of(&total.latencies(&[Kind::Read]))),
+            errors: total.error_count(),
+            errors_by_code: total.errors.clone(),
+            reconnects: tally.reconnects,
+            unsent: tally.unsent,
+            entries_per_write: measured.entries_per_write.map(rounded),
+            check: None,
+            limits,
+            shares: shares.filter(|_| matches!(plan.operation, Operation::Put | Operation::Txn)),
+            generator: Generator::new(plan.threads, tally.busy_share),
+            requests: plan.requests,
+            session: plan.session,
+            keys_per_request: plan.keys_per_request,
+            keys_per_second: rounded(keys_per_second),
+            retries: tally.retries,
+            nodes_down: measured.nodes_down.clone(),
+            lease_reads: cluster.lease_reads,
+            debug_build: cluster.debug_build,
+            interrupted: false,
+            watch: is_watched
+                .then_some(Watched { watchers: plan.watchers, events: measured.watch_events }),
+            events: measured.events.clone(),
+            warnings: Vec::new(),
+            search: None,
+            per_second: None,
+        };
+        Report { warnings: report.find_warnings(plan), ..report }
     }
 
-    /// The parameters of the load.
-    pub(super) fn head(&self) -> String {
-        let nodes = self.nodes.map_or(String::new(), |nodes| format!("  {nodes} nodes"));
-        let rate = self.rate.map_or(String::new(), |rate| {
-            format!("  {}/s asked for", output::count(rate.round() as u64))
-        });
-        let clients = if self.clients == 1 { "client" } else { "clients" };
-        format!(
-            "{}{nodes}  {} {clients} x {}  keys {} B  values {} B  {:.1} s{rate}",
-            self.op, self.clients, self.depth, self.key_size, self.value_size, self.seconds
-        )
-    }
-
-    /// Other conditions that influence the result.
-    pub(super) fn conditions(&self) -> String {
-        let zipf = self.zipf.map_or(String::new(), |exponent| format!(" by Zipf ({exponent})"));
-        let mut parts = vec![format!("{} keys{zipf}", output::count(self.keys))];
-        let reads = format!("{} reads", self.consistency);
-        match self.op {
-            "get" => parts.push(reads),
-            "mixed" => parts.push(format!("{:.0} % {reads}", self.read_ratio * 100.0)),
-            _ => {}
+    /// Why the result may not be what it seems.
+    fn find_warnings(&self, plan: &Plan) -> Vec<String> {
+        let down =
+            |node| format!("node {node} was down, so this isn't the result of the whole cluster");
+        let mut warnings: Vec<String> = self.nodes_down.iter().map(down).collect();
+        warnings.extend(self.build_warning());
+        if plan.consistency == Consistency::Lease && plan.read_ratio > 0.0 {
+            warnings.extend(self.lease_warning().map(str::to_owned));
         }
-        parts.extend(self.storage.map(|storage| format!("log {storage}")));
-        parts.push(format!("{:.0} s of warm-up before", self.warm_up_seconds));
-        parts.join(", ")
-    }
-
-    fn print_errors(&self, out: &mut Output) -> Result<(), CliError> {
-        if self.errors == 0 {
-            return out.line("  errors      0");
-        }
-        let kinds: Vec<String> = self
-            .errors_by_code
-            .iter()
-            .map(|(code, count)| format!("{code} {}", output::count(*count)))
-            .collect();
-        let count = output::count(self.errors);
-        out.line(format!("  errors      {} ({})", styled(WARN, count), kinds.join(", ")))
-    }
-
-    fn print_check(&self, out: &mut Output) -> Result<(), CliError> {
-        let Some(check) = &self.check else { return Ok(()) };
-        let keys = output::counted(check.keys, "key", "keys");
-        if check.is_good() {
-            return out.line(format!("  check       {keys} read back, all as acknowledged"));
-        }
-        let lost = output::count(check.lost);
-        let wrong = output::count(check.wrong);
-        let text = format!("{lost} lost and {wrong} wrong");
-        out.line(format!("  check       {keys} read back: {}", styled(BAD, text)))?;
-        for finding in &check.findings {
-            out.words(&format!("    {finding}"), 6)?;
-        }
-        out.words("    another benchmark that runs at the same time writes to the same keys", 6)
-    }
-
-    fn print_limits(&self, out: &mut Output) -> Result<(), CliError> {
-        if self.limits.disk.is_none() && self.limits.loopback.is_none() {
-            return Ok(());
-        }
-        out.line("")?;
-        out.line("this machine")?;
-        if let Some(disk) = &self.limits.disk {
-            out.line(format!(
-                "  disk        4 KiB synced: p50 {}, p99 {}",
-                microseconds(disk.sync_p50_us),
-                microseconds(disk.sync_p99_us)
-            ))?;
-            out.line(format!(
-                "              durable: {}/s, and {}/s each of three at a time",
-                output::bytes(disk.durable_bytes_per_second as u64),
-                output::bytes(disk.shared_bytes_per_second as u64)
-            ))?;
-            out.line(format!("              {}", styled(DIM, format!("in {}", disk.directory))))?;
-        }
-        if let Some(loopback) = &self.limits.loopback {
-            out.line(format!(
-                "  loopback    round trip: p50 {}, p99 {}",
-                microseconds(loopback.round_trip_p50_us),
-                microseconds(loopback.round_trip_p99_us)
-            ))?;
-        }
-        let Some(shares) = &self.shares else { return Ok(()) };
-        out.line(format!(
-            "  so          the median write took {:.1} times a sync and two round trips;",
-            shares.least_latencies
-        ))?;
-        out.line(format!(
-            "              values came at {:.0} % of what each of three could store",
-            shares.bandwidth * 100.0
-        ))
-    }
-
-    fn print_warnings(&self, out: &mut Output) -> Result<(), CliError> {
-        let mut warnings = Vec::new();
         if self.generator.bottleneck {
             warnings.push(format!(
                 "the load generator was busy {:.0} % of the time and limited the result: use \
@@ -281,19 +230,30 @@ impl Report {
             warnings
                 .push(format!("the log is {storage}: a power cut may lose acknowledged writes"));
         }
-        for warning in warnings {
-            out.words(&format!("{} {warning}", styled(WARN, "warning:")), 2)?;
+        warnings
+    }
+
+    fn build_warning(&self) -> Option<String> {
+        let programs = match (self.debug_build == Some(true), self.generator.debug_build) {
+            (true, true) => "raft and raft-ctl are debug builds",
+            (true, false) => "raft is a debug build",
+            (false, true) => "raft-ctl is a debug build",
+            (false, false) => return None,
+        };
+        Some(format!("{programs}: `cargo build --release` is much faster"))
+    }
+
+    fn lease_warning(&self) -> Option<&'static str> {
+        match self.lease_reads {
+            Some(true) => None,
+            Some(false) => Some("LeaseReads is off, so a quorum confirmed each read"),
+            None => Some("the leader didn't tell whether LeaseReads is on"),
         }
-        Ok(())
     }
 }
 
-fn microseconds(number: f64) -> String {
-    output::duration(Duration::from_secs_f64(number / 1e6))
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     #[test]
@@ -320,7 +280,7 @@ mod tests {
         assert!(Shares::of(&latency, 7e8, &Limits::default()).is_none());
     }
 
-    const LATENCY: Latency = Latency {
+    pub(in crate::bench) const LATENCY: Latency = Latency {
         mean_us: 25_100.0,
         p50_us: 25_100.0,
         p90_us: 25_100.0,
@@ -328,9 +288,4 @@ mod tests {
         p999_us: 25_100.0,
         max_us: 25_100.0,
     };
-
-    #[test]
-    fn latencies_fit_eighty_columns() {
-        assert!("  latency     ".len() + LATENCY.text().len() <= 80, "{}", LATENCY.text());
-    }
 }

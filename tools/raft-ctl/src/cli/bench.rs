@@ -1,8 +1,11 @@
 //! The options of `bench`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
+use raft_node::kv::MAX_STEPS;
 
 use super::parse;
 
@@ -15,6 +18,14 @@ pub(crate) enum Operation {
     Get,
     /// Write and read; --read-ratio sets the share of reads
     Mixed,
+    /// Compare and write --txn-keys keys in each transaction
+    Txn,
+    /// Read --scan-keys consecutive keys; the keys are written first
+    Scan,
+    /// Write, and measure the delay until --watchers watches report it
+    Watch,
+    /// Delete the keys that benchmarks have written
+    Clean,
 }
 
 impl Operation {
@@ -23,6 +34,10 @@ impl Operation {
             Operation::Put => "put",
             Operation::Get => "get",
             Operation::Mixed => "mixed",
+            Operation::Txn => "txn",
+            Operation::Scan => "scan",
+            Operation::Watch => "watch",
+            Operation::Clean => "clean",
         }
     }
 }
@@ -30,8 +45,8 @@ impl Operation {
 /// `bench`
 #[derive(Args, Debug)]
 pub(crate) struct BenchArgs {
-    /// What to measure: put, get or mixed
-    #[arg(value_enum, hide_possible_values = true)]
+    /// What to measure
+    #[arg(value_enum)]
     pub(crate) operation: Operation,
     /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 64,
@@ -57,13 +72,36 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 10,
           value_parser = clap::value_parser!(u32).range(1..=86_400))]
     pub(crate) seconds: u32,
+    /// Measure this many requests instead, for example 100k; --warm-up then defaults to 0
+    #[arg(long, value_name = "N", value_parser = parse::count,
+          conflicts_with_all = ["seconds", "max_p99"])]
+    pub(crate) requests: Option<u64>,
     /// Run for this many seconds first, without measuring
     #[arg(long, value_name = "N", default_value_t = 1,
+          default_value_if("requests", ArgPredicate::IsPresent, "0"),
           value_parser = clap::value_parser!(u32).range(0..=3600))]
     pub(crate) warm_up: u32,
     /// Send this many requests per second (open loop)
     #[arg(long, value_name = "N", value_parser = parse::rate)]
     pub(crate) rate: Option<f64>,
+    /// Find the highest rate, up to --rate, whose 99th percentile is within this, for example 10ms
+    #[arg(long, value_name = "TIME", value_parser = parse::latency)]
+    pub(crate) max_p99: Option<Duration>,
+    /// Write in a session for each connection, so that a retry takes effect once
+    #[arg(long)]
+    pub(crate) session: bool,
+    /// Number of keys in each transaction of txn
+    #[arg(long, value_name = "N", default_value_t = 2,
+          value_parser = clap::value_parser!(u32).range(1..=MAX_STEPS as i64))]
+    pub(crate) txn_keys: u32,
+    /// Number of keys in each request of scan
+    #[arg(long, value_name = "N", default_value_t = 100,
+          value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub(crate) scan_keys: u32,
+    /// Number of watches in watch, spread over the nodes; each reports all writes
+    #[arg(long, value_name = "N", default_value_t = 3,
+          value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub(crate) watchers: u16,
     /// Share of reads in mixed, from 0 to 1
     #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = parse::share)]
     pub(crate) read_ratio: f64,
@@ -74,6 +112,12 @@ pub(crate) struct BenchArgs {
     /// Read every key back at the end, and compare it with what was acknowledged
     #[arg(long)]
     pub(crate) check: bool,
+    /// Print the figures of each second
+    #[arg(long)]
+    pub(crate) per_second: bool,
+    /// Write the latencies into this file, as HdrHistogram's percentiles (.hgrm) in milliseconds
+    #[arg(long, value_name = "FILE")]
+    pub(crate) histogram: Option<PathBuf>,
     /// Draw the latencies into this file, as SVG
     #[arg(long, value_name = "FILE")]
     pub(crate) plot: Option<PathBuf>,

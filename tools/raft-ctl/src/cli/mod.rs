@@ -312,7 +312,10 @@ pub(crate) enum Command {
     ///
     /// The same run measures the limits of this machine (the disk of the data directory, a round
     /// trip over loopback) and prints the result as a share of them. The keys that it writes begin
-    /// with "bench:" and aren't deleted.
+    /// with "bench:", and stay until `raft-ctl bench clean`.
+    ///
+    /// Ctrl-C prints the result so far, and exits with 130. --max-p99 measures several rates for
+    /// --seconds each, and exits with 1 if none is within the limit.
     ///
     /// --check takes 16 bytes of memory for each key and thread, and no other client may write
     /// these keys meanwhile. Exit code 1 if it finds a wrong value.

@@ -26,6 +26,15 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Like [`duration`], or in microseconds: `500us`.
+pub(super) fn latency(text: &str) -> Result<Duration, String> {
+    match text.strip_suffix("us") {
+        Some(number) => count(number).map(Duration::from_micros),
+        None => duration(text),
+    }
+    .map_err(|_| "expected a whole number with us, ms or s, for example 500us or 10ms".to_owned())
+}
+
 /// The least serious level of events.
 pub(super) fn level(text: &str) -> Result<Level, String> {
     text.parse().map_err(|_| "expected error, warn, info or debug".to_owned())

@@ -1,0 +1,30 @@
+//! A plot of one line, for the terminal.
+
+/// The most columns of a plot.
+const MAX_COLUMNS: usize = 40;
+
+/// Nothing at all, then eighths of the highest value.
+const BARS: [char; 9] = ['.', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+/// Draws the values from zero up. If several share a column, it shows the `worse` of them, since a
+/// mean would hide a stall.
+pub(super) fn sparkline(values: &[f64], worse: fn(f64, f64) -> f64) -> String {
+    let highest = values.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
+    let bar = |value: f64| BARS[(value / highest * (BARS.len() - 1) as f64).ceil() as usize];
+    let columns = values.chunks(values.len().div_ceil(MAX_COLUMNS).max(1));
+    columns.filter_map(|column| column.iter().copied().reduce(worse)).map(bar).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_shows_in_a_run_of_any_length() {
+        assert_eq!(sparkline(&[800.0, 400.0, 0.0, 1.0], f64::min), "█▄.▁");
+        assert_eq!(sparkline(&[0.0, 0.0], f64::min), "..");
+        let mut hour = [100.0; 3600];
+        hour[100] = 0.0;
+        assert_eq!(sparkline(&hour, f64::min), format!("█.{}", "█".repeat(38)));
+    }
+}
