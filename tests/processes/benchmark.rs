@@ -120,7 +120,9 @@ fn a_dead_node_and_missing_leases_are_named() {
 fn the_load_leaves_a_paused_leader_and_sessions_write_once() {
     let mut cluster = Cluster::elected(&Shape::STEADY);
     let old = cluster.wait_for_leader();
-    let benchmark = start(&cluster, "put --session --check --histogram all.hgrm");
+    let (host, port) = cluster.address(old);
+    let arguments = format!("put --session --check --histogram all.hgrm -e {host}:{port}");
+    let benchmark = start(&cluster, &arguments);
     cluster.patient_client().take_snapshot().expect("it is taken");
     cluster.node(old).freeze();
     let successor = cluster.wait_for_successor(old);

@@ -7,7 +7,7 @@ use raft_node::model::{Index, LogTime, NodeId, Term};
 use raft_node::wire::{Consistency, NodeQuestion};
 
 use super::observer::{Node, Observer, asking, client_of};
-use super::plan::{PREFIX, Plan};
+use super::plan::{PREFIX, Plan, Route};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::explain;
@@ -56,7 +56,8 @@ impl Cluster {
         read_log_time(consistency, context)?;
         let mut nodes = survey(context.endpoints.clone(), context);
         let given = nodes.len();
-        if !context.fixed {
+        // Writes follow the leader even with --node.
+        if !context.fixed || plan.route() == Route::Leader {
             nodes.extend(survey(other_members(&nodes), context));
         }
         for status in nodes.iter().filter_map(|node| node.status.as_ref()) {
@@ -75,6 +76,17 @@ impl Cluster {
         let debug_build = setups.values().map(|setup| setup.debug_build).max();
         let access = context.access.clone();
         Ok(Cluster { observer, given, voters, storage, debug_build, lease_reads, access })
+    }
+
+    /// The context with all reachable members, since the given ones may fail during the run.
+    pub(super) fn widened(&self, context: &Context) -> Context {
+        let mut widened = context.clone();
+        if !context.fixed {
+            let view = self.observer.view();
+            let others = view.nodes[self.given..].iter().filter(|node| node.status.is_some());
+            widened.endpoints.extend(others.map(|node| node.endpoint.clone()));
+        }
+        widened
     }
 
     /// The given endpoints that answer, or all of them if none does.

@@ -99,7 +99,8 @@ impl<'a> Load<'a> {
             Connection::new(Token(index), plan.depth, session)
         };
         let share = f64::from(count) / f64::from(plan.clients);
-        let lead = f64::from(number) / f64::from(plan.threads);
+        // Each request is due in the middle of its interval, so none is due at the very end.
+        let lead = (f64::from(number) + 0.5) / f64::from(plan.threads);
         let ledger = if plan.check { Ledger::of(plan.keys) } else { Ledger::default() };
         Ok(Load {
             plan,

@@ -53,6 +53,7 @@ pub(crate) fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Resu
     }
     let plan = Plan::new(args, context.consistency(), context.timeout())?;
     let cluster = Cluster::find(&plan, context)?;
+    let context = &cluster.widened(context);
     let limits = measure_limits(args, context)?;
     let interrupt = Interrupt::catch()?;
     let mut runner =

@@ -179,9 +179,13 @@ impl Plan {
     }
 }
 
+/// How many digits tell this many keys apart.
+fn digits(keys: u64) -> usize {
+    (keys - 1).to_string().len()
+}
+
 fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
-    let digits = (args.keys - 1).to_string().len();
-    let least = PREFIX.len() + digits;
+    let least = PREFIX.len() + digits(args.keys);
     if args.key_size < least {
         let message = format!("--key-size {} is too small", args.key_size);
         return Err(CliError::usage(message)
@@ -231,6 +235,8 @@ pub(super) struct Maker {
     keys: u64,
     zipf: Option<Zipf<f64>>,
     key: Vec<u8>,
+    /// Where the digits begin that aren't always zero.
+    number_offset: usize,
     value: Vec<u8>,
 }
 
@@ -245,7 +251,15 @@ impl Maker {
             Zipf::new(plan.keys as f64, exponent)
                 .expect("there are keys, the exponent is no less than 0")
         });
-        Maker { random: SmallRng::seed_from_u64(seed), keys: plan.keys, zipf, key, value }
+        let number_offset = plan.key_bytes - digits(plan.keys);
+        Maker {
+            random: SmallRng::seed_from_u64(seed),
+            keys: plan.keys,
+            zipf,
+            key,
+            number_offset,
+            value,
+        }
     }
 
     /// Chooses the next key.
@@ -268,7 +282,7 @@ impl Maker {
     /// The key of this number, and the value with this mark.
     pub(super) fn record(&mut self, number: u64, mark: Mark) -> (&[u8], &[u8]) {
         let mut rest = number;
-        for digit in self.key[PREFIX.len()..].iter_mut().rev() {
+        for digit in self.key[self.number_offset..].iter_mut().rev() {
             *digit = b'0' + (rest % 10) as u8;
             rest /= 10;
         }

@@ -96,7 +96,7 @@ impl Search {
             Verdict::Errors
         } else if p99_us > self.max_p99_us {
             Verdict::TooSlow
-        // The last request may be due at the very end.
+        // The last request may still be in flight at the end.
         } else if measured.per_second(total.ops + 1) < rate * KEPT_SHARE {
             Verdict::FellBehind
         } else {

@@ -119,7 +119,7 @@ impl Report {
     /// Other conditions that influence the result.
     pub(super) fn conditions(&self) -> String {
         let zipf = self.zipf.map_or(String::new(), |exponent| format!(" by Zipf ({exponent})"));
-        let mut parts = vec![format!("{} keys{zipf}", output::count(self.keys))];
+        let mut parts = vec![format!("{}{zipf}", output::counted(self.keys, "key", "keys"))];
         let reads = match (self.consistency, self.lease_reads) {
             ("lease", Some(false)) => "linearizable reads".to_owned(),
             ("lease", None) => "lease or linearizable reads".to_owned(),
