@@ -3,8 +3,11 @@
 /// The most columns of a plot.
 const MAX_COLUMNS: usize = 40;
 
-/// Nothing at all, then eighths of the highest value.
-const BARS: [char; 9] = ['.', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+/// Nothing at all, then blocks for the eighths of the highest value.
+const BARS: [char; 9] = [
+    '.', '\u{2581}', '\u{2582}', '\u{2583}', '\u{2584}', '\u{2585}', '\u{2586}', '\u{2587}',
+    '\u{2588}',
+];
 
 /// Draws the values from zero up. If several share a column, it shows the `worse` of them, since a
 /// mean would hide a stall.
@@ -21,10 +24,16 @@ mod tests {
 
     #[test]
     fn a_stall_shows_in_a_run_of_any_length() {
-        assert_eq!(sparkline(&[800.0, 400.0, 0.0, 1.0], f64::min), "█▄.▁");
+        assert_eq!(
+            sparkline(&[800.0, 400.0, 0.0, 1.0], f64::min),
+            String::from_iter([8, 4, 0, 1].map(|eighths| BARS[eighths]))
+        );
         assert_eq!(sparkline(&[0.0, 0.0], f64::min), "..");
         let mut hour = [100.0; 3600];
         hour[100] = 0.0;
-        assert_eq!(sparkline(&hour, f64::min), format!("█.{}", "█".repeat(38)));
+        assert_eq!(
+            sparkline(&hour, f64::min).replace(BARS[8], "#"),
+            format!("#.{}", "#".repeat(38))
+        );
     }
 }
