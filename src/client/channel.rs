@@ -143,7 +143,7 @@ pub struct Channel {
     scratch: Vec<u8>,
 }
 
-/// What a node tells in the handshake beside its [`Party`]. Versions up to 0.9 tell none of it.
+/// What a node tells in the handshake beside its [`Party`]. Versions up to 0.9 tell only their machine.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
@@ -151,6 +151,8 @@ pub struct NodeFacts {
     pub history: Option<History>,
     /// Its `MaxFeatureLevel`, if that holds the cluster back.
     pub held_level: Option<u32>,
+    /// Whether it runs a program's own state machine.
+    pub has_own_machine: bool,
 }
 
 /// What a node has sent.
@@ -193,10 +195,11 @@ impl Channel {
         self.greeted
     }
 
-    pub(super) const fn node_facts(&self) -> NodeFacts {
+    pub(super) fn node_facts(&self) -> NodeFacts {
         NodeFacts {
             history: self.reader.identity().history,
             held_level: self.reader.max_feature_level(),
+            has_own_machine: self.reader.machine().is_some(),
         }
     }
 

@@ -83,7 +83,7 @@ impl<S: Read + Write> Connection<S> {
         self.access.revision() != self.revision || self.may_lead_elsewhere()
     }
 
-    pub(super) const fn node_facts(&self) -> super::NodeFacts {
+    pub(super) fn node_facts(&self) -> super::NodeFacts {
         self.channel.node_facts()
     }
 

@@ -59,28 +59,50 @@ impl Kept {
         })
     }
 
+    /// The snapshots of this entry, the leader's first.
+    pub(super) fn of_entry(&self, index: Index) -> Vec<(&Node, KeptSnapshot)> {
+        let leader = self.nodes.leader().map(|leader| leader.node.id);
+        let mut found: Vec<_> =
+            self.all().filter(|(_, snapshot)| snapshot.id.last.index == index).collect();
+        found.sort_by_key(|(node, _)| node.id() != leader);
+        found
+    }
+
     /// The nodes that keep this snapshot, the leader first.
     pub(in crate::commands) fn sources(&self, id: SnapshotId) -> Vec<Source> {
-        let leader = self.nodes.leader().map(|leader| leader.node.id);
-        let keeps = self.all().filter(|(_, snapshot)| snapshot.id == id);
-        let mut nodes: Vec<&Node> = keeps.map(|(node, _)| node).collect();
-        nodes.sort_by_key(|node| node.id() != leader);
+        let keeps =
+            self.of_entry(id.last.index).into_iter().filter(|(_, snapshot)| snapshot.id == id);
         let source = |node: &Node| Source {
             id: node.number(),
             name: node.name(),
             endpoint: node.endpoint.clone(),
         };
-        nodes.into_iter().map(source).collect()
+        keeps.map(|(node, _)| source(node)).collect()
     }
 
-    /// Whether all snapshots of the same entry are equal, or `None` if no two are of the same entry;
+    pub(super) fn has_own_machine(&self) -> bool {
+        self.nodes.nodes.iter().any(|node| node.status().is_some() && node.facts.has_own_machine)
+    }
+
+    /// Whether two snapshots count as the same state.
+    ///
+    /// A program's own machine may write other bytes on each node. But the nodes compare their state hashes at each
+    /// snapshot's entry: one that differs from the majority sets its snapshots aside, and without a majority all report
+    /// a dispute.
+    pub(super) fn agree(&self, one: SnapshotId, other: SnapshotId) -> bool {
+        let mut reasons = self.nodes.up().flat_map(|status| &status.reasons);
+        let is_disputed = reasons.any(|reason| reason.code == "state_disputed");
+        one == other || (one.last == other.last && self.has_own_machine() && !is_disputed)
+    }
+
+    /// Whether all snapshots of the same entry agree, or `None` if no two are of the same entry;
     /// and the entries whose snapshots differ.
     pub(super) fn compare(&self) -> (Option<bool>, BTreeSet<Index>) {
         let mut kinds: BTreeMap<Index, Vec<SnapshotId>> = BTreeMap::new();
         for (_, snapshot) in self.all() {
             kinds.entry(snapshot.id.last.index).or_default().push(snapshot.id);
         }
-        let differ = |ids: &[SnapshotId]| ids.iter().any(|id| *id != ids[0]);
+        let differ = |ids: &[SnapshotId]| ids.iter().any(|id| !self.agree(*id, ids[0]));
         let differing: BTreeSet<Index> =
             kinds.iter().filter(|(_, ids)| differ(ids)).map(|(index, _)| *index).collect();
         let compared = kinds.values().any(|ids| ids.len() > 1);

@@ -102,6 +102,10 @@ fn text(kept: &Kept, differing: &BTreeSet<Index>, out: &mut Output) -> Result<()
         table.row(cells, style);
     }
     out.table(&table)?;
+    if kept.has_own_machine() && differing.is_empty() && !all.is_empty() {
+        let text = "this state machine's files may vary between nodes; `raft-ctl hash` compares the states";
+        out.words(text, 2)?;
+    }
     for index in differing {
         let text = format!(
             "{} snapshots of entry {}: keep all data directories as they are; `raft-ctl hash` \

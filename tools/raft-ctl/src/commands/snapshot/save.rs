@@ -98,11 +98,10 @@ fn choose(
     let wanted = taken.map(|taken| taken.id.last.index).or(args.index.map(Index));
     let newest = kept.all().map(|(_, snapshot)| snapshot.id.last.index).max();
     let Some(index) = wanted.or(newest) else { return Err(none_kept(kept, None)) };
-    let of_entry: Vec<(&Node, KeptSnapshot)> =
-        kept.all().filter(|(_, snapshot)| snapshot.id.last.index == index).collect();
-    let Some((_, first)) = of_entry.first() else { return Err(none_kept(kept, Some(index))) };
-    let snapshot = taken.unwrap_or(*first);
-    if of_entry.iter().any(|(_, other)| other.id != snapshot.id) {
+    let of_entry = kept.of_entry(index);
+    let Some(&(_, snapshot)) = of_entry.first() else { return Err(none_kept(kept, Some(index))) };
+    let expected = taken.unwrap_or(snapshot);
+    if of_entry.iter().any(|(_, other)| !kept.agree(other.id, expected.id)) {
         return Err(differ(index, &of_entry));
     }
     Ok((snapshot, kept.sources(snapshot.id)))
