@@ -9,7 +9,7 @@ mod supervisor;
 use std::env;
 use std::ffi::OsString;
 use std::fs;
-use std::io::{Write, stdout};
+use std::io::{self, Write, stdout};
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,10 @@ const GATE_PROGRAM: &str = "raft-gate";
 ///
 /// `open` makes the machine, if the command line needs one. It gets a directory for the machine's files: `machine`
 /// in the node's data directory, or a temporary one while the program serves `raft-ctl backup`. Another process may
-/// still be using these files, so leave all deleting to [`Machine::clear`].
+/// still be using these files, so leave all deleting to [`Machine::clear`]. If the files are damaged, return an
+/// [`io::Error`] of the kind `InvalidData`: the program then exits with 65, and says how to rebuild them.
+///
+/// A clean shutdown drops the machine, unless one of its calls outlasts `ShutdownTimeout`.
 #[must_use]
 pub fn run_with<M: Machine>(open: impl FnOnce(&Path) -> Result<M, Error>) -> ExitCode {
     let open = |directory: &Path| {
@@ -88,7 +91,8 @@ fn replay_archive(open: Open<'_>) -> ExitCode {
     let directory = env::temp_dir().join(format!("raft-replay-{:032x}", rand::random::<u128>()));
     // Other users must not read the state. If this fails, so does a machine that needs the directory.
     let _ = fs::DirBuilder::new().mode(0o700).create(&directory);
-    let served = open_machine(open, &directory).and_then(|machine| {
+    let opened = open_machine(open, &directory).map_err(|exit| exit.to_string());
+    let served = opened.and_then(|machine| {
         let misused =
             |error| format!("{} is only for `raft-ctl backup --program`: {error}", replay::OPTION);
         Replay::new(machine).serve().map_err(misused)
@@ -99,12 +103,19 @@ fn replay_archive(open: Open<'_>) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn open_machine(open: Open<'_>, directory: &Path) -> Result<MachineType, String> {
+fn open_machine(open: Open<'_>, directory: &Path) -> Result<MachineType, node::Exit> {
     open(directory).map_err(|error| {
-        format!(
-            "can't open the state machine in {}: {error}; nothing was started",
-            directory.display()
-        )
+        let place = directory.display();
+        match error.downcast_ref().map(io::Error::kind) {
+            Some(io::ErrorKind::InvalidData) => node::Exit::Corrupt(format!(
+                "the state machine in {place} is damaged: {error}; nothing was started. Move that \
+                 directory out of the data directory, and start the node again: it rebuilds the \
+                 machine from its snapshot and its log"
+            )),
+            _ => node::Exit::InUse(format!(
+                "can't open the state machine in {place}: {error}; nothing was started"
+            )),
+        }
     })
 }
 
@@ -209,21 +220,19 @@ fn find_gate(arguments: &Arguments, lines: &Lines) -> Result<PathBuf, u8> {
 }
 
 fn run_node(arguments: &Arguments, open: Open<'_>, lines: &Lines) -> Result<u8, u8> {
-    // This comes first, since SIGHUP would end a process without a handler.
-    let signals = Signals::keep().map_err(|exit| {
+    let report = |exit: node::Exit| {
         lines.report(Level::Error, &format!("error: {exit}\n"));
         exit.code()
-    })?;
+    };
+    // This comes first, since SIGHUP would end a process without a handler.
+    let signals = Signals::keep().map_err(report)?;
     let loaded = load(arguments, lines)?;
     let Some(node) = named_node(arguments, &loaded.config, lines)? else {
         unreachable!("the command line names a node, unless it asks for all or for a check")
     };
     let config = &loaded.config;
     let directory = config.data_directory(&node).join(MACHINE_DIRECTORY);
-    let machine = open_machine(open, &directory).map_err(|text| {
-        lines.report(Level::Error, &format!("error: {text}\n"));
-        exit::UNAVAILABLE
-    })?;
+    let machine = open_machine(open, &directory).map_err(report)?;
     let speaker = Speaker::Node { id: node.id, label: node.label.clone() };
     let log = Log::start(lines, arguments.log_options(config, speaker));
     if !arguments.one_of_all {

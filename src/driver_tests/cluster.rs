@@ -94,6 +94,8 @@ pub(super) struct Cluster {
     pub(super) files_still: BTreeSet<u16>,
     /// Nodes whose executor thread is stalled.
     pub(super) executing: BTreeSet<u16>,
+    /// Nodes whose snapshot thread is stalled.
+    pub(super) snapshots_still: BTreeSet<u16>,
     /// Nodes whose disk has no space for entries.
     pub(super) full: BTreeSet<u16>,
     /// Nodes whose disk has no space for received snapshots.
@@ -132,6 +134,7 @@ pub(super) struct Node {
     log_works: VecDeque<LogWork>,
     file_works: VecDeque<FileWork>,
     pub(super) job: Option<Job>,
+    pub(super) snapshot_job: Option<Job>,
     /// The bytes in flight from each other node, and the reader for them.
     inbound: BTreeMap<u16, (BytesMut, FrameReader)>,
     /// The connected clients, with the readers for their replies.
@@ -217,6 +220,7 @@ impl Cluster {
             log_works: VecDeque::new(),
             file_works: VecDeque::new(),
             job: None,
+            snapshot_job: None,
             inbound: BTreeMap::new(),
             clients: BTreeMap::new(),
         }
@@ -302,6 +306,11 @@ impl Cluster {
                 && let Some(job) = self.node(number).job.take()
             {
                 self.handle(number, DriverInput::JobDone(job.run(&mut || Duration::ZERO)));
+            }
+            if !self.snapshots_still.contains(&number)
+                && let Some(job) = self.node(number).snapshot_job.take()
+            {
+                self.handle(number, DriverInput::SnapshotJobDone(job.run(&mut || Duration::ZERO)));
             }
             self.handle(number, DriverInput::Tick);
             self.drain(number);
@@ -417,6 +426,7 @@ impl Cluster {
                 DriverOutput::Log(work) => self.node(number).log_works.push_back(work),
                 DriverOutput::File(work) => self.node(number).file_works.push_back(work),
                 DriverOutput::Execute(job) => self.node(number).job = Some(job),
+                DriverOutput::SnapshotJob(job) => self.node(number).snapshot_job = Some(job),
                 DriverOutput::Matches { term, matches, .. } => {
                     assert_eq!(self.node(number).driver.raft().leads(), Some(term));
                     self.matches.extend(matches.into_iter().map(|peer_match| (number, peer_match)));

@@ -1,5 +1,9 @@
 //! A cluster that runs a program's own state machine.
 
+use std::sync::mpsc::channel;
+use std::thread;
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::access::{self, ALICE, ROOT, ask};
@@ -8,8 +12,8 @@ use super::permissions::{changed, put, watch};
 use super::snapshots::{installs, often};
 use crate::kv::{PermissionChange, Right, Role};
 use crate::machine::own::{FromDefault, decode_reply, encode_query};
-use crate::machine::tests::{Notes, command};
-use crate::node::driver::{Halt, MachineType, Notice};
+use crate::machine::tests::{BEFORE_SNAPSHOT, Notes, command};
+use crate::node::driver::{DriverInput, Halt, MachineType, Notice};
 use crate::wire::{Consistency, ReplyBody, RequestBody};
 
 fn cluster(shape: Shape) -> (Cluster, u16) {
@@ -43,6 +47,15 @@ fn reply_to(cluster: &mut Cluster, request: u64) -> String {
 fn call(cluster: &mut Cluster, node: u16, body: RequestBody) -> String {
     let request = cluster.ask(node, 0, body);
     reply_to(cluster, request)
+}
+
+/// The methods that a node has reported as slow.
+fn slow_methods(cluster: &Cluster, node: u16) -> Vec<&'static str> {
+    let method = |notice: &Notice| match notice {
+        Notice::SlowMachine { machine: "notes", method, .. } => Some(*method),
+        _ => None,
+    };
+    cluster.notices_of(node).filter_map(method).collect()
 }
 
 #[test]
@@ -144,9 +157,7 @@ fn a_leader_with_a_stalled_machine_says_so_and_later_hands_over() {
     assert!(cluster.node(leader).driver.raft().leads().is_some());
     cluster.run(2000);
     assert!(cluster.node(leader).driver.raft().leads().is_none());
-    let is_named =
-        |(_, notice): &(u16, Notice)| matches!(notice, Notice::SlowMachine { method: "apply", .. });
-    assert!(cluster.notices.iter().any(is_named));
+    assert_eq!(slow_methods(&cluster, leader), ["apply"]);
 }
 
 #[test]
@@ -179,10 +190,85 @@ fn a_snapshot_that_arrives_during_a_batch_is_loaded_after_it_and_may_take_long()
     cluster.until("it installs a snapshot", |cluster| installs(cluster, slow) > 0);
     cluster.run(100);
     cluster.executing.clear();
-    cluster.files_still.insert(slow);
+    cluster.snapshots_still.insert(slow);
     cluster.run(21_000);
     assert_eq!(cluster.halts, []);
-    cluster.files_still.clear();
+    assert_eq!(slow_methods(&cluster, slow).last(), Some(&"restore"));
+    cluster.snapshots_still.clear();
     cluster.converge();
     assert_eq!(call(&mut cluster, slow, query("notes", b"")).split(' ').count(), 300);
+}
+
+/// A cluster in which a follower has begun to restore a snapshot with this note, and that follower.
+fn restoring(text: &[u8]) -> (Cluster, u16) {
+    let (mut cluster, leader) = cluster(often());
+    let away = leader % 3 + 1;
+    cluster.isolate(away);
+    call(&mut cluster, leader, note(text));
+    (0..300).for_each(|_| drop(call(&mut cluster, leader, note(&[b'n'; 1000]))));
+    cluster.heal();
+    cluster.until("the restore begins", |cluster| cluster.node(away).snapshot_job.is_some());
+    (cluster, away)
+}
+
+#[test]
+fn a_stalled_disk_ends_the_node_also_during_a_restore() {
+    let (mut cluster, node) = restoring(b"first");
+    cluster.files_still.insert(node);
+    cluster.run(20_100);
+    assert!(matches!(cluster.halts[0], (halted, Halt::DiskStill(_)) if halted == node));
+}
+
+#[test]
+fn a_failed_restore_ends_the_node_with_the_machine_s_error() {
+    let (mut cluster, _) = restoring(b"unreadable");
+    cluster.run(100);
+    let [(_, Halt::Newer(text))] = &cluster.halts[..] else { panic!("{:?}", cluster.halts) };
+    assert!(text.contains("\"notes\" can't read it: no such note"), "{text}");
+}
+
+#[test]
+fn slow_chunks_hold_up_neither_writes_nor_the_file_thread() {
+    let (mut cluster, leader) = cluster(often());
+    let away = leader % 3 + 1;
+    cluster.snapshots_still.extend(1..=3);
+    cluster.isolate(away);
+    (0..50).for_each(|_| drop(call(&mut cluster, leader, note(&[b'n'; 1000]))));
+    cluster.run(25_000);
+    assert_eq!(call(&mut cluster, leader, note(b"more")), "more");
+    // The leader's file thread must read these entries.
+    cluster.heal();
+    cluster.converge();
+    assert_eq!(cluster.halts, []);
+    assert_eq!(slow_methods(&cluster, leader), ["snapshot_chunks"; 2]);
+    assert_eq!(cluster.node(leader).driver.status().snapshot.0, 0);
+    cluster.snapshots_still.clear();
+    cluster.until("it is saved", |cluster| cluster.node(leader).driver.status().snapshot.0 > 0);
+}
+
+#[test]
+fn a_slow_default_hash_is_named_and_keeps_its_leader() {
+    crate::deadline::start();
+    let (mut cluster, leader) = cluster(Shape::default());
+    call(&mut cluster, leader, note(b"first"));
+    cluster.executing.insert(leader);
+    cluster.until("a checkpoint", |cluster| cluster.node(leader).job.is_some());
+    let job = cluster.node(leader).job.take().unwrap();
+    let (begin, begun) = channel();
+    let (release, released) = channel();
+    let executor = thread::spawn(move || {
+        BEFORE_SNAPSHOT.set(Some(Box::new(move || {
+            begin.send(()).unwrap();
+            released.recv().unwrap()
+        })));
+        job.run(&mut || Duration::ZERO)
+    });
+    begun.recv().unwrap();
+    cluster.run(25_000);
+    assert_eq!(cluster.leader(), Some(leader));
+    release.send(()).unwrap();
+    cluster.handle(leader, DriverInput::JobDone(executor.join().unwrap()));
+    cluster.executing.clear();
+    assert_eq!(call(&mut cluster, leader, note(b"more")), "more");
+    assert_eq!(slow_methods(&cluster, leader), ["hash"; 2]);
 }

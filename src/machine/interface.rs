@@ -120,7 +120,9 @@ pub trait Machine: Send + 'static {
     ) -> Result<(), Error>;
 
     /// Begins a snapshot of the present state. Another thread reads the chunks while the machine goes on
-    /// changing. No batch is open, unless the default `hash` calls this.
+    /// changing, and they may take any time. No batch is open, unless the default `hash` calls this.
+    ///
+    /// With a `hash` of your own, the chunks of the same state may differ between nodes.
     ///
     /// A machine on disk should sync here. If a crash sets it back behind the snapshot, it is restored from that.
     fn snapshot(&mut self) -> Result<Chunks, Error>;
@@ -140,8 +142,8 @@ pub trait Machine: Send + 'static {
     /// A hash of the state, with the open batch and without the bookmark. The nodes compare it after 1,024 commands
     /// or a quiet second. A machine on disk is also asked before each commit, and at its start.
     ///
-    /// The default hashes a whole snapshot, so the same state must then give the same chunks. For a large state,
-    /// update a hash with each command instead.
+    /// The default hashes a whole snapshot, so the same state must then give the same chunks. Commands and queries
+    /// wait meanwhile. If snapshots are large or slow, update a hash of the data with each command instead.
     fn hash(&mut self) -> Result<u128, Error> {
         encoding::hash_chunks(self.snapshot()?)
     }

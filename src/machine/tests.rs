@@ -21,6 +21,8 @@ pub(crate) struct Notes(pub(crate) Vec<Vec<u8>>);
 thread_local! {
     /// What the word "random" notes next.
     static RANDOM: Cell<u8> = const { Cell::new(0) };
+    /// Runs when this thread next takes a snapshot.
+    pub(crate) static BEFORE_SNAPSHOT: Cell<Option<Box<dyn FnOnce()>>> = const { Cell::new(None) };
 }
 
 impl StateMachine for Notes {
@@ -49,6 +51,9 @@ impl StateMachine for Notes {
     }
 
     fn snapshot(&self) -> Chunks {
+        if let Some(hook) = BEFORE_SNAPSHOT.take() {
+            hook();
+        }
         Box::new(self.0.clone().into_iter().map(Ok))
     }
 

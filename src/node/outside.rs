@@ -90,6 +90,9 @@ pub trait Outside {
 
     /// Gives a job to the idle executor thread. A [`Report::Executed`] follows.
     fn execute(&mut self, job: Job);
+
+    /// Gives a job to the idle snapshot thread. A [`Report::SnapshotJob`] follows.
+    fn snapshot_job(&mut self, job: Job);
 }
 
 /// How a thread has spent its time. The rest of the time it slept, or it was stopped.
@@ -110,6 +113,8 @@ pub enum Report {
     File(Result<FileReport, StorageError>),
     /// The result of the executor thread's job.
     Executed(JobReport),
+    /// The result of the snapshot thread's job.
+    SnapshotJob(JobReport),
     /// The IP addresses of a host name that was looked up.
     Addresses(Callee, io::Result<Vec<SocketAddr>>),
 }

@@ -106,7 +106,7 @@ impl<const ONLY_FILES: bool> StateMachine for Brittle<ONLY_FILES> {
     fn snapshot(&self) -> Chunks {
         let is_broken = self.is_broken;
         Box::new(iter::from_fn(move || {
-            let is_for_file = thread::current().name() == Some("raft-files");
+            let is_for_file = thread::current().name() == Some("raft-snapshot");
             (is_broken && (is_for_file || !ONLY_FILES)).then(|| Err("no ink".into()))
         }))
     }

@@ -25,6 +25,9 @@ pub(crate) const OWN: u8 = 48;
 /// The leader removes this prefix, so no log has it.
 pub(crate) const IN_TERM: u8 = 49;
 
+/// The `method` by which the event `slow_machine` names the iterator of a snapshot.
+pub const SNAPSHOT_CHUNKS: &str = "snapshot_chunks";
+
 /// The most bytes of a chunk in one part of a snapshot.
 const MAX_PART_BYTES: usize = 1 << 20;
 

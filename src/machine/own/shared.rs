@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use crate::machine::Error;
@@ -31,11 +32,18 @@ pub(crate) struct Shared<M> {
     failure: OnceLock<MachineFailure>,
     /// The data directory to which the bookmark belongs. It is set only for a machine on disk.
     pub(crate) owner: OnceLock<Incarnation>,
+    /// Whether `hash` is running. The event loop can't otherwise tell it from the rest of a batch.
+    pub(crate) is_hashing: AtomicBool,
 }
 
 impl<M> Shared<M> {
     pub(crate) const fn new(machine: M) -> Shared<M> {
-        Shared { machine: Mutex::new(machine), failure: OnceLock::new(), owner: OnceLock::new() }
+        Shared {
+            machine: Mutex::new(machine),
+            failure: OnceLock::new(),
+            owner: OnceLock::new(),
+            is_hashing: AtomicBool::new(false),
+        }
     }
 
     /// Calls the machine, unless it has failed. `action` completes "the state machine can't".

@@ -1,6 +1,7 @@
 //! Lets a program's [`Machine`] run inside [`Replicated`].
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::{iter, mem};
 
 use bytes::{BufMut, BytesMut};
@@ -62,10 +63,13 @@ impl<M: Machine> Own<M> {
     }
 
     fn compute_hash(&self) -> Result<u128, MachineFailure> {
-        match self.known_hash {
-            Some(hash) => Ok(hash),
-            None => self.shared.call(ENCODE, |machine| machine.hash()),
+        if let Some(hash) = self.known_hash {
+            return Ok(hash);
         }
+        self.shared.is_hashing.store(true, Ordering::Relaxed);
+        let hash = self.shared.call(ENCODE, M::hash);
+        self.shared.is_hashing.store(false, Ordering::Relaxed);
+        hash
     }
 
     /// The bytes after the name, which must be this machine's.

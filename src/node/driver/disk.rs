@@ -221,30 +221,29 @@ impl Driver {
     /// long, but a disk that can't be read is no better than one that can't be written.
     pub(super) fn check_file_thread(&mut self) {
         let Some(age) = self.files.busy_for(self.now) else { return };
-        if age >= STALLED && self.is_file_stall_fatal() {
+        if age >= STALLED && self.files.is_waited_for() {
             self.halt(Halt::DiskStill(age));
         } else if age >= WAITS && !mem::replace(&mut self.disk.reported_files, true) {
-            self.notice(match self.is_restoring_own_machine() {
-                true => Notice::SlowMachine { busy: age, method: "restore" },
-                false => Notice::DiskWaits(age),
-            });
+            self.notice(Notice::DiskWaits(age));
         }
     }
 
-    /// A program's machine may take any time for a restore, for example to build its indexes.
-    fn is_file_stall_fatal(&self) -> bool {
-        self.files.is_waited_for() && !self.is_restoring_own_machine()
-    }
-
-    const fn is_restoring_own_machine(&self) -> bool {
-        self.runs_own_machine() && self.is_loading_in_place()
+    /// The process was paused, and with it the other threads. The pause doesn't count as time that
+    /// their work takes.
+    pub fn was_away(&mut self, now: Time) {
+        self.log.restart_clock(now);
+        self.files.restart_clock(now);
+        if self.runs_own_machine() {
+            self.execution.restart_clock(now);
+            self.snapshots.thread.restart_clock(now);
+        }
     }
 
     /// When the file thread is checked next.
     pub(super) fn file_thread_deadline(&self) -> Option<Time> {
         match self.disk.reported_files {
             false => self.files.busy_until(WAITS),
-            true => self.files.busy_until(STALLED).filter(|_| self.is_file_stall_fatal()),
+            true => self.files.busy_until(STALLED).filter(|_| self.files.is_waited_for()),
         }
     }
 }

@@ -90,6 +90,8 @@ pub(super) struct Execution {
     slow_jobs: SlowJobs,
     /// A program's stalled machine isn't reported again before this.
     next_stall_report: Time,
+    /// Whether the last tick has found the running job in that machine's `hash`.
+    is_hashing: bool,
 }
 
 #[derive(Debug)]

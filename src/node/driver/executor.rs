@@ -17,6 +17,7 @@ use super::machine_jobs::MachineReport;
 use super::refusal::RequestRefusal;
 use super::reply_memory::Allowance;
 use super::reserves::SpareBytes;
+use super::snapshot_jobs::SnapshotReport;
 use crate::model::{Batch, EntryKind, EntryRef, LogId, LogTime};
 
 /// A state machine that executes some requests. The leader runs such a write once, and only its
@@ -116,7 +117,7 @@ pub(crate) struct Writes {
     pub(crate) position: Arc<AtomicUsize>,
 }
 
-/// Work for the executor thread.
+/// Work for the executor thread, or for the snapshot thread.
 pub struct Job(pub(crate) Box<Work>);
 
 type Work = dyn FnOnce(Stopwatch<'_>) -> Vec<Executed> + Send;
@@ -151,6 +152,8 @@ pub(crate) enum Executed {
     Refused(RequestRefusal),
     /// The result of a whole job on a program's own machine.
     Machine(Result<MachineReport, Halt>),
+    /// The result of a job of the snapshot thread.
+    Snapshot(SnapshotReport),
 }
 
 impl Job {

@@ -55,6 +55,13 @@ pub(crate) struct Removal {
     pub(crate) max_bytes: u64,
 }
 
+/// The work on a snapshot whose next step waits for the [snapshot thread](super::snapshot_thread).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Held {
+    Writing,
+    Loading,
+}
+
 /// What the file thread is doing, and the work that waits for it.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
@@ -80,6 +87,7 @@ pub(crate) struct Files {
     /// The next step of writing a snapshot, and when it may begin.
     writing: Option<FileWork>,
     write_at: Time,
+    pub(super) held: Option<Held>,
     /// Whose work was done last.
     turn: Turn,
     /// What the file thread is doing, and since when.
@@ -204,8 +212,12 @@ impl Files {
     /// When [`Files::next_work`] may return something without further input.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let spare = self.has_begun_spare.then_some(self.spare_at);
-        let writing = self.writing.is_some().then_some(self.write_at);
+        let writing = self.may_write().then_some(self.write_at);
         spare.into_iter().chain(writing).min().filter(|_| self.task.is_none())
+    }
+
+    fn may_write(&self) -> bool {
+        self.writing.is_some() && self.held != Some(Held::Writing)
     }
 
     fn most_urgent(&mut self, now: Time) -> Option<(Task, FileWork)> {
@@ -213,6 +225,7 @@ impl Files {
             return Some((Task::MakeSpare, FileWork::MakeSpare));
         }
         if self.write_at + PATIENCE <= now
+            && self.may_write()
             && let Some(step) = self.writing.take()
         {
             return Some((Task::Other, step));
@@ -251,7 +264,8 @@ impl Files {
         if mem::take(&mut self.wants_space) {
             return Some((Task::Other, FileWork::MeasureSpace));
         }
-        if let Some(work) = self.receiving.pop_front().or_else(|| self.loading.take()) {
+        let next_load = || self.loading.take_if(|_| self.held != Some(Held::Loading));
+        if let Some(work) = self.receiving.pop_front().or_else(next_load) {
             return Some((Task::Other, work));
         }
         // Entries are removed before the snapshots that cover them.
@@ -269,12 +283,14 @@ impl Files {
         if mem::take(&mut self.wants_outline) {
             return Some((Task::Other, FileWork::Outline));
         }
-        self.writing.take_if(|_| self.write_at <= now).map(|step| (Task::Other, step))
+        let is_due = self.may_write() && self.write_at <= now;
+        self.writing.take_if(|_| is_due).map(|step| (Task::Other, step))
     }
 
     /// Whether the file thread does nothing and no work but reads and freeing waits for it.
     pub(crate) fn is_idle(&self) -> bool {
         self.task.is_none()
+            && self.held.is_none()
             && self.writing.is_none()
             && self.loading.is_none()
             && self.receiving.is_empty()

@@ -62,7 +62,9 @@ mod service;
 mod shutdown;
 mod slow_jobs;
 mod snapshot_install;
+mod snapshot_jobs;
 mod snapshot_pace;
+mod snapshot_thread;
 mod snapshot_transfers;
 mod snapshot_writer;
 mod snapshots;
@@ -211,6 +213,8 @@ pub enum DriverInput {
     FileDone(FileReport),
     /// The executor thread has finished its job.
     JobDone(JobReport),
+    /// The snapshot thread has finished its job.
+    SnapshotJobDone(JobReport),
     /// Stand for election if there is no leader. For a node that has just bootstrapped the cluster.
     Campaign,
     /// Whether to stay out of elections from now on.
@@ -234,6 +238,8 @@ pub enum DriverOutput {
     File(FileWork),
     /// Give this job to the executor thread, which is idle.
     Execute(Job),
+    /// Give this job to the snapshot thread, which is idle.
+    SnapshotJob(Job),
     /// What this leader tells all members about each other, with its term and commit index. The module
     /// that checks peers needs it too.
     Matches { term: Term, commit: Index, matches: Vec<PeerMatch> },
@@ -442,6 +448,7 @@ impl Driver {
             DriverInput::LogFull { text } => self.log_full(text),
             DriverInput::FileDone(report) => self.file_done(report),
             DriverInput::JobDone(report) => self.job_done(report),
+            DriverInput::SnapshotJobDone(report) => self.snapshot_job_done(report),
             DriverInput::Campaign => self.core(Input::Campaign),
             DriverInput::Abstain(abstains) => self.core(Input::Abstain(abstains)),
             DriverInput::Stop { by } => self.stop(by),
@@ -558,16 +565,6 @@ impl Driver {
             && self.execution.is_idle()
             && self.outputs.is_empty()
             && self.raft.is_all_durable()
-    }
-
-    /// The process was paused, and with it the disk threads. The pause doesn't count as time that
-    /// their work takes.
-    pub fn was_away(&mut self, now: Time) {
-        self.log.restart_clock(now);
-        self.files.restart_clock(now);
-        if self.runs_own_machine() {
-            self.execution.restart_clock(now);
-        }
     }
 
     /// Makes the node handle small snapshots and entries as it does large ones.

@@ -20,7 +20,7 @@ pub enum Notice {
     /// script that was the cause, with the time of its longest run.
     SlowExecution { busy: Duration, script: Option<(String, Duration)> },
     /// A program's own machine was `busy` for so long, last in this method.
-    SlowMachine { busy: Duration, method: &'static str },
+    SlowMachine { machine: &'static str, busy: Duration, method: &'static str },
     /// The disk has been busy with one operation for this long.
     DiskWaits(Duration),
     /// The disk has no space for the log.

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
 
@@ -29,6 +30,7 @@ pub(crate) trait OwnMachine: Service {
     /// must replace the original.
     fn handle(&self) -> Box<dyn OwnMachine>;
     fn is_on_disk(&self) -> bool;
+    fn is_hashing(&self) -> bool;
     fn needs_commit(&self) -> bool;
     /// Ends the batch, if one is open.
     fn commit(&mut self) -> Result<(), Halt>;
@@ -95,6 +97,10 @@ impl<M: Machine> OwnMachine for OwnService<M> {
 
     fn is_on_disk(&self) -> bool {
         self.shared().owner.get().is_some()
+    }
+
+    fn is_hashing(&self) -> bool {
+        self.shared().is_hashing.load(Ordering::Relaxed)
     }
 
     fn needs_commit(&self) -> bool {

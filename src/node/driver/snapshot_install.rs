@@ -5,7 +5,8 @@
 //! - *In place*. The file thread only verifies the snapshot. When the core installs it, the node drops
 //!   its data and reads the file again. Meanwhile it stores entries and votes, but applies nothing and
 //!   answers no read. The snapshot is durable before the data is dropped, so a crash loses nothing.
-//!   A program gives its node only one machine, which is always loaded this way.
+//!   A program gives its node only one machine, which is always loaded this way, by the
+//!   [snapshot thread](super::snapshot_thread).
 
 use std::mem;
 
@@ -134,12 +135,16 @@ impl Driver {
             && (self.raft.durable() >= load.id.last.index || self.log.is_full())
         {
             load.has_begun = true;
-            self.files.load_kept(load.id, Loading::sink(&self.replica.machine.machine_type()));
+            let id = load.id;
+            let sink = match self.runs_own_machine() {
+                true => self.begin_restore(),
+                false => Loading::sink(&self.machine_type()),
+            };
+            self.files.load_kept(id, sink);
         }
     }
 
     pub(super) fn loaded_in_place(&mut self, head: &SnapshotHead, sink: Box<dyn SnapshotSink>) {
-        self.files.other_done();
         let machine = Loading::machine(sink);
         if let Err(text) = check_end(&machine, head.last, head.time) {
             return self.halt(Halt::Corrupt(text));

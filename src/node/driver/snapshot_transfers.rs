@@ -147,9 +147,9 @@ impl Driver {
                 self.notice(Notice::NoRoomForChunk(error.to_string()));
                 self.core(Input::ChunkStored { snapshot, has });
             }
-            FileReport::Loading { .. } => self.files.continue_loading(),
+            FileReport::Loading { .. } => self.continue_loading(),
             FileReport::Received { snapshot, head, sink } => self.received(snapshot, head, sink),
-            FileReport::KeptLoaded { head, sink } => self.loaded_in_place(&head, sink),
+            FileReport::KeptLoaded { head, sink } => self.kept_snapshot_read(head, sink),
             FileReport::ReceivedBad { snapshot, reason, has } => {
                 self.files.other_done();
                 self.notice(Notice::SnapshotBad { id: snapshot, text: reason.to_string() });

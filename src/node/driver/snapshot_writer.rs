@@ -124,7 +124,8 @@ impl Driver {
             && let Some(PendingSnapshot { head, image: Some(image) }) =
                 self.snapshots.pending.take_if(|pending| pending.head.last.index <= durable)
         {
-            self.files.make(head, Box::new(image), self.now);
+            let source = self.source_of(image);
+            self.files.make(head, source, self.now);
         }
     }
 
@@ -144,6 +145,7 @@ impl Driver {
             self.files.free(Box::new(used));
         }
         self.files.continue_writing(self.now, is_paced);
+        self.continue_dump();
     }
 
     /// Until when the log waits for the next step of the snapshot, if it does.
@@ -172,6 +174,7 @@ impl Driver {
 
     pub(super) fn no_space_for_snapshot(&mut self, error: &StorageError) {
         self.files.other_done();
+        self.abandon_dump();
         let (Taking { index, .. }, waiters) = self.snapshots.schedule.found_no_space(self.now);
         self.notice(Notice::NoRoomForSnapshot { index, text: error.to_string() });
         self.refuse_all(waiters, &RequestRefusal::NoSpaceForSnapshot);

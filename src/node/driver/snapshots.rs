@@ -13,6 +13,7 @@ use super::proposals::Waiter;
 use super::service::Usage;
 use super::snapshot_install::{LoadInPlace, ReceivedSnapshot};
 use super::snapshot_pace::SnapshotPace;
+use super::snapshot_thread::SnapshotThread;
 use super::snapshot_writer::{PendingSnapshot, PinnedSnapshot};
 use super::volume::{LogBudget, SNAPSHOTS};
 use crate::config::AUTO_LOG_RATIO;
@@ -68,6 +69,7 @@ pub(super) struct SnapshotState {
     /// A received snapshot that the core may install.
     pub(super) received: Option<ReceivedSnapshot>,
     pub(super) in_place: Option<LoadInPlace>,
+    pub(super) thread: SnapshotThread,
     /// The reads for members that wait until a dispute about the snapshot's state has ended.
     pub(super) held_back: BTreeMap<Member, (SnapshotId, DiskRead)>,
     pub(super) pinned: Option<PinnedSnapshot>,

@@ -58,6 +58,7 @@ impl Driver {
         self.check_log_thread();
         self.check_file_thread();
         self.check_machine();
+        self.check_snapshot_thread();
         self.check_volume();
         self.check_catch_up();
         self.check_download();

@@ -137,7 +137,9 @@ impl Journal {
                 let took = took.as_secs_f64();
                 event!(self, target, Debug, seconds = took, repeated = suppressed; "slow_commit");
             }
-            Notice::SlowMachine { busy, method } => self.slow_machine(now, *busy, method),
+            Notice::SlowMachine { machine, busy, method } => {
+                self.slow_machine(now, machine, *busy, method)
+            }
             Notice::SlowExecution { busy, script } => {
                 self.slow_execution(now, *busy, script.as_ref())
             }
@@ -218,10 +220,11 @@ impl Journal {
             script_seconds = took, repeated = suppressed; "slow_execution");
     }
 
-    fn slow_machine(&mut self, now: Time, busy: Duration, method: &str) {
-        let route = self.troubles.route(now, "slow_machine", &magnitude(busy), NODE);
+    fn slow_machine(&mut self, now: Time, machine: &str, busy: Duration, method: &str) {
+        let kind = format!("{method} {}", magnitude(busy));
+        let route = self.troubles.route(now, "slow_machine", &kind, NODE);
         let Some((target, suppressed)) = route else { return };
-        event!(self, target, Warn, seconds = busy.as_secs_f64(), method = method,
+        event!(self, target, Warn, seconds = busy.as_secs_f64(), machine = machine, method = method,
             repeated = suppressed; "slow_machine");
     }
 

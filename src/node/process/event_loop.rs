@@ -161,7 +161,10 @@ impl EventLoop {
         self.parts.signals.tell_role(leads, term);
         self.server.say_goodbye(&exit);
         if self.parts.signals.owns_process() {
-            self.server.end();
+            match exit {
+                Exit::Clean if self.server.runs_own_machine() => self.release_machine(),
+                _ => self.server.end(),
+            }
             return exit;
         }
         // The process goes on, and may open the directory again. A stuck disk would never let go.
@@ -172,6 +175,17 @@ impl EventLoop {
             threads.join();
         }
         exit
+    }
+
+    /// Lets go of a program's own machine, so that it is dropped before the process ends. A job may still hold it,
+    /// and gets the rest of `ShutdownTimeout`.
+    fn release_machine(self) {
+        let timeout = self.server.config.cluster.shutdown_timeout;
+        let spent = self.server.leaves_for().unwrap_or_default();
+        let deadline = since_boot() + timeout.saturating_sub(spent);
+        drop(self.server);
+        // The channel closes when the last thread has ended.
+        while self.parts.reports.recv_timeout(deadline.saturating_sub(since_boot())).is_ok() {}
     }
 
     /// Waits until an event arrives or a deadline is due, and lets the server handle it.
@@ -480,6 +494,12 @@ impl Outside for System {
     fn execute(&mut self, job: Job) {
         if let Some(threads) = &self.threads {
             let _ = threads.jobs.send(job);
+        }
+    }
+
+    fn snapshot_job(&mut self, job: Job) {
+        if let Some(threads) = &self.threads {
+            let _ = threads.snapshot_jobs.send(job);
         }
     }
 }

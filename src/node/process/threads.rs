@@ -1,5 +1,6 @@
 //! The threads beside the event loop: the log thread, the file thread for long work on the disk,
-//! the executor thread, and one thread for each DNS lookup, since a lookup may block for long.
+//! the executor thread, the snapshot thread for a program's own machine, and one thread for each DNS
+//! lookup, since a lookup may block for long.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -13,7 +14,7 @@ use mio::Waker;
 
 use crate::config::Address;
 use crate::node::connections::connection::Callee;
-use crate::node::driver::Job;
+use crate::node::driver::{Job, JobReport};
 use crate::node::outside::{Report, Workers};
 use crate::storage::{FileWork, LogWork};
 
@@ -32,13 +33,14 @@ impl Mailbox {
     }
 }
 
-/// The log, file and executor threads. Each gets one piece of work at a time. Sending fails only if
+/// The log, file, executor and snapshot threads. Each gets one piece of work at a time. Sending fails only if
 /// the event loop no longer reads the thread's reports.
 pub(crate) struct Threads {
     pub(super) log: Sender<LogWork>,
     pub(super) files: Sender<FileWork>,
     pub(super) jobs: Sender<Job>,
-    threads: [JoinHandle<()>; 3],
+    pub(super) snapshot_jobs: Sender<Job>,
+    threads: [JoinHandle<()>; 4],
 }
 
 impl Threads {
@@ -47,9 +49,10 @@ impl Threads {
         let Workers { log: mut log_worker, files: mut file_worker } = workers;
         let (log, log_works) = channel::<LogWork>();
         let (files, file_works) = channel::<FileWork>();
-        let (jobs, next_jobs) = channel::<Job>();
+        let (jobs, executor) = start_for_jobs("raft-executor", Report::Executed, mailbox.clone())?;
+        let (snapshot_jobs, snapshot_thread) =
+            start_for_jobs("raft-snapshot", Report::SnapshotJob, mailbox.clone())?;
         let file_mailbox = mailbox.clone();
-        let job_mailbox = mailbox.clone();
         let log_thread = start_thread("raft-log", move || {
             for work in log_works {
                 let begun = Instant::now();
@@ -67,27 +70,38 @@ impl Threads {
                 }
             }
         })?;
-        let executor = start_thread("raft-executor", move || {
-            for job in next_jobs {
-                let begun = Instant::now();
-                let report = job.run(&mut || begun.elapsed());
-                if !job_mailbox.send(Report::Executed(report)) {
-                    return;
-                }
-            }
-        })?;
-        Ok(Threads { log, files, jobs, threads: [log_thread, file_thread, executor] })
+        let threads = [log_thread, file_thread, executor, snapshot_thread];
+        Ok(Threads { log, files, jobs, snapshot_jobs, threads })
     }
 
     /// Waits until the threads have finished their work and closed their files.
     pub(crate) fn join(self) {
         // Each thread exits when its channel is closed.
-        drop((self.log, self.files, self.jobs));
+        drop((self.log, self.files, self.jobs, self.snapshot_jobs));
         for thread in self.threads {
             // A panic on one of them has ended the process, so there is no error to handle.
             let _ = thread.join();
         }
     }
+}
+
+/// Starts a thread that runs the jobs that are sent to it.
+fn start_for_jobs(
+    name: &str,
+    to_report: fn(JobReport) -> Report,
+    mailbox: Mailbox,
+) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
+    let (jobs, next_jobs) = channel::<Job>();
+    let thread = start_thread(name, move || {
+        for job in next_jobs {
+            let begun = Instant::now();
+            let result = job.run(&mut || begun.elapsed());
+            if !mailbox.send(to_report(result)) {
+                return;
+            }
+        }
+    })?;
+    Ok((jobs, thread))
 }
 
 /// Starts a thread that the node can't do without. A panic on it ends the process, even in builds

@@ -238,6 +238,7 @@ impl<O: Outside> Server<O> {
                 DriverOutput::Log(work) => self.outside.log(work),
                 DriverOutput::File(work) => self.outside.file(work),
                 DriverOutput::Execute(job) => self.outside.execute(job),
+                DriverOutput::SnapshotJob(job) => self.outside.snapshot_job(job),
                 DriverOutput::Matches { term, commit, matches } => {
                     let (_, members) = serving.driver.raft().configuration();
                     self.handshake.learn((term, commit), &matches, members);

@@ -401,6 +401,7 @@ impl<O: Outside> Server<O> {
                 self.tell_driver(DriverInput::FileDone(result.map_err(exit_of)?))
             }
             Report::Executed(report) => self.tell_driver(DriverInput::JobDone(report)),
+            Report::SnapshotJob(report) => self.tell_driver(DriverInput::SnapshotJobDone(report)),
             Report::Addresses(callee, found) => match found {
                 Ok(addresses) if !addresses.is_empty() => {
                     self.calls.found(callee, addresses, self.now);

@@ -46,6 +46,10 @@ impl<O: Outside> Server<O> {
         }
     }
 
+    pub(crate) const fn runs_own_machine(&self) -> bool {
+        self.machine.name.is_some()
+    }
+
     /// Closes the connections. The process ends right after this, so the state isn't freed: that
     /// would take long with millions of keys.
     pub fn end(self) {

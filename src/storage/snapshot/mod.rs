@@ -1,4 +1,4 @@
-//! Snapshots. Each contains the state up to one entry, in a file that is the same on every node.
+//! Snapshots. Each contains the state up to one entry. The store's files are the same on every node.
 //!
 //! - `format`: the head, the chunks and the foot of the file;
 //! - `build`: writes a snapshot from a [`SnapshotSource`] in short steps and reads it back;
@@ -41,7 +41,8 @@ pub(super) use selection::{Chosen, Newest, SnapshotsFound, choose, find, open};
 /// The content of a snapshot: an image of the state, which doesn't change any more.
 pub trait SnapshotSource: Send + Debug {
     /// Appends about `max_bytes` more bytes of the payload to `out`. Returns whether there are
-    /// more. The same state gives the same payload, regardless of how it is divided.
+    /// more. The payload doesn't depend on how it is divided. A source that has nothing ready appends
+    /// nothing, which ends the step.
     fn next(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool;
 
     /// A lower bound for the length of the payload. If it doesn't fit on the disk, the snapshot

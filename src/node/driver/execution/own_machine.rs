@@ -26,6 +26,10 @@ const MAX_JOB_QUERIES: usize = 256;
 /// A leader whose machine lags takes no writes while so many entries wait for it.
 const MAX_UNAPPLIED_ENTRIES: u64 = 4 * MAX_JOB_ENTRIES;
 
+/// A leader stays for this long while its machine computes a hash, which by default reads a whole snapshot. The other
+/// nodes compute the same one, so a transfer would only fail the requests that wait.
+const STALLED_HASH: Duration = Duration::from_secs(5 * 60);
+
 #[derive(Debug)]
 pub(super) enum MachineJob {
     Apply(Vec<Batch>),
@@ -35,8 +39,9 @@ pub(super) enum MachineJob {
 
 impl MachineJob {
     /// The method of the machine that an event names.
-    const fn method(&self) -> &'static str {
+    const fn method(&self, is_hashing: bool) -> &'static str {
         match self {
+            _ if is_hashing => "hash",
             MachineJob::Apply(_) => "apply",
             MachineJob::Answer(_) => "query",
             MachineJob::TakeImage => "snapshot",
@@ -125,6 +130,7 @@ impl Driver {
     fn start_machine_job(&mut self, job: Job, running: MachineJob) -> bool {
         self.outputs.push_back(DriverOutput::Execute(job));
         self.execution.slow_jobs.begin(self.now);
+        self.execution.is_hashing = false;
         self.execution.last_job_was_read = matches!(running, MachineJob::Answer(_));
         self.execution.running = Some(RunningJob::Machine(running));
         true
@@ -138,7 +144,7 @@ impl Driver {
         if let Some(busy) = self.execution.slow_jobs.end_series(self.now)
             && self.replay().is_none()
         {
-            self.notice(Notice::SlowMachine { busy, method: job.method() });
+            self.report_slow_machine(job.method(self.execution.is_hashing), busy);
         }
         let report = match results.pop() {
             Some(Executed::Machine(Ok(report))) => report,
@@ -205,17 +211,30 @@ impl Driver {
     ) -> Option<(&'static str, Duration)> {
         let Some(RunningJob::Machine(job)) = &self.execution.running else { return None };
         let busy = self.execution.slow_jobs.running_for(self.now);
-        (busy >= at_least).then_some((job.method(), busy))
+        (busy >= at_least).then_some((job.method(self.execution.is_hashing), busy))
+    }
+
+    pub(in crate::node::driver) fn report_slow_machine(
+        &mut self,
+        method: &'static str,
+        busy: Duration,
+    ) {
+        let machine = self.machine_name.expect("only a program's own machine has methods");
+        self.notice(Notice::SlowMachine { machine, busy, method });
     }
 
     /// A leader with a stalled machine still sends heartbeats, so no other node would take over by itself.
     pub(in crate::node::driver) fn check_machine(&mut self) {
+        self.execution.is_hashing = self.runs_own_machine() && self.own_machine().is_hashing();
         let Some((method, busy)) = self.machine_stall(STALLED) else { return };
         if self.now < self.execution.next_stall_report {
             return;
         }
         self.execution.next_stall_report = self.now + STALLED;
-        self.notice(Notice::SlowMachine { busy, method });
+        self.report_slow_machine(method, busy);
+        if self.execution.is_hashing && busy < STALLED_HASH {
+            return;
+        }
         if self.leadership.leads.is_some() && !self.stopping.is_stopping() {
             self.transfer_away("the node's state machine is stalled");
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft_node::config::{self, Config, Overrides};
 use raft_node::model::{Index, NodeId};
 use raft_node::node::driver::Driver;
-use raft_node::node::{Begin, Readiness, Report, Server, Store};
+use raft_node::node::{Begin, Job, Readiness, Report, Server, Store};
 use raft_node::raft::Raft;
 
 use super::admission::Admission;
@@ -86,6 +86,7 @@ pub(crate) struct Process {
     pub(crate) log_report: Option<Report>,
     pub(crate) file_report: Option<Report>,
     pub(crate) job: Option<RunningJob>,
+    pub(crate) snapshot_job: Option<Job>,
     /// Since when the log thread has tried its present work. Work that finds no room is tried again.
     pub(crate) log_since: Option<u64>,
     /// What it must know of the other nodes.

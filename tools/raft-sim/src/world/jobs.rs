@@ -5,6 +5,8 @@
 //! Some jobs take so long that faults and other entries overlap them. The world then often plans an
 //! [`Event::Upset`], a fault that is meant to replace the leader.
 //!
+//! The jobs of the snapshot thread, which only a program's own machine has, take as long.
+//!
 //! When a world ends, [`World::check_batches`] checks the replies of all jobs.
 
 use std::time::Duration;
@@ -50,14 +52,34 @@ pub(crate) struct RunningJob {
 }
 
 impl World {
-    /// Hands a job to the executor of a machine, and schedules its end.
-    pub(super) fn give_job(&mut self, machine: usize, job: Job) {
-        let random = &mut self.job_times;
+    /// Draws how long a job takes, and whether that counts as long.
+    fn draw_job_nanos(&mut self) -> (u64, bool) {
         let election_timeout = self.faults.election;
-        let is_long = self.phase == Phase::Faulty && random.permille(LONG_PERMILLE);
+        let is_long = self.phase == Phase::Faulty && self.job_times.permille(LONG_PERMILLE);
         let long_nanos = (election_timeout / 8, 4 * election_timeout);
         let (least, most) = if is_long { long_nanos } else { USUAL_NANOS };
-        let duration = random.spread(least, most);
+        (self.job_times.spread(least, most), is_long)
+    }
+
+    pub(super) fn give_snapshot_job(&mut self, machine: usize, job: Job) {
+        let (duration, _) = self.draw_job_nanos();
+        let host = &mut self.hosts[machine];
+        host.process.snapshot_job = Some(job);
+        self.queue.push(self.now + duration, Event::SnapshotJobDone { machine, epoch: host.epoch });
+    }
+
+    pub(super) fn snapshot_job_done(&mut self, machine: usize, epoch: u64) {
+        let host = &mut self.hosts[machine];
+        let Some(job) = host.process.snapshot_job.take_if(|_| host.epoch == epoch) else { return };
+        host.process.reports.push(Report::SnapshotJob(job.run(&mut || Duration::ZERO)));
+        self.maybe_write_back(machine);
+        self.plan_turn(machine, self.now);
+    }
+
+    /// Hands a job to the executor of a machine, and schedules its end.
+    pub(super) fn give_job(&mut self, machine: usize, job: Job) {
+        let (duration, is_long) = self.draw_job_nanos();
+        let random = &mut self.job_times;
         if is_long && random.permille(UPSET_PERMILLE) {
             self.queue.push(self.now + random.below(duration / 2), Event::Upset);
         }

@@ -325,6 +325,7 @@ impl World {
             Event::LogDone { machine, epoch } => self.log_done(machine, epoch),
             Event::FileDone { machine, epoch } => self.file_done(machine, epoch),
             Event::JobDone { machine, epoch } => self.job_done(machine, epoch),
+            Event::SnapshotJobDone { machine, epoch } => self.snapshot_job_done(machine, epoch),
             Event::Start { machine } => self.start(machine),
             Event::Renew { machine, member } => self.renew(machine, member),
             Event::Started { machine, epoch } => self.started(machine, epoch),

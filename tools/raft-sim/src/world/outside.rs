@@ -129,6 +129,8 @@ pub(crate) struct Surroundings {
     pub(crate) files: Option<FileWork>,
     /// The next job for the executor thread.
     pub(crate) job: Option<Job>,
+    /// The next job for the snapshot thread.
+    pub(crate) snapshot_job: Option<Job>,
 }
 
 impl Outside for Surroundings {
@@ -224,5 +226,12 @@ impl Outside for Surroundings {
 
     fn execute(&mut self, job: Job) {
         assert!(self.job.replace(job).is_none(), "the executor thread has one job at a time");
+    }
+
+    fn snapshot_job(&mut self, job: Job) {
+        assert!(
+            self.snapshot_job.replace(job).is_none(),
+            "the snapshot thread has one job at a time"
+        );
     }
 }

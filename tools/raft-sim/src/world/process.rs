@@ -84,6 +84,7 @@ impl World {
             log: None,
             files: None,
             job: None,
+            snapshot_job: None,
         };
         let attendance = self.scenario.attendance();
         let begin = if attendance.is_some() { &Begin::Together } else { &host.begin };
@@ -251,8 +252,12 @@ impl World {
             return;
         }
         let (log_work, file_work) = (outside.log.take(), outside.files.take());
+        let snapshot_job = outside.snapshot_job.take();
         if let Some(job) = outside.job.take() {
             self.give_job(machine, job);
+        }
+        if let Some(job) = snapshot_job {
+            self.give_snapshot_job(machine, job);
         }
         if let Some(work) = log_work {
             self.give_log_work(machine, work);

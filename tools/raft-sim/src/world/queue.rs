@@ -21,6 +21,8 @@ pub(crate) enum Event {
     FileDone { machine: usize, epoch: u64 },
     /// The executor thread has finished its job.
     JobDone { machine: usize, epoch: u64 },
+    /// The snapshot thread has finished its job.
+    SnapshotJobDone { machine: usize, epoch: u64 },
     /// A process starts, unless the machine has one.
     Start { machine: usize },
     /// A machine is emptied if it has this member's directory.

@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use raft_node::machine::own::SNAPSHOT_CHUNKS;
+
 use super::cause::{Cause, CauseCode};
 use super::pause::Pause;
 use super::span::Span;
@@ -50,8 +52,11 @@ impl<'a> Series<'a> {
     /// The series that consists only of this event, if it is such a report.
     fn of_report(event: &TimedEvent<'a>) -> Option<Series<'a>> {
         let mut methods = BTreeSet::new();
-        // The machine of a follower holds up no write.
-        if event.is("slow_machine") && event.role() == "leader" {
+        // The machine of a follower holds up no write, nor does the iterator of a snapshot.
+        if event.is("slow_machine")
+            && event.role() == "leader"
+            && event.text("method") != SNAPSHOT_CHUNKS
+        {
             methods.insert(event.text("method"));
         } else if !event.is("slow_execution") {
             return None;

@@ -43,7 +43,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("direction", "connected"),
     ("host", "host_not_found"),
     ("members", "configuration"),
-    ("method", "slow_machine"),
+    ("machine method", "slow_machine"),
     ("own_hash", "state_disputed"),
     ("silent", "quorum_lost"),
     ("what", "snapshot_receiving snapshot_sending transfer"),

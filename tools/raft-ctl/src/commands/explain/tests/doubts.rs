@@ -269,6 +269,8 @@ fn a_slow_machine_is_named() {
         .says("Writes were held up for at least 2.0 s")
         .says("slow calls of its state machine's `query`");
     after_an_election(vec![slow(2, "follower")]).never_says("Writes were held up");
+    let chunks = r#""slow_machine","seconds":2,"method":"snapshot_chunks""#;
+    after_an_election(vec![event(1, 12, (1, "leader"), chunks)]).never_says("Writes were held up");
 }
 
 #[test]
