@@ -1,41 +1,40 @@
 //! The machine: a SQLite database in which each batch of commands is one transaction.
 
+use std::cell::LazyCell;
 use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::io::{self, Read, Write};
+use std::iter;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_node::machine::{Bookmark, BytesMut, Chunks, Commit, Context, Error, Machine};
-use rusqlite::Connection;
-use sha2::{Digest, Sha256};
+use rusqlite::backup::NO_PROGRESS;
+use rusqlite::{Connection, ErrorCode, MAIN_DB};
 
-use super::sql;
+use super::{checksum, sql};
 
 const DATABASE: &str = "db.sqlite";
 const INCOMING: &str = "incoming.sqlite";
+const OUTGOING: &str = "outgoing.sqlite";
 const CHUNK_BYTES: u64 = 1 << 20;
 const MAX_QUERY_TIME: Duration = Duration::from_secs(3);
 const STEPS_PER_CHECK: i32 = 1000;
 
 /// These can undo a whole batch, or reach tables that differ between nodes.
-const FORBIDDEN_WORDS: [&str; 5] =
-    ["rollback", "autoincrement", "raft_bookmark", "raft_hash", "dbstat"];
+const FORBIDDEN_WORDS: [&str; 6] =
+    ["rollback", "autoincrement", "raft_bookmark", "raft_checksum", "raft_hash", "dbstat"];
 
 pub(crate) struct Sqlite {
     directory: PathBuf,
     pub(crate) db: Connection,
-    /// The same file, for snapshots. It stays open, because closing it would release SQLite's locks.
-    file: Arc<File>,
 }
 
 impl Sqlite {
     pub(crate) fn open(directory: &Path) -> Result<Sqlite, Error> {
         fs::create_dir_all(directory)?;
-        let db = sql::connect(&directory.join(DATABASE))?;
-        let file = Arc::new(File::open(directory.join(DATABASE))?);
-        Ok(Sqlite { directory: directory.to_owned(), db, file })
+        let db = sql::connect(&directory.join(DATABASE)).map_err(mark_damage)?;
+        checksum::start(&db).map_err(mark_damage)?;
+        Ok(Sqlite { directory: directory.to_owned(), db })
     }
 
     fn begin_batch(&self) -> rusqlite::Result<()> {
@@ -65,10 +64,9 @@ impl Machine for Sqlite {
         out: &mut BytesMut,
     ) -> Result<(), Error> {
         self.begin_batch()?;
-        let reply = sql::run(&mut self.db, &words[0], &words[1..])?;
-        // Hashing all rows would take too long, so the hash covers each command and its reply.
-        let digest = Sha256::digest(serde_json::to_vec(&(self.hash()?, words, &reply))?);
-        self.db.execute("UPDATE raft_hash SET hash = ?", [&digest[..size_of::<u128>()]])?;
+        self.db.execute_batch("DROP TABLE IF EXISTS raft_hash")?;
+        let run = |db: &mut Connection| sql::run(db, &words[0], &words[1..]);
+        let reply = checksum::track(&mut self.db, &words[0], run)?;
         out.extend_from_slice(reply.as_bytes());
         Ok(())
     }
@@ -105,8 +103,12 @@ impl Machine for Sqlite {
     }
 
     fn hash(&mut self) -> Result<u128, Error> {
-        let bytes = self.db.query_row("SELECT hash FROM raft_hash", [], |row| row.get(0))?;
-        Ok(u128::from_le_bytes(bytes))
+        // A database of version 0.9 keeps its hash until the next command, since its bookmark has that one.
+        if self.db.table_exists(None, "raft_hash")? {
+            let bytes = self.db.query_row("SELECT hash FROM raft_hash", [], |row| row.get(0))?;
+            return Ok(u128::from_le_bytes(bytes));
+        }
+        Ok(checksum::stored(&self.db)?.try_into()?)
     }
 
     fn disk_bytes(&mut self) -> Result<u64, Error> {
@@ -121,22 +123,21 @@ impl Machine for Sqlite {
     }
 
     fn snapshot(&mut self) -> Result<Chunks, Error> {
-        // This moves all commits into the file, and syncs it.
-        let is_busy = self.db.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
-        if is_busy {
-            return Err("another process is reading the database".into());
-        }
-        // While this transaction is open, later commits stay in the write-ahead log.
+        // This syncs the commits, and waits for no reader.
+        self.db.execute_batch("PRAGMA wal_checkpoint(PASSIVE)")?;
+        // This transaction sees the present state while the machine goes on.
         let reader = Connection::open(self.directory.join(DATABASE))?;
-        reader.execute_batch("BEGIN; SELECT count(*) FROM raft_hash")?;
-        let file = Arc::clone(&self.file);
-        let length = file.metadata()?.len();
-        Ok(Box::new((0..length).step_by(CHUNK_BYTES as usize).map(move |offset| {
-            let _keep_open = &reader;
-            let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
-            file.read_exact_at(&mut chunk, offset)?;
-            Ok(chunk)
-        })))
+        reader.execute_batch("BEGIN; SELECT count(*) FROM raft_checksum")?;
+        let path = self.directory.join(OUTGOING);
+        // The iterator does the slow work, since commands don't wait for it.
+        let copy = LazyCell::new(move || verified_copy(&reader, &path));
+        let next_chunk = move || {
+            let file = copy.as_ref().map_err(ToString::to_string)?;
+            let mut chunk = Vec::new();
+            file.take(CHUNK_BYTES).read_to_end(&mut chunk)?;
+            Ok((!chunk.is_empty()).then_some(chunk))
+        };
+        Ok(Box::new(iter::from_fn(move || next_chunk().transpose())))
     }
 
     fn clear(&mut self) -> Result<(), Error> {
@@ -152,18 +153,40 @@ impl Machine for Sqlite {
     fn restore(&mut self, _: &Context<'_>, chunk: &[u8]) -> Result<(), Error> {
         let path = self.directory.join(INCOMING);
         let mut file = File::options().create(true).append(true).open(path)?;
-        file.write_all(chunk)?;
-        Ok(file.sync_data()?)
+        Ok(file.write_all(chunk)?)
     }
 
     fn restored(&mut self) -> Result<(), Error> {
         let incoming = self.directory.join(INCOMING);
-        // The snapshot has the bookmark of its writer. Neither file may take a write-ahead log into the rename.
-        Connection::open(&incoming)?
-            .execute_batch("PRAGMA journal_mode = DELETE; DELETE FROM raft_bookmark")?;
-        self.db.execute_batch("PRAGMA journal_mode = DELETE")?;
-        fs::rename(incoming, self.directory.join(DATABASE))?;
+        // The snapshot has the bookmark of its writer.
+        Connection::open(&incoming)?.execute_batch("DELETE FROM raft_bookmark")?;
+        self.db.restore(MAIN_DB, &incoming, NO_PROGRESS)?;
+        fs::remove_file(incoming)?;
         *self = Sqlite::open(&self.directory)?;
         Ok(())
+    }
+}
+
+/// Copies what the reader sees into a file, which lasts until it is closed.
+fn verified_copy(reader: &Connection, path: &Path) -> Result<File, Error> {
+    // This empties what a crash has left.
+    File::create(path)?;
+    reader.backup(MAIN_DB, path, NO_PROGRESS)?;
+    checksum::verify(&Connection::open(path)?)?;
+    let file = File::open(path)?;
+    fs::remove_file(path)?;
+    Ok(file)
+}
+
+/// `InvalidData` makes the node tell its operator how to rebuild the database.
+fn mark_damage(error: impl Into<Error>) -> Error {
+    use ErrorCode::{DatabaseCorrupt, NotADatabase, Unknown};
+    let error = error.into();
+    match error.downcast_ref().map(rusqlite::Error::sqlite_error_code) {
+        // Our own statements and conversions fail only on damage, too.
+        Some(Some(DatabaseCorrupt | NotADatabase | Unknown) | None) => {
+            io::Error::new(io::ErrorKind::InvalidData, error).into()
+        }
+        _ => error,
     }
 }

@@ -7,6 +7,7 @@
 //! cargo run --example sqlite -- query 'SELECT * FROM users'
 //! ```
 
+mod checksum;
 mod machine;
 mod sql;
 

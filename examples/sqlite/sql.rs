@@ -17,10 +17,9 @@ pub(crate) fn connect(path: &Path) -> Result<Connection> {
     let db = Connection::open(path)?;
     // A commit needs no sync, since the node's log has its commands. A deferred foreign key would fail a whole batch.
     db.execute_batch(
-        "PRAGMA auto_vacuum = FULL; PRAGMA journal_mode = WAL;
+        "PRAGMA auto_vacuum = FULL; PRAGMA journal_mode = WAL; PRAGMA journal_size_limit = 16000000;
          PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = OFF;
-         CREATE TABLE IF NOT EXISTS raft_bookmark (key BLOB PRIMARY KEY, value BLOB);
-         CREATE TABLE IF NOT EXISTS raft_hash AS SELECT zeroblob(16) AS hash;",
+         CREATE TABLE IF NOT EXISTS raft_bookmark (key BLOB PRIMARY KEY, value BLOB);",
     )?;
     for name in NOT_DETERMINISTIC.split(' ') {
         db.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, move |_| -> Result<i64> {

@@ -1,16 +1,19 @@
 //! The machine of examples/sqlite, in the simulator and on real nodes.
 
+#[path = "../../examples/sqlite/checksum.rs"]
+mod checksum;
 #[path = "../../examples/sqlite/machine.rs"]
 mod machine;
 #[path = "../../examples/sqlite/sql.rs"]
 mod sql;
 
-use std::fs;
+use std::{fs, io};
 
 use raft_node::embedded::Node;
 use raft_node::machine::{BytesMut, Commit, Context, Machine};
 use raft_node::model::{Index, LogTime};
 use raft_sim::{Random, Request, Summary, simulate_with};
+use rusqlite::{Connection, OpenFlags};
 use tempfile::TempDir;
 
 use self::machine::Sqlite;
@@ -83,6 +86,8 @@ fn statements_that_would_differ_or_end_the_batch_are_refused() {
         "ATTACH ':memory:' AS other",
         "CREATE TEMP TABLE u (a)",
         "DROP TABLE Raft_Bookmark",
+        "DELETE FROM raft_checksum",
+        "DROP TRIGGER insert_0",
         "SELECT 1; SELECT 2",
         "SELECT ?",
         "nonsense",
@@ -121,9 +126,127 @@ fn a_database_survives_restarts_and_the_loss_of_its_files() {
     node.shut_down().unwrap();
 }
 
+const ACCOUNTS: [&str; 2] = [
+    "CREATE TABLE accounts (name UNIQUE, balance)",
+    "INSERT INTO accounts VALUES ('annabel', 100)",
+];
+
+/// Applies a statement as a batch, and returns whether it has succeeded.
+fn execute(sqlite: &mut Sqlite, statement: &str) -> bool {
+    let context = Context::for_test(Index(1), LogTime(0));
+    let mut reply = BytesMut::new();
+    sqlite.apply(&context, vec![statement.to_owned()], &mut reply).expect(statement);
+    sqlite.commit(&Commit::default()).expect(statement);
+    reply.starts_with(br#"{"Ok""#)
+}
+
+fn database(statements: &[&str]) -> (Sqlite, TempDir) {
+    let directory = TempDir::new().expect("there is room");
+    let mut sqlite = Sqlite::open(directory.path()).expect("it opens");
+    for statement in statements {
+        assert!(execute(&mut sqlite, statement), "{statement}");
+    }
+    (sqlite, directory)
+}
+
+/// Another program's read transaction.
+fn reader(directory: &TempDir) -> Connection {
+    let path = directory.path().join("db.sqlite");
+    let reader =
+        Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY).expect("it opens");
+    reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema").expect("it reads");
+    reader
+}
+
 #[test]
-fn the_example_has_at_most_300_lines() {
+fn the_hash_depends_on_the_data_and_not_on_the_commands() {
+    let hash = |statements: &[&str]| {
+        let (mut sqlite, _directory) = database(&[&["CREATE TABLE t (a)"], statements].concat());
+        sqlite.hash().unwrap()
+    };
+    let expected = hash(&["INSERT INTO t VALUES (1), (2)"]);
+    assert_eq!(hash(&["INSERT INTO t VALUES (4), (2)", "UPDATE t SET a = a / 2"]), expected);
+    assert_ne!(hash(&["INSERT INTO t VALUES (1), ('2')"]), expected);
+    assert_ne!(hash(&["INSERT INTO t VALUES (1), (2)", "CREATE INDEX i ON t (a)"]), expected);
+}
+
+#[test]
+fn the_checksum_follows_every_kind_of_statement() {
+    let (mut sqlite, _directory) = database(&[]);
+    let columns = Vec::from_iter((0..1500).map(|number| format!("c{number}")));
+    let wide = format!("CREATE TABLE wide ({})", columns.join(", "));
+    for statement in
+        include_str!("statements.sql").lines().chain([&wide, "INSERT INTO wide (c1499) VALUES (1)"])
+    {
+        assert_eq!(
+            execute(&mut sqlite, statement),
+            !statement.ends_with("-- fails"),
+            "{statement}"
+        );
+        checksum::verify(&sqlite.db).expect(statement);
+    }
+}
+
+#[test]
+fn a_changed_row_gets_into_no_snapshot_and_changes_the_hash_of_a_write() {
+    let (mut good, _good_directory) = database(&ACCOUNTS);
+    let (mut damaged, directory) = database(&ACCOUNTS);
+    let other = Connection::open(directory.path().join("db.sqlite")).unwrap();
+    other.execute_batch("UPDATE accounts SET balance = 900").unwrap();
+    for statement in ["CREATE TABLE t (a)", "UPDATE accounts SET balance = balance + 1"] {
+        assert!(execute(&mut good, statement) && execute(&mut damaged, statement));
+        let error = damaged.snapshot().unwrap().next().unwrap().unwrap_err();
+        assert_eq!(error.to_string(), "the database's rows don't match their checksum");
+    }
+    assert_ne!(damaged.hash().unwrap(), good.hash().unwrap());
+}
+
+#[test]
+fn damage_to_the_header_the_schema_a_row_or_an_index_is_invalid_data() {
+    let (sqlite, directory) = database(&ACCOUNTS);
+    drop(sqlite);
+    let path = directory.path().join("db.sqlite");
+    let intact = fs::read(&path).unwrap();
+    let is_target = |offset: &usize| {
+        let texts = ["SQLite format", "TABLE accounts", "balance", "annabel"];
+        texts.iter().any(|text| intact[*offset..].starts_with(text.as_bytes()))
+    };
+    let offsets = Vec::from_iter((0..intact.len()).filter(is_target));
+    assert_eq!(offsets.len(), 5, "the name is in the row and in the index");
+    for offset in offsets {
+        let mut bytes = intact.clone();
+        bytes[offset] ^= 1;
+        fs::write(&path, bytes).unwrap();
+        let error = Sqlite::open(directory.path()).err().unwrap();
+        assert_eq!(error.downcast::<io::Error>().unwrap().kind(), io::ErrorKind::InvalidData);
+    }
+}
+
+#[test]
+fn a_snapshot_has_its_moment_despite_readers_and_later_commands() {
+    let (mut source, source_directory) = database(&ACCOUNTS);
+    let _source_reader = reader(&source_directory);
+    assert!(execute(&mut source, "INSERT INTO accounts VALUES ('bob', zeroblob(2500000))"));
+    let hash = source.hash().unwrap();
+    let chunks = source.snapshot().unwrap();
+    assert!(execute(&mut source, "DELETE FROM accounts"));
+
+    let (mut target, target_directory) = database(&ACCOUNTS);
+    let _early_reader = reader(&target_directory);
+    target.clear().unwrap();
+    let _late_reader = reader(&target_directory);
+    for chunk in chunks {
+        target.restore(&Context::for_test(Index(1), LogTime(0)), &chunk.unwrap()).unwrap();
+    }
+    target.restored().unwrap();
+    assert_eq!(target.hash().unwrap(), hash);
+    assert!(execute(&mut target, "DELETE FROM accounts"));
+    assert_eq!(target.hash().unwrap(), source.hash().unwrap());
+}
+
+#[test]
+fn the_example_has_at_most_470_lines() {
     let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/sqlite")).unwrap();
     let texts = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap());
-    assert!(texts.map(|text| text.lines().count()).sum::<usize>() <= 300);
+    assert!(texts.map(|text| text.lines().count()).sum::<usize>() <= 470);
 }

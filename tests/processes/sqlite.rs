@@ -1,9 +1,15 @@
 //! The program of examples/sqlite, whose machine is on disk, in the hands of an operator.
 
+use std::fs;
 use std::process::Command;
 
+use rusqlite::Connection;
+
 use crate::archive::{Archive, restore_cluster};
-use crate::bench::{Cluster, NOTHING_STAYS, Shape, field, in_project, program, run, wait_for};
+use crate::bench::{
+    Cluster, NOTHING_STAYS, Shape, assert_contains, field, files, in_project, program, run,
+    wait_for, wait_until,
+};
 use crate::coordination::example;
 use crate::damage::damage_first_segment;
 use crate::members::place;
@@ -118,4 +124,53 @@ fn a_database_with_the_first_format_of_bookmarks_and_outlines_resumes() {
     cluster.node(1).wait_for_output(RESUMES);
     insert(&cluster, 4);
     assert_resumes_with(&mut cluster, "[[1],[2],[3],[4]]");
+}
+
+fn open_database(cluster: &Cluster, id: u16) -> Connection {
+    Connection::open(cluster.data_directory(id).join("machine/db.sqlite")).expect("it opens")
+}
+
+#[test]
+fn snapshots_with_other_bytes_agree_unless_the_states_are_disputed() {
+    let mut cluster = databases(&Shape { nodes: 2, ..Shape::STEADY });
+    cluster.start_all();
+    insert(&cluster, 1);
+    // It takes several steps to write this one.
+    sql(&cluster, "execute", "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(2500000)");
+    cluster.ctl("snapshot save --trigger first.snap");
+    wait_until("both snapshots", || {
+        field(&cluster.ctl("snapshot ls --json"), "agree") == Some("true")
+    });
+    let bytes_of = |id| fs::read(&files(&cluster, id, "snapshots", "snap")[0]).unwrap();
+    assert!(bytes_of(1) != bytes_of(2));
+    assert!(!cluster.ctl("snapshot ls").contains("DIFFERENT"));
+    cluster.ctl("snapshot save second.snap");
+    let saved = fs::read(cluster.directory().join("second.snap")).unwrap();
+    assert!(saved == bytes_of(cluster.wait_for_leader()));
+
+    open_database(&cluster, 2).execute_batch("UPDATE t SET n = 900").unwrap();
+    sql(&cluster, "execute", "DELETE FROM t");
+    wait_until("a dispute", || cluster.try_ctl("snapshot ls").all().contains("DIFFERENT"));
+    assert_contains(&cluster.try_ctl("hash").expect(1), &["DIFFERENT"]);
+    cluster.try_ctl("snapshot save third.snap").expect(6);
+}
+
+#[test]
+fn a_database_is_closed_at_a_shutdown_and_refused_with_a_remedy_after_a_change() {
+    let mut cluster = databases(&Shape::LONE);
+    cluster.start_all();
+    insert(&cluster, 100);
+    ctl(&cluster, "snapshot trigger");
+    insert(&cluster, 200);
+    cluster.node(1).shut_down();
+    let machine = cluster.data_directory(1).join("machine");
+    assert!(!machine.join("db.sqlite-wal").exists(), "the machine wasn't dropped");
+
+    open_database(&cluster, 1).execute_batch("UPDATE t SET n = 900 WHERE n = 100").unwrap();
+    cluster
+        .spawn_node(1, &[])
+        .ends_with(65, &["don't match their checksum", "Move that directory"]);
+    fs::rename(machine, cluster.directory().join("damaged")).unwrap();
+    cluster.start_node(1);
+    assert_eq!(sql(&cluster, "query", "SELECT * FROM t"), "[[100],[200]]");
 }
