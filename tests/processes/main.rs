@@ -13,6 +13,7 @@ mod damage;
 mod disks;
 mod doors;
 mod earlier_values;
+mod empty_crate;
 mod environment;
 mod events;
 mod exits;
