@@ -214,6 +214,10 @@ fn restoring(text: &[u8]) -> (Cluster, u16) {
 #[test]
 fn a_stalled_disk_ends_the_node_also_during_a_restore() {
     let (mut cluster, node) = restoring(b"first");
+    // The file thread first finishes its preallocation, whose stall wouldn't be fatal.
+    cluster.snapshots_still.insert(node);
+    cluster.run(500);
+    cluster.snapshots_still.clear();
     cluster.files_still.insert(node);
     cluster.run(20_100);
     assert!(matches!(cluster.halts[0], (halted, Halt::DiskStill(_)) if halted == node));

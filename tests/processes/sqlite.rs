@@ -138,9 +138,7 @@ fn snapshots_with_other_bytes_agree_unless_the_states_are_disputed() {
     // It takes several steps to write this one.
     sql(&cluster, "execute", "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(2500000)");
     cluster.ctl("snapshot save --trigger first.snap");
-    wait_until("both snapshots", || {
-        field(&cluster.ctl("snapshot ls --json"), "agree") == Some("true")
-    });
+    wait_until("both snapshots", || cluster.ctl("snapshot ls --json").contains(r#""agree":true"#));
     let bytes_of = |id| fs::read(&files(&cluster, id, "snapshots", "snap")[0]).unwrap();
     assert!(bytes_of(1) != bytes_of(2));
     assert!(!cluster.ctl("snapshot ls").contains("DIFFERENT"));
