@@ -20,6 +20,7 @@ cargo() {
 trap 'kill -9 $(jobs -p) || true; wait; tail node-*.log >&2' EXIT
 "#;
 
+/// It compiles the node and SQLite once more, so `tools/test` runs it instead of `cargo test`.
 #[test]
 #[ignore = "needs cc"]
 fn the_manual_leads_from_an_empty_crate_to_three_nodes() {
