@@ -8,6 +8,7 @@ use crate::config::{self, Address, Config, NO_FILE, NODES_VARIABLE, Overrides, U
 use crate::daemon::exit::listing;
 use crate::daemon::{Filter, LogFormat, LogOptions, Speaker};
 use crate::node::Begin;
+use clap::error::{ContextKind, ContextValue};
 use clap::{ArgGroup, Parser};
 use log::LevelFilter;
 
@@ -75,7 +76,7 @@ pub(crate) struct Arguments {
     pub(crate) set: Vec<String>,
 
     /// Log events from this level on (off, error, warn, info, debug, trace); modules (node, raft,
-    /// storage, wire) can have their own, for example info,wire=debug
+    /// storage, wire) can have their own, for example info,wire=trace, which logs every message
     #[arg(long, value_name = "SPEC", env = "RAFT_LOG")]
     pub(crate) log: Option<Filter>,
 
@@ -113,8 +114,8 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) ignore_permissions: bool,
 
-    /// Write the manual page and shell completions into this directory
-    #[arg(long, value_name = "DIR", hide = true, exclusive = true)]
+    /// Write the manual page and shell completions into this directory, and start nothing
+    #[arg(long, value_name = "DIR", exclusive = true)]
     pub(crate) pages: Option<PathBuf>,
 
     /// This node is one of those that --all runs
@@ -133,6 +134,21 @@ const ENVIRONMENT: &str = "\
 Any key of the file can also be set in the environment: RAFT_CLUSTER_ELECTIONTIMEOUT=2s. Flags \
 override the environment, which overrides the file. RAFT_NODES=A=HOST:PORT,B=HOST:PORT,... lists \
 the nodes, so that no file is needed.";
+
+/// The flags with which the Python project that this one grew from chooses its runtime.
+const RUNTIME_FLAGS: [&str; 2] = ["-r", "--runtime"];
+
+const RUNTIME_TIP: &str = "ThreadedRuntime and AsyncRuntime belong to the Python version; this program has \
+only one runtime, so leave the flag out: raft -c raft.ini -n 1";
+
+/// Adds advice to the error about a flag of the Python project.
+pub(super) fn with_advice(mut error: clap::Error) -> clap::Error {
+    let flag = error.get(ContextKind::InvalidArg).map(ContextValue::to_string);
+    if flag.is_some_and(|flag| RUNTIME_FLAGS.contains(&flag.as_str())) {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![RUNTIME_TIP.into()]));
+    }
+    error
+}
 
 impl Arguments {
     /// Sets the flags that `--single` stands for.

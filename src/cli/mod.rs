@@ -77,7 +77,8 @@ fn run_program(
     if let Some(name) = machine_name {
         command = command.name(name).about(format!("Run a node of the replicated {name}"));
     }
-    let parsed = Arguments::from_arg_matches(&command.get_matches_from(words));
+    let matches = command.try_get_matches_from(words).map_err(arguments::with_advice);
+    let parsed = matches.and_then(|matches| Arguments::from_arg_matches(&matches));
     let mut arguments = parsed.unwrap_or_else(|error| error.exit());
     arguments.machine_name = machine_name;
     arguments.expand_single();

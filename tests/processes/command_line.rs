@@ -16,6 +16,26 @@ fn a_wrong_command_line_exits_with_2() {
 }
 
 #[test]
+fn the_runtime_flag_of_the_python_project_gets_advice() {
+    for flags in ["-n 1 -r ThreadedRuntime", "-r AsyncRuntime", "--runtime=AsyncRuntime -n 1"] {
+        let ran = run(raft().args(flags.split(' ')));
+        assert_contains(&ran.errors, &["only one runtime, so leave the flag out"]);
+        ran.expect(2);
+    }
+    assert!(!run(raft().arg("-x")).errors.contains("runtime"));
+}
+
+#[test]
+fn the_help_explains_every_flag_of_its_usage_line() {
+    let help = run(raft().arg("--help")).expect(0);
+    let (usage, options) = help.split_once("Options:").unwrap();
+    let flags = usage.split(['<', '|', '>', ' ']).filter(|word| word.starts_with("--"));
+    let flags: Vec<&str> = flags.collect();
+    assert!(flags.contains(&"--node"), "{usage}");
+    assert_contains(options, &flags);
+}
+
+#[test]
 fn the_effective_configuration_is_printed_and_reads_back_the_same() {
     let cluster = Cluster::new(&Shape::default());
     let printed =
