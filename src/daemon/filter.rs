@@ -50,6 +50,8 @@ impl Filter {
         }
         rules.filter_module(TO_TERMINAL, LevelFilter::Info);
         rules.filter_module(TO_RECORD, LevelFilter::Off);
+        // It traces each registration of a socket, in lines that are no events.
+        rules.filter_module("mio", LevelFilter::Off);
         rules.build()
     }
 }

@@ -221,7 +221,7 @@ impl<'v> VisitValue<'v> for Scalar {
 }
 
 /// Text as a value: without quotation marks if it can't be misread.
-struct Quoted<'a>(&'a str);
+pub struct Quoted<'a>(pub &'a str);
 
 impl Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -30,7 +30,7 @@ pub use descriptors::{bound_clients, raise_file_limit};
 pub use filter::Filter;
 pub(crate) use journald::pass_on as pass_on_journal;
 pub use levels::log_levels;
-pub use line::{DETAIL_PREFIX, LogFormat, Speaker, write_event};
+pub use line::{DETAIL_PREFIX, LogFormat, Quoted, Speaker, write_event};
 pub use logging::{Log, LogOptions};
 pub use memory::{resident_bytes, size_in_proc};
 pub use pages::{manual_page, write_pages};

@@ -83,7 +83,7 @@ impl<'a> Action<'a> {
     }
 
     /// The key that it names, unless it has a range or other actions.
-    pub(super) const fn only_key(&self) -> Option<&'a [u8]> {
+    pub(crate) const fn only_key(&self) -> Option<&'a [u8]> {
         match self {
             Action::Change(operation) | Action::Attempt(operation) => Some(operation.key()),
             Action::Get { key }

@@ -21,6 +21,7 @@ mod polls;
 mod prepared;
 mod scans;
 mod streams;
+mod summary;
 mod watches;
 
 use std::any::Any;
@@ -34,6 +35,7 @@ use self::polls::Polls;
 use self::prepared::PreparedStores;
 use self::scans::Scans;
 use self::streams::Budget;
+pub use self::summary::describe;
 use self::watches::Watches;
 use crate::etcd;
 use crate::kv::{
@@ -53,7 +55,7 @@ use crate::redis::link::Update;
 use crate::wire::{MAX_CALLS_BYTES, RequestBody};
 
 /// The key-value store, as the machine of a node.
-pub const STORE: MachineType = MachineType::store::<Store>();
+pub const STORE: MachineType = MachineType::store::<Store>(describe);
 
 /// The feature level of clients that can read the answer to a nested transaction.
 const NESTED_ANSWERS_LEVEL: u32 = 3;

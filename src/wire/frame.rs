@@ -277,6 +277,11 @@ impl Frame {
         self.offset
     }
 
+    /// The length in bytes, with the header.
+    pub(super) const fn length(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// The bytes after the header.
     #[must_use]
     pub fn body(&self) -> Bytes {

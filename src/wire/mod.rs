@@ -10,6 +10,7 @@
 
 mod append;
 mod bootstrap;
+mod capture;
 mod chunk;
 mod codes;
 #[doc(hidden)]
@@ -31,6 +32,7 @@ mod request;
 mod roster;
 mod sighting;
 mod status;
+mod summary;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -66,6 +68,7 @@ pub(crate) use sighting::Sighting;
 pub use self::{
     append::{SplitAppend, encode_append_head, split_append},
     bootstrap::{BootstrapReply, encode_bootstrap},
+    capture::{Capture, CaptureError},
     deprecated::*,
     frame::{
         FRAME_HEADER_BYTES, Frame, Incoming, OpenFrame, encode_checkpoint_report, encode_follows,
@@ -81,6 +84,7 @@ pub use self::{
     },
     request::{encode_read, encode_write},
     roster::{Announcement, GatePort, ListedGate, Roster},
+    summary::{Describe, Field, Summary},
 };
 
 /// The protocol versions that this program supports.

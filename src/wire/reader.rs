@@ -92,12 +92,18 @@ impl FrameReader {
     /// hello first.
     #[must_use]
     pub fn calling(purpose: Purpose) -> FrameReader {
-        let traffic = match purpose {
+        let mut reader = FrameReader::new(Some(Handshake::Answer), Traffic::Nothing);
+        reader.expect_frames_for_caller(purpose);
+        reader
+    }
+
+    /// Accepts the frames that a node sends to a caller with this purpose.
+    pub(super) const fn expect_frames_for_caller(&mut self, purpose: Purpose) {
+        self.traffic = match purpose {
             Purpose::Peer => Traffic::Peers,
             Purpose::Client => Traffic::Replies,
             Purpose::Unknown(_) => Traffic::Nothing,
         };
-        FrameReader::new(Some(Handshake::Answer), traffic)
     }
 
     /// A reader for a stream of frames after the handshake.
@@ -157,6 +163,11 @@ impl FrameReader {
             }
         }
         Ok(Filled { bytes, end: FillEnd::Budget })
+    }
+
+    /// The message of the handshake that must arrive before any frame, until it was taken.
+    pub(super) const fn awaited_handshake(&self) -> Option<Handshake> {
+        self.handshake
     }
 
     /// The hello, once it has arrived completely. After it, the reader accepts the frames that fit

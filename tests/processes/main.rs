@@ -63,4 +63,5 @@ mod ui;
 mod upgrade;
 mod versions;
 mod watching;
+mod wire;
 mod with_gate;

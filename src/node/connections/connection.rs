@@ -103,8 +103,8 @@ pub(crate) struct Connection<S> {
     pub(crate) probed_for: Option<StartNumber>,
     /// The latest such start after which it has answered.
     pub(crate) outlived: Option<StartNumber>,
-    /// How many bytes were read and dropped since the connection began to close.
-    pub(crate) dropped_bytes: usize,
+    /// While the connection is closing: how many more bytes are read and dropped.
+    pub(crate) droppable_bytes: usize,
     /// What has passed over it since it was opened.
     pub(crate) traffic: Traffic,
 }
@@ -177,7 +177,7 @@ impl<S: Read + Write> Connection<S> {
             has_greeted_as_empty: false,
             probed_for: None,
             outlived: None,
-            dropped_bytes: 0,
+            droppable_bytes: 0,
             traffic: Traffic::default(),
         }
     }

@@ -12,12 +12,15 @@ use crate::machine::state::{Common, Replicated};
 use crate::machine::users::is_name;
 use crate::machine::{self, Bookmark, Commit, Error, Native, StateMachine};
 use crate::model::Incarnation;
+use crate::wire::Describe;
 
 /// Which state machine a node runs. For a program's own one, this holds the machine itself.
 #[derive(Clone)]
 pub struct MachineType {
     /// `None` for the key-value store.
     pub name: Option<&'static str>,
+    /// What the trace shows of its commands and queries.
+    pub(crate) describe: Describe,
     source: Source,
 }
 
@@ -30,14 +33,14 @@ enum Source {
 }
 
 impl MachineType {
-    pub(crate) const fn store<M: Served>() -> MachineType {
+    pub(crate) const fn store<M: Served>(describe: Describe) -> MachineType {
         let source = Source::Store {
             without_data: |common| {
                 Machine(M::serve(Replicated { common, ..Replicated::default() }))
             },
             loader: || Box::new(Loader::<M>::default()),
         };
-        MachineType { name: None, source }
+        MachineType { name: None, describe, source }
     }
 
     /// A program's own machine, for one node.
@@ -59,7 +62,11 @@ impl MachineType {
     }
 
     pub(super) fn shared<M: machine::Machine>(shared: Arc<Shared<M>>) -> MachineType {
-        MachineType { name: Some(M::NAME), source: Source::Own(shared) }
+        MachineType {
+            name: Some(M::NAME),
+            describe: |summary, _| summary,
+            source: Source::Own(shared),
+        }
     }
 
     /// The state before the first entry. A program's own machine must be empty already.

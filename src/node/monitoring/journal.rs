@@ -50,7 +50,7 @@ const USUAL_ELECTION_TIME: Duration = Duration::from_secs(3);
 const NODE: &str = module_path!();
 const RAFT: &str = "raft_node::raft";
 const STORAGE: &str = "raft_node::storage";
-const WIRE: &str = "raft_node::wire";
+pub(crate) const WIRE: &str = "raft_node::wire";
 
 /// Writes the log events.
 #[derive(Debug, Default)]

@@ -32,9 +32,11 @@ impl<O: Outside> Server<O> {
 
     /// Queues the whole frames that `encode` appends, to be sent before all entries.
     pub(super) fn send(&mut self, id: ConnectionId, encode: impl FnOnce(&mut BytesMut)) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
         encode(&mut self.state.scratch);
-        connection.out.push_urgent(self.state.scratch.split().freeze());
+        let frames = self.state.scratch.split().freeze();
+        self.trace_sent(Some(id), &frames, &[]);
+        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        connection.out.push_urgent(frames);
         self.mark_dirty(id);
     }
 

@@ -8,6 +8,7 @@ use log::Level;
 use super::Server;
 use super::over_limit::is_about_data;
 use super::phase::Phase;
+use super::trace::next_frame;
 use crate::machine::checkpoint::CheckpointReport;
 use crate::model::{Body, Member, Message, StartNumber};
 use crate::node::connections::connection::{Connection, ConnectionId, Stage};
@@ -17,7 +18,7 @@ use crate::node::driver::{ClientId, DriverInput};
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 use crate::tls::Failure;
-use crate::wire::{FillEnd, Foreign, Incoming, WireError};
+use crate::wire::{FillEnd, Foreign, Incoming, Summary, WireError};
 
 /// The most bytes that one turn reads from one connection.
 const READ_BYTES: usize = 256 << 10;
@@ -184,11 +185,10 @@ impl<O: Outside> Server<O> {
 
     fn closed_by_the_other(&mut self, id: ConnectionId) {
         let Some(connection) = self.state.connections.get(&id) else { return };
-        let reason = match connection.reader.at_end() {
-            Ok(()) => "the other side has closed the connection".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        self.close(id, &reason);
+        match connection.reader.at_end() {
+            Ok(()) => self.close(id, "the other side has closed the connection"),
+            Err(error) => self.close_for_violation(id, &error),
+        }
     }
 
     /// Handles the frames in the buffer. Returns whether more may be read.
@@ -201,6 +201,7 @@ impl<O: Outside> Server<O> {
                 Stage::Closing => return Ok(false),
                 Stage::Calling(to) => match connection.reader.answer() {
                     Ok(Some(answer)) => {
+                        self.trace_handshake(id, || Summary::of_answer(&answer));
                         self.answer_received(id, to, &answer)?;
                         continue;
                     }
@@ -209,6 +210,7 @@ impl<O: Outside> Server<O> {
                 },
                 Stage::Accepted => match connection.reader.hello() {
                     Ok(Some(hello)) => {
+                        self.trace_handshake(id, || Summary::of_hello(&hello));
                         self.hello_received(id, &hello)?;
                         continue;
                     }
@@ -239,7 +241,7 @@ impl<O: Outside> Server<O> {
                 Closed::Goodbye(_) | Closed::Wire(WireError::Foreign(Foreign::Tls(_))) => {
                     self.close_at(Level::Info, id, &closed.to_string());
                 }
-                Closed::Wire(_) => self.close(id, &closed.to_string()),
+                Closed::Wire(error) => self.close_for_violation(id, &error),
             }
             return Ok(false);
         }
@@ -256,7 +258,7 @@ impl<O: Outside> Server<O> {
     ) -> Result<Option<Incoming>, Closed> {
         let to = self.handshake.me().member;
         let Some(connection) = self.state.connections.get_mut(&id) else { return Ok(None) };
-        while let Some(frame) = connection.reader.frame()? {
+        while let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)? {
             let incoming = frame.decode()?;
             let serving = match (&mut self.phase, relation) {
                 (Phase::Serving(serving), Relation::Members) => Some(serving),
@@ -310,7 +312,9 @@ impl<O: Outside> Server<O> {
                 self.mark_ready(id);
                 return Ok(false);
             }
-            let Some(frame) = connection.reader.frame()? else { return Ok(true) };
+            let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)? else {
+                return Ok(true);
+            };
             self.state.requests_left -= 1;
             connection.traffic.requests += 1;
             match frame.decode()? {
@@ -349,7 +353,9 @@ impl<O: Outside> Server<O> {
                 self.mark_ready(id);
                 return Ok(false);
             }
-            let Some(frame) = connection.reader.frame()? else { return Ok(true) };
+            let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)? else {
+                return Ok(true);
+            };
             self.state.requests_left -= 1;
             match frame.decode()? {
                 Incoming::Request(request) => {

@@ -224,14 +224,18 @@ impl<O: Outside> Server<O> {
         {
             match output {
                 DriverOutput::ToPeer { peer, frames } => {
-                    self.queue(self.state.links.to(peer), &mut slow, |out| out.push_urgent(frames));
+                    let id = self.state.links.to(peer);
+                    self.trace_sent(id, &frames, &[]);
+                    self.queue(id, &mut slow, |out| out.push_urgent(frames));
                 }
                 DriverOutput::EntriesToPeer { peer, head, entries } => {
                     let id = self.state.links.to(peer);
+                    self.trace_sent(id, &head, &entries);
                     self.queue(id, &mut slow, |out| out.push_bulk(head, [entries]));
                 }
                 DriverOutput::ToClient { client, replies } => {
                     let id = ConnectionId(client.0 as usize);
+                    self.trace_sent(Some(id), &replies, &[]);
                     self.queue(Some(id), &mut slow, |out| out.push_urgent(replies));
                 }
                 DriverOutput::SendToPeers => self.write_to_nodes(),

@@ -32,6 +32,7 @@ mod shutdown;
 mod sightings;
 mod teardown;
 mod tls;
+mod trace;
 
 pub use self::flush::Unsent;
 

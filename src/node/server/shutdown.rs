@@ -36,11 +36,11 @@ impl<O: Outside> Server<O> {
             Exit::Clean => "the node has stopped",
             _ => "the node is stopping",
         };
+        let takes_frames = |stage| matches!(stage, Stage::Node { .. } | Stage::Client(_));
+        for id in self.connections_in(takes_frames) {
+            self.send(id, |out| encode_goodbye(text, out));
+        }
         for connection in self.state.connections.values_mut() {
-            if matches!(connection.stage, Stage::Node { .. } | Stage::Client(_)) {
-                encode_goodbye(text, &mut self.state.scratch);
-                connection.out.push_urgent(self.state.scratch.split().freeze());
-            }
             // Sends what the sockets accept at once, and doesn't wait for the rest.
             let _ = connection.write();
         }

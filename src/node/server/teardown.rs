@@ -12,9 +12,13 @@ use crate::node::connections::connection::{Callee, ConnectionId, Stage};
 use crate::node::connections::handshake::Relation;
 use crate::node::driver::{ClientId, DriverInput};
 use crate::node::outside::Outside;
+use crate::wire::{WireError, encode_goodbye};
 
 /// How long the last frames may take to be sent and read.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The same after a client's invalid frame. The client may read nothing until it has sent its whole pipeline.
+const PIPELINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long after its start a node doesn't warn that others can't be reached: they may be starting
 /// too.
@@ -23,7 +27,7 @@ const STARTING: Duration = Duration::from_secs(3);
 /// The most connections that are closing.
 pub(super) const MAX_CLOSING: usize = 64;
 
-/// The most bytes that a closing connection may still send. They are read and discarded.
+/// The most bytes that a refused connection may still send. They are read and discarded.
 const DROPPED_BYTES: usize = 1 << 20;
 
 impl<O: Outside> Server<O> {
@@ -118,9 +122,27 @@ impl<O: Outside> Server<O> {
         }
     }
 
+    /// Closes a connection whose other side has violated the protocol. A client is told its mistake.
+    pub(super) fn close_for_violation(&mut self, id: ConnectionId, error: &WireError) {
+        let Some(connection) = self.state.connections.get(&id) else { return };
+        let reason = error.to_string();
+        if !matches!(connection.stage, Stage::Client(_)) {
+            return self.close(id, &reason);
+        }
+        self.journal.client_gone(connection.remote, &reason);
+        self.send(id, |out| encode_goodbye(&reason, out));
+        // An admitted client could send any amount anyway, so only the time is limited.
+        self.begin_to_close(id, PIPELINE_TIMEOUT, usize::MAX);
+    }
+
     /// Closes a connection after the other side has read the queued frames, or after a timeout.
     pub(super) fn close_after_sending(&mut self, id: ConnectionId) {
+        self.begin_to_close(id, CLOSING_TIMEOUT, DROPPED_BYTES);
+    }
+
+    fn begin_to_close(&mut self, id: ConnectionId, timeout: Duration, droppable_bytes: usize) {
         let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        connection.droppable_bytes = droppable_bytes;
         let is_over_limit = connection.is_over_limit;
         let stage = mem::replace(&mut connection.stage, Stage::Closing);
         if let Stage::Node { member, .. } = stage {
@@ -131,7 +153,7 @@ impl<O: Outside> Server<O> {
             self.client_gone(client, is_over_limit);
         }
         self.state.deadlines.clear(Due::Hello(id));
-        self.state.deadlines.set(Due::Closing(id), self.now + CLOSING_TIMEOUT);
+        self.state.deadlines.set(Due::Closing(id), self.now + timeout);
         self.mark_ready(id);
         self.mark_dirty(id);
         self.state.closing.push_back(id);
@@ -177,9 +199,9 @@ impl<O: Outside> Server<O> {
                 }
                 Ok(count) => {
                     dropped += count;
-                    connection.dropped_bytes += count;
-                    if connection.dropped_bytes > DROPPED_BYTES {
-                        self.close(id, "the other side keeps sending after it was refused");
+                    match connection.droppable_bytes.checked_sub(count) {
+                        Some(left) => connection.droppable_bytes = left,
+                        None => self.close(id, "the other side keeps sending after it was refused"),
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

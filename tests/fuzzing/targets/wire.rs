@@ -7,11 +7,12 @@ use raft_node::kv::{
     Answer, Command, Event, InspectedPage, Inspection, KeyRange, KeyState, Lookup, Query,
     check_command,
 };
+use raft_node::kv_server::describe;
 use raft_node::model::{Append, Body, Malformed};
 use raft_node::wire::{
-    FRAME_HEADER_BYTES, FillEnd, Frame, FrameReader, Hello, HelloAnswer, Incoming, Kind, Purpose,
-    ReplyBody, RequestBody, Traffic, WireError, encode_bootstrap, encode_checkpoint_report,
-    encode_follows, encode_goodbye, encode_message,
+    Capture, FRAME_HEADER_BYTES, Field, FillEnd, Frame, FrameReader, Hello, HelloAnswer, Incoming,
+    Kind, Purpose, ReplyBody, RequestBody, Traffic, WireError, encode_bootstrap,
+    encode_checkpoint_report, encode_follows, encode_goodbye, encode_message,
 };
 
 use super::{assert_printable, mend};
@@ -43,6 +44,26 @@ pub fn wire(input: &[u8]) {
     let in_pieces = Said::by(side, &mut Socket { stream: &stream, most, turn: 0 });
     assert_eq!(said, in_pieces, "it depends on how the stream is cut");
     said.check(side, &stream);
+    let in_pieces = captured(io::BufReader::with_capacity(most, &stream[..]));
+    assert_eq!(captured(&stream[..]), in_pieces, "a capture depends on how it is cut");
+}
+
+/// Reads a stream as `raft-ctl log wire` does. Returns the offsets of its messages, and the error that ends it.
+fn captured(stream: impl io::BufRead) -> (Vec<u64>, Option<String>) {
+    let mut capture = Capture::open(stream, describe).expect("the source gives no error");
+    let mut offsets = Vec::new();
+    loop {
+        let (offset, summary) = match capture.next_message() {
+            Ok(Some(message)) => message,
+            Ok(None) => return (offsets, None),
+            Err(error) => return (offsets, Some(error.to_string())),
+        };
+        offsets.push(offset);
+        for (name, field) in summary.fields {
+            let is_harmful = matches!(&field, Field::Text(text) if text.contains(char::is_control));
+            assert!(!is_harmful, "{name} is {field:?}");
+        }
+    }
 }
 
 /// The side of the connection that is read.

@@ -28,6 +28,7 @@ mod tls;
 mod ui;
 mod usage;
 mod watch;
+mod wire;
 
 pub(crate) use arguments::{as_variables, read};
 pub(crate) use backup::{
@@ -65,6 +66,7 @@ pub(crate) use tls::TlsCommand;
 pub(crate) use ui::UiArgs;
 pub(crate) use usage::{DuArgs, GroupingArgs};
 pub(crate) use watch::WatchArgs;
+pub(crate) use wire::WireArgs;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
@@ -292,7 +294,7 @@ pub(crate) enum Command {
     /// Back up continuously, and restore any moment
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Read a log on disk, also of a running node; changes nothing
+    /// Read a log on disk, or a captured connection; changes nothing
     #[command(subcommand)]
     Log(LogCommand),
     /// Read the identity, term and vote of a node on disk

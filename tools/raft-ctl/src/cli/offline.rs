@@ -34,6 +34,8 @@ pub(crate) enum LogCommand {
     Diff(DiffArgs),
     /// Print the last entries
     Tail(TailArgs),
+    /// Decode the messages of a captured connection
+    Wire(super::WireArgs),
 }
 
 const LOG_HELP: &str = "\

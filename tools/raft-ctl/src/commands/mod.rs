@@ -48,6 +48,7 @@ mod ui;
 mod wait;
 mod watch;
 mod watchdog;
+mod wire;
 
 pub(crate) use nodes::unreachable_leader;
 pub(crate) use watchdog::run as run_as_watchdog;

@@ -50,6 +50,7 @@ pub(crate) fn run(
         LogCommand::Stat(args) => stat::run(args, global, out),
         LogCommand::Diff(args) => diff::run(args, global, out),
         LogCommand::Tail(args) => tail::run(args, global, out),
+        LogCommand::Wire(args) => super::wire::run(args, out),
     }
 }
 

@@ -1,0 +1,125 @@
+//! `raft-ctl log wire`.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
+use std::{env, fs};
+
+use raft_node::redis::{Batch, Call};
+
+use super::{decode, ping, request};
+use crate::bench::{assert_contains, in_project, program, tool};
+
+/// The messages of tests/wire-vectors.md, with their names.
+fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
+    let blocks = include_str!("../../wire-vectors.md").split("```hex ").skip(1);
+    let vectors = blocks.map(|block| {
+        let mut lines = block.lines().take_while(|line| *line != "```");
+        let name = lines.next().expect("a block has a name");
+        // A comment follows two spaces.
+        let digits = lines.flat_map(|line| line.split(' ').take_while(|word| !word.is_empty()));
+        (name, digits.map(|pair| u8::from_str_radix(pair, 16).expect("hexadecimal")).collect())
+    });
+    vectors.filter(|(name, _)| *name != "entry")
+}
+
+fn vector(wanted: &str) -> Vec<u8> {
+    let (_, bytes) = vectors().find(|(name, _)| *name == wanted).expect("the page has it");
+    bytes
+}
+
+#[test]
+fn every_message_has_its_line() {
+    let lines: String = vectors().map(|(_, bytes)| decode(&bytes, &[]).expect(0)).collect();
+    let path = in_project("tests/processes/wire/vectors.txt");
+    if env::var_os("UPDATE_GOLDEN").is_some() {
+        fs::write(&path, &lines).unwrap();
+    }
+    assert_eq!(lines, fs::read_to_string(path).unwrap());
+
+    let around = "v time level node label term role event peer address offset kind";
+    for line in lines.lines() {
+        let mut names: BTreeSet<&str> = around.split(' ').collect();
+        for (name, _) in line.split(' ').filter_map(|word| word.split_once('=')) {
+            assert!(names.insert(name), "{name} is taken: {line}");
+        }
+    }
+}
+
+#[test]
+fn both_directions_of_clients_and_peers_are_recognised() {
+    for (handshake, frame, kind) in [
+        ("hello of a client", "request write", "request"),
+        ("answer that accepts", "reply done", "reply"),
+        ("hello of a peer", "append", "append"),
+        // This is the only answer to a peer among the vectors.
+        ("answer that refuses", "heartbeat_reply", "heartbeat_reply"),
+    ] {
+        let [handshake, frame] = [handshake, frame].map(vector);
+        let capture = [handshake, frame.repeat(5_000)].concat();
+        let lines = decode(&capture, &["--json"]).expect(0);
+        assert_eq!(lines.lines().count(), 5_001);
+        let last: serde_json::Value = serde_json::from_str(lines.lines().last().unwrap()).unwrap();
+        assert_eq!(last["kind"], kind);
+        assert_eq!(last["offset"], capture.len() - frame.len());
+        assert_eq!(last["bytes"], frame.len());
+    }
+}
+
+fn delete(key: &[u8]) -> Vec<u8> {
+    [&[2, 0][..], &(key.len() as u32).to_le_bytes(), key].concat()
+}
+
+fn redis(line: &'static str) -> Vec<u8> {
+    let words = line.split(' ').map(Into::into).collect();
+    let call = Call { commands: vec![words], ..Call::default() };
+    [vec![12, 0], Batch { calls: vec![call], ..Batch::default() }.encode()].concat()
+}
+
+#[test]
+fn a_command_shows_only_its_name_and_its_first_key_which_is_cut_and_escaped() {
+    let etcd_put = b"\x0e\0\x0a\x0a\x12\x08\x12\x06\x0a\x01k\x12\x01v\x18\x01";
+    for (command, shown) in [
+        (delete("größe".as_bytes()), "del key=größe"),
+        (delete(b"a\n\x1b[2J\xff\xe2\x80\xae"), r"del key=a\n\u{1b}[2J\xff\u{202e}"),
+        (delete(b"a b=\"c"), r#"del key="a b=\"c""#),
+        (delete(&[b'k'; 65]), &format!("del key={}...", "k".repeat(64))),
+        (redis("EVALSHA secret 1 k secret"), "redis calls=1 call=evalsha key=k"),
+        (redis("secret secret"), "redis calls=1"),
+        (redis("ZUNIONSTORE"), "redis calls=1"),
+        (etcd_put.to_vec(), "etcd call=put key=k"),
+    ] {
+        let frame = request(&[vec![1], command].concat());
+        let line = decode(&frame, &[]).expect(0);
+        assert_contains(&line, &[&format!("operation=write command={shown} bytes=")]);
+    }
+}
+
+#[test]
+fn invalid_bytes_are_explained_after_the_valid_messages() {
+    for (bytes, valid, problem) in [
+        ([ping(), request(&[99]), ping()].concat(), 1, "frame at offset 23: request: operation"),
+        (ping().repeat(3)[..50].to_vec(), 2, "ended 4 bytes into a frame at offset 46"),
+        (ping()[1..].to_vec(), 0, "must begin with a hello"),
+        (b"GET /key HTTP/1.1\r\n".to_vec(), 0, "speaks HTTP"),
+        (b"\x16\x03\x01\x02\0\x01\0\x01\xfc".to_vec(), 0, "encrypted with TLS"),
+        (b"\xd4\xc3\xb2\xa1\x02\0\x04\0".to_vec(), 0, "tcpflow -r"),
+    ] {
+        let ran = decode(&bytes, &[]);
+        assert_contains(&ran.errors, &[problem]);
+        assert_eq!(ran.expect(7).lines().count(), valid, "{problem}");
+    }
+}
+
+#[test]
+fn a_message_from_a_pipe_is_printed_before_the_next_one_arrives() {
+    let mut command = program(&tool("raft-ctl"));
+    command.args(["log", "wire", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    for _ in 0..2 {
+        child.stdin.as_mut().unwrap().write_all(&ping()).unwrap();
+        assert_contains(&lines.next().unwrap().unwrap(), &["operation=ping"]);
+    }
+    assert!(child.wait().unwrap().success());
+}
