@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use rusqlite::config::DbConfig;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::types::ValueRef;
@@ -15,6 +16,8 @@ const NOT_DETERMINISTIC: &str = "random randomblob changes total_changes last_in
 
 pub(crate) fn connect(path: &Path) -> Result<Connection> {
     let db = Connection::open(path)?;
+    // A later column could turn a string in double quotes into its name, and so break an index.
+    db.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)?;
     // A commit needs no sync, since the node's log has its commands. A deferred foreign key would fail a whole batch.
     db.execute_batch(
         "PRAGMA auto_vacuum = FULL; PRAGMA journal_mode = WAL; PRAGMA journal_size_limit = 16000000;

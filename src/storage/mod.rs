@@ -95,5 +95,5 @@ pub use snapshot::{
 pub use space::Space;
 pub use survey::Survey;
 pub use unformed::{Beginning, Opened, Unformed};
-pub use view::{LogItem, LogView, PlacedEntry};
+pub use view::{Dates, LogItem, LogView, PlacedEntry};
 pub use work::{FileReport, FileWork, LogDone, LogReport, LogWork, Memo, Rotated};

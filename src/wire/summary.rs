@@ -262,6 +262,10 @@ impl Summary {
             ReplyBody::Part { read_index, .. } => {
                 summary.outcome("part").number("index", read_index.0)
             }
+            // The text may be the error of a program's own machine, which can quote a value.
+            ReplyBody::Refused { code: code @ super::RefusalCode::BadRequest, .. } => {
+                summary.outcome("refused").text("code", code.name())
+            }
             ReplyBody::Refused { code, leader, text } => summary
                 .outcome("refused")
                 .text("code", code.name())

@@ -26,6 +26,7 @@ UPDATE OR REPLACE old SET k = 'a'
 CREATE TABLE typed (a ANY, b REAL, c TEXT) STRICT
 INSERT INTO typed VALUES ('1', 9007199254740993, 1)
 CREATE INDEX i ON t (lower(s)) WHERE r > 0
+CREATE INDEX quoted ON t (s) WHERE s = "done" -- fails
 ANALYZE
 CREATE TRIGGER before_update BEFORE UPDATE ON t BEGIN UPDATE t SET s = s || '!'; END
 UPDATE t SET r = 2

@@ -71,7 +71,7 @@ fn every_command_names_damage_fails_and_reads_on() {
     let data = cluster.data_directory(1).display().to_string();
     let run = |line: &str| {
         let ran = cluster.try_ctl(&format!("log {}", line.replace("DIR", &data)));
-        assert_contains(&ran.err, &["is damaged", "checksum", &damaged.to_string()]);
+        assert_contains(&ran.all(), &["is damaged", "checksum", &damaged.to_string()]);
         ran.expect(7)
     };
     assert!(!run("diff good DIR").contains("equal"));
@@ -92,7 +92,7 @@ fn every_command_names_damage_fails_and_reads_on() {
     assert_eq!(stat["error"]["code"], "corrupt");
 
     let before = cluster.try_ctl(&format!("-n 1 log show {}", written[0]));
-    assert_contains(&before.err, &["warning: ", "is damaged"]);
+    assert_contains(&before.all(), &["warning: ", "is damaged"]);
     assert_contains(&before.expect(0), &["value-0-"]);
 }
 
@@ -179,7 +179,12 @@ fn assert_gets_true_date(cluster: &Cluster, key: &str) -> SystemTime {
 fn dates_are_true_after_an_outage_and_after_compaction() {
     const OUTAGE: Duration = Duration::from_secs(2);
     let mut cluster = Cluster::start_with(&Shape::LONE, NOTHING_STAYS);
+    let archive = Archive::local();
+    let mut archiver = archive.follow(&cluster, "");
+    archive.wait_until_complete(&cluster);
+    archiver.kill();
     put(&cluster, "early v");
+    wait_until("a checkpoint", || listed(&cluster, "tail --lines 1") == ["point hash here"]);
     cluster.node(1).shut_down();
     thread::sleep(OUTAGE);
     cluster.start_node(1);
@@ -193,6 +198,12 @@ fn dates_are_true_after_an_outage_and_after_compaction() {
         [r#"put "early" = "v""#]
     );
     assert_eq!(listed(&cluster, "dump --type put --since 1h").len(), 2);
+    let mut archiver = archive.follow(&cluster, "");
+    archive.wait_until_complete(&cluster);
+    archiver.kill();
+    let logged = objects(&cluster.ctl("-n 1 log dump --key early --json"));
+    let archived = objects(&archive.run(&cluster, "log --key early --json").expect(0));
+    assert_eq!(archived[0]["time"], logged[0]["date"]);
     compact(&cluster);
     assert_gets_true_date(&cluster, "compacted");
 }
@@ -204,7 +215,7 @@ fn a_log_below_the_level_of_dates_says_that_it_has_none() {
     cluster.ctl("snapshot trigger");
     assert_contains(&cluster.try_ctl("-n 1 log dump --key k").all(), &["Z~ ", "~ marks log time"]);
     let ran = cluster.try_ctl("-n 1 log dump --since 1h --type put,clock --json");
-    assert_contains(&ran.err, &["some entries have no date"]);
+    assert_contains(&ran.all(), &["some entries have no date"]);
     let [entry] = &objects(&ran.out)[..] else { panic!("{ran:?}") };
     assert_eq!(entry["date"], Value::Null);
 }
@@ -263,6 +274,10 @@ fn writes_that_did_not_happen_and_expiries_can_be_seen_in_log_and_archive() {
     let entries = objects(&cluster.ctl("-n 1 log dump --type incr --replay --json"));
     assert_eq!([&entries[0]["result"], &entries[0]["reason"]], ["refused", "not_a_number"]);
     assert_eq!(entries[1]["changes"][0]["value"], "2");
+
+    cluster.ctl("session close job");
+    cluster.try_ctl("put late v --client-id job --seq 2").expect(5);
+    assert_eq!(listed(&cluster, "dump --key late"), [r#"put? "late" = "v""#]);
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn a_log_that_is_being_written_is_never_taken_for_damaged() {
         }
     });
     let inspection = Inspection::open(RealDisk, &path).unwrap();
-    assert_eq!(inspection.range().unwrap(), Some((Index(1), Index(1598))));
+    assert_eq!(inspection.view().unwrap().range(), Some((Index(1), Index(1598))));
 }
 
 #[test]

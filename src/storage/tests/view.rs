@@ -134,3 +134,25 @@ fn damaged_and_missing_snapshots_are_found() {
     snapshots.iter().for_each(|path| disk.take_away(path));
     assert_eq!(damaged_files(), [root().join("snapshots")]);
 }
+
+#[test]
+fn a_lost_block_of_a_later_leader_casts_doubt_on_the_entries_before_it() {
+    for (term, keep, is_doubtful) in [(1, 4, false), (2, 2, true)] {
+        let (disk, mut node) = with_commands(3, 10);
+        append(&mut node.writer, id(1, keep), commands(term, keep + 1, 3, 10));
+        node.writer.perform(LogWork::Stop).unwrap();
+        let disk = disk.after_process_end();
+        disk.damage(&disk.files_with("seg")[0], |bytes| bytes[5120..5632].fill(0));
+        let view = inspect(&disk).view().unwrap();
+        assert_eq!((view.damage().len(), view.may_have_stale_entries()), (1, is_doubtful));
+    }
+}
+
+#[test]
+fn a_bad_end_of_a_single_segment_is_not_excused_as_torn() {
+    let disk = with_commands(3, 10).0.after_process_end();
+    let path = &disk.files_with("seg")[0];
+    disk.damage(path, |bytes| bytes[4608 + 64 + 40] ^= 1);
+    let view = LogView::of_segment(disk, path).unwrap();
+    assert_eq!((view.damage().len(), view.torn()), (1, None));
+}

@@ -205,14 +205,20 @@ impl<D: Disk> BlockReader<'_, D> {
         let floor = self.view.record.as_ref().map(|record| record.floor).unwrap_or_default();
         match self.ending {
             Ending::At(_) => Ok(true),
-            _ if !scan.is_end_lost(&self.head, floor) => Ok(false),
-            // A running node may have finished this block, and written others, during the search.
-            Ending::Open => {
-                self.window.invalidate();
-                Ok(self.block_after(scan.end)?.is_err())
+            // Without the rest of its directory, nothing shows that a bad end wasn't durable.
+            _ if self.view.record.is_none() && scan.written_to > self.head.aligned(scan.end) => {
+                self.is_still_unreadable(scan)
             }
+            _ if !scan.is_end_lost(&self.head, floor) => Ok(false),
+            Ending::Open => self.is_still_unreadable(scan),
             Ending::Unknown => Ok(true),
         }
+    }
+
+    /// A running node may have finished the block, and written others, during the search.
+    fn is_still_unreadable(&mut self, scan: &SegmentScan) -> Result<bool, StorageError> {
+        self.window.invalidate();
+        Ok(self.block_after(scan.end)?.is_err())
     }
 
     /// Decides whether the end of the log, where no durable block is lacking, is clean, torn or cut.

@@ -6,12 +6,12 @@ use crate::model::{Bootstrap, ClockOffset, EntryHeader, EntryKind, EntryRef, Ind
 
 /// The offsets of a log, each by its term and its first entry. There are few in a term.
 #[derive(Debug, Default)]
-pub(super) struct Dates(BTreeMap<(Term, Index), ClockOffset>);
+pub struct Dates(BTreeMap<(Term, Index), ClockOffset>);
 
 impl Dates {
     /// Takes in the offset that an entry has, if any.
     #[inline]
-    pub(super) fn learn(&mut self, entry: &EntryRef<'_>) {
+    pub fn learn(&mut self, entry: &EntryRef<'_>) {
         let offset = match entry.kind() {
             EntryKind::CLOCK => ClockOffset::decode(entry.payload()).ok(),
             EntryKind::CHECKPOINT => ClockOffset::of_checkpoint(entry.payload()).ok().flatten(),
@@ -23,7 +23,9 @@ impl Dates {
         }
     }
 
-    pub(super) fn date_nanos(&self, entry: EntryHeader) -> Option<u64> {
+    /// When an entry was made, in nanoseconds since 1970.
+    #[must_use]
+    pub fn date_nanos(&self, entry: EntryHeader) -> Option<u64> {
         let (term, index) = (entry.id.term, entry.id.index);
         let (_, offset) = self.0.range((term, Index::ZERO)..=(term, index)).next_back()?;
         Some(offset.date_nanos(entry.time))

@@ -15,7 +15,7 @@ use std::io::ErrorKind::{NotFound, UnexpectedEof};
 use std::path::Path;
 use std::sync::Arc;
 
-use self::dates::Dates;
+pub use self::dates::Dates;
 pub use self::entries::{LogItem, PlacedEntry};
 use self::runs::Runs;
 use super::hard_state::Record;
@@ -46,6 +46,7 @@ pub struct LogView<D: Disk> {
     dates: Dates,
     /// Whether damage precedes the next block, so that this may build on unknown entries.
     follows_damage: bool,
+    may_have_stale_entries: bool,
     /// Whether the view is being [advanced](LogView::advance).
     is_following: bool,
     notes: Vec<String>,
@@ -112,6 +113,9 @@ impl<D: Disk> LogView<D> {
         let ordinal = head.map_or(0, |head| head.ordinal);
         let mut view = LogView::empty(disk, layout, Access::Read);
         view.add_segments(&[SegmentFile { name, ordinal, first: Index::ZERO, head }], false)?;
+        view.notes.push(
+            "only the whole directory can show that nothing is missing at the end".to_owned(),
+        );
         Ok(view)
     }
 
@@ -125,6 +129,7 @@ impl<D: Disk> LogView<D> {
             runs: Runs::default(),
             dates: Dates::default(),
             follows_damage: false,
+            may_have_stale_entries: false,
             is_following: false,
             notes: Vec::new(),
             torn: None,
@@ -184,6 +189,12 @@ impl<D: Disk> LogView<D> {
     #[must_use]
     pub fn damage(&self) -> &[Corruption] {
         &self.damage
+    }
+
+    /// Whether lost blocks of a later leader may have replaced entries that the view still has.
+    #[must_use]
+    pub const fn may_have_stale_entries(&self) -> bool {
+        self.may_have_stale_entries
     }
 
     /// The unfinished block that a crash has left at the end.

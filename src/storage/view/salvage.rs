@@ -33,18 +33,22 @@ impl<D: Disk> BlockReader<'_, D> {
         let start = self.head.aligned(scan.end);
         let damaged = self.head_at(start)?;
         let next = self.next_head(start..scan.written_to)?;
+        let ending = match self.ending {
+            Ending::At(last) => Some(last),
+            Ending::Unknown | Ending::Open => None,
+        };
+        let until = next.map(|next| next.before).or(ending);
         if let Some(damaged) = damaged {
             self.view.runs.end_at(damaged.before.index);
         }
-        let ending = match self.ending {
-            Ending::At(last) => Some(last.index),
-            Ending::Unknown | Ending::Open => None,
-        };
+        let end = next.map_or(scan.written_to, |next| next.offset);
+        if damaged.is_none_or(|damaged| self.head.aligned(damaged.end()) < end) {
+            self.view.note_lost_blocks(until);
+        }
         let last_of_block = damaged.map(|damaged| damaged.last_index());
-        let last = next.map(|next| next.before.index).or(ending).or(last_of_block);
+        let last = until.map(|until| until.index).or(last_of_block);
         self.report(scan, last);
 
-        let end = next.map_or(scan.written_to, |next| next.offset);
         let limit = next.map_or(self.window.length(), |next| next.offset);
         self.add_intact_entries(start + BLOCK_HEAD_BYTES as u64..end, limit)?;
         self.view.runs.interrupt();

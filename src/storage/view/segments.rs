@@ -37,7 +37,7 @@ impl<D: Disk> LogView<D> {
                 self.add_blocks(Ending::of(file, next))?;
             }
             if let Some(next) = next.filter(|next| !next.follows(file)) {
-                let until = next.head.ok().map(|head| head.before.index);
+                let until = next.head.ok().map(|head| head.before);
                 self.add_missing(file.ordinal.saturating_add(1)..next.ordinal, until);
             }
         }
@@ -162,10 +162,18 @@ impl<D: Disk> LogView<D> {
             .is_some_and(|first| !first.head.reset && first.head.before != LogId::ORIGIN)
     }
 
-    fn add_missing(&mut self, ordinals: Range<u64>, until: Option<Index>) {
+    fn add_missing(&mut self, ordinals: Range<u64>, until: Option<LogId>) {
+        self.note_lost_blocks(until);
         let first = self.runs.last.next();
-        let entries = Some((first, until.filter(|last| *last >= first)));
+        let entries = Some((first, until.map(|last| last.index).filter(|last| *last >= first)));
         self.add_damage("", 0, describe_missing(&ordinals), entries);
+    }
+
+    /// Blocks are lost, after which the log ended with `until`. Only another leader replaces entries.
+    pub(super) fn note_lost_blocks(&mut self, until: Option<LogId>) {
+        let latest_term = self.record.as_ref().map(|record| record.hard_state.term);
+        let term_after = until.map(|last| last.term).or(latest_term);
+        self.may_have_stale_entries |= term_after != self.runs.term_at(self.runs.last);
     }
 
     /// Notes damage in the file of this name. An empty name is the log's directory.

@@ -1,9 +1,10 @@
 //! `backup log`: print archived entries, so that an operator can find the one that did harm.
 
-use raft_node::model::Index;
+use raft_node::model::{EntryRef, Index};
+use raft_node::storage::Dates;
 
 use super::{check_is_unique, nothing_archived, open, read_logs};
-use crate::archive::{Catalog, Name, Reader};
+use crate::archive::{Catalog, Name, Reader, WallTime};
 use crate::cli::ArchivedLogArgs;
 use crate::codes::Code;
 use crate::commands::entries::{Date, Filter, Layout, Printer, Replay, Selector};
@@ -11,6 +12,9 @@ use crate::commands::snapshot::state;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
+
+/// How much later than the log's date the archiver's time may be.
+const TOLERANCE_MS: u64 = 750;
 
 pub(super) fn run(args: &ArchivedLogArgs, out: &mut Output) -> Result<Exit, CliError> {
     let (reader, catalog) = open(&args.archive)?;
@@ -26,6 +30,7 @@ pub(super) fn run(args: &ArchivedLogArgs, out: &mut Output) -> Result<Exit, CliE
     });
     let mut selector = Selector::new(filter.clone(), replay)?;
     let mut printer = Printer::new(Layout::of(out, args.listing.full), filter.clone());
+    let mut dates = Dates::default();
     let mut exit = Exit::Done;
     let mut seen: Option<Index> = None;
     'files: for read in read_logs(&reader, &names) {
@@ -37,9 +42,12 @@ pub(super) fn run(args: &ArchivedLogArgs, out: &mut Output) -> Result<Exit, CliE
                 continue;
             }
         };
-        for entry in file.entries.iter().flat_map(|batch| batch.iter()) {
+        let entries = || file.entries.iter().flat_map(|batch| batch.iter());
+        // An offset follows the first entry that it dates.
+        entries().for_each(|entry| dates.learn(&entry));
+        for entry in entries() {
             let index = entry.id().index;
-            let time = file.name.moment.at(entry.time()).wall;
+            let time = date_of(entry, &file.name, &dates);
             // Files may overlap.
             if Some(index) <= seen {
                 continue;
@@ -59,6 +67,13 @@ pub(super) fn run(args: &ArchivedLogArgs, out: &mut Output) -> Result<Exit, CliE
     printer.finish(out)?;
     selector.warn();
     Ok(exit)
+}
+
+/// The archiver's time, by which `restore` goes, unless the log shows that an outage has made it too late.
+fn date_of(entry: EntryRef<'_>, file: &Name, dates: &Dates) -> WallTime {
+    let estimate = file.moment.at(entry.time()).wall;
+    let date = dates.date_nanos(entry.header()).map(WallTime::of_nanos);
+    date.filter(|date| date.0 + TOLERANCE_MS < estimate.0).unwrap_or(estimate)
 }
 
 /// Loads the newest base before the wanted entries, or else the oldest.

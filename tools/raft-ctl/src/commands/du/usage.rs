@@ -162,10 +162,9 @@ mod tests {
             let limit = random.random_range(1..9);
             let found = largest(&keys, 0, depth, limit);
 
-            let usage = Usage::new(0, depth, b"/:", limit);
             let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
             for key in &keys {
-                let prefix = &key[..usage.end_of_parts(key.as_bytes())];
+                let prefix = &key[..end_of_parts(key.as_bytes(), depth, b"/:")];
                 *sums.entry(prefix).or_default() += Sum { bytes: key.len() as u64 + 100, keys: 1 };
             }
             let mut sums: Vec<(Sum, &str)> =

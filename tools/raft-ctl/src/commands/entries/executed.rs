@@ -70,6 +70,11 @@ pub(super) fn parts<'a>(executed: &Executed<'a>, filter: &Filter) -> Vec<Part<'a
         } else if Write::of_effect((key, effect))
             .map_or(!filter.has_keys(), |write| filter.admits_write(write))
         {
+            // A flush deletes in ascending order, so a step back shows that another command has ended.
+            if deleted.last().is_some_and(|last| *last >= key) {
+                deleted.clear();
+                deletions_start = parts.len();
+            }
             parts.push(Part::Effect(key, effect));
             deleted.push(key);
         }

@@ -20,6 +20,8 @@ pub(in crate::commands) struct Selected<'a> {
     pub(in crate::commands) date: Date,
     /// An earlier entry with the same request.
     pub(super) repeats: Option<Index>,
+    /// Whether an earlier entry has asked to close its session.
+    pub(super) follows_closing: bool,
     pub(super) replayed: Option<Replayed>,
     /// False if it was selected only for the keys that have expired with it.
     pub(super) is_wanted: bool,
@@ -30,7 +32,7 @@ pub(in crate::commands) struct Selected<'a> {
 pub(in crate::commands) struct EntryObject<'a> {
     index: u64,
     term: u64,
-    /// Log time in a node's log, and the archiver's time in an archive.
+    /// Log time in a node's log, and the date in an archive.
     time: WallTime,
     #[serde(skip_serializing_if = "Option::is_none")]
     time_nanoseconds: Option<u64>,
@@ -60,6 +62,7 @@ impl<'a> Selected<'a> {
             decoded: Decoded::of(entry),
             date,
             repeats: None,
+            follows_closing: false,
             replayed: None,
             is_wanted: true,
         }
@@ -67,7 +70,9 @@ impl<'a> Selected<'a> {
 
     /// Whether only a replay can tell if its writes have happened.
     pub(super) fn is_uncertain(&self) -> bool {
-        self.replayed.is_none() && self.repeats.is_none() && self.decoded.is_conditional()
+        self.replayed.is_none()
+            && self.repeats.is_none()
+            && (self.follows_closing || self.decoded.is_conditional())
     }
 
     pub(in crate::commands) fn object(&self, placed: Option<PlacedEntry<'a>>) -> EntryObject<'a> {

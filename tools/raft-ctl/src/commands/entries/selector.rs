@@ -1,8 +1,9 @@
 //! Takes all entries in order, and returns the wanted ones with what is known of their outcome.
 
+use raft_node::kv::Command;
 use raft_node::model::{EntryRef, Index};
 
-use super::decoded::Decoded;
+use super::decoded::{Body, Decoded};
 use super::filter::{Date, Filter};
 use super::repeats::{REMEMBERED_REQUESTS, Repeats};
 use super::replay::{Replay, Replayed, Verdict};
@@ -49,7 +50,11 @@ impl Selector {
         let index = entry.id().index;
         let decoded = Decoded::of(entry);
         let mut replayed = self.replay(&decoded)?;
-        let first_attempt = decoded.session().and_then(|part| self.repeats.note(part, index));
+        let first_attempt =
+            decoded.session().and_then(|part| self.repeats.note(part.id, part.number, index));
+        if let Body::Command(Command::CloseSession(session)) = decoded.body {
+            self.repeats.note_closing(session, index);
+        }
         self.has_seen_user |= decoded.user.is_some();
         self.has_guessed_date |= date.known().is_none() && self.filter.has_times();
         if !self.filter.admits_place(index, date) {
@@ -66,7 +71,8 @@ impl Selector {
             None => first_attempt,
         };
         let is_wanted = self.filter.admits(&decoded);
-        let selected = Selected { decoded, date, repeats, replayed, is_wanted };
+        let follows_closing = decoded.session().is_some_and(|part| self.repeats.is_closed(part.id));
+        let selected = Selected { follows_closing, decoded, date, repeats, replayed, is_wanted };
         Ok((is_wanted || has_expiries).then_some(selected))
     }
 

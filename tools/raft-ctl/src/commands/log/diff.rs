@@ -149,6 +149,7 @@ fn first_difference(
 /// One step of the intact entries from `first` to `last`.
 fn fingerprints(source: &Source, first: Index, last: Index) -> Result<Vec<Fingerprint>, CliError> {
     let mut found = Vec::new();
+    let mut compacted = None;
     source.view.read(first..=last, &mut |item| {
         match item {
             LogItem::Entry(placed) => {
@@ -159,14 +160,16 @@ fn fingerprints(source: &Source, first: Index, last: Index) -> Result<Vec<Finger
                     checksum: placed.entry.checksum(),
                 });
             }
-            LogItem::Compacted { first, last } => {
-                log::warn!("entries {first}..{last}: {COMPACTED}")
-            }
+            LogItem::Compacted { first, last } => compacted = Some((first, last)),
             LogItem::Damaged { .. } => {}
         }
         if found.len() < STEP_ENTRIES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    Ok(found)
+    match compacted {
+        Some((first, last)) => Err(CliError::local(format!("entries {first}..{last}"), COMPACTED)
+            .hint("run the command again")),
+        None => Ok(found),
+    }
 }
 
 /// Prints the entry of both logs, and what the difference means.

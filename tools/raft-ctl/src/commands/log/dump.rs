@@ -19,6 +19,7 @@ pub(super) fn run(args: &DumpArgs, global: &Global, out: &mut Output) -> Result<
     let last = *filter.indexes.end();
     let printed = listing.print(&source, last, out);
     listing.warn();
+    source.note_beginning(&filter);
     // Damage is named even if `head` has closed the pipe.
     source.check_up_to(last).and(printed)?;
     source.note_live(out)?;

@@ -31,7 +31,7 @@ impl Listing {
     ) -> Result<Listing, CliError> {
         let selector = selector(source, filter, args)?;
         Ok(Listing {
-            next: selector.first_needed().max(source.view.base().index.next()),
+            next: selector.first_needed(),
             selector,
             printer: Printer::new(Layout::of(out, args.full), filter.clone()),
             first_wanted: *filter.indexes.start(),
@@ -45,10 +45,6 @@ impl Listing {
         last: Index,
         out: &mut Output,
     ) -> Result<(), CliError> {
-        let base = source.view.base().index;
-        if self.next <= base {
-            self.remark((self.next, base), COMPACTED, out)?;
-        }
         let read = source.read(self.next..=last, |item| match item {
             LogItem::Entry(placed) => {
                 let date = source.date(placed.entry.header());

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use crate::archive::WallTime;
 use crate::cli::Global;
 use crate::codes::Code;
-use crate::commands::entries::Date;
+use crate::commands::entries::{Date, Filter};
 use crate::context::data_directory;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -106,11 +106,28 @@ impl Source {
             .hint(format!(
                 "only intact entries were read; `raft-ctl log verify {path}` says what to do"
             ));
+        if self.view.may_have_stale_entries() {
+            return Err(error.detail(
+                "a later leader's blocks may be lost, so the entries before them may never have been committed",
+            ));
+        }
         if damage.iter().all(|damage| damage.intact_to() >= last) {
             log::warn!("{}", error.summary());
             return Ok(());
         }
         Err(error)
+    }
+
+    /// Says where the log begins, so that an empty answer isn't taken for "never".
+    pub(super) fn note_beginning(&self, filter: &Filter) {
+        let base = self.view.base().index;
+        let is_search = !filter.admits_all() || filter.indexes != Filter::ALL.indexes;
+        if is_search && base > Index::ZERO && *filter.indexes.start() <= base {
+            output::note(&format!(
+                "note: this log begins with entry {}; only an archive has earlier ones",
+                base.next()
+            ));
+        }
     }
 
     /// Warns that the last entries of a running node may not be durable yet.

@@ -92,6 +92,7 @@ pub(super) fn run(args: &StatArgs, global: &Global, out: &mut Output) -> Result<
         }
         Ok(())
     })?;
+    source.note_beginning(&filter);
     let outcome = source.check_up_to(*filter.indexes.end()).map(|()| Exit::Done);
     let limit = args.grouping.limit as usize;
     if out.is_json() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_node::model::Index;
 use raft_node::storage::LogItem;
 
-use super::listing::{Listing, selector};
+use super::listing::{COMPACTED, Listing, selector};
 use super::source::Source;
 use crate::cli::{Global, TailArgs};
 use crate::commands::entries::{Filter, Layout};
@@ -17,6 +17,8 @@ use crate::signals;
 
 /// How often the log is checked for new entries.
 const INTERVAL: Duration = Duration::from_millis(100);
+
+const REPLACED: &str = "never committed, and now replaced";
 
 const NO_END: Index = Index(u64::MAX);
 
@@ -43,15 +45,15 @@ pub(super) fn run(args: &TailArgs, global: &Global, out: &mut Output) -> Result<
         out.pause(INTERVAL)?;
         let last_seen = source.last();
         let first_new = source.view.advance(directory)?;
-        if first_new <= last_seen {
-            listing.printer.remark(
-                (first_new, last_seen),
-                "never committed, and now replaced",
-                out,
-            )?;
-            // A replay can't go back, so everything begins anew.
-            drop(listing);
+        if first_new <= last_seen.max(source.view.base().index) {
+            // A replay can neither go back nor skip entries, so everything begins anew.
             source = Source::at(source.path)?;
+            for (last, what) in [(last_seen, REPLACED), (source.view.base().index, COMPACTED)] {
+                if first_new <= last {
+                    listing.printer.remark((first_new, last), what, out)?;
+                }
+            }
+            drop(listing);
             filter.indexes = first_new..=NO_END;
             listing = Listing::new(&source, &filter, &args.listing, out)?;
         }

@@ -173,7 +173,9 @@ fn damage_text(damage: &Corruption, source: &Source) -> String {
         None => "something".to_owned(),
     };
     let advice = match damage.is_held_by_others() {
-        _ if source.directory.is_none() => "the other nodes' logs have the same entries",
+        _ if source.directory.is_none() => {
+            "verify the whole directory, which tells that from a crash's torn end"
+        }
         true if source.is_live() => {
             "restart the node while the others are up, and it repairs itself"
         }
