@@ -12,12 +12,12 @@ fn an_entry_of_an_unknown_kind_stops_the_machine_and_changes_nothing() {
     fed.put(b"k", b"v");
     let before = (fed.machine.applied(), fed.machine.state_hash(), fed.machine.log_time());
     fed.time += SECOND;
-    let error = fed.entry(EntryKind(9), b"anything").unwrap_err();
-    assert!(matches!(error, ApplyError::NewerKind { kind: EntryKind(9), .. }));
+    let error = fed.entry(EntryKind(99), b"anything").unwrap_err();
+    assert!(matches!(error, ApplyError::NewerKind { kind: EntryKind(99), .. }));
     assert_eq!(
         error.to_string(),
         format!(
-            "entry 2@3 is of kind 9, which version {} doesn't know; nothing is lost: start a \
+            "entry 2@3 is of kind 99, which version {} doesn't know; nothing is lost: start a \
              newer version of raft on this directory",
             env!("CARGO_PKG_VERSION")
         )

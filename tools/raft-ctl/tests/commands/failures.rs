@@ -51,7 +51,8 @@ fn an_object_names_the_arguments_that_are_wrong() {
     };
     let missing = "the following required arguments were not provided:";
     assert_eq!(said("get --json"), format!("{missing} <KEY>..."));
-    assert_eq!(said("log show --json"), format!("{missing} <DIR>, <INDEX>"));
+    assert_eq!(said("backup restore --json"), format!("{missing} <TARGET>, <FILE>"));
+    assert_eq!(said("log show --json"), "<INDEX> is missing");
     assert_eq!(
         said("watch --key k --from a --to b --json"),
         "the argument '--key <KEY>' cannot be used with: --from <KEY>, --to <KEY>"
@@ -223,7 +224,7 @@ fn numbers_that_are_none_are_named() {
     for (arguments, said) in [
         (&["incr", "k", "many"][..], "'[BY]': expected a whole number from -9223372036854775808"),
         (&["wait", "--applied", "x"], "'--applied <INDEX>': expected a whole number"),
-        (&["log", "show", "/nowhere", "x"], "'<INDEX>': expected a whole number"),
+        (&["log", "show", "/nowhere", "x"], "'[INDEX]': expected a whole number"),
     ] {
         raft_ctl(&[&endpoint, arguments].concat(), b"").exits(2).says(said);
     }

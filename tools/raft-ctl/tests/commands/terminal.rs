@@ -60,9 +60,9 @@ fn entries_of_a_log_fit_the_terminal() {
     let path = path.display().to_string();
     let shown = on_terminal(80, &["log", "dump", &path]);
     check(&shown, 80);
-    assert!(shown.contains("index    term  log time                 type  data\n"), "{shown}");
+    assert!(shown.contains("index    term  date                      type  data\n"), "{shown}");
     assert!(shown.contains("put   \"user:1\" = \"ann\"\n"), "{shown}");
-    let wide = on_terminal(140, &["log", "tail", &path]);
+    let wide = on_terminal(160, &["log", "tail", &path]);
     assert!(wide.contains("segment:offset") && wide.contains("crc"), "{wide}");
     for full in [
         on_terminal(80, &["log", "dump", "--full", &path]),
