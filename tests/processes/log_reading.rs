@@ -45,7 +45,7 @@ fn listed(cluster: &Cluster, line: &str) -> Vec<String> {
 
 /// Writes and takes snapshots until the node has removed all segments that it has now.
 fn compact(cluster: &Cluster) {
-    let newest = files(cluster, 1, "log", ".seg").pop().expect("there is a segment");
+    let newest = files(cluster, 1, "log", "seg").pop().expect("there is a segment");
     let value = "x".repeat(1 << 19);
     let mut client = cluster.client();
     wait_until("the compaction", || {
@@ -63,7 +63,7 @@ fn every_command_names_damage_fails_and_reads_on() {
     cluster.node(1).shut_down();
     copy(&cluster.data_directory(1), &cluster.directory().join("good"));
     let mut intact = indexes(&cluster.ctl("log dump good --json"));
-    let segment = files(&cluster, 1, "log", ".seg").remove(0);
+    let segment = files(&cluster, 1, "log", "seg").remove(0);
     flip(&segment, offset_of(&segment, "value-4-"));
     let (damaged, later) = (written[4], written[15]);
     intact.retain(|index| *index != damaged);
@@ -71,7 +71,7 @@ fn every_command_names_damage_fails_and_reads_on() {
     let data = cluster.data_directory(1).display().to_string();
     let run = |line: &str| {
         let ran = cluster.try_ctl(&format!("log {}", line.replace("DIR", &data)));
-        assert_contains(&ran.all(), &["is damaged", "checksum", &damaged.to_string()]);
+        assert_contains(&ran.errors, &["is damaged", "checksum", &damaged.to_string()]);
         ran.expect(7)
     };
     assert!(!run("diff good DIR").contains("equal"));
@@ -92,7 +92,7 @@ fn every_command_names_damage_fails_and_reads_on() {
     assert_eq!(stat["error"]["code"], "corrupt");
 
     let before = cluster.try_ctl(&format!("-n 1 log show {}", written[0]));
-    assert_contains(&before.all(), &["warning: ", "is damaged"]);
+    assert_contains(&before.errors, &["warning: ", "is damaged"]);
     assert_contains(&before.expect(0), &["value-0-"]);
 }
 
@@ -104,7 +104,7 @@ fn a_snapshot_is_listed_and_its_damage_is_found_and_mended_as_advised() {
     }
     cluster.ctl("snapshot trigger");
     cluster.node(1).shut_down();
-    let snapshot = files(&cluster, 1, "snapshots", ".snap").remove(0);
+    let snapshot = files(&cluster, 1, "snapshots", "snap").remove(0);
     let show = |options| format!("snapshot show {} {options}", snapshot.display());
     assert_eq!(cluster.ctl(&show("--keys")), "\"a:1\"\n\"a:2\"\n\"b\"\n");
     assert_eq!(cluster.ctl(&show("--prefix b --values")), "\"b\" = \"third\"\n");
@@ -134,7 +134,7 @@ fn readers_of_a_running_node_outlast_its_compactions_and_restarts() {
     let mut client = cluster.client();
     wait_until("several segments", || {
         client.put_until_done("filler", &value);
-        files(&cluster, 1, "log", ".seg").len() > 2
+        files(&cluster, 1, "log", "seg").len() > 2
     });
     let last = put(&cluster, "mark before");
     let mut follower = cluster.start_ctl("-n 1 log tail -f --key mark");
@@ -186,7 +186,7 @@ fn dates_are_true_after_an_outage_and_after_compaction() {
     put(&cluster, "early v");
     wait_until("a checkpoint", || listed(&cluster, "tail --lines 1") == ["point hash here"]);
     cluster.node(1).shut_down();
-    thread::sleep(OUTAGE);
+    thread::sleep(OUTAGE); // pauses a process
     cluster.start_node(1);
     let restart = humantime::format_rfc3339_millis(assert_gets_true_date(&cluster, "late"));
     assert_eq!(
@@ -215,7 +215,7 @@ fn a_log_below_the_level_of_dates_says_that_it_has_none() {
     cluster.ctl("snapshot trigger");
     assert_contains(&cluster.try_ctl("-n 1 log dump --key k").all(), &["Z~ ", "~ marks log time"]);
     let ran = cluster.try_ctl("-n 1 log dump --since 1h --type put,clock --json");
-    assert_contains(&ran.all(), &["some entries have no date"]);
+    assert_contains(&ran.errors, &["some entries have no date"]);
     let [entry] = &objects(&ran.out)[..] else { panic!("{ran:?}") };
     assert_eq!(entry["date"], Value::Null);
 }

@@ -109,7 +109,9 @@ fn a_torn_end_is_told_from_damage() {
     torn.damage(&segment, |bytes| bytes[4096 + 80] ^= 1);
     let verification = inspect(&torn).verify().unwrap();
     assert_eq!(verification.verdict, Integrity::Corrupt);
-    let [Finding::Damage(damage)] = &verification.findings[..] else { panic!("{verification:?}") };
+    let [Finding::Torn(_), Finding::Damage(damage)] = &verification.findings[..] else {
+        panic!("{verification:?}")
+    };
     assert_eq!(damage.entries.map(|(first, _)| first), Some(Index(1)));
     assert!(start(&torn).is_err());
 }

@@ -50,7 +50,7 @@ impl<D: Disk> BlockReader<'_, D> {
         self.report(scan, last);
 
         let limit = next.map_or(self.window.length(), |next| next.offset);
-        self.add_intact_entries(start + BLOCK_HEAD_BYTES as u64..end, limit)?;
+        self.add_intact_entries(start + BLOCK_HEAD_BYTES as u64..end, limit, damaged)?;
         self.view.runs.interrupt();
         if let Some(last) = last_of_block.filter(|last| *last > self.view.runs.last) {
             self.view.runs.end_at(last);
@@ -80,7 +80,12 @@ impl<D: Disk> BlockReader<'_, D> {
     }
 
     /// Adds the intact entries that begin in `within`, and end by `limit`.
-    fn add_intact_entries(&mut self, within: Range<u64>, limit: u64) -> Result<(), StorageError> {
+    fn add_intact_entries(
+        &mut self,
+        within: Range<u64>,
+        limit: u64,
+        block: Option<BlockHead>,
+    ) -> Result<(), StorageError> {
         let mut offset = within.start;
         let mut intact_to = offset;
         let mut wrong_checksums = 0;
@@ -98,7 +103,9 @@ impl<D: Disk> BlockReader<'_, D> {
                 Probe::Damaged { index, end } => {
                     wrong_checksums += 1;
                     // A value may hold anything, even entries. So it is skipped if its length is right.
-                    let is_length_right = self.is_padding(end, within.end)?
+                    let ends_block =
+                        |block: BlockHead| (block.last_index(), block.end()) == (index, end);
+                    let is_length_right = block.is_some_and(ends_block)
                         || self.peek(end)?.is_some_and(|(_, found)| found == index.next());
                     offset = if is_length_right { end } else { offset + 1 };
                 }
@@ -135,14 +142,5 @@ impl<D: Disk> BlockReader<'_, D> {
 
     fn peek(&mut self, offset: u64) -> Result<Option<(usize, Index)>, StorageError> {
         Ok(EntryRef::peek(self.window.get(offset, ENTRY_HEADER_BYTES)?))
-    }
-
-    /// Whether only padding lies between `offset` and `end`.
-    fn is_padding(&mut self, offset: u64, end: u64) -> Result<bool, StorageError> {
-        if self.head.aligned(offset) < end {
-            return Ok(false);
-        }
-        let bytes = self.window.get(offset, end.saturating_sub(offset) as usize)?;
-        Ok(bytes.iter().all(|byte| *byte == 0))
     }
 }

@@ -216,8 +216,9 @@ fn an_operator_finds_a_flushall_and_gets_one_prefix_back_into_the_running_cluste
     }
     archive.wait_until_complete(&cluster);
 
-    let log = archive.run(&cluster, &format!("log --from {}", before.trim())).expect(0);
-    let harm = log.lines().find(|line| line.contains("del \"other\"")).expect(&log);
+    let search = format!("log --from {} --prefix user: --type del", before.trim());
+    let log = archive.run(&cluster, &search).expect(0);
+    let harm = log.lines().find(|line| line.contains("FLUSHALL/FLUSHDB 3 keys")).expect(&log);
     let last_good = number_after(harm, "") - 1;
     let exported = archive.run(&cluster, &format!("export user: --until {last_good}")).expect(0);
     let by_time =
