@@ -189,6 +189,12 @@ pub(crate) fn fields(json: &str) -> BTreeSet<&str> {
     json.match_indices("\":").filter_map(|(at, _)| json[..at].rsplit('"').next()).collect()
 }
 
+/// The same without what a release prints in place of the entries of later feature levels.
+fn known_fields(json: &str) -> BTreeSet<&str> {
+    let known = json.lines().filter(|line| !line.contains("\"known\":false"));
+    known.flat_map(fields).filter(|name| !name.starts_with("kind ")).collect()
+}
+
 #[test]
 #[ignore = "needs the git history"]
 fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
@@ -222,8 +228,8 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
             wait_until(&format!("the same code and keys for {question}"), || {
                 let (before, now) = (old(&line), cluster.try_ctl(&line));
                 println!("{before:?}\n{now:?}");
-                let is_kept =
-                    before.code == now.code && fields(&before.out).is_subset(&fields(&now.out));
+                let is_kept = before.code == now.code
+                    && known_fields(&before.out).is_subset(&fields(&now.out));
                 let may_vary = TELL_OF_SLOW_SYNCS.iter().any(|name| question.starts_with(name));
                 assert!(is_kept || may_vary || question == USES_WHOLE_TIMEOUT);
                 is_kept
