@@ -65,9 +65,10 @@ pub(crate) fn is_harmless(bytes: &[u8]) -> bool {
 
 /// Whether a character controls a terminal, or changes how its neighbours are displayed. Each of them
 /// fits one `\uXXXX` of JSON.
+#[inline]
 pub(super) fn is_harmful(letter: char) -> bool {
     match letter {
-        '\n' | '\t' => false,
+        ' '..='~' | '\n' | '\t' => false,
         // The Arabic letter mark, characters of zero width, and the marks of direction.
         '\u{61c}' | '\u{200b}'..='\u{200f}' => true,
         // The separators of lines and paragraphs, and the overrides of direction.

@@ -1,6 +1,5 @@
 //! Formats numbers, times and bytes for people.
 
-use std::borrow::Cow;
 use std::time::{Duration, UNIX_EPOCH};
 
 use unicode_width::UnicodeWidthStr;
@@ -133,12 +132,9 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
 
 /// What [`quoted`] has between the quotation marks.
 pub(crate) fn escaped(bytes: &[u8]) -> String {
-    // Most values need no escape, and a listing of the log prints gigabytes of them.
-    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
-    match bytes.iter().all(is_plain) {
-        true => String::from_utf8_lossy(bytes).into_owned(),
-        false => letters(bytes).collect(),
-    }
+    let mut text = String::with_capacity(bytes.len());
+    letters(bytes).for_each(|letter| letter.push_to(&mut text));
+    text
 }
 
 /// Like [`quoted`], but short enough to name a key in a message.
@@ -154,11 +150,14 @@ pub(crate) fn quoted_within(bytes: &[u8], width: usize) -> String {
     let mut kept = String::new();
     let mut used = 0;
     let mut is_whole = true;
+    let mut shown = String::new();
     for letter in letters(bytes) {
-        used += columns(&letter);
+        shown.clear();
+        letter.push_to(&mut shown);
+        used += shown.width();
         is_whole = used + 2 <= width;
         if used <= room {
-            kept.push_str(&letter);
+            kept.push_str(&shown);
         } else if !is_whole {
             break;
         }
@@ -174,17 +173,39 @@ pub(crate) fn columns(text: &str) -> usize {
     anstream::adapter::strip_str(text).to_string().width()
 }
 
-/// The characters of `bytes`, escaped if unprintable.
-fn letters(bytes: &[u8]) -> impl Iterator<Item = Cow<'_, str>> {
-    let needs_escape = |letter| matches!(letter, '"' | '\\' | '\n' | '\t') || is_harmful(letter);
-    bytes.utf8_chunks().flat_map(move |chunk| {
-        let valid = chunk.valid().matches(|_| true).map(move |letter| {
-            match letter.contains(needs_escape) {
-                true => letter.escape_default().to_string().into(),
-                false => letter.into(),
+/// A character, or a byte that isn't UTF-8.
+#[derive(Clone, Copy)]
+enum Letter {
+    Valid(char),
+    Invalid(u8),
+}
+
+impl Letter {
+    /// Appends it, escaped if unprintable. A listing of the log does that billions of times, so it
+    /// avoids `format!`.
+    #[inline]
+    fn push_to(self, text: &mut String) {
+        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+        match self {
+            Letter::Valid(letter)
+                if matches!(letter, '"' | '\\' | '\n' | '\t') || is_harmful(letter) =>
+            {
+                text.extend(letter.escape_default());
             }
-        });
-        valid.chain(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}").into()))
+            Letter::Valid(letter) => text.push(letter),
+            Letter::Invalid(byte) => {
+                text.push_str("\\x");
+                text.push(DIGITS[usize::from(byte >> 4)].into());
+                text.push(DIGITS[usize::from(byte & 0xf)].into());
+            }
+        }
+    }
+}
+
+fn letters(bytes: &[u8]) -> impl Iterator<Item = Letter> {
+    bytes.utf8_chunks().flat_map(|chunk| {
+        let invalid = chunk.invalid().iter().copied().map(Letter::Invalid);
+        chunk.valid().chars().map(Letter::Valid).chain(invalid)
     })
 }
 

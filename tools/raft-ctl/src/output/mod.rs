@@ -103,9 +103,11 @@ impl Output {
 
     /// Prints a line of text, which may contain styles.
     pub(crate) fn line(&mut self, text: impl fmt::Display) -> Result<(), CliError> {
-        let text = printable(&text.to_string());
-        let text =
-            if self.styled() { text } else { anstream::adapter::strip_str(&text).to_string() };
+        let mut text = printable(&text.to_string());
+        let has_styles = text.contains('\x1b');
+        if has_styles && !self.styled() {
+            text = anstream::adapter::strip_str(&text).to_string();
+        }
         writeln!(self.out, "{text}").map_err(CliError::output)
     }
 
