@@ -162,6 +162,11 @@ impl<D: Disk> Inspection<D> {
         Ok(findings)
     }
 
+    /// The first and the last index of the log, as in [`LogView::range`].
+    pub fn range(&self) -> Result<Option<(Index, Index)>, StorageError> {
+        Ok(self.view()?.range())
+    }
+
     /// Calls `each` for the entries from `first` to `last`, in order, until it returns `false`.
     /// Damage is reported as an error after the entries before it.
     pub fn entries(

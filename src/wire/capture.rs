@@ -18,6 +18,7 @@ pub struct Capture<R> {
 
 /// Why the rest of a capture can't be read.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum CaptureError {
     /// Its source has failed.
     #[error(transparent)]

@@ -19,6 +19,7 @@ pub type Describe = fn(Summary, &Incoming) -> Summary;
 
 /// The kind of a message, and its most telling fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Summary {
     /// `hello`, `hello_answer`, or the kind of a frame.
     pub kind: &'static str,
@@ -28,6 +29,7 @@ pub struct Summary {
 
 /// The value of a field.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Field {
     /// An index, a count or a length.
     Number(u64),

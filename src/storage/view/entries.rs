@@ -11,6 +11,7 @@ use crate::storage::{Access, Disk, StorageError};
 
 /// What a reader of the log comes to next.
 #[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
 pub enum LogItem<'a> {
     Entry(PlacedEntry<'a>),
     /// These entries can't be read. [`LogView::damage`] says why.

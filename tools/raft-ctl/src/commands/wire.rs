@@ -33,6 +33,7 @@ fn print(source: impl BufRead, path: &Path, out: &mut Output) -> Result<Exit, Cl
     let failed = |error| match error {
         CaptureError::Io(error) => CliError::file(path, "read", &error),
         CaptureError::Wire(error) => invalid(path, &error),
+        other => CliError::file(path, "read", &io::Error::other(other)),
     };
     let is_live = !path.is_file();
     let mut capture = Capture::open(source, describe).map_err(|error| failed(error.into()))?;
@@ -91,6 +92,7 @@ impl fmt::Display for Line {
             Field::Number(number) => write!(f, " {name}={number}"),
             Field::Flag(flag) => write!(f, " {name}={flag}"),
             Field::Text(text) => write!(f, " {name}={}", Quoted(text)),
+            other => write!(f, " {name}={other:?}"),
         })
     }
 }
@@ -106,6 +108,7 @@ impl Serialize for Line {
                 Field::Number(number) => object.serialize_entry(name, number)?,
                 Field::Flag(flag) => object.serialize_entry(name, flag)?,
                 Field::Text(text) => object.serialize_entry(name, text)?,
+                other => object.serialize_entry(name, &format!("{other:?}"))?,
             }
         }
         object.end()

@@ -376,3 +376,10 @@ fn the_events_of_a_stopped_node_are_read_without_a_configuration() {
     let ran = raft_ctl(&["events", "/no/such/directory", "--json"], b"");
     assert!(ran.code == 2 && ran.out.contains("\"code\":\"usage\""), "{ran:?}");
 }
+
+#[test]
+fn the_released_way_to_the_range_of_a_log_still_works() {
+    let (_parent, path) = directory();
+    let inspection = raft_node::storage::Inspection::open(RealDisk, &path).unwrap();
+    assert_eq!(inspection.range().unwrap(), Some((Index(1), Index(4))));
+}

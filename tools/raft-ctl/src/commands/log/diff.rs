@@ -161,7 +161,7 @@ fn fingerprints(source: &Source, first: Index, last: Index) -> Result<Vec<Finger
                 });
             }
             LogItem::Compacted { first, last } => compacted = Some((first, last)),
-            LogItem::Damaged { .. } => {}
+            _ => {}
         }
         if found.len() < STEP_ENTRIES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;

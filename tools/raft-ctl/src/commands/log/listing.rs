@@ -55,6 +55,7 @@ impl Listing {
             }
             LogItem::Damaged { first, last } => self.remark((first, last), "damaged", out),
             LogItem::Compacted { first, last } => self.remark((first, last), COMPACTED, out),
+            _ => Ok(()),
         });
         self.next = last.min(source.last()).next();
         self.printer.finish(out)?;

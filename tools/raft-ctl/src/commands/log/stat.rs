@@ -88,7 +88,7 @@ pub(super) fn run(args: &StatArgs, global: &Global, out: &mut Output) -> Result<
             LogItem::Compacted { first, last } => {
                 log::warn!("entries {first}..{last}: {COMPACTED}")
             }
-            LogItem::Entry(_) | LogItem::Damaged { .. } => {}
+            _ => {}
         }
         Ok(())
     })?;
