@@ -3,13 +3,19 @@
 use std::cmp::Ordering;
 use std::ffi::OsString;
 use std::fmt;
-use std::time::Duration;
+use std::ops::Range;
+use std::time::SystemTime;
 
 use clap::Args;
 use raft_node::model::Index;
 
-use super::parse;
+use super::moment;
 use crate::archive::WallTime;
+
+/// From 2020 to 2100.
+const LIKELY_UNIX_SECONDS: Range<u64> = 1_577_836_800..4_102_444_800;
+
+const MS_PER_SECOND: u64 = 1000;
 
 /// The types that this version gives entries, and two that only filters know: `flush` and `expired`.
 const TYPES: [&str; 27] = [
@@ -58,9 +64,9 @@ pub(crate) struct FilterArgs {
     #[arg(long = "type", value_name = "LIST", value_delimiter = ',', value_parser = TYPES)]
     #[arg(hide_possible_values = true)]
     pub(crate) types: Vec<String>,
-    /// Only entries of this last time, for example 10m or 2d
-    #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
-    pub(crate) since: Option<Duration>,
+    /// Only entries since then, such as 10m, 2d or 2026-12-28T14:05Z
+    #[arg(long, value_name = "TIME", value_parser = moment::since)]
+    pub(crate) since: Option<SystemTime>,
 }
 
 #[derive(Args, Debug)]
@@ -90,19 +96,40 @@ pub(crate) enum Point {
     Time(WallTime),
 }
 
-/// A time must name its zone, since a guess could restore the wrong hour.
-pub(super) fn point(text: &str) -> Result<Point, &'static str> {
+pub(super) fn point(text: &str) -> Result<Point, String> {
     if let Ok(index) = text.parse() {
         return Ok(Point::Entry(Index(index)));
     }
-    let time = text.parse::<jiff::Timestamp>().ok();
-    let milliseconds = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    milliseconds.map(WallTime).map(Point::Time).ok_or(
-        "expected an index, or a time with its zone: 2026-12-28T14:05:00Z, 2026-12-28T15:05+01:00",
-    )
+    let time = moment::date(text);
+    time.map(Point::Time).ok_or_else(|| format!("expected an index, or {}", moment::EXPECTED))
 }
 
 impl Point {
+    /// What to tell the user, if this is an index after the `last` one that exists.
+    pub(crate) fn beyond_end(self, last: Index) -> Option<String> {
+        if !matches!(self, Point::Entry(index) if index > last) {
+            return None;
+        }
+        let problem = format!("{self} is beyond the end, which is entry {last}");
+        Some(match self.unix_time_hint() {
+            Some(hint) => format!("{problem}; {hint}"),
+            None => problem,
+        })
+    }
+
+    /// How to write this index as a time, if it looks like Unix seconds or milliseconds.
+    pub(crate) fn unix_time_hint(self) -> Option<String> {
+        let Point::Entry(Index(number)) = self else { return None };
+        let (time, seconds) = if LIKELY_UNIX_SECONDS.contains(&number) {
+            (WallTime(number * MS_PER_SECOND), number.to_string())
+        } else if LIKELY_UNIX_SECONDS.contains(&(number / MS_PER_SECOND)) {
+            (WallTime(number), format!("{}.{:03}", number / MS_PER_SECOND, number % MS_PER_SECOND))
+        } else {
+            return None;
+        };
+        Some(format!("if you mean the time {time}, write @{seconds}"))
+    }
+
     /// Whether this point is before, at or after an entry with this index and time.
     pub(crate) fn compared_to(self, index: Index, time: WallTime) -> Ordering {
         match self {
@@ -124,6 +151,16 @@ impl fmt::Display for Point {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_index_that_looks_like_a_time_is_offered_as_one() {
+        let told = |text| point(text).unwrap().beyond_end(Index(20));
+        assert_eq!(told("20"), None);
+        assert_eq!(told("@1798576012"), None);
+        assert_eq!(told("21").unwrap(), "entry 21 is beyond the end, which is entry 20");
+        assert!(told("1798576012").unwrap().ends_with("20:26:52.000Z, write @1798576012"));
+        assert!(told("1798576012034").unwrap().ends_with("20:26:52.034Z, write @1798576012.034"));
+    }
 
     #[test]
     fn a_point_is_an_index_or_a_time_with_its_zone() {

@@ -1,12 +1,12 @@
 //! The options of `events`.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::SystemTime;
 
 use clap::Args;
 use log::Level;
 
-use super::parse;
+use super::{moment, parse};
 
 /// `events`
 #[derive(Args, Debug)]
@@ -14,9 +14,9 @@ pub(crate) struct EventsArgs {
     /// Also read these data directories, of nodes that are stopped
     #[arg(value_name = "DIR")]
     pub(crate) directories: Vec<PathBuf>,
-    /// Only events of this last time, for example 10m or 2d
-    #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
-    pub(crate) since: Option<Duration>,
+    /// Only events since then, such as 10m, 2d or 2026-12-28T14:05Z
+    #[arg(long, value_name = "TIME", value_parser = moment::since)]
+    pub(crate) since: Option<SystemTime>,
     /// Only events of this level and more serious ones: error, warn, info or debug
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = parse::level)]
     pub(crate) level: Level,

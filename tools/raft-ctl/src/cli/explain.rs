@@ -1,11 +1,11 @@
 //! The options of `explain`.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::SystemTime;
 
 use clap::Args;
 
-use super::parse;
+use super::{moment, parse};
 
 /// `explain`
 #[derive(Args, Debug)]
@@ -16,9 +16,9 @@ pub(crate) struct ExplainArgs {
     /// Explain how this term began
     #[arg(long, value_name = "TERM", value_parser = parse::index)]
     pub(crate) term: Option<u64>,
-    /// Explain all changes of this last time, for example 10m or 2d
-    #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
-    pub(crate) since: Option<Duration>,
+    /// Explain all changes since then, such as 10m, 2d or 2026-12-28T14:05Z
+    #[arg(long, value_name = "TIME", value_parser = moment::since)]
+    pub(crate) since: Option<SystemTime>,
     /// List every incident, the oldest first, instead of ranking and grouping them
     #[arg(long)]
     pub(crate) all: bool,

@@ -14,6 +14,7 @@ mod help;
 mod key_value;
 mod lock;
 mod members;
+mod moment;
 mod moving;
 mod offline;
 mod pages;
@@ -190,6 +191,9 @@ pub(crate) enum Command {
     /// log. If a node fails in the middle, another one continues with a later state, and a note on
     /// standard error says so. A hash, list, set, sorted set or stream takes one line for each 1,000
     /// elements.
+    ///
+    /// Without --ttl, an import makes all keys permanent. A PREFIX covers only database 0 of Redis;
+    /// that of database 1 is --escaped '\xff1/PREFIX'.
     Export(ExportArgs),
     /// Open, list and close sessions
     ///

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
+use std::time::UNIX_EPOCH;
 
 use raft_node::kv::{Action, Command, Effect, KeyRange};
 use raft_node::model::Index;
@@ -87,8 +88,8 @@ impl Filter {
             None => {}
         }
         if let Some(since) = args.since {
-            let start = WallTime::now().0.saturating_sub(since.as_millis() as u64);
-            earliest = earliest.max(WallTime(start));
+            let start = since.duration_since(UNIX_EPOCH).unwrap_or_default();
+            earliest = earliest.max(WallTime(start.as_millis() as u64));
         }
         let keys = args.keys.iter().map(|key| KeyRange::key(key.as_bytes()));
         let prefixes = args.prefixes.iter().map(|prefix| KeyRange::prefix(prefix.as_bytes()));

@@ -181,8 +181,7 @@ pub(super) fn run(args: &EventsArgs, global: Global, out: &mut Output) -> Result
     let (Recorded { mut events, missing, .. }, sources) = read(global, &args.directories)?;
     events.sort_by_key(|event| event.time);
     events.retain(|event| event.level <= args.level);
-    let since = args.since.and_then(|age| SystemTime::now().checked_sub(age));
-    if let Some(since) = since {
+    if let Some(since) = args.since {
         events.retain(|event| event.time >= since);
     } else if args.follow {
         let skipped = events.len().saturating_sub(EARLIER_EVENTS);

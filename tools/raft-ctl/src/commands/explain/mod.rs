@@ -155,8 +155,7 @@ struct Explanation {
 
 pub(super) fn run(args: &ExplainArgs, global: Global, out: &mut Output) -> Result<Exit, CliError> {
     let (recorded, _sources) = events::read(global, &args.directories)?;
-    let since = args.since.and_then(|age| SystemTime::now().checked_sub(age));
-    let scope = match (args.term, since) {
+    let scope = match (args.term, args.since) {
         (Some(term), _) => Scope::Term(term),
         (None, Some(since)) => Scope::Since(since),
         (None, None) => Scope::Latest,

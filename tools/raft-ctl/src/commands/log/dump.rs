@@ -20,6 +20,7 @@ pub(super) fn run(args: &DumpArgs, global: &Global, out: &mut Output) -> Result<
     let printed = listing.print(&source, last, out);
     listing.warn();
     source.note_beginning(&filter);
+    source.warn_of_absent([args.range.from, args.range.to]);
     // Damage is named even if `head` has closed the pipe.
     source.check_up_to(last).and(printed)?;
     source.note_live(out)?;

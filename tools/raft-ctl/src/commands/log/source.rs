@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::archive::WallTime;
-use crate::cli::Global;
+use crate::cli::{Global, Point};
 use crate::codes::Code;
 use crate::commands::entries::{Date, Filter};
 use crate::context::data_directory;
@@ -127,6 +127,20 @@ impl Source {
                 "note: this log begins with entry {}; only an archive has earlier ones",
                 base.next()
             ));
+        }
+    }
+
+    /// Warns of indexes that the log hasn't reached, or that may be meant as times.
+    pub(super) fn warn_of_absent(&self, points: [Option<Point>; 2]) {
+        for point in points.into_iter().flatten() {
+            let warning = match point {
+                // After a restore, all indexes exceed the Unix time in seconds.
+                Point::Entry(index) if index <= self.view.base().index => point.unix_time_hint(),
+                _ => point.beyond_end(self.last()),
+            };
+            if let Some(warning) = warning {
+                log::warn!("{warning}");
+            }
         }
     }
 

@@ -93,6 +93,7 @@ pub(super) fn run(args: &StatArgs, global: &Global, out: &mut Output) -> Result<
         Ok(())
     })?;
     source.note_beginning(&filter);
+    source.warn_of_absent([args.range.from, args.range.to]);
     let outcome = source.check_up_to(*filter.indexes.end()).map(|()| Exit::Done);
     let limit = args.grouping.limit as usize;
     if out.is_json() {
