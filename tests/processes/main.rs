@@ -30,6 +30,7 @@ mod import;
 mod inspection;
 mod leader;
 mod limits;
+mod log_filters;
 mod log_reading;
 mod long_run;
 mod lost_directory;

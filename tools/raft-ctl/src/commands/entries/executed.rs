@@ -61,23 +61,26 @@ pub(super) fn parts<'a>(executed: &Executed<'a>, filter: &Filter) -> Vec<Part<'a
     // The deletions since the last other effect. If a mark follows, they are those of a flush.
     let mut deleted: Vec<&[u8]> = Vec::new();
     let mut deletions_start = 0;
+    let mut previous_key: &[u8] = &[];
     for (key, effect) in executed.effects() {
         if is_flush_mark(key, effect) {
             parts.truncate(deletions_start);
             if !deleted.is_empty() || !filter.has_keys() {
                 add_flush(&mut parts, Flush::of(&deleted));
             }
-        } else if Write::of_effect((key, effect))
-            .map_or(!filter.has_keys(), |write| filter.admits_write(write))
-        {
+        } else {
             // A flush deletes in ascending order, so a step back shows that another command has ended.
-            if deleted.last().is_some_and(|last| *last >= key) {
+            if key <= previous_key {
                 deleted.clear();
                 deletions_start = parts.len();
             }
-            parts.push(Part::Effect(key, effect));
-            deleted.push(key);
+            let write = Write::of_effect((key, effect));
+            if write.map_or(!filter.has_keys(), |write| filter.admits_write(write)) {
+                parts.push(Part::Effect(key, effect));
+                deleted.push(key);
+            }
         }
+        previous_key = key;
         if !matches!(effect, Effect::Delete | Effect::Expire) {
             deleted.clear();
             deletions_start = parts.len();

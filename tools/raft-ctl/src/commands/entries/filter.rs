@@ -5,20 +5,17 @@ use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
 use std::time::UNIX_EPOCH;
 
-use raft_node::kv::{Action, Command, Effect, KeyRange};
+use raft_node::kv::KeyRange;
 use raft_node::model::Index;
 
-use super::decoded::{Body, Decoded, Write, all_actions};
-use super::flush::is_flush_mark;
+use super::decoded::{Decoded, Write};
+use super::types;
 use crate::archive::WallTime;
 use crate::cli::{FilterArgs, Point};
 use crate::error::CliError;
 
 /// The type of the keys that an entry has deleted because their time had ended.
 pub(super) const EXPIRED: &str = "expired";
-
-/// The type of an executed `FLUSHALL` or `FLUSHDB`.
-const FLUSH: &str = "flush";
 
 /// When an entry was made.
 #[derive(Clone, Copy)]
@@ -148,7 +145,7 @@ impl Filter {
     pub(in crate::commands) fn admits(&self, decoded: &Decoded<'_>) -> bool {
         let is_of_user = |user: &String| decoded.user == Some(user);
         (self.users.is_empty() || self.users.iter().any(is_of_user))
-            && (self.types.is_empty() || self.types.iter().any(|name| has_type(decoded, name)))
+            && (self.types.is_empty() || types::has_any(decoded, &self.types))
             && self.admits_any_write(decoded)
     }
 
@@ -157,11 +154,24 @@ impl Filter {
             return true;
         }
         let mut is_admitted = false;
-        decoded.each_write(&mut |write| is_admitted |= self.admits_write(write));
+        self.each_admitted_write(decoded, |_write| is_admitted = true);
         is_admitted
     }
 
-    pub(in crate::commands) fn admits_write(&self, write: Write<'_>) -> bool {
+    /// Calls `each` for the writes that have both a wanted type and a wanted key.
+    pub(in crate::commands) fn each_admitted_write<'a>(
+        &self,
+        decoded: &Decoded<'a>,
+        mut each: impl FnMut(Write<'a>),
+    ) {
+        types::each_write(decoded, &self.types, &mut |write| {
+            if self.admits_write(write) {
+                each(write);
+            }
+        });
+    }
+
+    pub(super) fn admits_write(&self, write: Write<'_>) -> bool {
         match write {
             Write::Key { key, .. } => self.admits_key(key),
             Write::Range { from, to } => {
@@ -184,40 +194,5 @@ impl Filter {
     /// An expiry has no user.
     pub(super) fn admits_expiries(&self) -> bool {
         self.users.is_empty() && (self.types.is_empty() || self.asks_for_expiries())
-    }
-}
-
-/// Gates send their clients' writes within a `txn` or an `exec`, so these also have the types of their parts.
-fn has_type(decoded: &Decoded<'_>, name: &str) -> bool {
-    let has_part = match decoded.body {
-        Body::Executed(executed) => {
-            executed.effects().any(|(key, effect)| type_of_effect(key, effect) == Some(name))
-        }
-        Body::Command(Command::Transact { transaction, .. }) => {
-            has_step(Action::Nested(transaction), name)
-        }
-        _ => false,
-    };
-    has_part || decoded.type_name() == name
-}
-
-fn has_step(action: Action<'_>, name: &str) -> bool {
-    match action {
-        Action::Change(operation) | Action::Attempt(operation) => {
-            Command::Change { session: None, operation }.name() == name
-        }
-        Action::Replace { .. } | Action::PutWithSession { .. } => name == "put",
-        Action::DeleteRange { .. } => name == "del",
-        Action::Nested(transaction) => all_actions(&transaction).any(|step| has_step(step, name)),
-        _ => false,
-    }
-}
-
-fn type_of_effect(key: &[u8], effect: Effect<'_>) -> Option<&'static str> {
-    match effect {
-        Effect::Put(_) | Effect::JournaledPut { .. } => Some("put"),
-        Effect::Delete | Effect::JournaledDelete => Some("del"),
-        Effect::SetEnd(_) => Some("ttl"),
-        _ => is_flush_mark(key, effect).then_some(FLUSH),
     }
 }

@@ -3,6 +3,7 @@
 //! An entry is [`Decoded`], passes a [`Selector`], which filters it and finds out what it has done, and
 //! goes to a [`Printer`].
 
+mod blind_spots;
 mod command;
 mod decoded;
 mod executed;
@@ -16,7 +17,9 @@ mod replay;
 mod selected;
 mod selector;
 mod style;
+mod types;
 
+pub(super) use self::blind_spots::BlindSpots;
 pub(super) use self::decoded::{Decoded, Write};
 pub(super) use self::filter::{Date, Filter};
 pub(super) use self::layout::Layout;

@@ -3,6 +3,7 @@
 use raft_node::kv::Command;
 use raft_node::model::{EntryRef, Index};
 
+use super::blind_spots::BlindSpots;
 use super::decoded::{Body, Decoded};
 use super::filter::{Date, Filter};
 use super::repeats::{REMEMBERED_REQUESTS, Repeats};
@@ -14,9 +15,7 @@ pub(in crate::commands) struct Selector {
     filter: Filter,
     repeats: Repeats,
     replay: Option<Replay>,
-    has_seen_user: bool,
-    /// Whether the filter has had to compare a log time with a date.
-    has_guessed_date: bool,
+    blind_spots: BlindSpots,
 }
 
 impl Selector {
@@ -30,7 +29,7 @@ impl Selector {
             ));
         }
         let repeats = Repeats::default();
-        Ok(Selector { filter, repeats, replay, has_seen_user: false, has_guessed_date: false })
+        Ok(Selector { filter, repeats, replay, blind_spots: BlindSpots::default() })
     }
 
     /// The first entry that it needs to see, in order to know the outcome of the wanted ones.
@@ -55,8 +54,7 @@ impl Selector {
         if let Body::Command(Command::CloseSession(session)) = decoded.body {
             self.repeats.note_closing(session, index);
         }
-        self.has_seen_user |= decoded.user.is_some();
-        self.has_guessed_date |= date.known().is_none() && self.filter.has_times();
+        self.blind_spots.observe(&decoded, date);
         if !self.filter.admits_place(index, date) {
             return Ok(None);
         }
@@ -78,14 +76,7 @@ impl Selector {
 
     /// Says why the filter may have missed entries.
     pub(in crate::commands) fn warn(&self) {
-        if self.has_guessed_date {
-            log::warn!(
-                "some entries have no date, so their log time was compared, which may be much earlier"
-            );
-        }
-        if self.filter.has_users() && !self.has_seen_user {
-            log::warn!("no entry names a user: the log has users only while permissions are on");
-        }
+        self.blind_spots.warn(&self.filter);
     }
 
     fn replay(&mut self, decoded: &Decoded<'_>) -> Result<Option<Replayed>, CliError> {

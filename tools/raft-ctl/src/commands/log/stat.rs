@@ -14,7 +14,7 @@ use super::tally::{Sum, Tally};
 use crate::archive::WallTime;
 use crate::cli::{Global, StatArgs};
 use crate::commands::du::usage::end_of_parts;
-use crate::commands::entries::{Decoded, Filter, UNDATED_NOTE, Write};
+use crate::commands::entries::{BlindSpots, Decoded, Filter, UNDATED_NOTE, Write};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Blob, Output, Table, VERSION};
@@ -76,14 +76,17 @@ pub(super) fn run(args: &StatArgs, global: &Global, out: &mut Output) -> Result<
             .hint("`raft-ctl log dump --replay --type expired` lists them"));
     }
     let source = Source::open(args.source.dir.as_deref(), global)?;
-    let has_times = filter.has_times();
-    let is_in_time =
-        |entry: EntryHeader| !has_times || filter.admits_place(entry.id.index, source.date(entry));
+    let mut blind_spots = BlindSpots::default();
     let mut statistics = Statistics::default();
     source.read(filter.indexes.clone(), |item| {
         match item {
-            LogItem::Entry(placed) if is_in_time(placed.entry.header()) => {
-                statistics.add(placed, &filter, args)
+            LogItem::Entry(placed) => {
+                let decoded = Decoded::of(placed.entry);
+                let date = source.date(placed.entry.header());
+                blind_spots.observe(&decoded, date);
+                if filter.admits_place(placed.entry.id().index, date) && filter.admits(&decoded) {
+                    statistics.add(placed, &decoded, &filter, args);
+                }
             }
             LogItem::Compacted { first, last } => {
                 log::warn!("entries {first}..{last}: {COMPACTED}")
@@ -92,6 +95,7 @@ pub(super) fn run(args: &StatArgs, global: &Global, out: &mut Output) -> Result<
         }
         Ok(())
     })?;
+    blind_spots.warn(&filter);
     source.note_beginning(&filter);
     source.warn_of_absent([args.range.from, args.range.to]);
     let outcome = source.check_up_to(*filter.indexes.end()).map(|()| Exit::Done);
@@ -113,12 +117,14 @@ fn prefix_of<'a>(key: &'a [u8], args: &StatArgs) -> &'a [u8] {
 }
 
 impl Statistics {
-    fn add(&mut self, placed: PlacedEntry<'_>, filter: &Filter, args: &StatArgs) {
+    fn add(
+        &mut self,
+        placed: PlacedEntry<'_>,
+        decoded: &Decoded<'_>,
+        filter: &Filter,
+        args: &StatArgs,
+    ) {
         let entry = placed.entry;
-        let decoded = Decoded::of(entry);
-        if !filter.admits(&decoded) {
-            return;
-        }
         self.first.get_or_insert(entry.header());
         self.last = Some(entry.header());
         self.blocks += u64::from(placed.ends_block);
@@ -126,14 +132,12 @@ impl Statistics {
         if let Some(user) = decoded.user {
             self.users.add(user.as_bytes(), entry.bytes().len());
         }
-        decoded.each_write(&mut |write| {
+        filter.each_admitted_write(decoded, |write| {
             let (key, more_bytes) = match write {
                 Write::Key { key, value_bytes } => (key, value_bytes),
                 Write::Range { from, to } => (from, to.len()),
             };
-            if filter.admits_write(write) {
-                self.prefixes.add(prefix_of(key, args), key.len() + more_bytes);
-            }
+            self.prefixes.add(prefix_of(key, args), key.len() + more_bytes);
         });
     }
 
@@ -242,7 +246,7 @@ fn print_table(
             name,
             output::count(sum.count),
             output::bytes(sum.bytes),
-            format!("{:.1} %", 100.0 * sum.bytes as f64 / total.bytes as f64),
+            format!("{:.1} %", 100.0 * sum.bytes as f64 / total.bytes.max(1) as f64),
             output::bytes(sum.bytes / sum.count),
             output::bytes(sum.largest_bytes),
         ];
