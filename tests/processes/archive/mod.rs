@@ -3,6 +3,7 @@
 pub(crate) mod damage;
 mod s3;
 mod standby;
+mod undo;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use raft_node::kv::Lifetime;
 
 use super::entries::{ListingArgs, Point, point};
 use super::{KeysArgs, parse};
@@ -31,7 +32,9 @@ pub(crate) enum BackupCommand {
     Restore(RestoreArgs),
     /// Print the keys of a moment as lines for import
     ///
-    /// Leaves out keys that have expired since, and those of sessions, such as locks.
+    /// Keys keep their deadlines and their leases of etcd. Standard error counts what is left out:
+    /// keys that have expired since, locks and other keys of sessions, and keys with the PREFIX in
+    /// other databases of Redis.
     Export(ArchivedKeysArgs),
     /// Replay the whole archive, and compare its state hashes
     ///
@@ -129,6 +132,12 @@ pub(crate) struct ArchivedKeysArgs {
     pub(crate) keys: KeysArgs,
     #[command(flatten)]
     pub(crate) end: UntilArgs,
+    /// Also print keys that have expired since, with this time to live from now; ever: no limit
+    #[arg(long, value_name = "TIME", value_parser = parse::key_time)]
+    pub(crate) expired: Option<Lifetime>,
+    /// Look for PREFIX in all databases of Redis, not only in database 0
+    #[arg(long, conflicts_with_all = ["from", "to", "reverse"])]
+    pub(crate) all_databases: bool,
 }
 
 /// `backup verify`

@@ -77,7 +77,8 @@ pub(crate) fn run(
         return Err(stopped(&reading, error));
     }
     printer.withdraw_unfinished(out)?;
-    progress.finish(&format!("{} keys exported", output::count(reading.keys_read)));
+    let omitted = if has_ttl { "" } else { ", without times to live: --ttl keeps them" };
+    progress.finish(&format!("{} keys exported{omitted}", output::count(reading.keys_read)));
     reading.note_if_interrupted();
     Ok(Exit::Done)
 }

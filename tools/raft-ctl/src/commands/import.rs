@@ -73,6 +73,9 @@ pub(crate) fn run(
     };
     progress.clear();
     let imported = result?;
+    if let Some(warning) = &imported.warning {
+        log::warn!("{warning}");
+    }
     if let Some(stopped) = &imported.stopped {
         return Err(ended_early(stopped, &imported, args, context));
     }

@@ -35,6 +35,9 @@ pub(super) struct RecordObject<'a> {
     /// In milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<i64>,
+    /// In hexadecimal, as etcdctl takes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etcd_lease: Option<String>,
     version: u64,
     mod_index: u64,
 }
@@ -65,6 +68,7 @@ impl RecordObject<'_> {
             offset: None,
             more: None,
             expires_at_ms: None,
+            etcd_lease: None,
             version: record.version,
             mod_index: record.mod_index.0,
         }
@@ -80,6 +84,10 @@ impl RecordObject<'_> {
             expires_at_ms,
             ..RecordObject::new(record)
         }
+    }
+
+    pub(super) fn with_lease(self, lease: Option<i64>) -> Self {
+        RecordObject { etcd_lease: lease.map(|id| format!("{id:016x}")), ..self }
     }
 }
 

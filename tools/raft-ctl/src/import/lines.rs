@@ -24,6 +24,8 @@ pub(crate) struct Line {
     /// import can be resumed only at such a line.
     pub(crate) key_start: u64,
     pub(crate) record: Record,
+    /// The lease of etcd that the key had. The life of the record applies if that has ended.
+    pub(crate) lease: Option<i64>,
 }
 
 /// A line that can't be imported.
@@ -60,6 +62,7 @@ struct Object {
     #[serde(deserialize_with = "value")]
     value: OwnedBlob,
     expires_at_ms: Option<i64>,
+    etcd_lease: Option<String>,
 }
 
 pub(super) fn key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
@@ -208,8 +211,10 @@ fn parse(text: &[u8], number: u64) -> Result<Line, WrongLine> {
         return Err(wrong(advice.to_owned()));
     }
     let unreadable = |error| wrong(explain(text, &error));
+    let mut lease = None;
     let record = match serde_json::from_slice(text) {
-        Ok(Object { key, value, expires_at_ms }) => {
+        Ok(Object { key, value, expires_at_ms, etcd_lease }) => {
+            lease = etcd_lease.as_deref().map(lease_id).transpose().map_err(wrong)?;
             let life = Life::from_deadline(expires_at_ms);
             Record { key: key.0, value: Value::String(value.0), life }
         }
@@ -217,7 +222,12 @@ fn parse(text: &[u8], number: u64) -> Result<Line, WrongLine> {
         Err(error) => return Err(unreadable(error)),
     };
     input::check_key(&record.key).map_err(wrong)?;
-    Ok(Line { number, key_start: number, record })
+    Ok(Line { number, key_start: number, record, lease })
+}
+
+fn lease_id(hexadecimal: &str) -> Result<i64, String> {
+    let id = u64::from_str_radix(hexadecimal, 16).map(u64::cast_signed);
+    id.map_err(|_| "\"etcd_lease\" must have up to 16 hexadecimal digits".to_owned())
 }
 
 /// What a line is, if it isn't text in UTF-8.
@@ -260,7 +270,7 @@ mod tests {
 
     fn line(number: u64, key: Vec<u8>, value: &[u8]) -> Line {
         let record = Record { key, value: string(value), life: Life::Permanent };
-        Line { number, key_start: number, record }
+        Line { number, key_start: number, record, lease: None }
     }
 
     fn all(text: &[u8]) -> Vec<Result<Line, WrongLine>> {
@@ -297,6 +307,7 @@ mod tests {
             ("\x7fELF\x02\x01\x01\0\0", "binary data"),
             ("[\"a\",\"1\"]", "a JSON array"),
             ("{\"key\":\"a\",\"value\":[\"true\"]}", "\"value\" must be a string or"),
+            (r#"{"key":"a","value":"","etcd_lease":"x"}"#, "hexadecimal digits"),
             ("nonsense", "expected an object"),
             ("{", "spans several lines"),
             ("{\"key\":\"a\",\"value\":\"1\"} {}", "trailing"),

@@ -5,21 +5,27 @@
 
 use std::collections::HashSet;
 
+use super::leased_lines::LeasedLines;
 use super::lines::Lines;
 use super::rereadable::Rereadable;
 use super::source::{Item, Sink, Source};
+use crate::context::Context;
 use crate::error::CliError;
+use crate::explain;
 
 pub(super) struct LinesFile {
     file: Rereadable,
     /// The first lines of the collections that the first pass has found to lack their last line. Later
     /// passes omit these collections, so that none is written in part.
     incomplete: HashSet<u64>,
+    leased: LeasedLines,
+    context: Context,
 }
 
 impl LinesFile {
-    pub(super) fn new(file: Rereadable) -> LinesFile {
-        LinesFile { file, incomplete: HashSet::new() }
+    pub(super) fn new(file: Rereadable, context: &Context) -> LinesFile {
+        let leased = LeasedLines::new(context.setup());
+        LinesFile { file, incomplete: HashSet::new(), leased, context: context.clone() }
     }
 }
 
@@ -48,7 +54,10 @@ impl Source for LinesFile {
                     if self.incomplete.contains(&line.key_start) {
                         continue;
                     }
-                    sink(Item::Record(line.record))?;
+                    let explained = |failure| explain::failed(&failure, &self.context);
+                    if let Some(line) = self.leased.resolve(line).map_err(explained)? {
+                        sink(Item::Record(line.record))?;
+                    }
                 }
                 Err(wrong) => {
                     sink(Item::Unsupported(format!("line {}: {}", wrong.number, wrong.reason)))?;
@@ -56,6 +65,6 @@ impl Source for LinesFile {
             }
             sink(Item::Progress { done: lines.bytes(), total: file_bytes })?;
         }
-        Ok(())
+        self.leased.warning().map(Item::Warning).map_or(Ok(()), sink)
     }
 }

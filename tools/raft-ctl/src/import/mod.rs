@@ -14,6 +14,7 @@ mod exports;
 mod fingerprint;
 mod following;
 mod foreign;
+mod leased_lines;
 mod lines;
 mod lines_file;
 mod lookup;

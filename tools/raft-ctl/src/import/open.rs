@@ -42,7 +42,7 @@ enum Format {
 pub(crate) fn open(args: &ImportArgs, context: &Context) -> Result<Input, CliError> {
     match Remote::from_args(args)? {
         Some(remote) => connect(remote, args, context).map(Input::Source),
-        None => open_file(args),
+        None => open_file(args, context),
     }
 }
 
@@ -64,7 +64,7 @@ fn connect(
     }
 }
 
-fn open_file(args: &ImportArgs) -> Result<Input, CliError> {
+fn open_file(args: &ImportArgs, context: &Context) -> Result<Input, CliError> {
     if args.follow {
         let text = "--follow needs a server: --from redis://HOST:PORT or etcd://HOST:PORT";
         return Err(CliError::usage(text));
@@ -99,7 +99,7 @@ fn open_file(args: &ImportArgs) -> Result<Input, CliError> {
     }
     file.rewind().map_err(unreadable)?;
     Ok(Input::Source(match format {
-        Format::JsonLines => Box::new(LinesFile::new(Rereadable { file, name })),
+        Format::JsonLines => Box::new(LinesFile::new(Rereadable { file, name }, context)),
         Format::Export => Box::new(Export::new(Rereadable { file, name }, args)),
         Format::Dump => redis::open_file(file, name)?,
     }))

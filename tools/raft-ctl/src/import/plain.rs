@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use raft_node::client::{Failure, Setup};
 
+use super::leased_lines::LeasedLines;
 use super::lines::{Line, Lines, WrongLine};
 use super::pool::Pool;
 use super::probe::{Permission, Probe};
@@ -12,6 +13,7 @@ use super::source::Value;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::explain;
 
 /// The import gives up after this many wrong lines.
 const MAX_WRONG: usize = 1000;
@@ -32,6 +34,8 @@ pub(crate) struct Imported {
     /// Whether other tools split the input into the same lines. Only then can the operator cut off
     /// the lines that are done, and resume with the rest.
     pub(crate) can_be_cut: bool,
+    /// Says how many lines were left out because their lease has ended.
+    pub(crate) warning: Option<String>,
     /// Why the import ended early, if it did.
     pub(crate) stopped: Option<Stopped>,
 }
@@ -77,11 +81,15 @@ pub(crate) fn check<R: BufRead>(
 ) -> Result<Imported, CliError> {
     let mut lines = Lines::new(input);
     let mut probe = context.map(Probe::new);
+    let mut leased = context.map(|context| LeasedLines::new(context.setup()));
     let mut imported = Imported { can_be_cut: true, ..Imported::default() };
     let read_error = loop {
         let mut parsed = match lines.next() {
             Ok(Some(parsed)) => parsed,
-            Ok(None) => return Ok(imported),
+            Ok(None) => {
+                imported.warning = leased.as_ref().and_then(LeasedLines::warning);
+                return Ok(imported);
+            }
             Err(error) => break error,
         };
         if let Ok(line) = &parsed
@@ -91,6 +99,10 @@ pub(crate) fn check<R: BufRead>(
         }
         if let Some(line) = imported.add_line(parsed) {
             imported.value_bytes += line.record.bytes();
+            // Without a probe, the cluster doesn't answer.
+            if let (Some(leased), Some(context), Some(_)) = (&mut leased, context, &probe) {
+                leased.resolve(line).map_err(|failure| explain::failed(&failure, context))?;
+            }
         }
         progress(lines.bytes());
     };
@@ -129,7 +141,9 @@ pub(crate) fn import<R: BufRead>(
     let tally = Arc::clone(&pool.tally);
     let mut lines = Lines::new(input);
     let mut imported = Imported::default();
-    // The loop yields `None` at the end of the input, and if the cluster has failed.
+    let mut leased = LeasedLines::new(setup.clone());
+    let mut unresolved = None;
+    // The loop yields `None` at the end of the input, and if a worker has failed.
     let input_problem = loop {
         let parsed = match lines.next() {
             Ok(Some(parsed)) => parsed,
@@ -137,6 +151,15 @@ pub(crate) fn import<R: BufRead>(
             Err(error) => break Some(StopReason::Input(error)),
         };
         if let Some(line) = imported.add_line(parsed) {
+            let number = line.number;
+            let line = match leased.resolve(line) {
+                Ok(Some(line)) => line,
+                Ok(None) => continue,
+                Err(failure) => {
+                    unresolved = Some(number);
+                    break Some(StopReason::Cluster(failure));
+                }
+            };
             // If a worker has ended, `finish` returns the reason.
             let Ok(()) = pool.add(line) else { break None };
         }
@@ -147,6 +170,7 @@ pub(crate) fn import<R: BufRead>(
     };
     let failures = pool.finish(|| progress(lines.bytes(), tally.lines_done()));
 
+    imported.warning = leased.warning();
     imported.can_be_cut = lines.can_be_cut();
     imported.done = tally.lines_done();
     imported.value_bytes = tally.value_bytes();
@@ -157,7 +181,7 @@ pub(crate) fn import<R: BufRead>(
     let has_unread_lines = input_problem.is_some() || !lines.ended;
     let first_unread = has_unread_lines.then_some(lines.first_unread());
     let first_unwritten = failures.iter().filter_map(|failed| failed.first_undone).min();
-    let candidates = [first_unread, pool.first_unsent, first_unwritten];
+    let candidates = [first_unread, unresolved, pool.first_unsent, first_unwritten];
     let first_undone = candidates.into_iter().flatten().min().unwrap_or(u64::MAX);
 
     let unsure = failures.iter().map(|failed| failed.unsure).sum();

@@ -35,7 +35,8 @@ impl<'a> Writer<'a> {
         if record.is_first() {
             self.key_start = self.record_count;
         }
-        let line = Line { number: self.record_count, key_start: self.key_start, record };
+        let line =
+            Line { number: self.record_count, key_start: self.key_start, record, lease: None };
         let added = self.pool.add(line);
         if added.is_err() || self.has_refusal() {
             // A worker has failed, or the cluster has refused a record. `finish` returns that error.
