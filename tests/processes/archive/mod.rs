@@ -1,6 +1,7 @@
 //! The continuous backup, as docs/continuous-backup.md describes it.
 
 pub(crate) mod damage;
+mod lost_majority;
 mod s3;
 mod standby;
 mod undo;

@@ -62,6 +62,9 @@ pub(super) fn plan(plan: &Plan, args: &PlanArgs, out: &mut Output) -> Result<(),
         out.words(&line, 8)?;
     }
     out.line("")?;
+    if plan.may_lose {
+        out.words(&archive_advice(plan), 7)?;
+    }
     out.words(&format!("next: raft-ctl recover apply --plan {hash} {}", rest(args)), 6)?;
     out.flush()?;
     log_time::compare_entry(plan.last.index, plan.last_time_nanoseconds);
@@ -144,6 +147,16 @@ fn consequences(plan: &Plan) -> Vec<String> {
         (voters - 1) / 2
     ));
     lines
+}
+
+/// An archiver may have fetched entries that no survivor has received.
+fn archive_advice(plan: &Plan) -> String {
+    format!(
+        "first: if you have a continuous backup, run `raft-ctl backup ls TARGET`. If the archive ends \
+         after entry {}, or in a term after {}, it has writes that this plan loses: restore it \
+         instead, as docs/lost-majority.md says",
+        plan.last.index, plan.last.term
+    )
 }
 
 /// The further arguments of the next command.
