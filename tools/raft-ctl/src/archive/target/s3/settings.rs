@@ -1,7 +1,9 @@
 //! Where the bucket is, and who may use it: the variables that the tools of AWS read.
 
 use std::env;
+use std::path::Path;
 
+use rustls::pki_types::CertificateDer;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
 use crate::error::CliError;
@@ -25,10 +27,8 @@ pub(super) fn bucket(name: &str, variable: Environment<'_>) -> Result<Bucket, Cl
     }
     let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
     let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
-    // The certificates of AWS don't cover a bucket with dots as a part of the host's name.
-    let is_in_path = endpoint.is_some() || name.contains('.');
-    let style = if is_in_path { UrlStyle::Path } else { UrlStyle::VirtualHost };
-    let of_aws = region.as_ref().map(|region| format!("https://s3.{region}.amazonaws.com"));
+    let style = url_style(name, endpoint.is_some(), variable)?;
+    let of_aws = region.as_deref().map(endpoint_of_aws);
     let endpoint = endpoint.or(of_aws).ok_or_else(|| {
         CliError::usage("the server of the bucket is unknown")
             .hint("set AWS_REGION for AWS, or AWS_ENDPOINT_URL for another server")
@@ -36,6 +36,29 @@ pub(super) fn bucket(name: &str, variable: Environment<'_>) -> Result<Bucket, Cl
     let region = region.unwrap_or_else(|| DEFAULT_REGION.to_owned());
     let url = endpoint.parse().map_err(bad_address)?;
     Bucket::new(url, style, name.to_owned(), region).map_err(bad_address)
+}
+
+fn url_style(
+    bucket_name: &str,
+    has_endpoint: bool,
+    variable: Environment<'_>,
+) -> Result<UrlStyle, CliError> {
+    match variable("AWS_S3_ADDRESSING_STYLE").as_deref().unwrap_or("auto") {
+        "path" => Ok(UrlStyle::Path),
+        // A private server seldom has a DNS name for each bucket. AWS' certificates cover none with dots.
+        "auto" if has_endpoint || bucket_name.contains('.') => Ok(UrlStyle::Path),
+        "auto" | "virtual" => Ok(UrlStyle::VirtualHost),
+        _ => Err(CliError::usage("AWS_S3_ADDRESSING_STYLE must be auto, path or virtual")),
+    }
+}
+
+fn endpoint_of_aws(region: &str) -> String {
+    let domain = match region.split_once('-') {
+        Some(("cn", _)) => "amazonaws.com.cn",
+        Some(("eusc", _)) => "amazonaws.eu",
+        _ => "amazonaws.com",
+    };
+    format!("https://s3.{region}.{domain}")
 }
 
 fn bad_address(error: impl std::error::Error) -> CliError {
@@ -65,6 +88,22 @@ pub(super) fn credentials(variable: Environment<'_>) -> Result<Credentials, CliE
     })
 }
 
+/// Those of the system, and those in `AWS_CA_BUNDLE`.
+pub(super) fn trusted_certificates(
+    variable: Environment<'_>,
+) -> Result<Vec<CertificateDer<'static>>, CliError> {
+    let mut trusted = rustls_native_certs::load_native_certs().certs;
+    let Some(file) = variable("AWS_CA_BUNDLE") else { return Ok(trusted) };
+    let bundle = rustls_native_certs::load_certs_from_paths(Some(Path::new(&file)), None);
+    if bundle.certs.is_empty() {
+        return Err(CliError::usage(format!("no certificate can be read from {file}"))
+            .details(bundle.errors.first().map(ToString::to_string))
+            .hint("set AWS_CA_BUNDLE to a file with certificates in PEM"));
+    }
+    trusted.extend(bundle.certs);
+    Ok(trusted)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -83,6 +122,18 @@ mod tests {
         assert_eq!(url("abc", "AWS_PROFILE=any"), None);
         assert_eq!(url("abc", "AWS_ENDPOINT_URL=localhost:9"), None);
         assert_eq!(url("key:secret@abc", "AWS_REGION=r-1"), None);
+    }
+
+    #[test]
+    fn china_and_the_european_sovereign_cloud_have_their_own_domains() {
+        assert_eq!(
+            url("abc", "AWS_REGION=cn-north-1").unwrap(),
+            "https://abc.s3.cn-north-1.amazonaws.com.cn/"
+        );
+        assert_eq!(
+            url("abc", "AWS_REGION=eusc-de-east-1").unwrap(),
+            "https://abc.s3.eusc-de-east-1.amazonaws.eu/"
+        );
     }
 
     #[test]

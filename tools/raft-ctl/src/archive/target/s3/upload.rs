@@ -1,26 +1,23 @@
 //! Writes an object: a short one with one request, and a long one in parts.
 
 use std::io::{self, Write};
-use std::time::Duration;
 
-use http::StatusCode;
 use http::header::ETAG;
-use rusty_s3::actions::{CompleteMultipartUploadResponse, CreateMultipartUpload};
+use rusty_s3::Method;
 
-use super::transport::{MAX_SILENCE, refusal, text_of};
-use super::{S3, Upload, unreadable};
+use super::client::Client;
+use super::request::Request;
+use super::{Upload, listing, xml};
 
 /// One part is in memory at a time. S3 takes at most so many parts, which limits a base to 156 GiB.
 const PART_BYTES: usize = 16 << 20;
 const MAX_PARTS: usize = 10_000;
 
-/// How long the server may take to store a part, or to join all of them. No new entry waits for that.
-const MAX_SILENCE_OF_PARTS: Duration = Duration::from_secs(300);
-
 pub(super) struct Object<'a> {
-    s3: &'a S3,
+    client: &'a Client,
     key: String,
     unsent: Vec<u8>,
+    sent_bytes: u64,
     /// Set while a multipart upload is under way.
     upload_id: Option<String>,
     /// The server's receipt for each part.
@@ -28,14 +25,15 @@ pub(super) struct Object<'a> {
 }
 
 impl Object<'_> {
-    pub(super) const fn new(s3: &S3, key: String) -> Object<'_> {
-        Object { s3, key, unsent: Vec::new(), upload_id: None, etags: Vec::new() }
-    }
-
-    fn send_whole(&self) -> io::Result<()> {
-        let S3 { bucket, credentials, transport, .. } = self.s3;
-        let action = bucket.put_object(Some(credentials), &self.key);
-        transport.send_body(action, &self.unsent, MAX_SILENCE).map(drop)
+    pub(super) const fn new(client: &Client, key: String) -> Object<'_> {
+        Object {
+            client,
+            key,
+            unsent: Vec::new(),
+            sent_bytes: 0,
+            upload_id: None,
+            etags: Vec::new(),
+        }
     }
 
     /// Returns the id of the multipart upload, which it begins if there is none.
@@ -43,11 +41,11 @@ impl Object<'_> {
         if let Some(id) = &self.upload_id {
             return Ok(id.clone());
         }
-        let S3 { bucket, credentials, transport, .. } = self.s3;
-        let action = bucket.create_multipart_upload(Some(credentials), &self.key);
-        let text = text_of(transport.send_body(action, &[], MAX_SILENCE)?)?;
-        let created = CreateMultipartUpload::parse_response(&text).map_err(|_| unreadable())?;
-        let id = created.upload_id().to_owned();
+        let mut request = Request::post(&self.key, "");
+        request.query.insert("uploads", "");
+        let id = self
+            .client
+            .ask(&request, |answer| answer.document?.field("UploadId").map(str::to_owned))?;
         self.upload_id = Some(id.clone());
         Ok(id)
     }
@@ -55,30 +53,39 @@ impl Object<'_> {
     fn send_part(&mut self) -> io::Result<()> {
         let number = self.etags.len() + 1;
         if number > MAX_PARTS {
-            return Err(io::ErrorKind::FileTooLarge.into());
+            return Err(io::Error::other(format!("it has more than {MAX_PARTS} parts")));
         }
         let id = self.multipart_upload()?;
-        let S3 { bucket, credentials, transport, .. } = self.s3;
-        let action = bucket.upload_part(Some(credentials), &self.key, number as u16, &id);
-        let response = transport.send_body(action, &self.unsent, MAX_SILENCE_OF_PARTS)?;
-        let etag = response.headers().get(ETAG).and_then(|value| value.to_str().ok());
-        self.etags.push(etag.ok_or_else(unreadable)?.to_owned());
+        let mut request = Request::put(&self.key, &self.unsent).within_upload(&id);
+        request.query.insert("partNumber", number.to_string());
+        let etag = self
+            .client
+            .ask(&request, |answer| answer.headers.get(ETAG)?.to_str().ok().map(str::to_owned))?;
+        self.etags.push(etag);
+        self.sent_bytes += self.unsent.len() as u64;
         self.unsent.clear();
         Ok(())
     }
 
     fn join_parts(&mut self) -> io::Result<()> {
         let id = self.multipart_upload()?;
-        let S3 { bucket, credentials, transport, .. } = self.s3;
-        let etags = self.etags.iter().map(String::as_str);
-        let action = bucket.complete_multipart_upload(Some(credentials), &self.key, &id, etags);
-        let body = action.clone().body();
-        let text = text_of(transport.send_body(action, body.as_bytes(), MAX_SILENCE_OF_PARTS)?)?;
-        // S3 sends the status before it joins the parts, and then spaces until it has a result or an error.
-        let result = CompleteMultipartUploadResponse::parse(text.trim_start());
-        result.map_err(|_| refusal(StatusCode::OK, &text))?;
+        let body = list_of_parts(&self.etags);
+        let mut request = Request::post(&self.key, &body).within_upload(&id);
+        request.headers.insert("content-type", "application/xml");
+        let joined = self.client.ask(&request, |answer| {
+            (answer.document?.root == "CompleteMultipartUploadResult").then_some(())
+        });
+        // If the answer to a successful attempt was lost, the next one finds no such upload.
+        if joined.is_err() && !self.is_stored() {
+            return joined;
+        }
         self.upload_id = None;
         Ok(())
+    }
+
+    /// The size suffices, since a name in an archive never gets another content.
+    fn is_stored(&self) -> bool {
+        listing::has_object(self.client, &self.key, self.sent_bytes).unwrap_or(false)
     }
 }
 
@@ -100,7 +107,7 @@ impl Write for Object<'_> {
 impl Upload for Object<'_> {
     fn finish(mut self: Box<Self>) -> io::Result<()> {
         if self.etags.is_empty() {
-            return self.send_whole();
+            return self.client.execute(&Request::put(&self.key, &self.unsent));
         }
         self.send_part()?;
         self.join_parts()
@@ -110,8 +117,18 @@ impl Upload for Object<'_> {
 impl Drop for Object<'_> {
     fn drop(&mut self) {
         let Some(id) = &self.upload_id else { return };
-        let S3 { bucket, credentials, transport, .. } = self.s3;
+        let mut request = Request::new(Method::Delete, &self.key);
+        request.query.insert("uploadId", id);
         // If this fails, too, the parts take space until a rule of the bucket removes them.
-        let _ = transport.send(&bucket.abort_multipart_upload(Some(credentials), &self.key, id));
+        let _ = self.client.execute(&request);
     }
+}
+
+fn list_of_parts(etags: &[String]) -> String {
+    let mut parts = String::new();
+    for (number, etag) in (1..).zip(etags) {
+        let etag = xml::escape(etag);
+        parts += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
+    }
+    format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>")
 }

@@ -1,0 +1,86 @@
+//! Lists the keys of a bucket. It asks for no URL encoding, about whose `+` servers disagree.
+
+use std::io;
+
+use rusty_s3::Method;
+
+use super::client::Client;
+use super::request::Request;
+use super::xml::Document;
+
+/// The limits of one listing. One archiver fills four pages in an hour.
+const MAX_PAGES: usize = 1000;
+const MAX_BYTES: usize = 256 << 20;
+
+struct Page {
+    keys: Vec<String>,
+    next_token: Option<String>,
+}
+
+impl Page {
+    fn parse(document: &Document<'_>) -> Option<Page> {
+        if document.root != "ListBucketResult" {
+            return None;
+        }
+        let token = document.field("NextContinuationToken").map(str::to_owned);
+        let next_token = match document.field("IsTruncated") {
+            Some("false") => None,
+            // A partial listing must not pass as a whole one.
+            Some(_) => Some(token?),
+            None => token,
+        };
+        let files = document.texts("Contents", "Key");
+        let folders = document.texts("CommonPrefixes", "Prefix");
+        Some(Page { keys: files.chain(folders).map(str::to_owned).collect(), next_token })
+    }
+}
+
+/// The keys of the files and folders directly within a folder.
+pub(super) fn keys(client: &Client, folder_key: &str) -> io::Result<Vec<String>> {
+    let mut request = request(folder_key);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    for _ in 0..MAX_PAGES {
+        let page = client.ask(&request, |answer| Page::parse(&answer.document?))?;
+        bytes += page.keys.iter().map(|key| size_of::<String>() + key.len()).sum::<usize>();
+        if bytes > MAX_BYTES {
+            return Err(io::Error::other(format!("the listing has more than {MAX_BYTES} bytes")));
+        }
+        keys.extend(page.keys);
+        match page.next_token {
+            Some(token) => request.query.insert("continuation-token", token),
+            None => return Ok(keys),
+        }
+    }
+    Err(io::Error::other(format!("the listing has more than {MAX_PAGES} pages")))
+}
+
+/// Whether an object of this size exists. Unlike `HEAD`, this needs no permission to read it.
+pub(super) fn has_object(client: &Client, key: &str, bytes: u64) -> io::Result<bool> {
+    client.ask(&request(key), |answer| {
+        let document = answer.document?;
+        let mut objects = document.texts("Contents", "Key").zip(document.texts("Contents", "Size"));
+        Some(objects.any(|(listed, size)| listed == key && size.parse() == Ok(bytes)))
+    })
+}
+
+fn request(prefix: &str) -> Request<'_> {
+    let mut request = Request::new(Method::Get, "");
+    request.query.insert("list-type", "2");
+    request.query.insert("prefix", prefix);
+    request.query.insert("delimiter", "/");
+    request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_a_web_page_nor_a_listing_that_cannot_be_continued_is_a_page() {
+        let truncated = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
+        for text in ["<html/>", "<ListAllMyBucketsResult/>", truncated] {
+            assert!(Page::parse(&Document::parse(text).unwrap()).is_none(), "{text}");
+        }
+    }
+}

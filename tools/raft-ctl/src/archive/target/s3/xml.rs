@@ -1,0 +1,107 @@
+//! Reads the XML in answers. It ignores namespaces: Google has its own, and Backblaze may send none.
+
+use xmlparser::{ElementEnd, Reference, Stream, Token, Tokenizer};
+
+/// A page of a listing has about 10,000.
+const MAX_ELEMENTS: usize = 200_000;
+
+pub(super) struct Document<'a> {
+    pub(super) root: &'a str,
+    elements: Vec<Element<'a>>,
+}
+
+struct Element<'a> {
+    parent: &'a str,
+    name: &'a str,
+    text: String,
+}
+
+impl<'a> Document<'a> {
+    /// `None` unless the text is a complete document.
+    pub(super) fn parse(text: &'a str) -> Option<Document<'a>> {
+        let mut open: Vec<Element<'a>> = Vec::new();
+        let mut elements = Vec::new();
+        // A busy server sends spaces to keep the connection alive.
+        for token in Tokenizer::from(text.trim_start()) {
+            match token.ok()? {
+                _ if open.len() + elements.len() > MAX_ELEMENTS => return None,
+                Token::ElementStart { local, .. } => {
+                    let parent = open.last().map_or("", |parent| parent.name);
+                    open.push(Element { parent, name: local.as_str(), text: String::new() });
+                }
+                Token::Text { text } => open.last_mut()?.text.push_str(&unescape(&text)),
+                Token::Cdata { text, .. } => open.last_mut()?.text.push_str(&text),
+                Token::ElementEnd { end: ElementEnd::Empty, .. } => elements.push(open.pop()?),
+                Token::ElementEnd { end: ElementEnd::Close(_, name), .. } => {
+                    elements.push(open.pop_if(|element| element.name == name.as_str())?);
+                }
+                _ => {}
+            }
+        }
+        let root = elements.pop()?.name;
+        open.is_empty().then_some(Document { root, elements })
+    }
+
+    /// The texts of all elements with this name and parent, in order.
+    pub(super) fn texts(&self, parent: &str, name: &str) -> impl Iterator<Item = &str> {
+        let children = self.elements.iter().filter(move |element| element.parent == parent);
+        children.filter(move |child| child.name == name).map(|child| child.text.as_str())
+    }
+
+    /// The text of a child of the root, unless it is empty.
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
+        self.elements
+            .iter()
+            .find(|element| element.parent == self.root && element.name == name)
+            .map(|element| element.text.trim())
+            .filter(|text| !text.is_empty())
+    }
+}
+
+pub(super) fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+/// Keeps an invalid reference as it is, so that a foreign key with a control character fails no listing.
+fn unescape(mut text: &str) -> String {
+    let mut plain = String::new();
+    while let Some(start) = text.find('&') {
+        let mut stream = Stream::from(&text[start..]);
+        let (letter, length) = match stream.try_consume_reference() {
+            Some(Reference::Char(letter)) => (letter, stream.pos()),
+            _ => ('&', 1),
+        };
+        plain.push_str(&text[..start]);
+        plain.push(letter);
+        text = &text[start + length..];
+    }
+    plain + text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_is_found_however_it_is_written() {
+        for text in [
+            "<R><Other><Id>no</Id></Other><Id>a&amp;b</Id></R>",
+            " \n<?xml version='1.0' standalone='yes'?> \n<R xmlns='any'>\n <Id>a&#38;b</Id>\n</R>\n",
+            "<s3:R xmlns:s3='any'><s3:Empty/><s3:Id><![CDATA[a&b]]></s3:Id></s3:R>",
+        ] {
+            let document = Document::parse(text).unwrap();
+            assert_eq!((document.root, document.field("Id")), ("R", Some("a&b")));
+        }
+        assert_eq!(unescape("&#x1;&\u{e4}&lt;&"), "&#x1;&\u{e4}<&");
+    }
+
+    #[test]
+    fn a_cut_or_huge_document_is_refused() {
+        let whole = "<R><A>a</A><B/></R>";
+        for length in 0..whole.len() {
+            assert!(Document::parse(&whole[..length]).is_none(), "{length}");
+        }
+        assert!(Document::parse("<R><A></R></A>").is_none());
+        assert!(Document::parse(&format!("<R>{}</R>", "<A/>".repeat(MAX_ELEMENTS))).is_none());
+    }
+}
