@@ -8,13 +8,10 @@ use std::{env, fs, thread};
 
 use rustix::process::Signal;
 
-use super::{Archive, put_mebibytes};
+use super::{Archive, TWO_PARTS_MEBIBYTES, put_mebibytes};
 use crate::bench::{
     Cluster, PATIENCE, Process, Shape, assert_contains, in_project, run, wait_until,
 };
-
-/// More than one part of an upload.
-const DATA_MEBIBYTES: usize = 17;
 
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "test", "secretKey": "right"}]}]}"#;
@@ -71,13 +68,7 @@ fn shell(cluster: &Cluster, line: &str) -> Command {
 }
 
 fn archive_at(endpoint: SocketAddr, secret: &str) -> Archive {
-    let environment = vec![
-        ("AWS_ENDPOINT_URL_S3", format!("http://{endpoint}")),
-        ("AWS_ACCESS_KEY_ID", "test".to_owned()),
-        ("AWS_SECRET_ACCESS_KEY", secret.to_owned()),
-        ("NO_PROXY", "*".to_owned()),
-    ];
-    Archive { target: "s3://backups/our+cluster/".to_owned(), environment }
+    Archive::in_bucket(&format!("http://{endpoint}")).with_variable("AWS_SECRET_ACCESS_KEY", secret)
 }
 
 /// Forwards only the first mebibyte that each client sends. The receiver hears of one that has sent it.
@@ -119,7 +110,7 @@ fn all_that_is_offered_restores_after_server_archiver_and_leader_have_failed() {
     let archive = archive_at(server.s3, "right");
     let mut client = cluster.client();
 
-    put_mebibytes(&cluster, DATA_MEBIBYTES);
+    put_mebibytes(&cluster, TWO_PARTS_MEBIBYTES);
     let (proxy, choked) = choking_proxy(server.s3).unwrap();
     let mut archiver = archive_at(proxy, "right").follow(&cluster, "");
     choked.recv_timeout(PATIENCE).expect("the archiver is in the middle of its base");

@@ -1,0 +1,130 @@
+//! As much of HTTP as the mock needs.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::thread;
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+
+use crate::archive::s3::PREFIX;
+
+const CHUNK_BYTES: usize = 16 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Operation {
+    List,
+    Get,
+    Put,
+    Delete,
+    BeginUpload,
+    PutPart,
+    CompleteUpload,
+    AbortUpload,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    pub(crate) operation: Operation,
+    /// The file or the listed folder, within the archive.
+    pub(crate) path: String,
+    /// Without the query. Only a proxy gets the scheme and the host.
+    pub(crate) url: String,
+    /// The names are in lower case.
+    pub(crate) headers: BTreeMap<String, String>,
+    pub(super) query: BTreeMap<String, String>,
+}
+
+pub(super) struct Response {
+    head: String,
+    body: Vec<u8>,
+}
+
+impl Operation {
+    fn of(method: &str, query: &BTreeMap<String, String>) -> Option<Operation> {
+        Some(match (method, query.contains_key("uploadId")) {
+            ("GET", _) if query.contains_key("list-type") => Operation::List,
+            ("GET", false) => Operation::Get,
+            ("PUT", false) => Operation::Put,
+            ("DELETE", false) => Operation::Delete,
+            ("POST", false) => Operation::BeginUpload,
+            ("PUT", true) => Operation::PutPart,
+            ("POST", true) => Operation::CompleteUpload,
+            ("DELETE", true) => Operation::AbortUpload,
+            _ => return None,
+        })
+    }
+}
+
+impl Request {
+    /// Reads up to the body. `None` if no valid request comes.
+    pub(super) fn read(stream: &mut impl BufRead) -> Option<Request> {
+        let mut lines = stream.lines().map_while(Result::ok);
+        let first_line = lines.next()?;
+        let mut words = first_line.split(' ');
+        let method = words.next()?;
+        let (url, query) = words.next()?.split_once('?')?;
+        let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+        let query = pairs.map(|(name, value)| (decode(name), decode(value))).collect();
+        let mut headers = BTreeMap::new();
+        while let Some((name, value)) = lines.next()?.split_once(": ") {
+            headers.insert(name.to_lowercase(), value.to_owned());
+        }
+        let operation = Operation::of(method, &query)?;
+        let key = query.get("prefix").cloned().unwrap_or_else(|| decode(url));
+        let (_, path) = key.split_once(PREFIX)?;
+        Some(Request { operation, path: path.to_owned(), url: url.to_owned(), headers, query })
+    }
+
+    pub(super) fn read_body(
+        &self,
+        stream: &mut BufReader<impl Read + Write>,
+        bytes_per_second: Option<usize>,
+    ) -> io::Result<Vec<u8>> {
+        if self.headers.contains_key("expect") {
+            stream.get_mut().write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
+        }
+        let length = self.headers.get("content-length").and_then(|text| text.parse().ok());
+        let mut body = vec![0; length.unwrap_or(0)];
+        for chunk in body.chunks_mut(CHUNK_BYTES) {
+            stream.read_exact(chunk)?;
+            if let Some(rate) = bytes_per_second {
+                let pause = Duration::from_secs_f64(chunk.len() as f64 / rate as f64);
+                thread::sleep(pause); // is the work of a slow machine
+            }
+        }
+        Ok(body)
+    }
+}
+
+impl Response {
+    pub(super) fn new(status: u16, body: impl Into<Vec<u8>>) -> Response {
+        let body = body.into();
+        let head = format!("HTTP/1.1 {status} Mock\r\nContent-Length: {}\r\n", body.len());
+        Response { head, body }
+    }
+
+    pub(super) fn error(status: u16, code: &str) -> Response {
+        Response::new(status, format!("<Error><Code>{code}</Code></Error>"))
+    }
+
+    pub(super) fn header(mut self, name: &str, value: &str) -> Response {
+        self.head += &format!("{name}: {value}\r\n");
+        self
+    }
+
+    /// The head still announces the whole body.
+    pub(super) fn cut(mut self, bytes: usize) -> Response {
+        self.body.truncate(bytes);
+        self
+    }
+
+    pub(super) fn write(&self, stream: &mut impl Write) -> io::Result<()> {
+        stream.write_all(&[self.head.as_bytes(), b"\r\n", &self.body].concat())?;
+        stream.flush()
+    }
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}

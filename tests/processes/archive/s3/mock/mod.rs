@@ -1,0 +1,196 @@
+//! A server for S3 in the test's process, with faults that a test scripts. It checks no signatures.
+
+mod bucket;
+mod http;
+
+use std::collections::BTreeMap;
+use std::io::{self, BufReader, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
+use std::time::Duration;
+
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+use self::bucket::Bucket;
+use self::http::Response;
+pub(crate) use self::http::{Operation, Request};
+use super::Archive;
+
+/// What happens to one request.
+#[derive(Clone, Copy)]
+pub(crate) enum Fault {
+    /// Answers with this status and error code. The request has no effect.
+    Refuse(u16, &'static str),
+    /// The same, but it disconnects without reading the body.
+    RefuseEarly(u16, &'static str),
+    /// Executes the request, and disconnects without an answer.
+    LoseAnswer,
+    /// Disconnects after so many bytes of the answer's body.
+    CutAfter(usize),
+    /// Reads so many bytes of the body per second.
+    ReadSlowly(usize),
+    /// Sends the whole object.
+    IgnoreRange,
+}
+
+type Script = Box<dyn FnMut(&Request) -> Option<Fault> + Send>;
+
+#[derive(Default)]
+struct State {
+    bucket: Bucket,
+    script: Option<Script>,
+    latency: Duration,
+    is_write_only: bool,
+    requests: Vec<Request>,
+    is_stopped: bool,
+}
+
+pub(crate) struct MockS3 {
+    address: SocketAddr,
+    scheme: &'static str,
+    state: Arc<Mutex<State>>,
+}
+
+impl MockS3 {
+    pub(crate) fn start() -> MockS3 {
+        MockS3::start_with(None)
+    }
+
+    pub(super) fn start_with(tls: Option<Arc<ServerConfig>>) -> MockS3 {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
+        let address = listener.local_addr().expect("it is bound");
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let state = Arc::default();
+        let mock = MockS3 { address, scheme, state: Arc::clone(&state) };
+        thread::spawn(move || {
+            for socket in listener.incoming().flatten().take_while(|_| !lock(&state).is_stopped) {
+                let state = state.clone();
+                let tls = tls.clone();
+                thread::spawn(move || accept(socket, tls, &state));
+            }
+        });
+        mock
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub(crate) fn archive(&self) -> Archive {
+        Archive::in_bucket(&format!("{}://{}", self.scheme, self.address))
+    }
+
+    /// Replaces the script, which sees each request. It must not call the mock.
+    pub(crate) fn script(&self, script: impl FnMut(&Request) -> Option<Fault> + Send + 'static) {
+        lock(&self.state).script = Some(Box::new(script));
+    }
+
+    /// A script in which each fault hits one request of its operation, in this order.
+    pub(crate) fn fail_once(&self, faults: &[(Operation, Fault)]) {
+        let mut faults = faults.to_vec();
+        self.script(move |request| {
+            let next = faults.iter().position(|(operation, _)| *operation == request.operation)?;
+            Some(faults.remove(next).1)
+        });
+    }
+
+    /// Delays each request. Those of different connections wait in parallel.
+    pub(crate) fn set_latency(&self, latency: Duration) {
+        lock(&self.state).latency = latency;
+    }
+
+    /// Denies downloads. Listings and deletions stay allowed.
+    pub(crate) fn set_write_only(&self, is_write_only: bool) {
+        lock(&self.state).is_write_only = is_write_only;
+    }
+
+    /// The attributes of the root element in all answers.
+    pub(super) fn set_namespace(&self, attribute: &'static str) {
+        lock(&self.state).bucket.namespace = attribute;
+    }
+
+    pub(super) fn set_page_length(&self, keys: usize) {
+        lock(&self.state).bucket.page_length = keys;
+    }
+
+    /// The requests so far, including those with a fault.
+    pub(crate) fn requests(&self, operation: Operation) -> Vec<Request> {
+        let state = lock(&self.state);
+        state.requests.iter().filter(|request| request.operation == operation).cloned().collect()
+    }
+
+    pub(crate) fn count(&self, operation: Operation) -> usize {
+        self.requests(operation).len()
+    }
+
+    /// Reads or changes the files, by their paths within the archive.
+    pub(crate) fn with_files<T>(
+        &self,
+        visit: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> T,
+    ) -> T {
+        visit(&mut lock(&self.state).bucket.files)
+    }
+}
+
+impl Drop for MockS3 {
+    fn drop(&mut self) {
+        lock(&self.state).is_stopped = true;
+        // This wakes the listener.
+        let _ = TcpStream::connect(self.address);
+    }
+}
+
+impl State {
+    fn admit(&mut self, request: &Request) -> Option<Fault> {
+        self.requests.push(request.clone());
+        if self.is_write_only && request.operation == Operation::Get {
+            return Some(Fault::Refuse(403, "AccessDenied"));
+        }
+        self.script.as_mut()?(request)
+    }
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+}
+
+fn accept(
+    socket: TcpStream,
+    tls: Option<Arc<ServerConfig>>,
+    state: &Mutex<State>,
+) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    let Some(config) = tls else { return serve(socket, state) };
+    let connection = ServerConnection::new(config).map_err(io::Error::other)?;
+    serve(StreamOwned::new(connection, socket), state)
+}
+
+fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
+    let mut stream = BufReader::new(stream);
+    while let Some(mut request) = Request::read(&mut stream) {
+        let fault = lock(state).admit(&request);
+        let latency = lock(state).latency;
+        thread::sleep(latency); // delays a link
+        let mut bytes_per_second = None;
+        match fault {
+            Some(Fault::RefuseEarly(status, code)) => {
+                return Response::error(status, code).write(stream.get_mut());
+            }
+            Some(Fault::ReadSlowly(rate)) => bytes_per_second = Some(rate),
+            Some(Fault::IgnoreRange) => drop(request.headers.remove("range")),
+            _ => {}
+        }
+        let body = request.read_body(&mut stream, bytes_per_second)?;
+        let response = match fault {
+            Some(Fault::Refuse(status, code)) => Response::error(status, code),
+            _ => lock(state).bucket.execute(&request, body),
+        };
+        match fault {
+            Some(Fault::LoseAnswer) => break,
+            Some(Fault::CutAfter(bytes)) => return response.cut(bytes).write(stream.get_mut()),
+            _ => response.write(stream.get_mut())?,
+        }
+    }
+    Ok(())
+}
