@@ -162,9 +162,12 @@ impl<D: Disk> Inspection<D> {
         Ok(findings)
     }
 
-    /// The first and the last index of the log, as in [`LogView::range`].
+    /// The first and the last index of the log, up to the first damage.
     pub fn range(&self) -> Result<Option<(Index, Index)>, StorageError> {
-        Ok(self.view()?.range())
+        let view = self.view()?;
+        let Some((first, last)) = view.range() else { return Ok(None) };
+        let last = view.damage().first().map_or(last, |damage| damage.intact_to().min(last));
+        Ok((first <= last).then_some((first, last)))
     }
 
     /// Calls `each` for the entries from `first` to `last`, in order, until it returns `false`.
