@@ -220,7 +220,7 @@ fn name(request: &RequestBody) -> &'static str {
                 NodeQuestion::Permits(_) => "--dry-run",
                 NodeQuestion::Report(_) => "a gate's report of refusals",
                 NodeQuestion::Archive { report: None } => "health",
-                NodeQuestion::Archive { .. } => "backup follow",
+                NodeQuestion::Archive { .. } | NodeQuestion::Archiver(_) => "backup follow",
                 NodeQuestion::Clients => "top",
                 NodeQuestion::Sightings => "status",
                 NodeQuestion::Roster(_) => "its announcement",
@@ -318,6 +318,7 @@ fn examples() -> Vec<RequestBody> {
         NodeQuestion::Report(Vec::new()),
         NodeQuestion::Archive { report: None },
         NodeQuestion::Archive { report: Some(Default::default()) },
+        NodeQuestion::Archiver(Default::default()),
     ];
     all.extend(about_node.map(|question| RequestBody::Read {
         consistency,

@@ -9,6 +9,7 @@
 //! close that connection.
 
 mod append;
+mod archive;
 mod bootstrap;
 mod capture;
 mod chunk;
@@ -36,6 +37,7 @@ mod summary;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use archive::{ArchiveReport, ArchiveState, ArchiverStatus};
 #[cfg(feature = "node")]
 pub(crate) use codes::VOLUME_FULL;
 pub use codes::{
@@ -54,7 +56,7 @@ pub use hello::{Addressed, Hello, HelloAnswer, HelloVerdict, Party, Purpose, Ver
 #[cfg(feature = "node")]
 pub(crate) use identity::{IdentityTags, KnownMatch, Seat};
 pub use log_part::{LogPart, LogQuestion, MAX_PLACES};
-pub use node_question::{ArchiveReport, ArchiveState, Intent, MAX_REPORTED, NodeQuestion};
+pub use node_question::{Intent, MAX_REPORTED, NodeQuestion};
 pub use reader::FillEnd;
 pub use reply::{KeptSnapshot, LeaderHint, Reply, ReplyBody};
 pub use request::{Consistency, Request, RequestBody};

@@ -1,10 +1,9 @@
 //! Questions about a node itself. They are sent as reads, since every version of the protocol has those.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::Announcement;
+use super::archive::{ArchiveReport, ArchiverStatus, put_age, read_age};
 use crate::model::{ByteReader, Incident, Index, Malformed, PutBytes};
 
 /// The first bytes of the questions. The queries of the state machine have lower ones.
@@ -16,6 +15,7 @@ const REPORT: u8 = 68;
 const ARCHIVE: u8 = 69;
 const SIGHTINGS: u8 = 70;
 const ROSTER: u8 = 71;
+const ARCHIVER: u8 = 72;
 
 /// The most incidents of a report.
 #[doc(hidden)]
@@ -46,7 +46,7 @@ pub enum NodeQuestion {
     /// What a gate has refused its clients, at most [`MAX_REPORTED`].
     #[doc(hidden)]
     Report(Vec<Incident>),
-    /// The node's [`ArchiveState`]. An archiver sends its report with this.
+    /// The node's [`ArchiveState`](super::ArchiveState). An archiver of version 0.9 sends its report with this.
     #[doc(hidden)]
     Archive { report: Option<ArchiveReport> },
     /// At which IP addresses the node sees the members that have host names.
@@ -55,53 +55,9 @@ pub enum NodeQuestion {
     /// A gate announces itself, and gets the [`Roster`](super::Roster) of its group.
     #[doc(hidden)]
     Roster(Announcement),
-}
-
-/// How far an archiver has got.
-#[doc(hidden)]
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ArchiveReport {
-    /// How long ago the archive had all committed entries.
-    pub age: Duration,
-    /// Its last entry.
-    pub last: Index,
-}
-
-/// What a node knows of the continuous backup.
-#[doc(hidden)]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ArchiveState {
-    /// Whether its raft.ini has `MaxArchiveAge`.
-    pub is_configured: bool,
-    /// How long ago the archive had all committed entries; `None` if the node expects no archive.
-    pub age: Option<Duration>,
-}
-
-impl ArchiveState {
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        out.put_bool(self.is_configured);
-        put_age(self.age, &mut out);
-        out
-    }
-
-    /// Ignores what a later version may append.
-    pub fn decode(bytes: &[u8]) -> Result<ArchiveState, Malformed> {
-        let mut reader = ByteReader::new(bytes);
-        Ok(ArchiveState { is_configured: reader.bool("configured")?, age: read_age(&mut reader)? })
-    }
-}
-
-fn put_age(age: Option<Duration>, out: &mut impl PutBytes) {
-    out.put_bool(age.is_some());
-    out.put_u64_le(age.unwrap_or_default().as_nanos().try_into().unwrap_or(u64::MAX));
-}
-
-fn read_age(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, Malformed> {
-    let is_known = reader.bool("age at all")?;
-    let age = Duration::from_nanos(reader.u64("age")?);
-    Ok(is_known.then_some(age))
+    /// An archiver reports, and gets the node's [`ArchiveState`](super::ArchiveState).
+    #[doc(hidden)]
+    Archiver(ArchiverStatus),
 }
 
 /// What a client would like to do.
@@ -163,6 +119,10 @@ impl NodeQuestion {
                 put_age(report.map(|report| report.age), out);
                 out.put_u64_le(report.map_or(0, |report| report.last.0));
             }
+            NodeQuestion::Archiver(status) => {
+                out.put_u8(ARCHIVER);
+                status.encode(out);
+            }
             NodeQuestion::Clients => out.put_u8(CLIENTS),
             NodeQuestion::Sightings => out.put_u8(SIGHTINGS),
             NodeQuestion::Roster(announcement) => {
@@ -196,6 +156,7 @@ impl NodeQuestion {
                 let last = Index(reader.u64("last archived entry")?);
                 NodeQuestion::Archive { report: age.map(|age| ArchiveReport { age, last }) }
             }
+            ARCHIVER => NodeQuestion::Archiver(ArchiverStatus::decode(&mut reader)?),
             CLIENTS => NodeQuestion::Clients,
             SIGHTINGS => NodeQuestion::Sightings,
             ROSTER => NodeQuestion::Roster(Announcement::decode(&mut reader)?),
@@ -219,6 +180,8 @@ impl NodeQuestion {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::model::{Actor, IncidentKind};
 
@@ -235,6 +198,8 @@ mod tests {
         let reports = [None, Some(ArchiveReport { age: Duration::from_secs(3), last: Index(9) })];
         let others = others.chain(reports.map(|report| NodeQuestion::Archive { report }));
         let others = others.chain([NodeQuestion::Roster(Announcement::default())]);
+        let status = ArchiverStatus { archiver: 5, is_broken: true, ..reports[1].unwrap().into() };
+        let others = others.chain([NodeQuestion::Archiver(status)]);
         for question in others.chain([None, Some("info,wire=debug"), Some("")].map(levels)) {
             let mut bytes = Vec::new();
             question.encode(&mut bytes);

@@ -246,7 +246,7 @@ impl Summary {
             Ok(NodeQuestion::Clients) => "clients",
             Ok(NodeQuestion::Permits(_)) => "permits",
             Ok(NodeQuestion::Report(_)) => "report",
-            Ok(NodeQuestion::Archive { .. }) => "archive",
+            Ok(NodeQuestion::Archive { .. } | NodeQuestion::Archiver(_)) => "archive",
             Ok(NodeQuestion::Sightings) => "sightings",
             Ok(NodeQuestion::Roster(_)) => "roster",
             Err(_) => return summary,

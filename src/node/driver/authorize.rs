@@ -315,7 +315,7 @@ fn authorize_query(
                 authorize_intent(requester, &Intent::SetLogLevels, machine)
             }
             NodeQuestion::Archive { report: None } | NodeQuestion::Sightings => Ok(()),
-            NodeQuestion::Archive { .. } => {
+            NodeQuestion::Archive { .. } | NodeQuestion::Archiver(_) => {
                 requester.privileged(Privilege::Backup, "report a backup")
             }
             // A gate whose clients must log in needn't be a user. The events name the reporter.

@@ -82,7 +82,6 @@ use bytes::Bytes;
 
 use self::access::Access;
 use self::age::Pause;
-use self::archive::ArchiveWatch;
 use self::asked::Asked;
 use self::audit::Audit;
 use self::backlog::Backlog;
@@ -121,6 +120,7 @@ use crate::raft::{Input, Raft};
 use crate::storage::{FileReport, FileWork, LogReport, LogWork};
 use crate::wire::{KeptSnapshot, NodeQuestion, Request};
 
+pub use self::archive::ArchiveWatch;
 pub use self::audit::{AuditedChange, ChangeSubject, Download};
 pub use self::authorize::Identity;
 #[cfg(test)]

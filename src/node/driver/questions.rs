@@ -38,10 +38,11 @@ impl Driver {
                 self.answer_about_node(client, request, Ok(Vec::new()));
             }
             Ok(NodeQuestion::Archive { report }) => {
-                if let Some(report) = report {
-                    self.archive.note_report(self.now, report);
-                }
-                let answer = self.archive.state(self.now).encode();
+                let answer = self.note_archiver(report.map(Into::into));
+                self.answer_about_node(client, request, Ok(answer));
+            }
+            Ok(NodeQuestion::Archiver(status)) => {
+                let answer = self.note_archiver(Some(status));
                 self.answer_about_node(client, request, Ok(answer));
             }
             Ok(NodeQuestion::Roster(announcement)) => {

@@ -109,7 +109,7 @@ impl Driver {
             self.snapshots.schedule.max_lag_bytes()
         };
         // The archiver counts as a member that lags. Followers keep its entries, too, since they may soon lead.
-        let wanted = self.archive.last_archived().map_or(wanted, |last| wanted.min(last));
+        let wanted = self.archive.wanted_after().map_or(wanted, |last| wanted.min(last));
         self.files.remove(Removal { through, wanted, max_bytes });
     }
 

@@ -294,7 +294,7 @@ impl Driver {
             reasons.push(HealthReason { code: "votes_missing".to_owned(), node: None, message });
         }
         reasons.extend(self.identity_reasons());
-        reasons.extend(self.archive_reason());
+        reasons.extend(self.archive_reasons());
         reasons
     }
 

@@ -423,6 +423,7 @@ impl Outside for System {
             NodeQuestion::Permits(_)
             | NodeQuestion::Report(_)
             | NodeQuestion::Archive { .. }
+            | NodeQuestion::Archiver(_)
             | NodeQuestion::Roster(_) => {
                 unreachable!("the driver answers")
             }
