@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use byteorder::{LittleEndian, ReadBytesExt, WriteBytesExt};
 
 use crate::machine::Error;
-use crate::model::{Batch, ByteReader, Configuration, EntryKind};
+use crate::model::{Batch, ByteReader, Configuration, EntryKind, LogTime};
 use crate::node::driver::Machine;
 use crate::node::driver::content::{Loading, check_end};
 use crate::node::{Exit, MachineType};
@@ -30,6 +30,7 @@ const LOAD: u8 = 1;
 const APPLY: u8 = 2;
 const HASH: u8 = 3;
 const SAVE: u8 = 4;
+const IDLE: u8 = 5;
 
 /// The tags of answers.
 const DONE: u8 = 0;
@@ -50,6 +51,8 @@ pub enum Request {
     Hash,
     /// Write a snapshot into this empty file, and tell its state hash.
     Save(PathBuf),
+    /// Let log time pass without an entry.
+    IdleUntil(LogTime),
 }
 
 #[derive(Debug)]
@@ -108,6 +111,10 @@ impl Replay {
             (Request::Apply(entries), Some(state)) => state.apply(&entries).map(|()| NO_HASH),
             (Request::Hash, Some(state)) => state.machine.0.try_state_hash(),
             (Request::Save(path), Some(state)) => state.save(&path),
+            (Request::IdleUntil(time), state) => {
+                *state = state.take().map(|state| state.idle_until(time));
+                Ok(NO_HASH)
+            }
         }
     }
 }
@@ -140,6 +147,13 @@ impl State {
         Ok(())
     }
 
+    fn idle_until(self, time: LogTime) -> State {
+        let State { machine, mut head } = self;
+        let machine = machine.idle_until(time);
+        head.time = machine.0.common().log_time();
+        State { machine, head }
+    }
+
     fn save(&mut self, path: &Path) -> Result<u128, Error> {
         let hash = self.machine.0.try_state_hash()?;
         let mut file = BufWriter::new(File::options().write(true).open(path)?);
@@ -155,6 +169,7 @@ impl Request {
         let sent = match self {
             Request::Load(path) => write_message(LOAD, path.as_os_str().as_bytes(), connection),
             Request::Apply(entries) => write_message(APPLY, &entries.bytes(), connection),
+            Request::IdleUntil(time) => write_message(IDLE, &time.0.to_le_bytes(), connection),
             Request::Hash => write_message(HASH, &[], connection),
             Request::Save(path) => write_message(SAVE, path.as_os_str().as_bytes(), connection),
         };
@@ -175,6 +190,10 @@ impl Request {
             }
             HASH => Request::Hash,
             SAVE => Request::Save(OsString::from_vec(payload).into()),
+            IDLE => {
+                let time = ByteReader::new(&payload).u64("log time");
+                Request::IdleUntil(LogTime(time.map_err(|error| error.to_string())?))
+            }
             _ => return Err(format!("this program doesn't know request {tag}")),
         })
     }

@@ -228,10 +228,11 @@ impl Service for StoreService {
         self.polls.rights_changed_at = self.history.last();
     }
 
-    fn continue_at(self: Box<Self>, index: Index) -> Box<dyn Service> {
+    fn continue_at(self: Box<Self>, index: Index, time: LogTime) -> Box<dyn Service> {
         // A restored cluster skips indexes, so that its revisions don't repeat those of the lost one.
         let State(mut state) = self.machine.state;
         state.common.applied.index = index;
+        state.common.log_time = time;
         Store::serve(state)
     }
 

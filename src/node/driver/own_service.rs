@@ -244,8 +244,9 @@ impl<M: Machine> Service for OwnService<M> {
         std::mem::swap(self, loaded.downcast_mut().expect("it is of the same type"));
     }
 
-    fn continue_at(mut self: Box<Self>, index: Index) -> Box<dyn Service> {
+    fn continue_at(mut self: Box<Self>, index: Index, time: LogTime) -> Box<dyn Service> {
         self.state.common.applied.index = index;
+        self.state.common.log_time = time;
         // A snapshot is written at the new index. If the hash fails, so does that.
         let hash = self.state.try_state_hash().ok();
         self.last_checkpoint = hash.map(|hash| CheckpointReport { index, hash });

@@ -67,9 +67,9 @@ pub(crate) trait Service: Streams + Any + Send {
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
     /// Swaps states with `loaded`, a service of the same type that was loaded from a snapshot.
     fn install(&mut self, loaded: &mut dyn Any);
-    /// A service with the same state, as if the entries up to this later index had changed nothing.
+    /// A service with the same state, as if the entries up to this index and log time had changed nothing.
     /// It keeps no history.
-    fn continue_at(self: Box<Self>, index: Index) -> Box<dyn Service>;
+    fn continue_at(self: Box<Self>, index: Index, time: LogTime) -> Box<dyn Service>;
 
     /// Applies entries before the node serves.
     fn replay(&mut self, entries: &Batch) -> Result<(), Halt> {
@@ -272,7 +272,17 @@ impl Machine {
     /// The same state as of a later index. It has no history before that.
     pub(crate) fn continue_at(self, index: Index) -> Machine {
         assert!(index > self.0.common().applied().index, "the state never goes back");
-        Machine(self.0.continue_at(index))
+        let time = self.0.common().log_time();
+        Machine(self.0.continue_at(index, time))
+    }
+
+    /// The same state at a later log time. That stops where something expires, which takes an entry.
+    pub(crate) fn idle_until(self, time: LogTime) -> Machine {
+        let common = self.0.common();
+        let index = common.applied().index;
+        let limit = self.0.due().map_or(time, |due| LogTime(due.0.saturating_sub(1)));
+        let time = time.min(limit).max(common.log_time());
+        Machine(self.0.continue_at(index, time))
     }
 }
 
