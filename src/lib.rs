@@ -96,6 +96,9 @@
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod allocator;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod archive;
 #[cfg(feature = "node")]
 pub mod cli;
 pub mod client;

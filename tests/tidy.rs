@@ -40,6 +40,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "client", "repair", "identity",
         ],
     ),
+    ("archive", &["model", "wire", "storage", "machine"]),
     ("replay", &["model", "storage", "machine", "node"]),
     ("embedded", &["model", "machine", "config", "daemon", "node", "client"]),
     ("kv_server", &["model", "wire", "machine", "kv", "redis", "etcd", "lua", "node"]),
@@ -95,6 +96,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "redis",
             "etcd",
             "replay",
+            "archive",
             "kv_server",
         ],
     ),
@@ -132,6 +134,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "config",
             "client",
             "node",
+            "archive",
             "raft-gate",
         ],
     ),
@@ -446,6 +449,19 @@ fn the_core_uses_no_clock_randomness_file_socket_or_thread() {
                 findings.push(format!("{}:{number}: {banned} in the core", source.path));
             }
         }
+    }
+    report(&findings);
+}
+
+#[test]
+fn the_rules_of_the_archive_reach_the_world_only_through_their_traits() {
+    let banned =
+        ["std::fs", "std::net", "thread::", "Instant", "Time::now", "HashMap", "HashSet", "rand::"];
+    let mut findings = Vec::new();
+    for source in sources().iter().filter(|source| source.module == "archive") {
+        let lines =
+            code(&source.text).filter(|(_, line)| banned.iter().any(|word| line.contains(word)));
+        findings.extend(lines.map(|(number, line)| format!("{}:{number}: {line}", source.path)));
     }
     report(&findings);
 }

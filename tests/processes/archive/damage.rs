@@ -1,10 +1,10 @@
-//! The archives that version 0.9 has left in `tests/versions`: intact, and with each kind of bad file.
+//! The archives that are recorded in `tests/versions`: intact, and with each kind of bad file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{Archive, files_in, number};
+use super::{Archive, files_in, log_with, number};
 use crate::bench::{Cluster, Shape, assert_contains, field, flip, in_project, offset_of, run};
 
 /// A copy of the archive. The cluster only lends its directory: no node runs.
@@ -16,7 +16,11 @@ struct Stored {
 
 /// Puts the recorded archive of version 1 into the cluster's directory.
 pub(crate) fn unpack_archive(cluster: &Cluster) {
-    let packed = in_project("tests/versions/archive-1.tar.gz");
+    unpack_version(cluster, 1);
+}
+
+fn unpack_version(cluster: &Cluster, version: u16) {
+    let packed = in_project(&format!("tests/versions/archive-{version}.tar.gz"));
     run(Command::new("tar").arg("-xf").arg(packed).current_dir(cluster.directory())).expect(0);
 }
 
@@ -30,10 +34,8 @@ impl Stored {
 
     /// The file that has the put of this value. The second base follows `value-2`.
     fn log_with(&self, value: &str) -> &Path {
-        let has_it = |path: &&PathBuf| {
-            fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(value))
-        };
-        self.logs.iter().find(has_it).expect("the value was put")
+        let path = log_with(&self.cluster, value);
+        self.logs.iter().find(|log| **log == path).expect("it was unpacked")
     }
 
     /// Checks that `verify` names exactly these files, and that the last moment which it offers has this value.
@@ -75,6 +77,22 @@ fn the_first_format_restores_with_the_hash_of_its_cluster() {
             field(&restored, "state_hash").unwrap(),
             field(&expected, "state_hash").unwrap()
         );
+    }
+}
+
+#[test]
+fn the_second_format_restores_both_of_its_timelines() {
+    let cluster = Cluster::new(&Shape::LONE);
+    unpack_version(&cluster, 2);
+    let expected = fs::read_to_string(cluster.directory().join("state.json")).unwrap();
+    for target in ["archive", "encrypted"] {
+        let archive = Archive { target: target.to_owned(), ..Archive::local() }
+            .with_variable("RAFT_ARCHIVE_IDENTITY", "identity.txt");
+        archive.run(&cluster, "verify").expect(0);
+        let restored = archive.run(&cluster, "restore newest.snap --force --json").expect(0);
+        assert_contains(&restored, &[field(&expected, "state_hash").unwrap()]);
+        let lost = archive.run(&cluster, "export --timeline 1").expect(0);
+        assert_eq!(field(&lost, "value"), Some("lost-5"));
     }
 }
 
@@ -122,9 +140,21 @@ fn swapped_files_are_named() {
 fn foreign_files_are_named() {
     let stored = Stored::unpack();
     fs::copy(in_project("tests/versions/0.9/backup.snap"), &stored.bases[1]).unwrap();
-    let stray = stored.logs[0].with_file_name("notes.txt");
+    let mut name = Vec::from_iter(stored.logs[0].file_name().unwrap().to_str().unwrap().split('-'));
+    name[5] = "00000000000000ff";
+    let stray = stored.logs[0].with_file_name(name.join("-"));
     fs::write(&stray, "").unwrap();
     stored.assert_found("foreign", &[&stored.bases[1], &stray], "value-5");
+}
+
+#[test]
+fn files_of_other_programs_do_no_harm() {
+    let stored = Stored::unpack();
+    fs::write(stored.bases[0].with_file_name(".DS_Store"), "").unwrap();
+    fs::write(stored.logs[0].with_file_name("notes.txt"), "").unwrap();
+    let verified = Archive::local().run(&stored.cluster, "verify");
+    assert_contains(&verified.errors, &["ignored 1 file", "notes.txt"]);
+    verified.expect(0);
 }
 
 #[test]
@@ -166,7 +196,10 @@ fn only_the_private_key_reads_an_encrypted_archive() {
     }
     shell("! grep -r classified archive");
     assert_contains(&archive.run(&cluster, "export --json").expect(2), &["--identity"]);
-    archive.run(&cluster, "export --identity wrong").expect(7);
+    for command in ["export", "verify"] {
+        let said = archive.run(&cluster, &format!("{command} --identity wrong --json")).expect(7);
+        assert_contains(&said, &["put all private keys"]);
+    }
     assert_eq!(
         archive.run(&cluster, "export --identity right").expect(0).matches("classified").count(),
         2

@@ -2,13 +2,20 @@
 
 pub(crate) mod damage;
 mod lost_majority;
+mod mending;
+mod merging;
+mod rollbacks;
 mod s3;
 mod standby;
+mod times;
+mod traps;
 mod undo;
+mod upgrade;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::SystemTime;
 
 use bytes::BytesMut;
 use raft_node::kv::Machine;
@@ -26,6 +33,9 @@ use crate::gate::{Gate, ask};
 /// The archiver prints this once the nodes have answered its first report.
 const HAS_REPORTED: &str = "set MaxArchiveAge";
 
+/// A public key of age. Its private key is in `tests/versions/archive-1.tar.gz`.
+const RECIPIENT: &str = "age1ul60yk8v8sjcc9389082lsy9k0xcajc2up4jtxmgcu3wjrhvvy6qvpms5h";
+
 /// A target, and the environment that commands need for it.
 pub(crate) struct Archive {
     target: String,
@@ -36,6 +46,31 @@ impl Archive {
     /// A directory within the cluster's.
     pub(crate) fn local() -> Archive {
         Archive { target: "archive".to_owned(), environment: Vec::new() }
+    }
+
+    /// Overrides an earlier value.
+    fn with_variable(mut self, name: &'static str, value: &str) -> Archive {
+        self.environment.push((name, value.to_owned()));
+        self
+    }
+
+    /// Its archiver stores entries, and audits them, many times as often as usual.
+    fn quick(self) -> Archive {
+        self.with_variable("RAFT_ARCHIVE_INTERVAL", "50ms")
+    }
+
+    /// Puts a key, and waits until it can be restored.
+    #[track_caller]
+    fn put(&self, cluster: &Cluster, key: &str) {
+        cluster.client().put_until_done(key, "value");
+        self.wait_until_complete(cluster);
+    }
+
+    /// The keys that `backup export` prints with these options.
+    #[track_caller]
+    fn keys(&self, cluster: &Cluster, options: &str) -> Vec<String> {
+        let lines = self.run(cluster, &format!("export {options}")).expect(0);
+        lines.lines().filter_map(|line| field(line, "key")).map(str::to_owned).collect()
     }
 
     /// `line` is a command of `backup` with its arguments, but without the target.
@@ -109,6 +144,42 @@ fn files_in(directory: &Path, end: &str) -> Vec<PathBuf> {
     }
     found.sort();
     found
+}
+
+/// The first log file of the local archive that has this text.
+fn log_with(cluster: &Cluster, text: &str) -> PathBuf {
+    let has_it = |path: &PathBuf| {
+        fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+    };
+    files_in(&cluster.directory().join("archive"), ".log")
+        .into_iter()
+        .find(has_it)
+        .expect("it was archived")
+}
+
+#[track_caller]
+fn wait_for_alarm(cluster: &Cluster, code: &str) {
+    wait_until(code, || cluster.try_ctl("health").out.contains(code));
+}
+
+fn put_keys(cluster: &Cluster, prefix: &str, count: usize) {
+    let mut client = cluster.client();
+    (0..count).for_each(|number| client.put_until_done(&format!("{prefix}{number}"), "value"));
+}
+
+/// Writes until the leader has discarded all entries that it has now.
+fn compact(cluster: &Cluster) {
+    let last = cluster.wait_for_leading().commit;
+    wait_until("the log to be compacted", || {
+        put_mebibytes(cluster, 2);
+        cluster.ctl("snapshot trigger");
+        cluster.wait_for_leading().first > last
+    });
+}
+
+/// As `--until` takes it.
+fn date(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(time).to_string()
 }
 
 fn put_mebibytes(cluster: &Cluster, count: usize) {
@@ -251,11 +322,7 @@ fn an_archiver_continues_after_its_crash_and_reports_what_the_nodes_have_compact
     }
     cluster.client().put_until_done("key", "skipped");
     let skipped = cluster.wait_for_leading().commit;
-    wait_until("the log to be compacted", || {
-        put_mebibytes(&cluster, 2);
-        cluster.ctl("snapshot trigger");
-        cluster.wait_for_leading().first > skipped
-    });
+    compact(&cluster);
     let abandoned = cluster.directory().join("archive/unfinished/raft-archive-abandoned");
     fs::write(&abandoned, "half a file").unwrap();
 
@@ -265,6 +332,7 @@ fn an_archiver_continues_after_its_crash_and_reports_what_the_nodes_have_compact
     archive.wait_until_complete(&cluster);
     assert_eq!(archive.periods(&cluster).len(), 2);
     assert!(!abandoned.exists());
+    assert_contains(&archive.run(&cluster, "verify").errors, &["has a gap from"]);
     archive.run(&cluster, &format!("restore no.snap --until {skipped}")).expect(1);
     archive.assert_all_offers_restore(&cluster);
 }
@@ -334,15 +402,15 @@ fn two_archivers_delete_what_has_expired_and_nothing_that_a_restore_needs() {
 fn a_node_misses_an_archiver_that_has_never_reported_or_has_fallen_silent() {
     let mut cluster = Cluster::elected(&Shape { cluster: "MaxArchiveAge = 10s", ..Shape::LONE });
     let archive = Archive::local();
-    let is_missed = |cluster: &Cluster| cluster.try_ctl("health").out.contains("archive_old");
-    wait_until("the archiver to be missed from the start", || is_missed(&cluster));
+    let health = cluster.try_ctl("health").expect(1);
+    assert!(health.contains("archive_old") && !health.contains("age of"), "{health}");
     let mut archiver = archive.follow(&cluster, "");
     assert_healthy(&cluster);
     assert_contains(&cluster.try_ctl("health").out, &["age of the continuous backup"]);
     assert_contains(&cluster.ctl("metrics"), &["\nraft_archive_age_seconds "]);
 
     archiver.kill();
-    wait_until("the archiver to be missed", || is_missed(&cluster));
+    wait_for_alarm(&cluster, "archive_old");
     cluster.reconfigure("MaxArchiveAge = 10s", "MaxArchiveAge = off");
     cluster.node(1).signal(Signal::HUP);
     assert_healthy(&cluster);
@@ -357,7 +425,7 @@ fn a_leader_without_a_quorum_does_not_keep_the_archive_young() {
     archive.wait_until_complete(&cluster);
     assert_healthy(&cluster);
     cluster.wait_for_followers().into_iter().for_each(|id| cluster.node(id).kill());
-    wait_until("the alarm", || cluster.try_ctl("health").out.contains("archive_old"));
+    wait_for_alarm(&cluster, "archive_old");
 }
 
 #[test]

@@ -159,6 +159,11 @@ fn a_prefix_comes_back_in_all_databases_of_redis() {
     }
     let before = site.archived_index();
     let _: () = ask(&mut redis, "FLUSHALL").unwrap();
+    let search = r"log --json --escaped --prefix user: --prefix \xff1/user: --until";
+    assert_eq!(
+        site.archive.run(&site.cluster, &format!("{search} {before}")).expect(0).lines().count(),
+        2
+    );
 
     assert_contains(&site.export("user:", before).errors, &["left out 2 keys", "--all-databases"]);
     assert_eq!(site.export("--all-databases", before).out.lines().count(), 6);

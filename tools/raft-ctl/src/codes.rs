@@ -127,6 +127,8 @@ codes! {
         "The lock was lost while the command ran: others may have held it meanwhile."
     FileExists "file_exists" Guard "error"
         "The output file exists already; it is unchanged."
+    ArchiveEncrypted "archive_encrypted" Guard "error"
+        "The archiver has no public key for an encrypted archive; nothing was written."
     NotImportable "not_importable" Guard "error"
         "An import would leave something out, or mix with other keys; nothing was written."
     SnapshotsDiffer "snapshots_differ" Guard "error"

@@ -36,7 +36,9 @@ pub(crate) fn limit(format: Format) {
 
 impl Log for Notices {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        ["raft_node::client", "raft_ctl"].iter().any(|from| metadata.target().starts_with(from))
+        ["raft_node::archive", "raft_node::client", "raft_ctl"]
+            .iter()
+            .any(|from| metadata.target().starts_with(from))
     }
 
     fn log(&self, record: &Record<'_>) {

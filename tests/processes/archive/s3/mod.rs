@@ -26,10 +26,4 @@ impl Archive {
             .with_variable("AWS_CA_BUNDLE", "")
             .with_variable("NO_PROXY", "*")
     }
-
-    /// Overrides an earlier value.
-    pub(super) fn with_variable(mut self, name: &'static str, value: &str) -> Archive {
-        self.environment.push((name, value.to_owned()));
-        self
-    }
 }

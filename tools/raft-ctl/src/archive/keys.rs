@@ -6,10 +6,14 @@ use std::path::Path;
 
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq, x25519};
+use bytes::Bytes;
+use raft_node::archive::{Checked, Decrypt, Finding, Flaw, KeysId, Name, Upload};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-use super::name::KeysId;
 use crate::error::CliError;
+
+pub(crate) const ADD_KEYS: &str =
+    "put all private keys, old and new, into the one file for --identity";
 
 /// Public keys. Without any, files aren't encrypted.
 pub(crate) struct Recipients {
@@ -23,6 +27,8 @@ type PublicKey = Box<dyn Recipient + Send + Sync>;
 /// Private keys.
 #[derive(Default)]
 pub(crate) struct Identities(Vec<Box<dyn Identity + Send + Sync>>);
+
+struct Encrypting<'a>(StreamWriter<Box<dyn Upload + 'a>>);
 
 impl Recipients {
     pub(crate) fn parse(texts: &[String]) -> Result<Recipients, CliError> {
@@ -43,7 +49,14 @@ impl Recipients {
         Ok(recipients)
     }
 
-    pub(super) fn encrypt<W: Write>(&self, out: W) -> io::Result<StreamWriter<W>> {
+    pub(crate) fn encrypt_upload<'a>(
+        &self,
+        upload: Box<dyn Upload + 'a>,
+    ) -> io::Result<Box<dyn Upload + 'a>> {
+        Ok(Box::new(Encrypting(self.encrypt(upload)?)))
+    }
+
+    fn encrypt<W: Write>(&self, out: W) -> io::Result<StreamWriter<W>> {
         let recipients = self.keys.iter().map(|recipient| &**recipient as &dyn Recipient);
         Encryptor::with_recipients(recipients).map_err(io::Error::other)?.wrap_output(out)
     }
@@ -61,22 +74,63 @@ impl Identities {
         read().map(Identities).map_err(|error| CliError::file(path, "read as keys of age", &error))
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub(super) fn require_for(&self, name: &Name) -> Result<(), CliError> {
+        if name.is_encrypted() && self.0.is_empty() {
+            return Err(CliError::usage("the archive is encrypted")
+                .hint("name the file with the private key: --identity FILE"));
+        }
+        Ok(())
     }
 
-    pub(super) fn decrypt(&self, input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
+    pub(super) fn decrypting(&self, input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
         let identities = self.0.iter().map(|identity| &**identity as &dyn Identity);
         let decryptor = Decryptor::new_buffered(BufReader::new(input));
         match decryptor.and_then(|decryptor| decryptor.decrypt(identities)) {
             Ok(plain) => Ok(Box::new(plain)),
             Err(DecryptError::Io(error)) => Err(error),
+            Err(DecryptError::NoMatchingKeys) => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "no key in --identity decrypts it",
+            )),
             Err(other) => {
                 let text = format!("it can't be decrypted with this --identity: {other}");
                 Err(io::Error::new(io::ErrorKind::InvalidData, text))
             }
         }
     }
+}
+
+impl Decrypt for Identities {
+    fn decrypt(&self, name: &Name, content: Bytes) -> Checked<Bytes> {
+        self.require_for(name)?;
+        let mut plain = Vec::new();
+        let input = self.decrypting(Box::new(io::Cursor::new(content)));
+        Ok(match input.and_then(|mut input| input.read_to_end(&mut plain)) {
+            Ok(_) => Ok(plain.into()),
+            Err(error) => Err(undecryptable(name, &error)),
+        })
+    }
+}
+
+impl Write for Encrypting<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl Upload for Encrypting<'_> {
+    fn finish(self: Box<Self>) -> io::Result<()> {
+        self.0.finish()?.finish()
+    }
+}
+
+pub(super) fn undecryptable(name: &Name, error: &io::Error) -> Finding {
+    let lacks_key = error.kind() == io::ErrorKind::PermissionDenied;
+    Finding::new(if lacks_key { Flaw::Locked } else { Flaw::Damaged }, name, error)
 }
 
 #[allow(deprecated, reason = "the age-keygen of most systems makes only classic keys")]
@@ -104,7 +158,7 @@ mod tests {
         let secret = private.to_string().expose_secret().to_owned();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, &secret).unwrap();
-        let plain = Identities::read(file.path()).unwrap().decrypt(encrypted).unwrap();
+        let plain = Identities::read(file.path()).unwrap().decrypting(encrypted).unwrap();
         assert_eq!(io::read_to_string(plain).unwrap(), "entries");
         assert!(!Recipients::parse(&[secret]).err().unwrap().json().contains("AGE-SECRET"));
     }

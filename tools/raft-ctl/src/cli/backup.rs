@@ -1,13 +1,14 @@
 //! The options of `backup`.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use raft_node::kv::Lifetime;
 
 use super::entries::{ListingArgs, Point, point};
-use super::{KeysArgs, parse};
+use super::{KeysArgs, moment, parse};
 
 /// Keep a continuous backup, and restore any moment from it.
 #[derive(Subcommand, Debug)]
@@ -19,6 +20,10 @@ pub(crate) enum BackupCommand {
     /// cluster or the target fails, and continues where the archive ends. With permissions on, it
     /// needs the right backup.
     Follow(FollowArgs),
+    /// Store a snapshot now, so that a restore of the present needs no earlier file
+    ///
+    /// The archiver may run meanwhile. Pass the same --recipient.
+    Base(WriteArgs),
     /// List the moments that can be restored
     #[command(alias = "list")]
     Ls(TargetArgs),
@@ -36,7 +41,7 @@ pub(crate) enum BackupCommand {
     /// keys that have expired since, locks and other keys of sessions, and keys with the PREFIX in
     /// other databases of Redis.
     Export(ArchivedKeysArgs),
-    /// Replay the whole archive, and compare its state hashes
+    /// Replay the archive, and compare its state hashes
     ///
     /// Exit code 0 if all files are intact and give the states that the cluster had, 7 if not.
     Verify(VerifyArchiveArgs),
@@ -44,7 +49,13 @@ pub(crate) enum BackupCommand {
 
 const HELP: &str = "\
 TARGET is a directory, or s3://BUCKET/PREFIX. S3 needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
-and AWS_REGION or AWS_ENDPOINT_URL in the environment. Only follow needs the cluster.";
+and AWS_REGION or AWS_ENDPOINT_URL in the environment. Only follow and base need the cluster.";
+
+const MINUTES_PER_MONTH: u32 = 31 * 24 * 60;
+
+const INTERVALS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(600);
+
+const MAX_MERGED_FILES: i64 = 10_000;
 
 #[derive(Args, Debug)]
 pub(crate) struct TargetArgs {
@@ -59,6 +70,9 @@ pub(crate) struct ReadArgs {
     /// Decrypt with the private keys in this file of age-keygen
     #[arg(long, value_name = "FILE", env = "RAFT_ARCHIVE_IDENTITY")]
     pub(crate) identity: Option<PathBuf>,
+    /// Use only this timeline, if the nodes were rolled back
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) timeline: Option<u32>,
 }
 
 #[derive(Args, Debug)]
@@ -75,22 +89,47 @@ pub(crate) struct ProgramArgs {
     pub(crate) program: Option<PathBuf>,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct WriteArgs {
+    #[command(flatten)]
+    pub(crate) place: TargetArgs,
+    /// Encrypt for this public key of age; can be repeated
+    #[arg(long, value_name = "RECIPIENT", env = "RAFT_ARCHIVE_RECIPIENT", value_delimiter = ',')]
+    pub(crate) recipient: Vec<String>,
+    /// Continue an encrypted archive without encryption
+    #[arg(long)]
+    pub(crate) allow_plaintext: bool,
+}
+
+/// How far back an archive reaches.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Keep {
+    pub(crate) time: Duration,
+    /// Whether its unit has two readings. Then `time` is the longer.
+    pub(crate) is_ambiguous: bool,
+}
+
 /// `backup follow`
 #[derive(Args, Debug)]
 pub(crate) struct FollowArgs {
     #[command(flatten)]
-    pub(crate) place: TargetArgs,
+    pub(crate) archive: WriteArgs,
     /// Keep what a restore to any moment within this time needs, and delete the rest
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse::lifetime)]
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = keep)]
     #[arg(env = "RAFT_ARCHIVE_KEEP")]
-    pub(crate) keep: Duration,
+    pub(crate) keep: Keep,
     /// Store a snapshot after this time, if anything has changed
     #[arg(long, value_name = "TIME", default_value = "6h", value_parser = parse::lifetime)]
     #[arg(env = "RAFT_ARCHIVE_BASE_INTERVAL")]
     pub(crate) base_interval: Duration,
-    /// Encrypt for this public key of age; can be repeated
-    #[arg(long, value_name = "RECIPIENT", env = "RAFT_ARCHIVE_RECIPIENT", value_delimiter = ',')]
-    pub(crate) recipient: Vec<String>,
+    /// Store the new entries after this time; it bounds the loss, and the number of requests
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval)]
+    #[arg(env = "RAFT_ARCHIVE_INTERVAL")]
+    pub(crate) interval: Duration,
+    /// Merge so many small files into one; 0: never
+    #[arg(long, value_name = "FILES", default_value = "300", env = "RAFT_ARCHIVE_MERGE")]
+    #[arg(value_parser = clap::value_parser!(u16).range(..=MAX_MERGED_FILES))]
+    pub(crate) merge: u16,
 }
 
 /// `backup log`
@@ -147,4 +186,22 @@ pub(crate) struct VerifyArchiveArgs {
     pub(crate) archive: ReadArgs,
     #[command(flatten)]
     pub(crate) machine: ProgramArgs,
+    /// Check only what restores since then need, such as 2d or 2026-12-28T14:05Z
+    #[arg(long, value_name = "TIME", value_parser = moment::since, env = "RAFT_ARCHIVE_VERIFY_SINCE")]
+    pub(crate) since: Option<SystemTime>,
+}
+
+/// Units ignore case, but to systemd and rclone `1M` is a month.
+fn keep(text: &str) -> Result<Keep, String> {
+    if let Ok(number) = text.parse::<u64>() {
+        return Err(format!("give a unit, as in {number}d or {number}h"));
+    }
+    let time = parse::lifetime(text)?;
+    let is_ambiguous = text.trim_end().ends_with('M');
+    Ok(Keep { time: if is_ambiguous { time * MINUTES_PER_MONTH } else { time }, is_ambiguous })
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    let time = parse::time(text)?;
+    INTERVALS.contains(&time).then_some(time).ok_or_else(|| "must be from 10ms to 10m".to_owned())
 }

@@ -1,12 +1,11 @@
 //! The options that choose entries, in a node's log or in an archive.
 
-use std::cmp::Ordering;
 use std::ffi::OsString;
-use std::fmt;
 use std::ops::Range;
 use std::time::SystemTime;
 
 use clap::Args;
+pub(crate) use raft_node::archive::Point;
 use raft_node::model::Index;
 
 use super::moment;
@@ -89,13 +88,6 @@ impl FilterArgs {
     }
 }
 
-/// A place in a log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Point {
-    Entry(Index),
-    Time(WallTime),
-}
-
 pub(super) fn point(text: &str) -> Result<Point, String> {
     if let Ok(index) = text.parse() {
         return Ok(Point::Entry(Index(index)));
@@ -104,48 +96,40 @@ pub(super) fn point(text: &str) -> Result<Point, String> {
     time.map(Point::Time).ok_or_else(|| format!("expected an index, or {}", moment::EXPECTED))
 }
 
-impl Point {
-    /// What to tell the user, if this is an index after the `last` one that exists.
-    pub(crate) fn beyond_end(self, last: Index) -> Option<String> {
-        if !matches!(self, Point::Entry(index) if index > last) {
-            return None;
-        }
-        let problem = format!("{self} is beyond the end, which is entry {last}");
-        Some(match self.unix_time_hint() {
-            Some(hint) => format!("{problem}; {hint}"),
-            None => problem,
-        })
-    }
-
-    /// How to write this index as a time, if it looks like Unix seconds or milliseconds.
-    pub(crate) fn unix_time_hint(self) -> Option<String> {
-        let Point::Entry(Index(number)) = self else { return None };
-        let (time, seconds) = if LIKELY_UNIX_SECONDS.contains(&number) {
-            (WallTime(number * MS_PER_SECOND), number.to_string())
-        } else if LIKELY_UNIX_SECONDS.contains(&(number / MS_PER_SECOND)) {
-            (WallTime(number), format!("{}.{:03}", number / MS_PER_SECOND, number % MS_PER_SECOND))
-        } else {
-            return None;
-        };
-        Some(format!("if you mean the time {time}, write @{seconds}"))
-    }
-
-    /// Whether this point is before, at or after an entry with this index and time.
-    pub(crate) fn compared_to(self, index: Index, time: WallTime) -> Ordering {
-        match self {
-            Point::Entry(own) => own.cmp(&index),
-            Point::Time(own) => own.cmp(&time),
-        }
+/// Warns of indexes that a log with the entries after `base` hasn't reached, or that may be meant as times.
+pub(crate) fn warn_of_absent(points: [Option<Point>; 2], base: Index, last: Index) {
+    let warning = |point| match point {
+        // After a restore, all indexes exceed the Unix time in seconds.
+        Point::Entry(index) if index <= base => unix_time_hint(point),
+        _ => beyond_end(point, last),
+    };
+    for text in points.into_iter().flatten().filter_map(warning) {
+        log::warn!("{text}");
     }
 }
 
-impl fmt::Display for Point {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Point::Entry(index) => write!(f, "entry {index}"),
-            Point::Time(time) => write!(f, "{time}"),
-        }
+fn beyond_end(point: Point, last: Index) -> Option<String> {
+    if !matches!(point, Point::Entry(index) if index > last) {
+        return None;
     }
+    let problem = format!("{point} is beyond the end, which is entry {last}");
+    Some(match unix_time_hint(point) {
+        Some(hint) => format!("{problem}; {hint}"),
+        None => problem,
+    })
+}
+
+/// How to write this index as a time, if it looks like Unix seconds or milliseconds.
+pub(crate) fn unix_time_hint(point: Point) -> Option<String> {
+    let Point::Entry(Index(number)) = point else { return None };
+    let (time, seconds) = if LIKELY_UNIX_SECONDS.contains(&number) {
+        (WallTime(number * MS_PER_SECOND), number.to_string())
+    } else if LIKELY_UNIX_SECONDS.contains(&(number / MS_PER_SECOND)) {
+        (WallTime(number), format!("{}.{:03}", number / MS_PER_SECOND, number % MS_PER_SECOND))
+    } else {
+        return None;
+    };
+    Some(format!("if you mean the time {time}, write @{seconds}"))
 }
 
 #[cfg(test)]
@@ -154,7 +138,7 @@ mod tests {
 
     #[test]
     fn only_an_index_that_looks_like_a_time_is_offered_as_one() {
-        let told = |text| point(text).unwrap().beyond_end(Index(20));
+        let told = |text| beyond_end(point(text).unwrap(), Index(20));
         assert_eq!(told("20"), None);
         assert_eq!(told("@1798576012"), None);
         assert_eq!(told("21").unwrap(), "entry 21 is beyond the end, which is entry 20");

@@ -34,14 +34,14 @@ mod wire;
 pub(crate) use arguments::{as_variables, read};
 pub(crate) use backup::{
     ArchivedKeysArgs, ArchivedLogArgs, BackupCommand, FollowArgs, ReadArgs, RestoreArgs,
-    TargetArgs, VerifyArchiveArgs,
+    TargetArgs, VerifyArchiveArgs, WriteArgs,
 };
 pub(crate) use bench::{BenchArgs, Operation};
 pub(crate) use check::CheckCommand;
 pub(crate) use cluster::{
     HashArgs, HealthArgs, LogLevelArgs, PingArgs, StatusArgs, TopArgs, TransferArgs, WaitArgs,
 };
-pub(crate) use entries::{FilterArgs, ListingArgs, Point};
+pub(crate) use entries::{FilterArgs, ListingArgs, Point, unix_time_hint, warn_of_absent};
 pub(crate) use events::EventsArgs;
 pub(crate) use explain::ExplainArgs;
 pub(crate) use global::{Consistency, Format, Global};

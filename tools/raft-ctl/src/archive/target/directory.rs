@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{self, Path, PathBuf};
 use std::sync::Once;
 
+use raft_node::archive::BASES;
 use tempfile::NamedTempFile;
 
 use super::{Storage, Upload};
@@ -20,6 +21,7 @@ const FOLDER_MODE: u32 = 0o750;
 
 pub(super) struct Directory {
     root: PathBuf,
+    /// Completed by the first write.
     cleanup: Once,
 }
 
@@ -56,6 +58,9 @@ impl Storage for Directory {
     fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>> {
         let root = path::absolute(&self.root)?;
         let folder = root.join(UNFINISHED);
+        if self.cleanup.is_completed() {
+            check_is_present(&root)?;
+        }
         create_folder(&folder)?;
         self.cleanup.call_once(|| remove_abandoned(&folder));
         let file = tempfile::Builder::new()
@@ -76,8 +81,9 @@ impl Storage for Directory {
         {
             return Err(error);
         }
-        // This fails until the last file of the folder is gone.
-        let _ = fs::remove_dir(folder_of(&path));
+        // This fails until the last file of a folder is gone.
+        let mut folders = path.ancestors().skip(1).take_while(|folder| *folder != self.root);
+        let _ = folders.try_for_each(fs::remove_dir);
         Ok(())
     }
 }
@@ -95,11 +101,23 @@ impl Write for Unfinished {
 impl Upload for Unfinished {
     fn finish(self: Box<Self>) -> io::Result<()> {
         self.file.as_file().sync_all()?;
+        // If the archive has vanished meanwhile, this must not create its folders again.
+        self.file.path().metadata()?;
         let folder = folder_of(&self.destination);
         create_folder(folder)?;
         self.file.persist(&self.destination)?;
         File::open(folder)?.sync_all()
     }
+}
+
+/// Files that were written while a mount is away would be hidden when it returns.
+fn check_is_present(root: &Path) -> io::Result<()> {
+    if root.join(UNFINISHED).try_exists()? || root.join(BASES).try_exists()? {
+        return Ok(());
+    }
+    Err(io::Error::other(
+        "the archive has vanished: mount it again, or restart the archiver to begin a new one",
+    ))
 }
 
 fn folder_of(path: &Path) -> &Path {

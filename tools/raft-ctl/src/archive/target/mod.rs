@@ -3,77 +3,64 @@
 mod directory;
 mod s3;
 
-use std::fmt;
-use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::thread;
+
+use raft_node::archive::{Storage, Target, Upload};
 
 use self::directory::Directory;
 use self::s3::S3;
-use super::name::Name;
-use crate::codes::Code;
 use crate::error::CliError;
 
-pub(crate) struct Target {
-    /// As the command line names it.
-    place: String,
-    pub(super) storage: Box<dyn Storage>,
+/// A TARGET that begins with one of these and a colon is a mistyped URL, not a directory.
+const SCHEMES: [&str; 9] = ["s3", "s3a", "gs", "gcs", "b2", "r2", "http", "https", "file"];
+
+/// `place` is the TARGET of the command line.
+pub(crate) fn target_at(place: &str) -> Result<Target, CliError> {
+    let storage: Arc<dyn Storage> = match place.strip_prefix("s3://") {
+        Some(bucket_and_prefix) => Arc::new(S3::new(bucket_and_prefix)?),
+        None if is_path(place) => Arc::new(Directory::new(place.into())),
+        None => {
+            return Err(CliError::usage("TARGET must be a directory, or s3://BUCKET/PREFIX").hint(
+                "the address of a server belongs into AWS_ENDPOINT_URL; write ./ before a directory \
+                 whose name looks like a URL",
+            ));
+        }
+    };
+    Ok(Target::new(place, storage, on_threads))
 }
 
-/// Files by their paths within the archive. The path of a folder ends with a slash.
-pub(super) trait Storage: Send + Sync {
-    /// The files and folders directly within a folder, in any order. A missing folder has none.
-    fn list(&self, folder: &str) -> io::Result<Vec<String>>;
-
-    /// Fails with `NotFound` only if the file is missing.
-    fn open(&self, path: &str) -> io::Result<Box<dyn Read>>;
-
-    fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>>;
-
-    /// Succeeds if the file is missing already.
-    fn delete(&self, path: &str) -> io::Result<()>;
+fn is_path(place: &str) -> bool {
+    let place = place.trim().to_lowercase();
+    let is_url = |scheme: &str| {
+        place
+            .strip_prefix(scheme)
+            .is_some_and(|rest| rest.starts_with(':') || rest.starts_with("//"))
+    };
+    !place.is_empty() && !place.contains("://") && !SCHEMES.into_iter().any(is_url)
 }
 
-/// A file that is being written. If it is dropped, it never appears.
-pub(super) trait Upload: Write {
-    /// Makes it durable, and lets it appear as a whole.
-    fn finish(self: Box<Self>) -> io::Result<()>;
+fn on_threads(count: usize, job: &(dyn Fn(usize) + Sync)) {
+    thread::scope(|scope| {
+        for number in 0..count {
+            scope.spawn(move || job(number));
+        }
+    });
 }
 
-impl Target {
-    pub(crate) fn new(place: &str) -> Result<Target, CliError> {
-        let storage: Box<dyn Storage> = match place.split_once("://") {
-            Some(("s3", bucket_and_prefix)) => Box::new(S3::new(bucket_and_prefix)?),
-            None if !place.is_empty() => Box::new(Directory::new(place.into())),
-            _ => {
-                return Err(CliError::usage("TARGET must be a directory, or s3://BUCKET/PREFIX")
-                    .hint("the address of a server belongs into AWS_ENDPOINT_URL"));
-            }
-        };
-        Ok(Target { place: place.to_owned(), storage })
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// The paths directly within a folder, sorted.
-    pub(crate) fn list(&self, folder: &str) -> Result<Vec<String>, CliError> {
-        let listed = self.storage.list(folder);
-        let mut paths = listed.map_err(|error| self.error(folder, "listed", &error))?;
-        paths.sort_unstable();
-        Ok(paths)
-    }
-
-    pub(crate) fn delete(&self, name: &Name) -> Result<(), CliError> {
-        let path = name.path();
-        self.storage.delete(&path).map_err(|error| self.error(&path, "deleted", &error))
-    }
-
-    /// `action` is a participle, such as "read".
-    pub(super) fn error(&self, path: &str, action: &str, error: &io::Error) -> CliError {
-        let place = self.place.trim_end_matches('/');
-        let message = format!("{place}/{} can't be {action}: {error}", path.escape_debug());
-        CliError::new(Code::TargetFailed, message)
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.place)
+    #[test]
+    fn a_mistyped_url_is_no_directory() {
+        for place in
+            ["s3:/bucket", "s3:bucket", "s3//bucket", "S3://bucket", " gs:/b", "ftp://b", ""]
+        {
+            assert!(!is_path(place), "{place}");
+        }
+        for place in ["./s3:/bucket", "s3/archive", "backup-14:05", "/var/backups"] {
+            assert!(is_path(place), "{place}");
+        }
     }
 }

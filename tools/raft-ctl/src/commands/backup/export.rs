@@ -1,15 +1,14 @@
 //! `backup export`: print the keys of an archived moment, so that `import` can put them back.
 
+use raft_node::archive::{Moment, Restored, WallTime};
 use raft_node::etcd::lease_of;
 use raft_node::kv::{KeyEnd, Lifetime, Scan, State};
 use raft_node::model::LogTime;
 use raft_node::redis::typed_scan::{Detail, TypedRecord};
 use raft_node::redis::{DATABASES, Database};
 
-use super::open;
-use super::replayer::Replayer;
+use super::Archive;
 use super::restore::replay;
-use crate::archive::{Moment, WallTime};
 use crate::cli::ArchivedKeysArgs;
 use crate::commands::scan::{RecordObject, scan_of};
 use crate::commands::snapshot::state::each_record;
@@ -57,10 +56,9 @@ struct Counts {
 
 pub(super) fn run(args: &ArchivedKeysArgs, out: &mut Output) -> Result<Exit, CliError> {
     let scan = scan_of(&args.keys)?;
-    let (reader, catalog) = open(&args.archive)?;
-    let mut replayer = Replayer::start(None)?;
-    let moment = replay(&reader, &catalog, args.end.until, &mut replayer)?;
-    let state = replayer.store().expect("it has replayed the store");
+    let archive = Archive::open(&args.archive)?;
+    let (replayer, Restored { moment, .. }) = replay(&archive, args.end.until, None)?;
+    let state = replayer.machine.store().expect("it has replayed the store");
     let past = Past { state, moment, now: WallTime::now(), new_lifetime: args.expired };
     let mut counts = Counts::default();
     past.print(scan, &mut counts, out)?;

@@ -1,25 +1,31 @@
-//! `backup`: keep an [archive](crate::archive), and restore any moment from it.
+//! `backup`: keep an [archive](raft_node::archive), and restore any moment from it.
 
 mod export;
 mod follow;
 mod log;
 mod ls;
-mod replayer;
+mod machine;
 mod restore;
 mod verify;
 
+use raft_node::archive::Timeline;
+
 pub(super) use self::follow::archive_age;
-use super::nodes::in_parallel;
-use crate::archive::{Catalog, Finding, Identities, LogFile, Name, Reader, Target};
-use crate::cli::{BackupCommand, Global, Point, ReadArgs};
+use crate::archive::{Identities, target_at};
+use crate::cli::{BackupCommand, Global, ReadArgs, TargetArgs};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
+use crate::progress::Progress;
 
-/// How many log files are read at a time. Most are small, so the round trips to the target count.
-const PARALLEL_READS: usize = 8;
+/// A listed archive, for a command that reads its files.
+struct Archive {
+    /// There is at least one.
+    timelines: Vec<Timeline>,
+    identities: Identities,
+}
 
 pub(super) fn run(
     command: &BackupCommand,
@@ -28,6 +34,7 @@ pub(super) fn run(
 ) -> Result<Exit, CliError> {
     match command {
         BackupCommand::Follow(args) => follow::run(args, Context::new(global)?, out),
+        BackupCommand::Base(args) => follow::store_base(args, &Context::new(global)?, out),
         BackupCommand::Ls(args) => ls::run(args, out),
         BackupCommand::Log(args) => log::run(args, out),
         BackupCommand::Restore(args) => restore::run(args, &global, out),
@@ -36,40 +43,28 @@ pub(super) fn run(
     }
 }
 
-/// Lists an archive, for a command that reads its files.
-fn open(args: &ReadArgs) -> Result<(Reader, Catalog), CliError> {
-    let identities = args.identity.as_deref().map(Identities::read).transpose()?;
-    let target = Target::new(&args.place.target)?;
-    let catalog = Catalog::read(&target)?;
-    if catalog.bases.is_empty() && catalog.logs.is_empty() {
-        return Err(nothing_archived(&target));
+impl Archive {
+    fn open(args: &ReadArgs) -> Result<Archive, CliError> {
+        let identities = args.identity.as_deref().map(Identities::read).transpose()?;
+        let mut timelines = list(&args.place)?;
+        timelines.retain(|timeline| args.timeline.is_none_or(|wanted| wanted == timeline.number()));
+        if timelines.is_empty() {
+            return Err(CliError::new(Code::NotArchived, "the archive has no such timeline")
+                .hint("`raft-ctl backup ls` shows what it has"));
+        }
+        Ok(Archive { timelines, identities: identities.unwrap_or_default() })
     }
-    Ok((Reader { target, identities: identities.unwrap_or_default() }, catalog))
 }
 
-fn nothing_archived(target: &Target) -> CliError {
-    CliError::new(
-        Code::NotArchived,
-        format!("{target} has no snapshot, so nothing can be restored"),
-    )
-    .hint("check TARGET; `raft-ctl backup follow` fills it")
+fn list(place: &TargetArgs) -> Result<Vec<Timeline>, CliError> {
+    let target = target_at(&place.target)?;
+    let _progress = Progress::waiting("listing the archive");
+    Ok(Timeline::read_all(&target)?)
 }
 
-/// Refuses a time that the archiver's clock has passed twice, since a guess could restore the wrong state.
-fn check_is_unique(point: Option<Point>, catalog: &Catalog) -> Result<(), CliError> {
-    let Some(Point::Time(time)) = point else { return Ok(()) };
-    let Some((first, again)) = catalog.passed_twice(time) else { return Ok(()) };
-    let message = format!(
-        "the archiver's clock was changed: it had passed {time} at entry {first}, and was before \
-         that time again at entry {again}"
-    );
-    Err(CliError::usage(message).hint("give an index; `raft-ctl backup log` shows the entries"))
-}
-
-/// Reads log files in order, a few ahead.
-fn read_logs(
-    reader: &Reader,
-    names: &[Name],
-) -> impl Iterator<Item = Result<Result<LogFile, Finding>, CliError>> {
-    names.chunks(PARALLEL_READS).flat_map(|some| in_parallel(some, |name| reader.log(name)))
+/// Says which timeline a command has chosen, if there was a choice.
+fn note_choice(timelines: &[Timeline], chosen: u32) {
+    if timelines.len() > 1 {
+        ::log::warn!("the nodes were rolled back, and this is timeline {chosen}: see --timeline");
+    }
 }

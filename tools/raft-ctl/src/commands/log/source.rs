@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::archive::WallTime;
-use crate::cli::{Global, Point};
+use crate::cli::{Global, Point, warn_of_absent};
 use crate::codes::Code;
 use crate::commands::entries::{Date, Filter};
 use crate::context::data_directory;
@@ -132,16 +132,7 @@ impl Source {
 
     /// Warns of indexes that the log hasn't reached, or that may be meant as times.
     pub(super) fn warn_of_absent(&self, points: [Option<Point>; 2]) {
-        for point in points.into_iter().flatten() {
-            let warning = match point {
-                // After a restore, all indexes exceed the Unix time in seconds.
-                Point::Entry(index) if index <= self.view.base().index => point.unix_time_hint(),
-                _ => point.beyond_end(self.last()),
-            };
-            if let Some(warning) = warning {
-                log::warn!("{warning}");
-            }
-        }
+        warn_of_absent(points, self.view.base().index, self.last());
     }
 
     /// Warns that the last entries of a running node may not be durable yet.

@@ -13,7 +13,6 @@ use raft_node::client::Client;
 use raft_node::model::SnapshotId;
 
 use super::kept::{Kept, Source};
-use crate::archive::Sink;
 use crate::codes::Code;
 use crate::commands::nodes;
 use crate::context::Context;
@@ -46,12 +45,12 @@ struct Download<'a> {
 
 /// Copies a snapshot from the first of `sources`, which has at least one, and from the others if
 /// that fails. Returns the nodes that sent bytes, in the order in which they began to.
-pub(in crate::commands) fn copy(
+pub(in crate::commands) fn copy<E: From<CliError>>(
     id: SnapshotId,
     sources: Vec<Source>,
-    write: Sink<'_>,
+    write: &mut dyn FnMut(&[u8]) -> Result<(), E>,
     context: &Context,
-) -> Result<Vec<Source>, CliError> {
+) -> Result<Vec<Source>, E> {
     let client = client_of(&sources[0], context);
     let sources = sources.into();
     let mut download = Download { context, id, sources, client, excluded: Vec::new(), offset: 0 };
@@ -63,7 +62,8 @@ pub(in crate::commands) fn copy(
         if chunk.len() as u64 > id.bytes - download.offset {
             let message = format!("{} sent more bytes than the snapshot has", source.name);
             return Err(CliError::new(Code::Corrupt, message)
-                .hint("raft-ctl and the nodes may be of different versions; nothing was written"));
+                .hint("raft-ctl and the nodes may be of different versions; nothing was written")
+                .into());
         }
         if senders.iter().all(|sender| sender.endpoint != source.endpoint) {
             senders.push(source.clone());

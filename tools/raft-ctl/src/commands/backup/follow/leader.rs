@@ -1,18 +1,16 @@
 //! Learns from the leader what is committed, and fetches these entries.
-//!
-//! A node's log may end with entries that are never committed. So each request names the last entry that the
-//! leader has applied, with its term, and the node sends only what precedes that very entry.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use raft_node::archive::archiver::{self, Front};
+use raft_node::archive::{Error, Lineage, Moment, WallTime};
 use raft_node::client::{Client, Failure, Reason};
 use raft_node::kv::CheckpointReport;
-use raft_node::model::{Batch, Index, LogId, Member, Term};
+use raft_node::model::{Index, LogId, Member, Term};
 use raft_node::storage::SnapshotHead;
 use raft_node::wire::{HelloRefusal, LogPart, LogQuestion, StatusRole};
 
 use super::followers::Followers;
-use crate::archive::{Lineage, Moment};
 use crate::codes::Code;
 use crate::commands::nodes::{Nodes, client_of};
 use crate::context::Context;
@@ -24,29 +22,18 @@ const REQUEST_TIME: Duration = Duration::from_secs(2);
 
 const BOOTSTRAP: LogId = LogId { term: Term::ZERO, index: Index(1) };
 
-/// One process that leads. After any failure, the caller looks for the leader again.
+/// One process that leads.
 pub(super) struct Leader {
     connection: Connection,
     followers: Followers,
     /// Identifies its data directory. An emptied node at the same address may lead another cluster.
     member: Member,
-    pub(super) lineage: Lineage,
+    lineage: Lineage,
 }
 
 struct Connection {
     client: Client,
     context: Context,
-}
-
-/// How far the cluster has got.
-pub(super) struct Front {
-    /// The last entry that the leader has applied. No later one was acknowledged.
-    pub(super) last: LogId,
-    pub(super) asked_at: Instant,
-    pub(super) moment: Moment,
-    pub(super) checkpoint: CheckpointReport,
-    /// The leader has only the entries after this one.
-    pub(super) compacted: Index,
 }
 
 impl Leader {
@@ -56,7 +43,7 @@ impl Leader {
             return Err(explain::failed(refusal, context));
         }
         nodes.require_any()?;
-        let member = nodes.leader().ok_or_else(no_leader)?.node;
+        let member = nodes.leader().ok_or(Error::NoLeader)?.node;
         let mut all = nodes.nodes.iter();
         let node = all.find(|node| node.status().is_some_and(|status| status.node == member));
         let endpoint = &node.expect("the leader is one of the nodes").endpoint;
@@ -65,40 +52,36 @@ impl Leader {
         let lineage = connection.lineage()?;
         Ok(Leader { connection, followers: Followers::new(&nodes, context), member, lineage })
     }
+}
 
-    pub(super) fn front(&mut self) -> Result<Front, CliError> {
-        let asked_at = Instant::now();
+impl archiver::Leader for Leader {
+    fn lineage(&self) -> Lineage {
+        self.lineage
+    }
+
+    fn front(&mut self) -> Result<Front, Error> {
         let status = self.connection.request(Client::status)?;
-        let moment = Moment::now(status.log_time);
+        let moment = Moment::new(WallTime::now(), status.log_time);
         if status.role != StatusRole::Leader || status.node != self.member {
-            return Err(no_leader());
+            return Err(Error::NoLeader);
         }
         // The log has no such entry until a new leader has applied one of its own term.
         let last = LogId::new(status.term, status.applied);
         let part = self.connection.log(last, last)?;
         if part.behind.is_none() {
-            return Err(no_leader());
+            return Err(Error::NoLeader);
         }
         self.followers.choose(&status);
         let checkpoint =
             CheckpointReport { index: status.state_hash_index, hash: status.state_hash };
-        Ok(Front { last, asked_at, moment, checkpoint, compacted: part.base.index })
+        Ok(Front { last, last_time: status.applied_time, moment, checkpoint, compacted: part.base })
     }
 
-    /// At least one of the entries after `after`, and none beyond the front.
-    pub(super) fn entries(&mut self, after: LogId, front: &Front) -> Result<Batch, CliError> {
-        let part = match self.followers.log(question(after, front.last)) {
-            Some(part) => part,
-            None => self.connection.log(after, front.last)?,
-        };
-        let batch = Batch::parse(part.entries).ok();
-        batch.filter(|batch| batch.first().index == after.index.next()).ok_or_else(|| {
-            let message = format!(
-                "the leader doesn't send the entries after {after}. If that lasts, the nodes have \
-                 lost entries that the archive has, and need a new TARGET"
-            );
-            CliError::new(Code::NotYet, message)
-        })
+    fn log(&mut self, question: LogQuestion) -> Result<LogPart, Error> {
+        match self.followers.log(question.clone()) {
+            Some(part) => Ok(part),
+            None => Ok(self.connection.request(|client| client.log(question))?),
+        }
     }
 }
 
@@ -117,7 +100,7 @@ impl Connection {
     }
 
     fn log(&mut self, after: LogId, last: LogId) -> Result<LogPart, CliError> {
-        self.request(|client| client.log(question(after, last)))
+        self.request(|client| client.log(LogQuestion { behind: vec![after], until: Some(last) }))
     }
 
     fn request<T>(
@@ -128,11 +111,7 @@ impl Connection {
     }
 }
 
-fn question(after: LogId, last: LogId) -> LogQuestion {
-    LogQuestion { behind: vec![after], until: Some(last) }
-}
-
-pub(super) fn lineage_of_snapshot(first_chunk: &[u8]) -> Result<Lineage, CliError> {
+fn lineage_of_snapshot(first_chunk: &[u8]) -> Result<Lineage, CliError> {
     let head = SnapshotHead::at_start_of(first_chunk);
     let head =
         head.ok_or_else(|| CliError::new(Code::Corrupt, "a node's snapshot can't be read"))?;
@@ -149,8 +128,4 @@ fn refusal_by_all(nodes: &Nodes) -> Option<&Failure> {
     };
     let refusals = nodes.nodes.iter().map(|node| node.answer.as_ref().err().filter(is_refusal));
     refusals.collect::<Option<Vec<_>>>()?.pop()
-}
-
-pub(super) fn no_leader() -> CliError {
-    CliError::new(Code::NoLeader, "the cluster has no leader, or is changing it")
 }

@@ -3,48 +3,26 @@
 use std::time::Duration;
 
 use raft_node::client::{Client, Endpoint, Failure};
-use raft_node::wire::{ArchiveReport, ArchiveState, NodeQuestion};
+use raft_node::wire::{ArchiveState, ArchiverStatus, NodeQuestion};
 
-use super::Archiver;
 use crate::commands::nodes::Nodes;
 use crate::context::Context;
 
-const INTERVAL: Duration = Duration::from_secs(2);
-
-#[derive(Default)]
-pub(super) struct Reports {
-    has_warned: bool,
-}
-
-impl Reports {
-    /// Returns the pause until the next call. A node that misses a report gets the next one.
-    pub(super) fn send(&mut self, archiver: &Archiver) -> Duration {
-        let context = archiver.context();
-        let nodes = Nodes::ask(&context);
-        // In time, all nodes that raft.ini named at the start may be replaced.
-        if nodes.has_quorum() {
-            archiver.set_endpoints(endpoints_of_members(&nodes, &context.endpoints));
+pub(super) fn send(
+    client: &mut Client,
+    status: ArchiverStatus,
+) -> Result<Option<ArchiveState>, Failure> {
+    match ask(client, &NodeQuestion::Archiver(status)) {
+        // A node of version 0.9 doesn't know that question.
+        Err(Failure::Refused(_)) => {
+            ask(client, &NodeQuestion::Archive { report: status.as_report() })
         }
-        let tail = *archiver.tail();
-        let progress = tail.end.zip(tail.complete_at).filter(|_| tail.is_restorable());
-        let Some((end, (complete_at, _))) = progress else { return INTERVAL };
-        let report = || ArchiveReport { age: complete_at.elapsed(), last: end.last.index };
-        let answers = nodes.ask_further(&context, |client| ask(client, Some(report())));
-        let is_unexpected =
-            |answer| matches!(answer, Ok(Some(ArchiveState { is_configured: false, .. })));
-        if !self.has_warned && answers.into_iter().flatten().any(is_unexpected) {
-            self.has_warned = true;
-            log::warn!(
-                "set MaxArchiveAge in [Cluster] of the nodes' raft.ini: without it, a node that \
-                 restarts while this backup is down doesn't miss it"
-            );
-        }
-        INTERVAL
+        answer => answer,
     }
 }
 
 /// A member keeps its known address while it is down, since its own may not work from here.
-fn endpoints_of_members(nodes: &Nodes, known: &[Endpoint]) -> Vec<Endpoint> {
+pub(super) fn endpoints_of_members(nodes: &Nodes, known: &[Endpoint]) -> Vec<Endpoint> {
     let mut endpoints = known.to_vec();
     for node in &nodes.nodes {
         let is_new = known.iter().all(|endpoint| endpoint.node != node.id());
@@ -63,13 +41,10 @@ pub(in crate::commands) fn archive_age(nodes: &Nodes, context: &Context) -> Opti
     let node =
         nodes.nodes.iter().find(|node| node.status().is_some_and(|status| status.node == best))?;
     // A node of an earlier version refuses the question.
-    ask(&mut node.client(context), None).ok()??.age
+    ask(&mut node.client(context), &NodeQuestion::Archive { report: None }).ok()??.age
 }
 
-fn ask(
-    client: &mut Client,
-    report: Option<ArchiveReport>,
-) -> Result<Option<ArchiveState>, Failure> {
-    let answer = client.ask_node(&NodeQuestion::Archive { report })?;
+fn ask(client: &mut Client, question: &NodeQuestion) -> Result<Option<ArchiveState>, Failure> {
+    let answer = client.ask_node(question)?;
     Ok(ArchiveState::decode(&answer).ok())
 }

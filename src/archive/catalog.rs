@@ -3,78 +3,102 @@
 //! Log files may overlap, because two archivers may run, and one repeats a write whose outcome is unknown.
 //! Committed entries are the same in all of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use raft_node::model::Index;
-
-use super::name::{BASES, Kind, LOG, Lineage, Name, WallTime};
+use super::error::Error;
+use super::moment::WallTime;
+use super::name::{Kind, Lineage, Name};
 use super::target::Target;
-use crate::error::CliError;
-use crate::progress::Progress;
+use crate::model::Index;
 
 /// How far the clocks of two archivers may differ before a time counts as ambiguous.
-const MAX_CLOCK_SKEW_MS: u64 = 5000;
+pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
-/// The files that haven't expired. Each list of names is ordered by entries.
+/// A listing takes time, so it may miss both a merged file and its originals. Only a hole that stays in the
+/// next listing is real.
+const MAX_LISTINGS: usize = 4;
+
+/// The files of one timeline. Each list of names is ordered by entries.
 #[derive(Default, Debug)]
-pub(crate) struct Catalog {
-    /// Everything before this entry has expired.
-    pub(crate) horizon: Index,
-    pub(crate) bases: Vec<Name>,
-    pub(crate) logs: Vec<Name>,
-    pub(crate) gaps: Vec<Name>,
-    /// The paths of the files that no archiver of this cluster has written.
-    pub(crate) foreign: Vec<String>,
+pub struct Catalog {
+    /// Everything before this entry has expired, so it may be missing.
+    pub horizon: Index,
+    pub bases: Vec<Name>,
+    pub logs: Vec<Name>,
+    pub gaps: Vec<Name>,
+    /// The marker that says so, if the archiver fails to store the next base.
+    pub overdue: Option<Name>,
+    /// The paths of the files of other clusters.
+    pub foreign: Vec<String>,
+    /// The paths that no archiver would choose.
+    pub strays: Vec<String>,
 }
 
 /// A base and all entries that follow it without a break. Each moment of it can be restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Period {
-    pub(crate) first: Index,
-    pub(crate) from: WallTime,
+pub struct Period {
+    pub first: Index,
+    pub from: WallTime,
     /// The file with its last entry.
-    pub(crate) end: Name,
-    pub(crate) until: WallTime,
+    pub end: Name,
+    pub until: WallTime,
 }
 
 impl Catalog {
-    /// Lists the whole archive.
-    pub(crate) fn read(target: &Target) -> Result<Catalog, CliError> {
-        let mut progress = Progress::counting("files listed");
-        // A base is stored after the entries up to it, so this order misses none of these.
-        let mut paths = target.list(BASES)?;
-        for path in target.list(LOG)? {
-            match path.ends_with('/') {
-                true => paths.extend(target.list(&path)?),
-                false => paths.push(path),
+    /// Lists a whole timeline.
+    pub fn read(target: &Target) -> Result<Catalog, Error> {
+        let mut paths = BTreeSet::new();
+        let mut catalog = Catalog::default();
+        for _ in 0..MAX_LISTINGS {
+            let known_holes = catalog.holes();
+            paths.extend(target.all_paths()?);
+            catalog = Catalog::of(paths.iter().filter_map(|path| Name::parse(path)).collect());
+            if catalog.holes().iter().all(|hole| known_holes.contains(hole)) {
+                break;
             }
-            progress.set(paths.len() as u64);
         }
-        let mut catalog = Catalog::of(paths.iter().filter_map(|path| Name::parse(path)).collect());
-        catalog.foreign.extend(paths.into_iter().filter(|path| Name::parse(path).is_none()));
+        catalog.strays.extend(paths.into_iter().filter(|path| Name::parse(path).is_none()));
         Ok(catalog)
     }
 
-    pub(crate) fn of(mut names: Vec<Name>) -> Catalog {
+    pub fn of(mut names: Vec<Name>) -> Catalog {
         let lineage = usual_lineage(&names);
         let foreign = names.extract_if(.., |name| Some(name.lineage) != lineage);
         let foreign = foreign.map(|name| name.path()).collect();
         let horizons = names.iter().filter(|name| name.kind == Kind::Horizon);
         let horizon = horizons.map(|name| name.last.index).max().unwrap_or_default();
-        names.retain(|name| name.last.index >= horizon);
-        names.sort_by_key(|name| (name.after, name.last.index, name.moment.wall));
-        let of_kind = |kind| names.iter().copied().filter(|name| name.kind == kind).collect();
+        names.sort_by_key(Name::order);
+        names.dedup();
+        let of_kind = |kind| names.iter().copied().filter(move |name| name.kind == kind);
+        let bases: Vec<Name> = of_kind(Kind::Base).collect();
+        // A mirror may still have what has expired.
+        let first = bases.first().map_or(horizon, |oldest| oldest.last.index.min(horizon));
+        let is_useful = |name: &Name| name.last.index >= first;
+        let newest = bases.last().map(|base| base.last.index);
         Catalog {
             horizon,
-            bases: of_kind(Kind::Base),
-            logs: of_kind(Kind::Log),
-            gaps: of_kind(Kind::Gap),
+            logs: of_kind(Kind::Log).filter(is_useful).collect(),
+            gaps: of_kind(Kind::Gap).filter(is_useful).collect(),
+            overdue: of_kind(Kind::Overdue).find(|marker| Some(marker.last.index) >= newest),
+            bases,
             foreign,
+            strays: Vec::new(),
+        }
+    }
+
+    /// Leaves out what no restore to this time or a later one needs.
+    pub fn forget_before(&mut self, time: WallTime) {
+        let Some(base) = self.bases.iter().rfind(|base| base.moment.wall <= time) else { return };
+        let first = base.last.index;
+        self.horizon = self.horizon.max(first);
+        for names in [&mut self.bases, &mut self.logs, &mut self.gaps] {
+            names.retain(|name| name.last.index >= first);
         }
     }
 
     /// What can be restored, the oldest first.
-    pub(crate) fn periods(&self) -> Vec<Period> {
+    pub fn periods(&self) -> Vec<Period> {
         let mut periods: Vec<Period> = Vec::new();
         for base in &self.bases {
             if periods.last().is_none_or(|period| period.end.last.index < base.last.index) {
@@ -84,14 +108,15 @@ impl Catalog {
         periods
     }
 
-    pub(crate) fn period_from(&self, base: &Name) -> Period {
+    pub fn period_from(&self, base: &Name) -> Period {
         let from = base.moment.wall;
         let mut period = Period { first: base.last.index, from, end: *base, until: from };
         for log in self.logs_from(base.last.index) {
             if log.after > period.end.last.index {
                 break;
             }
-            if log.last.index >= period.end.last.index {
+            // A merged file comes before its originals, but ends after them.
+            if (log.last.index, log.moment.wall) >= (period.end.last.index, period.until) {
                 period.end = *log;
                 period.until = from.max(log.moment.wall);
             }
@@ -100,22 +125,23 @@ impl Catalog {
     }
 
     /// The log files that end with this entry or a later one.
-    pub(crate) fn logs_from(&self, index: Index) -> impl Iterator<Item = &Name> {
+    pub fn logs_from(&self, index: Index) -> impl Iterator<Item = &Name> {
         self.logs.iter().filter(move |log| log.last.index >= index)
     }
 
     /// If the clock was set back across this time: the entry at which it was first reached, and a later
     /// one that is dated before it.
-    pub(crate) fn passed_twice(&self, time: WallTime) -> Option<(Index, Index)> {
-        let first = self.logs.iter().find(|log| log.moment.wall >= time)?.last.index;
-        let is_earlier = |log: &&Name| log.moment.wall.0 + MAX_CLOCK_SKEW_MS < time.0;
+    pub fn passed_twice(&self, time: WallTime) -> Option<(Index, Index)> {
+        let later = self.logs.iter().filter(|log| log.moment.wall >= time);
+        let first = later.map(|log| log.last.index).min()?;
+        let is_earlier = |log: &&Name| time.since(log.moment.wall) > MAX_CLOCK_SKEW;
         let again = self.logs.iter().rfind(is_earlier)?.last.index;
         (again > first).then_some((first, again))
     }
 
     /// The entries that were archived, and that no file has any more: for each run of them, its first entry
     /// and the file that follows it.
-    pub(crate) fn holes(&self) -> Vec<(Index, Name)> {
+    pub fn holes(&self) -> Vec<(Index, Name)> {
         let mut files: Vec<&Name> = self.logs.iter().chain(&self.gaps).collect();
         // A base appears only after the entries up to it, so the newest one shows a missing end.
         let last_logged = files.iter().map(|name| name.last.index).max();
@@ -142,24 +168,6 @@ fn usual_lineage(names: &[Name]) -> Option<Lineage> {
         *files += 1;
     }
     claims.into_iter().max_by_key(|(_, claim)| *claim).map(|(lineage, _)| lineage)
-}
-
-/// The folders of log files, the oldest first.
-pub(crate) fn hours(target: &Target) -> Result<Vec<String>, CliError> {
-    let mut paths = target.list(LOG)?;
-    paths.retain(|path| path.ends_with('/'));
-    Ok(paths)
-}
-
-/// The files of one cluster in a folder, ordered by their first entries.
-pub(crate) fn names_in(
-    target: &Target,
-    folder: &str,
-    lineage: Lineage,
-) -> Result<Vec<Name>, CliError> {
-    let paths = target.list(folder)?;
-    let names = paths.iter().filter_map(|path| Name::parse(path));
-    Ok(names.filter(|name| name.lineage == lineage).collect())
 }
 
 #[cfg(test)]
@@ -196,9 +204,17 @@ mod tests {
     }
 
     #[test]
-    fn what_has_expired_is_neither_offered_nor_missed() {
-        let half_deleted =
-            catalog(&[(Base, 5, 5), (Log, 20, 30), (Base, 22, 22), (Horizon, 22, 22)]);
+    fn what_has_expired_is_never_missed_but_a_mirror_still_offers_it() {
+        let files = [
+            (Base, 5, 5),
+            (Log, 3, 9),
+            (Log, 9, 20),
+            (Log, 20, 30),
+            (Base, 22, 22),
+            (Horizon, 22, 22),
+        ];
+        assert_eq!(periods(&catalog(&files)), [(5, 30)]);
+        let half_deleted = catalog(&files[2..]);
         assert_eq!(periods(&half_deleted), [(22, 30)]);
         assert_eq!(half_deleted.holes(), []);
     }

@@ -1,0 +1,96 @@
+//! What the archiver needs besides its target: the cluster, clocks, keys, and somebody to tell.
+
+use std::io;
+use std::time::Duration;
+
+use crate::archive::{Error, Lineage, Moment, Upload, WallTime};
+use crate::machine::checkpoint::CheckpointReport;
+use crate::model::{Index, LogId, LogTime, SnapshotId, Time};
+use crate::wire::{ArchiverStatus, KeptSnapshot, LogPart, LogQuestion};
+
+/// Takes the next bytes of a file.
+pub type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Error>;
+
+/// Each task calls these from its own thread, and they may block.
+pub trait Outside: Send + Sync {
+    /// The monotonic clock.
+    fn now(&self) -> Time;
+
+    fn wall_time(&self) -> WallTime;
+
+    /// Fails if the archiver is to stop.
+    fn sleep(&self, time: Duration) -> Result<(), Error>;
+
+    fn find_leader(&self) -> Result<Box<dyn Leader>, Error>;
+
+    fn take_snapshot(&self) -> Result<KeptSnapshot, Error>;
+
+    fn copy_snapshot(&self, id: SnapshotId, write: Sink<'_>) -> Result<(), Error>;
+
+    /// Tells all nodes the status, as it is at the moment of sending.
+    fn report(&self, status: &(dyn Fn() -> ArchiverStatus + Sync));
+
+    fn encrypt<'a>(&self, upload: Box<dyn Upload + 'a>) -> io::Result<Box<dyn Upload + 'a>>;
+
+    fn tell(&self, event: Event);
+}
+
+/// One process that leads. After any failure, the archiver looks for the leader again.
+pub trait Leader: Send {
+    fn lineage(&self) -> Lineage;
+
+    fn front(&mut self) -> Result<Front, Error>;
+
+    /// A follower may answer in its place, but only with entries.
+    fn log(&mut self, question: LogQuestion) -> Result<LogPart, Error>;
+}
+
+/// How far the cluster has got.
+#[derive(Clone, Copy, Debug)]
+pub struct Front {
+    /// The last entry that the leader has applied, which is of its own term. No later one was acknowledged.
+    pub last: LogId,
+    pub last_time: LogTime,
+    pub moment: Moment,
+    pub checkpoint: CheckpointReport,
+    /// The leader has only the entries after this one.
+    pub compacted: LogId,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// `None` for a new archive.
+    Following {
+        after: Option<Index>,
+    },
+    Base {
+        index: Index,
+        bytes: u64,
+    },
+    /// These entries were compacted before they were archived, skipped in a recovery, or found no room.
+    Gap {
+        first: Index,
+        last: Index,
+        from: WallTime,
+    },
+    Expired {
+        files: u64,
+        oldest: WallTime,
+    },
+    /// The target has lost the entries after this one, or with `None` its bases.
+    Missing {
+        after: Option<Index>,
+    },
+    /// A failure to store entries, or an alarm, is over.
+    CaughtUp,
+    /// Lost entries were fetched again.
+    Mended {
+        first: Index,
+        last: Index,
+    },
+    /// The nodes no longer have the archived entry `lost`, so a new timeline begins.
+    RolledBack {
+        lost: Index,
+        timeline: u32,
+    },
+}

@@ -1,0 +1,117 @@
+//! The two clocks of an archive: the archiver's wall clock, and log time.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
+
+use crate::model::{Index, LogTime};
+
+const NANOS_PER_MILLISECOND: u64 = 1_000_000;
+
+/// A time of a wall clock, in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct WallTime(pub u64);
+
+/// One moment by two clocks. It converts the log times of the entries before it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Moment {
+    pub wall: WallTime,
+    pub log_ms: u64,
+}
+
+/// An entry or a time that a user asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Point {
+    Entry(Index),
+    Time(WallTime),
+}
+
+impl WallTime {
+    /// Rounded up, so that no entry seems older than it is.
+    pub fn now() -> WallTime {
+        WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64 + 1)
+    }
+
+    pub const fn of_nanos(nanoseconds: u64) -> WallTime {
+        WallTime(nanoseconds / NANOS_PER_MILLISECOND)
+    }
+
+    pub fn earlier_by(self, time: Duration) -> WallTime {
+        WallTime(self.0.saturating_sub(saturating_ms(time)))
+    }
+
+    /// Zero if that time is later.
+    pub const fn since(self, earlier: WallTime) -> Duration {
+        Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl fmt::Display for WallTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // 64 bits of nanoseconds end in the year 2554, which the format can hold.
+        let since_1970 = Duration::from_nanos(self.0.saturating_mul(NANOS_PER_MILLISECOND));
+        write!(f, "{}", humantime::format_rfc3339_millis(UNIX_EPOCH + since_1970))
+    }
+}
+
+#[cfg(feature = "serde")]
+impl serde::Serialize for WallTime {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl Moment {
+    pub const fn new(wall: WallTime, log_time: LogTime) -> Moment {
+        Moment { wall, log_ms: milliseconds(log_time) }
+    }
+
+    pub const fn log_time(self) -> LogTime {
+        LogTime(self.log_ms.saturating_mul(NANOS_PER_MILLISECOND))
+    }
+
+    /// The moment of another log time. If log time has stood still since then, its wall time is too late.
+    pub const fn at(self, log_time: LogTime) -> Moment {
+        let log_ms = milliseconds(log_time);
+        let wall = WallTime(self.wall.0.saturating_add(log_ms).saturating_sub(self.log_ms));
+        Moment { wall, log_ms }
+    }
+
+    pub fn earlier_by(self, time: Duration) -> Moment {
+        let log_ms = self.log_ms.saturating_sub(saturating_ms(time));
+        Moment { wall: self.wall.earlier_by(time), log_ms }
+    }
+
+    /// Whether both clocks say that this moment isn't after `other`. Log time never runs ahead, so a wall
+    /// clock that was set wrongly makes nothing expire.
+    pub fn is_certainly_before(self, other: Moment) -> bool {
+        self.wall <= other.wall && self.log_ms <= other.log_ms
+    }
+}
+
+impl Point {
+    /// Whether this point is before, at or after an entry with this index and time.
+    pub fn compared_to(self, index: Index, time: WallTime) -> Ordering {
+        match self {
+            Point::Entry(own) => own.cmp(&index),
+            Point::Time(own) => own.cmp(&time),
+        }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Point::Entry(index) => write!(f, "entry {index}"),
+            Point::Time(time) => write!(f, "{time}"),
+        }
+    }
+}
+
+pub(super) const fn milliseconds(time: LogTime) -> u64 {
+    time.0 / NANOS_PER_MILLISECOND
+}
+
+fn saturating_ms(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
+}
