@@ -6,7 +6,7 @@ mod cases;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use raft_sim::world::{Choices, Outcome, Scenario, run};
+use raft_sim::world::{Choices, Fault, Outcome, Scenario, marker_names, run};
 
 /// The worlds in tests are short.
 fn short() -> Choices {
@@ -56,4 +56,22 @@ fn clients_are_served_and_entries_committed_where_nothing_goes_wrong() {
         assert!(outcome.finding.is_none(), "{:?}", outcome.finding);
         assert!(outcome.answered > 20 && outcome.commits > 10, "{outcome:?}");
     }
+}
+
+#[test]
+fn an_archive_that_is_green_can_be_restored() {
+    /// Their targets are full for longer than the kept time.
+    const WITH_FULL_TARGETS: [u64; 3] = [243, 289, 350];
+    let choices = Choices { faults: Some(vec![Fault::Archives]), ..Choices::default() };
+    let world = |seed| run(&Scenario::draw(seed, &choices), false);
+    let outcomes = Vec::from_iter((0..10).chain(WITH_FULL_TARGETS).map(world));
+    for Outcome { seed, finding, .. } in &outcomes {
+        assert_eq!(*finding, None, "raft-sim replay --seed {seed} --faults archives");
+    }
+    let markers =
+        marker_names().filter(|name| name.contains("archive") || name.contains("timeline"));
+    for marker in markers {
+        assert!(outcomes.iter().any(|outcome| outcome.markers.contains_key(marker)), "{marker}");
+    }
+    assert_eq!(world(0).hash, outcomes[0].hash, "its threads take turns in the same order");
 }

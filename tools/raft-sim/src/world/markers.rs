@@ -124,6 +124,12 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("world", "newer answer refused", "refuses an answer that an older client can't read"),
     ("world", "segment begun", "begins a segment"),
     ("world", "segment begun without a spare", "begins a segment without a spare"),
+    ("archive", "green", "restores an archive that is green"),
+    ("archive", "merged", "merges archived files"),
+    ("archive", "gap", "has a gap in its archive"),
+    ("archive", "expired", "deletes expired archived files"),
+    ("archive", "mended", "archives lost entries again"),
+    ("archive", "rolled back", "begins another timeline"),
 ];
 
 /// All markers with their names in the tables: first those of the nodes, then those of the disks.

@@ -3,6 +3,8 @@
 
 mod accidents;
 mod admission;
+#[cfg(feature = "store")]
+mod archives;
 mod auto_joins;
 mod bootstraps;
 mod cases;
@@ -107,6 +109,10 @@ pub fn lines_so_far() -> Vec<String> {
 #[must_use]
 pub fn run(scenario: &Scenario, is_verbose: bool) -> Outcome {
     journal::begin(is_verbose);
+    #[cfg(feature = "store")]
+    if scenario.has(Fault::Archives) {
+        return archives::run(scenario, is_verbose);
+    }
     let mut world = World::new(scenario, is_verbose);
     match scenario.accident() {
         Some(accident) => world.live_through(accident),

@@ -95,6 +95,9 @@ pub enum Fault {
     /// One accident with an old copy, a clone, a late volume or a second cluster hits three nodes,
     /// and nothing is excused. Such a world has no other faults.
     Accidents,
+    /// Archivers write to a target that loses, delays and refuses. Such a world has no other faults,
+    /// and only a model of the nodes.
+    Archives,
 }
 
 /// The kinds that a calm world may have. It always has the first two, so that nodes replay their logs.
@@ -133,7 +136,7 @@ impl Fault {
             Fault::AutoJoins => 120,
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
-            Fault::Drills => 40,
+            Fault::Drills | Fault::Archives => 40,
             Fault::Accidents => 60,
             Fault::Gates => 250,
             Fault::Etcd | Fault::Priorities | Fault::SlowReplays => 300,
@@ -429,12 +432,15 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
     if has(&Fault::Drills) && allowed(&Fault::Drills) {
         return (vec![Fault::Drills], false);
     }
-    let is_chosen = choices.faults.as_deref() == Some(&[Fault::Accidents]);
     let is_usual = choices.nodes.is_none() && choices.clients.is_none() && !choices.no_atlas;
-    if is_usual && (is_chosen || has(&Fault::Accidents) && allowed(&Fault::Accidents)) {
-        return (vec![Fault::Accidents], false);
+    let alone = [Fault::Accidents, Fault::Archives];
+    for fault in alone {
+        let is_chosen = choices.faults.as_deref() == Some(&[fault]);
+        if is_usual && (is_chosen || has(&fault) && allowed(&fault)) {
+            return (vec![fault], false);
+        }
     }
-    let has = |fault: &Fault| *fault != Fault::Accidents && has(fault);
+    let has = |fault: &Fault| !alone.contains(fault) && has(fault);
     let has_slow_replays = has(&Fault::SlowReplays) && allowed(&Fault::SlowReplays);
     if has_slow_replays && Random::stream(seed, "calm").permille(200) {
         let is_on = |fault: &Fault| matches!(fault, Fault::Crashes | Fault::Stops) || has(fault);
@@ -484,6 +490,7 @@ fn draw_spares(seed: u64, faults: &[Fault]) -> usize {
 fn least_seconds(faults: &[Fault]) -> u64 {
     match faults {
         [Fault::Drills] => 60,
+        [Fault::Archives] => 600,
         // A member is replaced only after some seconds of silence.
         _ if faults.contains(&Fault::AutoJoins) => 20,
         _ => 0,
@@ -534,6 +541,9 @@ fn draw_weather(random: &mut Random, election_ms: u64, delays: bool) -> Weather 
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.has(Fault::Archives) {
+            return write!(f, "{:?}, faults: archives", self.time);
+        }
         let names: Vec<String> = self.faults.iter().map(|fault| fault.name()).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(" ") };
         write!(
