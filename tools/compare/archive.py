@@ -4,6 +4,7 @@
 loss: the acknowledged writes that are missing after all nodes were killed under load.
 cost: the nodes' processor time for a put with an archiver and without, in turns.
 size: the archiver's memory and the time of a restore, for some data and for ten times as much.
+files: a restore of as many files as six hours give, from a slow bucket, before and after merging.
 """
 
 # systems.py has no annotations.
@@ -16,6 +17,7 @@ import re
 import shutil
 import socket
 import statistics
+import subprocess
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -23,6 +25,7 @@ from typing import Any
 
 from bounds import MIB
 from limited_cluster import add_options, prepare_directory
+from slow_bucket import BUCKET, slow_bucket
 from systems import Gate, Load, bench, processor_seconds, until
 
 PUTS = Load("put", clients=64, depth=32)
@@ -31,6 +34,9 @@ PUTS_PER_SECOND = [1000, 30_000, None]
 ROUND_S = 4
 KEY_COUNTS = [200_000, 2_000_000]
 RESTORES = 3
+FILES_OF_SIX_HOURS = 6 * 3600
+MERGED_FILES = 300
+REQUEST_S = 0.03
 
 
 class Archived(Gate):
@@ -39,11 +45,18 @@ class Archived(Gate):
     def ask(self, *words: object) -> Any:
         return json.loads(self.control(*words, "--json"))
 
-    def start_archiver(self) -> None:
+    def start_archiver(self, *options: str) -> None:
         """Begins a new archive, and waits for its first base."""
         shutil.rmtree(self.directory / "archive", ignore_errors=True)
-        self.spawn([self.program("raft-ctl"), "-c", "raft.ini", "backup", "follow", "archive"])
+        self.follow(*options)
         until(lambda: list(self.directory.glob("archive/bases/*.snap")), "a base")
+
+    def follow(self, *options: str) -> None:
+        words = ["backup", "follow", "archive", *options]
+        self.spawn([self.program("raft-ctl"), "-c", "raft.ini", *words])
+
+    def log_files(self) -> int:
+        return len(list(self.directory.glob("archive/log/*/*.log")))
 
     def stop_archiver(self) -> int:
         """Waits until it has everything. Returns its peak of resident memory, in bytes."""
@@ -149,8 +162,40 @@ def measure_size(directory: Path, _rounds: int) -> None:
         print(f"{data_mib} MiB: the archiver takes {peak_mib} MiB, a restore {spread(times)} s")
 
 
+def print_slow_restore(cluster: Archived) -> None:
+    command = [cluster.program("raft-ctl"), "backup", "restore", f"s3://{BUCKET}", "--force"]
+    command.append(cluster.directory / "restored.snap")
+    times = []
+    with slow_bucket(cluster.directory / "archive", REQUEST_S) as environment:
+        for _ in range(RESTORES):
+            began = time.monotonic()
+            subprocess.run(command, env=environment, check=True, capture_output=True)
+            times.append(time.monotonic() - began)
+    print(f"{cluster.log_files()} files: a restore takes {spread(times)} s")
+
+
+def measure_files(directory: Path, _rounds: int) -> None:
+    with Archived(directory) as cluster:
+        # Writes and files come a hundred times as often as in those six hours.
+        cluster.start_archiver("--interval", "10ms", "--merge", "0")
+        while cluster.log_files() < FILES_OF_SIX_HOURS:
+            cluster.put(100)
+        cluster.stop_archiver()
+        print_slow_restore(cluster)
+        most_left = cluster.log_files() // MERGED_FILES + MERGED_FILES + 2
+        cluster.follow()
+        until(lambda: cluster.log_files() <= most_left, "merging", pause_s=3)
+        cluster.stop_archiver()
+        print_slow_restore(cluster)
+
+
 def main() -> None:
-    parts = {"loss": measure_loss, "cost": measure_cost, "size": measure_size}
+    parts = {
+        "loss": measure_loss,
+        "cost": measure_cost,
+        "size": measure_size,
+        "files": measure_files,
+    }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=parts, action="append", help="measure only this")
     parser.add_argument("--rounds", type=int, default=5, help="of loss and cost [default: 5]")
