@@ -32,9 +32,8 @@ pub(super) fn run(archiver: &Archiver) -> Result<Duration, Error> {
     let listing = list(archiver, &target, &end)?;
     let is_loss = listing.shows_loss(&archiver.state(), &before);
     if is_loss {
-        archiver
-            .outside
-            .tell(Event::Missing { after: listing.reached.map(|file| file.last.index) });
+        let after = listing.reached.map(|file| file.last.index);
+        archiver.outside.tell(Event::Missing { after });
         archiver.lock().is_end_in_doubt = true;
     }
     match listing.audit.base.filter(|_| is_loss) {

@@ -1,15 +1,14 @@
 //! Stores snapshots. They pass from a node to the target a chunk at a time.
 
-use std::mem;
 use std::time::Duration;
 
 use super::outside::Event;
 use super::source::{ROLLED_BACK, Source};
 use super::state::{State, Verdict};
-use super::{Archiver, audit};
+use super::{Archiver, SHORT_BACKOFF, audit, with_retries};
 use crate::archive::name::Tag;
 use crate::archive::{Error, Kind, Name};
-use crate::model::Time;
+use crate::model::{SnapshotId, Time};
 use crate::wire::KeptSnapshot;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -32,8 +31,6 @@ const MAX_FAILING_TIME: Duration = Duration::from_secs(45);
 pub(super) struct Bases {
     /// The size of the last base that this process has stored.
     base_bytes: u64,
-    /// Whether no audit has seen that base yet.
-    needs_audit: bool,
     fails_since: Option<Time>,
 }
 
@@ -45,20 +42,16 @@ impl Bases {
         if state.complete_at.is_none_or(|(at, _)| archiver.outside.now().since(at) > max_lag) {
             return Ok(CHECK_INTERVAL);
         }
-        if !self.needs_audit && self.is_due(&state, archiver.settings.base_interval) {
-            self.base_bytes = store(archiver).inspect_err(|_| self.note_failure(archiver))?;
-            self.needs_audit = true;
+        if state.audit.is_none() {
+            // A new timeline shouldn't wait for the next regular audit.
+            return audit::refresh(archiver).map(|()| CHECK_INTERVAL);
+        }
+        if self.is_due(&state, archiver.settings.base_interval) {
+            let stored = store(archiver).and_then(|base| confirm(archiver, base));
+            self.base_bytes = stored.inspect_err(|_| self.note_failure(archiver))?.bytes;
         }
         self.fails_since = None;
         archiver.lock().do_bases_fail = false;
-        // A new timeline shouldn't wait for the next regular audit.
-        if self.needs_audit || state.audit.is_none() {
-            audit::refresh(archiver)?;
-        }
-        // The backoff protects the nodes from a target that loses everything.
-        if mem::take(&mut self.needs_audit) && archiver.state().good_base().is_none() {
-            return Err(Error::NotYet("the archive isn't whole in spite of a new base"));
-        }
         Ok(CHECK_INTERVAL)
     }
 
@@ -93,8 +86,7 @@ impl Bases {
     }
 }
 
-/// Returns the size of the base.
-pub(super) fn store(archiver: &Archiver) -> Result<u64, Error> {
+pub(super) fn store(archiver: &Archiver) -> Result<SnapshotId, Error> {
     let (target, _) = archiver.timeline();
     let KeptSnapshot { id, log_time } = archiver.outside.take_snapshot()?;
     let index = id.last.index;
@@ -113,7 +105,16 @@ pub(super) fn store(archiver: &Archiver) -> Result<u64, Error> {
     })?;
     archiver.update(&target, |state| state.bytes_since_base = 0);
     archiver.outside.tell(Event::Base { index, bytes: id.bytes });
-    Ok(id.bytes)
+    Ok(id)
+}
+
+/// A base counts only once the target lists it, with all entries after it.
+fn confirm(archiver: &Archiver, base: SnapshotId) -> Result<SnapshotId, Error> {
+    with_retries(&*archiver.outside, SHORT_BACKOFF, || audit::refresh(archiver))?;
+    match archiver.state().good_base() {
+        Some(listed) if listed.last.index >= base.last.index => Ok(base),
+        _ => Err(Error::NotYet("the target lacks the new base, or entries after it")),
+    }
 }
 
 /// Waits for the task that stores the entries.

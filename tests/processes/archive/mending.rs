@@ -154,6 +154,18 @@ fn an_overdue_base_fails_health_and_verify() {
 }
 
 #[test]
+fn a_base_that_the_target_acknowledges_but_never_lists_has_failed() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let mock = MockS3::start();
+    let archive = mock.archive().quick();
+    let _archiver = archive.follow(&cluster, "--base-interval 1s");
+    archive.wait_until_complete(&cluster);
+    mock.script(|request| request.path.ends_with(".snap").then_some(Fault::Discard));
+    archive.put(&cluster, "key");
+    wait_for_alarm(&cluster, "archive_base_overdue");
+}
+
+#[test]
 fn restarted_nodes_keep_the_entries_for_an_archiver_that_is_down() {
     let shape = Shape { cluster: "MaxArchiveAge = 1m", ..Shape::USUAL };
     let mut cluster =

@@ -25,17 +25,22 @@ fn fill(cluster: &Cluster, archive: &Archive) {
     (0..12).for_each(|key| archive.put(cluster, &format!("key-{key}")));
 }
 
-#[test]
-fn merged_files_keep_dates_checkpoints_and_encryption() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    unpack_archive(&cluster);
+fn filled_and_encrypted(cluster: &Cluster) -> (MockS3, Archive) {
+    unpack_archive(cluster);
     let mock = MockS3::start();
     let archive = mock
         .archive()
         .quick()
         .with_variable("RAFT_ARCHIVE_RECIPIENT", RECIPIENT)
         .with_variable("RAFT_ARCHIVE_IDENTITY", "identity.txt");
-    fill(&cluster, &archive);
+    fill(cluster, &archive);
+    (mock, archive)
+}
+
+#[test]
+fn merged_files_keep_dates_checkpoints_and_encryption() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let (mock, archive) = filled_and_encrypted(&cluster);
     let last = number(&archive.periods(&cluster)[0], "last_index");
     // A restore tells the last checkpoint that it has matched.
     let facts = || {
@@ -52,6 +57,20 @@ fn merged_files_keep_dates_checkpoints_and_encryption() {
     archive.assert_all_offers_restore(&cluster);
     let is_plain = |content: &[u8]| String::from_utf8_lossy(content).contains("key-1");
     assert!(!mock.with_files(|files| files.values().any(|content| is_plain(content))));
+}
+
+#[test]
+fn a_good_copy_stands_in_for_a_damaged_original_within_a_merged_file() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let (mock, archive) = filled_and_encrypted(&cluster);
+    let path = log_files(&mock).remove(6);
+    let good = mock.with_files(|files| files.insert(path.clone(), b"damaged".to_vec())).unwrap();
+    let mut archiver = archive.follow(&cluster, "--merge 10");
+    wait_until("the file to be merged", || !log_files(&mock).contains(&path));
+    archiver.kill();
+    archive.run(&cluster, "export").expect(7);
+    mock.with_files(|files| files.insert(path, good));
+    assert_eq!(archive.keys(&cluster, "").len(), 12);
 }
 
 #[test]

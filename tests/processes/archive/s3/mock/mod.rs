@@ -26,6 +26,8 @@ pub(crate) enum Fault {
     RefuseEarly(u16, &'static str),
     /// Executes the request, and disconnects without an answer.
     LoseAnswer,
+    /// Reports a success, but the request has no effect.
+    Discard,
     /// Disconnects after so many bytes of the answer's body.
     CutAfter(usize),
     /// Reads so many bytes of the body per second.
@@ -184,6 +186,7 @@ fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
         let body = request.read_body(&mut stream, bytes_per_second)?;
         let response = match fault {
             Some(Fault::Refuse(status, code)) => Response::error(status, code),
+            Some(Fault::Discard) => Response::new(200, ""),
             _ => lock(state).bucket.execute(&request, body),
         };
         match fault {
