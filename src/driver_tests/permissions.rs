@@ -354,7 +354,17 @@ fn monitor_and_backup_permit_only_their_own_requests() {
     let machine = machine();
     for (user, expected) in [
         ("watcher", &["snapshot ls", "events", "log-level", "top"][..]),
-        ("saver", &["repair", "snapshot trigger", "snapshot ls", "snapshot save", "backup follow"]),
+        (
+            "saver",
+            &[
+                "repair",
+                "snapshot trigger",
+                "snapshot ls",
+                "snapshot save",
+                "backup follow",
+                "backup follow",
+            ],
+        ),
     ] {
         let may = |user, request: &RequestBody| check(user, request, &machine).is_ok();
         let gained = examples().into_iter().filter(|it| may(user, it) && !may("nobody", it));
