@@ -51,7 +51,7 @@ impl Dating {
             |date: &WallTime| date.since(latest).max(earliest.since(*date)) <= TOLERANCE;
         match recorded.filter(is_plausible) {
             Some(recorded) if latest.since(recorded) <= TOLERANCE => exactly(latest),
-            Some(recorded) => exactly(recorded.max(earliest)),
+            Some(recorded) => exactly(recorded),
             None => Date { earliest, latest },
         }
     }
