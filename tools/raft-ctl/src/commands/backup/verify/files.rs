@@ -94,12 +94,14 @@ impl Verification<'_> {
     fn check_base(&mut self, name: &Name) -> Result<(), Error> {
         let is_reached = self.replayer.position == Some(name.last.index);
         let replayed = is_reached.then(|| self.replayer.machine.hash()).transpose()?;
-        let mut verdict = self.replayer.load(self.target, name)?;
-        if let Some(replayed) = replayed.filter(|_| verdict.is_ok()) {
-            let recorded = self.replayer.machine.hash()?;
-            verdict = self.replayer.compare(name, replayed, recorded);
+        if let Err(finding) = self.replayer.load(self.target, name)? {
+            self.note(finding);
+            return Ok(());
         }
-        if let Err(finding) = verdict {
+        let recorded = self.replayer.machine.hash()?;
+        if let Some(replayed) = replayed
+            && let Err(finding) = self.replayer.compare(name, replayed, recorded)
+        {
             self.note(finding);
         }
         Ok(())
