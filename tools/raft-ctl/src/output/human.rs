@@ -1,10 +1,11 @@
 //! Formats numbers, times and bytes for people.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use unicode_width::UnicodeWidthStr;
 
 use super::escape::{is_harmful, is_harmless};
+use crate::archive::WallTime;
 
 /// A number with commas between its thousands.
 pub(crate) fn count(number: u64) -> String {
@@ -120,8 +121,7 @@ pub(crate) fn seconds(duration: Duration) -> String {
 
 /// A date and time: `2026-11-23T13:05:17.204Z`.
 pub(crate) fn wall_time(nanoseconds: u64) -> String {
-    // 64 bits end in the year 2554, which the format can hold.
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_nanos(nanoseconds)).to_string()
+    WallTime::of_nanos(nanoseconds).to_string()
 }
 
 /// Bytes between quotation marks. Unprintable ones are escaped, so that they can't control a

@@ -63,8 +63,8 @@ pub(super) fn run(args: &VerifyArchiveArgs, out: &mut Output) -> Result<Exit, Cl
         warn(timeline);
     }
     let is_intact = verified.findings.is_empty();
-    if is_intact && timelines.last().is_some_and(|newest| newest.catalog.bases.is_empty()) {
-        let newest = &timelines[timelines.len() - 1].target;
+    let Timeline { target: newest, catalog, .. } = timelines.last().expect("an archive has one");
+    if is_intact && catalog.bases.is_empty() {
         return Err(Error::Empty(format!("{newest}/{}", newest.full_path(""))).into());
     }
     verified.verdict = if is_intact { "ok" } else { "corrupt" };
@@ -91,10 +91,11 @@ fn describe(
     good_base: Option<(u32, Name)>,
 ) -> FindingObject {
     let Finding { kind, file, message } = finding;
-    let place = Name::parse(&file).map(|name| (timeline.number(), name.last.index));
+    let name = Name::parse(&file);
+    let place = name.map(|name| (timeline.number(), name.last.index));
     let later_base =
         good_base.filter(|(timeline, base)| Some((*timeline, base.last.index)) >= place);
-    let is_log_file = Name::parse(&file).is_some_and(|name| name.kind == Kind::Log);
+    let is_log_file = name.is_some_and(|name| name.kind == Kind::Log);
     let remedy = match later_base {
         _ if kind == Flaw::Locked => ADD_KEYS.to_owned(),
         _ if kind == Flaw::Overdue => "look at the output of `raft-ctl backup follow`".to_owned(),
