@@ -3,16 +3,16 @@
 //! Each client has one entry in flight. In each round all waiting entries are proposed, replicated,
 //! reported as durable, committed and reported as applied. Then the next ones follow.
 
-#[path = "../tests/driver_parts/mod.rs"]
+#[path = "../tests/driver_setup/mod.rs"]
 #[expect(dead_code, reason = "other benchmarks need more of it")]
-mod driver_parts;
+mod driver_setup;
 
 use std::collections::VecDeque;
 use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use driver_parts::{member, voter};
+use driver_setup::{member, voter};
 use mimalloc::MiMalloc;
 use raft_node as library;
 use raft_node::model::{
@@ -53,7 +53,7 @@ fn config(number: u16) -> Config {
         recent_bytes: 1 << 20,
         max_waiting_reads: 1,
         keep_entries: 0,
-        ..driver_parts::config(number)
+        ..driver_setup::config(number)
     }
 }
 

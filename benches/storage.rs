@@ -16,9 +16,9 @@ use raft_node::storage::{
     Disk, LogWork, LogWriter, MemoryDisk, OpenOptions, RealDisk, Recovered, SyncMode,
 };
 
-#[path = "../tests/driver_parts/mod.rs"]
+#[path = "../tests/driver_setup/mod.rs"]
 #[expect(dead_code, reason = "other benchmarks need more of it")]
-mod driver_parts;
+mod driver_setup;
 
 /// The same allocator as in `raft`.
 #[global_allocator]
@@ -37,8 +37,8 @@ const HARD_STATE: HardState = HardState { term: Term(1), vote: None, pledge: Dur
 
 /// Opens a log. A new one contains only its bootstrap entry.
 fn open<D: Disk>(disk: D, path: &Path) -> Recovered<D> {
-    let options = OpenOptions { sync: SyncMode::Rarely, ..driver_parts::options(1, SEGMENT_BYTES) };
-    driver_parts::open(disk, path, options)
+    let options = OpenOptions { sync: SyncMode::Rarely, ..driver_setup::options(1, SEGMENT_BYTES) };
+    driver_setup::open(disk, path, options)
 }
 
 /// The batches that fill a segment after the bootstrap entry.

@@ -17,8 +17,7 @@ use byteorder::{LittleEndian, ReadBytesExt, WriteBytesExt};
 
 use crate::machine::Error;
 use crate::model::{Batch, ByteReader, Configuration, EntryKind, LogTime};
-use crate::node::driver::Machine;
-use crate::node::driver::content::{Loading, check_end};
+use crate::node::driver::{Loading, MachineState, check_end};
 use crate::node::{Exit, MachineType};
 use crate::storage::{RealDisk, SnapshotFile, SnapshotHead, write_snapshot};
 
@@ -63,7 +62,7 @@ pub struct Replay {
 
 #[derive(Debug)]
 struct State {
-    machine: Machine,
+    machine: MachineState,
     /// The head of a snapshot of the present state.
     head: SnapshotHead,
 }

@@ -1,7 +1,7 @@
 //! Counts the memory allocations for each write once a node has warmed up, and holds them to a
 //! limit.
 
-mod driver_parts;
+mod driver_setup;
 mod largest_replies;
 
 use std::path::Path;
@@ -41,19 +41,19 @@ struct Node {
 
 impl Node {
     fn leading() -> Node {
-        let options = driver_parts::options(1, 16 << 20);
-        let recovered = driver_parts::open(MemoryDisk::default(), Path::new("/data"), options);
+        let options = driver_setup::options(1, 16 << 20);
+        let recovered = driver_setup::open(MemoryDisk::default(), Path::new("/data"), options);
         let config = Config {
             election_timeout: Duration::from_millis(100),
             heartbeat_interval: Duration::from_millis(10),
             recent_bytes: 1 << 20,
-            ..driver_parts::config(1)
+            ..driver_setup::config(1)
         };
-        let mut parts = driver_parts::parts(&recovered, config, Time::ZERO, 1);
-        parts.limits.max_memory = Some(1 << 30);
+        let mut setup = driver_setup::setup(&recovered, config, Time::ZERO, 1);
+        setup.limits.max_memory = Some(1 << 30);
         let mut node = Node {
             now: Time::ZERO,
-            driver: Driver::new(parts, Time::ZERO),
+            driver: Driver::new(setup, Time::ZERO),
             writer: recovered.writer,
             files: recovered.files,
             log_works: Vec::with_capacity(8),

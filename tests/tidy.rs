@@ -146,11 +146,16 @@ const LAYERS: &[(&str, &str)] = &[
         "src/node/",
         "advice bootstrap memory driver connections exit outside monitoring data server process mod",
     ),
+    (DRIVER, "core clients service log replica access members snapshots execution capacity mod"),
     (
         "tools/raft-gate/src/",
         "exit restart keepalive metrics files audit cluster etcd redis server cli fuzzing lib main",
     ),
 ];
+
+/// The files directly in this folder reach the whole driver, and together are its top layer.
+const DRIVER: &str = "src/node/driver/";
+const MAX_FILES_WITH_DRIVER: usize = 12;
 
 /// The most lines of a file before its tests, and of a function.
 const FILE_LINES: usize = 600;
@@ -303,6 +308,9 @@ fn upward_imports(source: &Source) -> Vec<String> {
     let mut findings = Vec::new();
     for (folder, parts) in LAYERS {
         let Some(within) = file.strip_prefix(folder) else { continue };
+        if *folder == DRIVER && !within.contains('/') {
+            continue;
+        }
         let own = within.split(['/', '.']).next().unwrap_or_default();
         let parts: Vec<&str> = parts.split(' ').collect();
         let own_place = parts.iter().position(|part| *part == own);
@@ -332,6 +340,13 @@ fn the_parts_of_the_node_and_of_the_gate_use_only_those_below_them() {
     sources.retain(|source| !source.path.contains("/tests"));
     let findings: Vec<String> = sources.iter().flat_map(upward_imports).collect();
     report(&findings);
+}
+
+#[test]
+fn few_files_reach_the_whole_driver() {
+    let mut files: Vec<String> = sources().into_iter().map(|source| source.path).collect();
+    files.retain(|file| file.strip_prefix(DRIVER).is_some_and(|name| !name.contains('/')));
+    assert!((1..=MAX_FILES_WITH_DRIVER).contains(&files.len()), "{files:?}");
 }
 
 #[test]
@@ -388,14 +403,16 @@ fn what_only_looks_like_a_forbidden_dependency_is_allowed() {
 #[test]
 fn an_import_of_a_higher_part_is_found_however_it_is_written() {
     for (file, text, count) in [
-        ("src/node/driver/log.rs", "use crate::node::server;", 1),
-        ("src/node/driver/log.rs", "use crate::node::{memory, server::Server};", 1),
-        ("src/node/driver/log.rs", "use super::super::server::Server;", 1),
-        ("src/node/driver/log.rs", "use crate::node::Server;", 1),
-        ("src/node/driver/log.rs", "use crate::node;", 1),
+        ("src/node/driver/turn.rs", "use crate::node::server;", 1),
+        ("src/node/driver/turn.rs", "use crate::node::{memory, server::Server};", 1),
+        ("src/node/driver/turn.rs", "use super::super::server::Server;", 1),
+        ("src/node/driver/turn.rs", "use crate::node::Server;", 1),
+        ("src/node/driver/turn.rs", "use crate::node;", 1),
+        ("src/node/driver/log/mod.rs", "use super::{core::Core, replica::Replica};", 1),
+        ("src/node/driver/log/recent.rs", "impl crate::node::driver::Driver {}", 1),
         ("tools/raft-gate/src/audit.rs", "use super::{exit, redis};", 1),
-        ("src/node/driver/log.rs", "use super::{super::memory, server};", 0),
-        ("src/node/driver/log.rs", "pub(in crate::node) struct Log;", 0),
+        ("src/node/driver/turn.rs", "use super::{super::memory, server};", 0),
+        ("src/node/driver/turn.rs", "pub(in crate::node) struct Log;", 0),
         ("src/node/mod.rs", "pub use self::server::Server;", 0),
     ] {
         assert_eq!(upward_imports(&Source::new(file, text)).len(), count, "{text}");

@@ -8,8 +8,8 @@
 //! build directory). There is no network: the loop itself gives requests to the driver and counts
 //! the replies, both outside the measured turn.
 
-#[path = "../../tests/driver_parts/mod.rs"]
-mod driver_parts;
+#[path = "../../tests/driver_setup/mod.rs"]
+mod driver_setup;
 mod node;
 mod turns;
 

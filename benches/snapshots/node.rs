@@ -13,7 +13,7 @@ use raft_node::node::driver::{ClientId, Driver, DriverInput, DriverOutput, Notic
 use raft_node::storage::{FileWork, LogWork, OpenOptions, RealDisk, Recovered};
 use raft_node::wire::{FrameReader, Incoming, Reply, ReplyBody, Request, RequestBody, Traffic};
 
-use crate::driver_parts::{config, open, options, parts};
+use crate::driver_setup::{config, open, options, setup};
 use crate::turns::{Turn, mixed, processor_time};
 
 const WRITER: ClientId = ClientId(9);
@@ -91,9 +91,9 @@ impl Node {
     pub(crate) fn leading(path: &Path) -> Node {
         let options = OpenOptions { min_free_bytes: 256 << 20, ..options(1, 64 << 20) };
         let recovered = open(RealDisk, path, options);
-        let mut parts = parts(&recovered, config(1), Time::ZERO, 1);
-        parts.limits.request_timeout = Duration::from_secs(3600);
-        let driver = Driver::new(parts, Time::ZERO);
+        let mut setup = setup(&recovered, config(1), Time::ZERO, 1);
+        setup.limits.request_timeout = Duration::from_secs(3600);
+        let driver = Driver::new(setup, Time::ZERO);
         let Recovered { mut writer, mut files, .. } = recovered;
         let (reports_in, reports) = channel();
         let (log, log_thread) = start(&reports_in, move |work| {

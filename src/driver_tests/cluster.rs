@@ -2,8 +2,8 @@
 
 mod clients;
 #[expect(dead_code, reason = "benchmarks need more of it")]
-#[path = "../../tests/driver_parts/mod.rs"]
-mod driver_parts;
+#[path = "../../tests/driver_setup/mod.rs"]
+mod driver_setup;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -13,15 +13,15 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use self::clients::next_frame;
-pub(super) use self::driver_parts::{ON_REQUEST, id, member, voter};
+pub(super) use self::driver_setup::{ON_REQUEST, id, member, voter};
 use crate as library;
 use crate::kv::{FEATURE_LEVEL, Machine};
 use crate::kv_server::{STORE, store_of};
 use crate::model::{Batch, Boot, Index, Member, Message, PeerMatch, SnapshotId, Time};
 use crate::node::data::directory::{kept_snapshots, loaded};
-use crate::node::driver::content::Loading;
 use crate::node::driver::{
-    ClientId, Driver, DriverInput, DriverOutput, Halt, Job, MachineType, Notice, SnapshotRules,
+    ClientId, Driver, DriverInput, DriverOutput, Halt, Job, Loading, MachineType, Notice,
+    SnapshotRules,
 };
 use crate::raft::{Config, RoleKind};
 use crate::storage::{
@@ -175,9 +175,9 @@ impl Cluster {
     pub(super) fn start(&mut self, number: u16) {
         let Shape { machine, segment_bytes, nodes, .. } = self.shape;
         let (disk, path) = (self.disks[&number].clone(), Path::new("/data"));
-        let options = driver_parts::options(number, segment_bytes);
+        let options = driver_setup::options(number, segment_bytes);
         let opened = Directory::open(disk, path, options, &mut || Loading::sink(&machine()));
-        let recovered = driver_parts::formed(opened, nodes);
+        let recovered = driver_setup::formed(opened, nodes);
         let boot = recovered.restored.boot;
         let node = self.make(number, recovered);
         self.nodes.insert(number, node);
@@ -199,19 +199,19 @@ impl Cluster {
             recent_bytes: self.shape.recent_bytes,
             max_waiting_reads: 100,
             keep_entries: 0,
-            ..driver_parts::config(number)
+            ..driver_setup::config(number)
         };
         let seed = self.shape.seed.wrapping_mul(31) + u64::from(number) + recovered.restored.boot.0;
-        let mut parts = driver_parts::parts(&recovered, config, self.now, seed);
-        parts.about.storage = self.shape.storage;
-        parts.limits.max_memory = self.shape.max_memory;
-        parts.max_batch_bytes = 256 << 10;
-        parts.snapshot_rules = self.shape.snapshot_rules;
+        let mut setup = driver_setup::setup(&recovered, config, self.now, seed);
+        setup.about.storage = self.shape.storage;
+        setup.limits.max_memory = self.shape.max_memory;
+        setup.max_batch_bytes = 256 << 10;
+        setup.snapshot_rules = self.shape.snapshot_rules;
         let newest = recovered.snapshot.as_ref();
-        parts.snapshots =
+        setup.snapshots =
             kept_snapshots(newest, &recovered.restored.snapshots, recovered.older_time);
-        parts.machine = loaded(&(self.shape.machine)(), recovered.snapshot);
-        let mut driver = Driver::new(parts, self.now);
+        setup.machine = loaded(&(self.shape.machine)(), recovered.snapshot);
+        let mut driver = Driver::new(setup, self.now);
         driver.permissions_are_in(recovered.permissions);
         Node {
             driver,

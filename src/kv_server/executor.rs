@@ -20,7 +20,7 @@ use crate::machine::fields::reader_after;
 use crate::model::{EntryKind, EntryRef, Index, LogId, LogTime, Malformed};
 use crate::node::driver::{
     Allowance, AnswerParts, Answered, AuthorizeError, Denial, Executed, Executor, Job, LongAnswer,
-    Read, ReadReply, RequestRefusal, Requester, Submitted, Unread, Writes,
+    Read, ReadReply, RequestRefusal, Requester, Submitted, Unread, Writes, executor_job,
 };
 use crate::redis::{
     self, Batch, Environment, ReadAnswer, ReplyParts, Scripts, Spare, Unanswered, Undecoded,
@@ -115,13 +115,13 @@ impl Executor for StoreService {
         let state = self.machine.view();
         let environment = self.environment();
         let scripts = Arc::clone(&self.scripts);
-        Job(Box::new(move |_| {
+        executor_job(move |_| {
             let mut scripts = scripts.lock().expect("a panic ends the process");
             let frames = answer(&state, &read, environment, Some(&mut *scripts));
             scripts.end_turn();
             scripts.end_if_large();
             vec![Executed::Answered(frames.expect("no key has expired, and it has all the time"))]
-        }))
+        })
     }
 
     fn is_heavy(&self, entry: EntryRef<'_>, effects: usize) -> bool {
@@ -133,11 +133,11 @@ impl Executor for StoreService {
 
     fn entry_job(&self, entry: crate::model::Batch) -> Job {
         let mut machine = Machine::of(self.machine.view());
-        Job(Box::new(move |_| {
+        executor_job(move |_| {
             let entry = entry.iter().next().expect("no batch is empty");
             let prepared = machine.apply_for_adoption(entry);
             Vec::from_iter(prepared.map(|prepared| Executed::Prepared(Box::new(prepared))))
-        }))
+        })
     }
 
     fn write_job(&self, writes: Writes) -> Job {
@@ -159,13 +159,13 @@ impl Executor for StoreService {
         let machine = Machine::of(self.machine.view());
         let scripts = Arc::clone(&self.scripts);
         let prepared = self.prepared.clone();
-        Job(Box::new(move |_| {
+        executor_job(move |_| {
             let mut scripts = scripts.lock().expect("a panic ends the process");
             let results = execute_all(machine, prepared, &writes, environment, &mut *scripts);
             scripts.end_turn();
             scripts.end_if_large();
             results
-        }))
+        })
     }
 }
 

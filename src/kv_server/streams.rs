@@ -112,7 +112,7 @@ impl Streams for StoreService {
         if !self.garbage.is_empty() {
             host.free(std::mem::take(&mut self.garbage));
         }
-        self.history.extend(entries, host.limits.history_bytes);
+        self.history.extend(entries, host.history_bytes);
         self.watches.tell_latest(&self.history, host.clients, &mut self.budget.live_event_bytes);
         self.with_hub(host, Hub::applied);
     }
@@ -153,7 +153,7 @@ impl Streams for StoreService {
         if self.scans.are_open() {
             self.scans.expire(host, &self.machine, spare_memory);
         }
-        if !self.watches.are_due(host.now, host.limits.history_bytes) {
+        if !self.watches.are_due(host.now, host.history_bytes) {
             return;
         }
         match is_cut_off {
@@ -233,7 +233,7 @@ impl StoreService {
     /// Updates the journal's memory limit, and drops compacted changes once [`COMPACTION_DELAY`] has passed.
     fn trim_journal(&mut self, host: &Host<'_>) {
         let journal = &mut self.machine.store_mut().journal;
-        journal.max_bytes = host.limits.history_bytes;
+        journal.max_bytes = host.history_bytes;
         if journal.compacted != self.compaction.revision {
             self.compaction = Compaction { revision: journal.compacted, noticed_at: host.now };
         } else if host.now >= self.compaction.noticed_at + COMPACTION_DELAY {

@@ -18,8 +18,7 @@ use crate::model::{
     PermissionEntries, SnapshotId,
 };
 use crate::node::advice::with_advice;
-use crate::node::driver::content::{Loading, check_end};
-use crate::node::driver::{Machine, MachineType};
+use crate::node::driver::{Loading, MachineState, MachineType, check_end};
 use crate::node::exit::Exit;
 use crate::node::outside::Workers;
 use crate::raft::Restored;
@@ -90,7 +89,7 @@ pub struct Formed {
     pub(crate) lineage: Lineage,
     pub(crate) judgement: Option<Judgement>,
     /// The state of the newest snapshot, or an empty one.
-    pub(crate) machine: Machine,
+    pub(crate) machine: MachineState,
     /// No later entry of the log changes users and roles.
     pub(crate) permissions: PermissionEntries,
     /// The intact snapshots, the newest first.
@@ -256,7 +255,7 @@ fn open_or_resume<D: Disk>(
     machine: &MachineType,
     sink: Sink,
     may_resume: bool,
-) -> Result<(Opened<D>, Option<Machine>), Exit> {
+) -> Result<(Opened<D>, Option<MachineState>), Exit> {
     let open = |sink: Sink| -> Result<Opened<D>, Exit> {
         let opened =
             Directory::open(disk.clone(), directory, options.clone(), &mut || sink(machine));
@@ -338,7 +337,7 @@ fn blank<D: Disk>(
     unformed: Box<Unformed<D>>,
     machine: MachineType,
     restores: Option<Restores>,
-    restored_state: Option<Machine>,
+    restored_state: Option<MachineState>,
 ) -> BlankStore {
     let identity = unformed.identity();
     BlankStore {
@@ -361,7 +360,7 @@ fn blank<D: Disk>(
 fn formed<D: Disk>(
     recovered: Recovered<D>,
     machine: &MachineType,
-    resumed: Option<Machine>,
+    resumed: Option<MachineState>,
 ) -> Formed {
     let Recovered { identity, bootstrap, restored, mut writer, mut files, snapshot, .. } =
         recovered;
@@ -388,7 +387,7 @@ fn formed<D: Disk>(
 }
 
 /// The state of the snapshot, or else the empty one.
-pub(crate) fn loaded(machine: &MachineType, snapshot: Option<LoadedSnapshot>) -> Machine {
+pub(crate) fn loaded(machine: &MachineType, snapshot: Option<LoadedSnapshot>) -> MachineState {
     snapshot.map_or_else(|| machine.empty(), |snapshot| Loading::machine(snapshot.sink))
 }
 

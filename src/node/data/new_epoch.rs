@@ -8,7 +8,7 @@
 use super::continuation::continued_index;
 use super::directory::{Formed, exit_of};
 use crate::model::{Index, LogId, LogTime, Restored};
-use crate::node::driver::Machine;
+use crate::node::driver::MachineState;
 use crate::node::exit::Exit;
 use crate::node::outside::Workers;
 use crate::storage::{FileReport, FileWork, SnapshotHead, SnapshotSource};
@@ -36,7 +36,7 @@ pub(crate) fn skip_lost_indexes(formed: Formed, wall: LogTime) -> Result<String,
     replay(&mut machine, restored.last, &mut workers)?;
     let kept = machine.0.common().applied();
     let last = LogId::new(kept.term, continued_index(kept.index, wall));
-    let Machine(mut state) = machine.continue_at(last.index);
+    let MachineState(mut state) = machine.continue_at(last.index);
     let hash = state.try_state_hash().map_err(|error| Exit::Panic(error.to_string()))?;
     let head = SnapshotHead {
         cluster,
@@ -54,7 +54,11 @@ pub(crate) fn skip_lost_indexes(formed: Formed, wall: LogTime) -> Result<String,
 }
 
 /// Applies the log up to its `last` entry.
-fn replay(Machine(state): &mut Machine, last: Index, workers: &mut Workers) -> Result<(), Exit> {
+fn replay(
+    MachineState(state): &mut MachineState,
+    last: Index,
+    workers: &mut Workers,
+) -> Result<(), Exit> {
     while state.common().applied().index < last {
         let first = state.common().applied().index.next();
         let read = FileWork::Read { ticket: 0, first, last, max_bytes: STEP_BYTES };

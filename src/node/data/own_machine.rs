@@ -12,7 +12,7 @@ use super::directory::exit_of;
 use crate::machine::own::MachineFailure;
 use crate::machine::snapshot::Seal;
 use crate::model::{Incarnation, Index, LogId, Restored};
-use crate::node::driver::{Instance, Machine};
+use crate::node::driver::{Instance, MachineState};
 use crate::node::exit::Exit;
 use crate::storage::{Disk, Opened, empty_hash};
 
@@ -22,7 +22,7 @@ pub const INCONSISTENT_MACHINE: &str = "its state doesn't match its bookmark: `c
 
 /// What a bookmark is good for.
 pub(super) enum Verdict {
-    Resume(Machine),
+    Resume(MachineState),
     Rebuild { reason: &'static str },
 }
 
@@ -101,7 +101,7 @@ pub(super) fn prepare<D: Disk>(
     // If all nodes made this mistake, their hashes would still agree.
     Err(Exit::Configuration(format!(
         "the state machine isn't empty, so it would get the commands of the log twice; nothing was \
-         applied. A machine that keeps its state on disk must implement `Machine` with `clear`, \
+         applied. A machine that keeps its state on disk must implement `MachineState` with `clear`, \
          `commit` and `bookmark`. If only the hash of the empty state has changed with this version \
          of the program, remove {}",
         directory.join(empty_hash::FILE).display()

@@ -13,8 +13,7 @@ use crate::storage::{Attempt, Lack, Looked, OpenOptions, RealDisk, Repair, Repai
 
 use super::directory::{counted, exit_of};
 use crate::identity::strangers::shares_members;
-use crate::node::driver::MachineType;
-use crate::node::driver::content::Loading;
+use crate::node::driver::{Loading, MachineType};
 use crate::node::exit::Exit;
 use crate::node::monitoring::journal::Journal;
 

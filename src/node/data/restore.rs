@@ -6,8 +6,7 @@ use super::continuation::continued_index;
 use crate::machine::settings::Settings;
 use crate::model::{BootstrapEntry, ClusterId, SnapshotId};
 use crate::node::advice::{is_wrong_name, with_advice};
-use crate::node::driver::content::{Loading, check_end};
-use crate::node::driver::{Machine, MachineType};
+use crate::node::driver::{Loading, MachineState, MachineType, check_end};
 use crate::node::exit::Exit;
 use crate::storage::{
     Beginning, Disk, Refusal, SnapshotFault, SnapshotFile, SnapshotSink, StorageError,
@@ -45,7 +44,7 @@ impl<D: Disk> Backup<D> {
         self,
         wanted: Option<ClusterId>,
         machine: &MachineType,
-    ) -> Result<(Restores, Machine, String), Exit> {
+    ) -> Result<(Restores, MachineState, String), Exit> {
         let Backup { path, file } = self;
         let (id, head) = (file.id(), file.head().clone());
         if wanted == Some(head.cluster) {
@@ -103,7 +102,7 @@ impl<D: Disk> Backup<D> {
 
 /// What the cluster of this bootstrap entry begins with, given the state of its backup. All nodes come
 /// to the same result, since the entry has the founder's wall time.
-pub(super) fn beginning(mut machine: Machine, bootstrap: &BootstrapEntry) -> Beginning {
+pub(super) fn beginning(mut machine: MachineState, bootstrap: &BootstrapEntry) -> Beginning {
     let first = Settings::decode_first(&bootstrap.bootstrap().settings);
     if first.is_ok_and(|(_, level)| level >= Some(SKIPPING_LEVEL)) {
         let index = continued_index(machine.0.common().applied().index, bootstrap.time());

@@ -1,45 +1,29 @@
-//! The status of the node, for clients and metrics.
+//! Collects the status, the health and the metrics of all parts. It changes nothing.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use super::Driver;
-use crate::model::{Boot, ClusterId, Epoch, Index, Member, Time};
+use super::access::RefusalCounts;
+use super::core::{PeerFigures, Problem};
+use super::log::sync_problem;
+use super::members::is_still_joining;
+use crate::metrics::Histogram;
+use crate::model::{Index, NodeId};
 use crate::node::bootstrap::missing_votes;
 use crate::raft::RoleKind;
-use crate::storage::{LogDone, LogReport, Rotated};
-use crate::wire::{HealthReason, PeerReport, StatusReply, StatusRole, StorageKind};
+use crate::wire::{HealthReason, PeerReport, StatusReply, StatusRole};
 
-/// A node has few file descriptors left if less than one in so many is free for clients.
-const FREE_PART: u64 = 10;
-
-/// A leader's commits are stalled after this time without one, or after an election timeout if that is longer.
-const STALLED_COMMIT: Duration = Duration::from_secs(2);
-
-/// What doesn't change about a node while it runs.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct About {
-    /// The node's id and incarnation.
-    pub me: Member,
-    /// The node's label in raft.ini.
-    pub label: String,
-    /// The node's address, as `host:port`.
-    pub address: String,
-    pub version: String,
-    /// The highest feature level that the node supports.
-    pub feature_level: u32,
-    /// How many times this data directory was started, this start included.
-    pub boot: Boot,
-    pub cluster_name: String,
-    pub cluster: ClusterId,
-    pub epoch: Epoch,
-    /// How the log is stored.
-    pub storage: StorageKind,
-    pub election_timeout: Duration,
-    /// How many bytes the log took on disk at the start.
-    pub log_bytes: u64,
-    /// How many segments the log had at the start.
-    pub segments: u32,
-}
+/// The health problems with which a node should get no new clients.
+const UNREADY: &[&str] = &[
+    "votes_missing",
+    "no_leader",
+    "disk_full",
+    "disk_still",
+    "commit_stalled",
+    "writes_blocked",
+    "clients_full",
+    "replaying",
+];
 
 /// How much work waits for the disk, for a quorum or for clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,94 +39,54 @@ pub struct Waiting {
     pub query_bytes: usize,
 }
 
-/// Figures for the status that no other part of the driver keeps.
-#[derive(Debug)]
-pub(super) struct Facts {
-    started: Time,
-    role: RoleKind,
-    pub(super) role_since: Time,
-    /// How many bytes the log takes on disk.
-    pub(super) log_bytes: u64,
-    segments: u32,
-    writes: u64,
-    /// Since when durable entries have waited without any commit.
-    pub(super) uncommitted_since: Option<Time>,
-    /// What to say about the end of the node's certificate, if it is near.
-    pub(super) certificate_ends: Option<String>,
-    /// Why the changed files of `[Tls]` can't be loaded, if they can't.
-    pub(super) certificates_not_loaded: Option<String>,
-    /// For how many clients the file descriptors suffice, if these are fewer than `MaxConnections`.
-    pub(super) descriptors_for: Option<u64>,
-}
-
-impl Facts {
-    pub(super) fn new(about: &About, now: Time) -> Facts {
-        Facts {
-            started: now,
-            role: RoleKind::Follower,
-            role_since: now,
-            log_bytes: about.log_bytes,
-            segments: about.segments,
-            writes: 0,
-            uncommitted_since: None,
-            certificate_ends: None,
-            certificates_not_loaded: None,
-            descriptors_for: None,
-        }
-    }
-
-    pub(super) fn role_changed(&mut self, role: RoleKind, now: Time) {
-        if role != self.role {
-            self.role = role;
-            self.role_since = now;
-        }
-    }
-
-    pub(super) fn log_done(&mut self, report: &LogReport) {
-        self.log_bytes += report.overhead;
-        if let LogDone::Written { bytes, rotated, .. } = report.done {
-            self.log_bytes += bytes;
-            self.writes += 1;
-            self.segments += u32::from(rotated != Rotated::No);
-        }
-    }
-
-    /// Segments were removed, and the log now takes `log_bytes`.
-    pub(super) fn log_removed(&mut self, segments: usize, log_bytes: u64) {
-        self.segments = self.segments.saturating_sub(segments as u32);
-        self.log_bytes = log_bytes;
-    }
+/// Counters and histograms since the node was started. All times are those of the turns, so recording them reads
+/// no clock.
+#[derive(Debug, Default)]
+pub struct Figures {
+    /// How long the writes of the log took, with their sync.
+    pub syncs: Histogram,
+    /// How long it took from a client's write until its entry was committed.
+    pub commits: Histogram,
+    /// How long clients waited for the answers to reads.
+    pub reads: Histogram,
+    /// How long clients waited for the answers to writes.
+    pub writes: Histogram,
+    /// Writes whose clients were told that the outcome is unknown, or that another leader has
+    /// replaced them.
+    pub failed_writes: u64,
+    /// How often the node has found another leader, or the same in another term.
+    pub leader_changes: u64,
+    /// What the node has refused.
+    pub own_refusals: RefusalCounts,
+    /// What gates have reported to it as refused.
+    pub reported_refusals: RefusalCounts,
+    /// The changes that it has written for clients, of users and roles.
+    pub permission_changes: u64,
+    /// The same of members.
+    pub member_changes: u64,
+    /// What was sent to each other member.
+    pub peers: BTreeMap<NodeId, PeerFigures>,
 }
 
 impl Driver {
-    /// How much work waits in this node.
-    #[must_use]
-    pub fn waiting(&self) -> Waiting {
-        Waiting {
-            entry_bytes: self.recent.bytes(),
-            proposals: self.requests.proposals.pending(),
-            queries: self.requests.reads.unanswered(),
-            query_bytes: self.requests.reads.bytes() + self.clients.parked_bytes(),
-        }
-    }
-
     #[must_use]
     pub fn status(&self) -> StatusReply {
-        let core = self.raft.status();
-        let (snapshot, snapshot_time) = self.newest_snapshot();
-        let checkpoint = self.replica.checkpoints.latest;
+        let raft = self.core.raft().status();
+        let about = self.core.about();
+        let (snapshot, snapshot_time) = self.snapshots.newest();
+        let checkpoint = self.replica.latest_checkpoint();
         let state_hash_index = checkpoint.map_or(Index::ZERO, |report| report.index);
         let state_hash = checkpoint.map_or(0, |report| report.hash);
-        let role = match core.role {
+        let role = match raft.role {
             RoleKind::Leader => StatusRole::Leader,
             RoleKind::Candidate => StatusRole::Candidate,
             RoleKind::PreCandidate => StatusRole::PreCandidate,
-            RoleKind::Follower if core.voter => StatusRole::Follower,
+            RoleKind::Follower if raft.voter => StatusRole::Follower,
             RoleKind::Follower => StatusRole::Learner,
         };
-        let peers = core.peers.iter().map(|peer| PeerReport {
+        let peers = raft.peers.iter().map(|peer| PeerReport {
             member: peer.member,
-            connected: self.peers.is_connected(peer.member),
+            connected: self.core.peers().is_connected(peer.member),
             matched: peer.matched,
             next: peer.next,
             inflight_bytes: peer.inflight_bytes,
@@ -150,159 +94,160 @@ impl Driver {
             heard_ago: peer.heard_ago,
         });
         StatusReply {
-            node: self.about.me,
-            label: self.about.label.clone(),
-            address: self.about.address.clone(),
-            version: self.about.version.clone(),
-            boot: self.about.boot,
-            uptime: self.now.since(self.facts.started),
-            cluster_name: self.about.cluster_name.clone(),
-            cluster: Some(self.about.cluster),
-            epoch: self.about.epoch,
+            node: self.core.me(),
+            label: about.label.clone(),
+            address: about.address.clone(),
+            version: about.version.clone(),
+            boot: about.boot,
+            uptime: self.core.uptime(),
+            cluster_name: about.cluster_name.clone(),
+            cluster: Some(about.cluster),
+            epoch: about.epoch,
             role,
-            role_for: self.now.since(self.facts.role_since),
-            term: core.term,
-            leader: core.leader.map(|leader| leader.id),
-            heard_ago: self.raft.leader_heard_ago(),
-            voter: core.voter,
-            first: core.base.index.next(),
-            last: core.last.index,
-            durable: core.durable,
-            commit: core.commit,
-            applied: self.state().applied().index,
-            applied_time: self.state().log_time(),
-            log_time: core.log_time,
+            role_for: self.core.now().since(self.members.role_since()),
+            term: raft.term,
+            leader: raft.leader.map(|leader| leader.id),
+            heard_ago: self.core.raft().leader_heard_ago(),
+            voter: raft.voter,
+            first: raft.base.index.next(),
+            last: raft.last.index,
+            durable: raft.durable,
+            commit: raft.commit,
+            applied: self.replica.state().applied().index,
+            applied_time: self.replica.state().log_time(),
+            log_time: raft.log_time,
             snapshot,
             snapshot_time,
-            log_bytes: self.facts.log_bytes,
-            segments: self.facts.segments,
-            writes: self.facts.writes,
-            storage: self.about.storage,
-            disk_ok: self.disk_is_ok(),
-            sync_p99: self.log.sync_p99(self.now),
-            feature_level: self.state().feature_level(),
+            log_bytes: self.log.disk_bytes(),
+            segments: self.log.figures().segments,
+            writes: self.log.figures().writes,
+            storage: about.storage,
+            disk_ok: self.log.disk_problem(&self.core).is_none(),
+            sync_p99: self.log.writes().sync_p99(self.core.now()),
+            feature_level: self.replica.state().feature_level(),
             state_hash,
             state_hash_index,
-            keys: self.replica.machine.usage().keys,
-            state_bytes: self.replica.machine.usage().bytes,
+            keys: self.replica.machine().usage().keys,
+            state_bytes: self.replica.machine().usage().bytes,
             clients: self.clients.count(),
-            configuration_index: core.configuration.0,
-            configuration: core.configuration.1,
+            configuration_index: raft.configuration.0,
+            configuration: raft.configuration.1,
             peers: peers.collect(),
             waits_for: Vec::new(),
             reasons: self.reasons(),
         }
     }
 
-    fn disk_is_ok(&self) -> bool {
-        let waits = self.log.busy_for(self.now).unwrap_or_default();
-        !self.log.is_full() && waits < self.about.election_timeout.max(Duration::from_secs(1))
-    }
-
-    /// How long this leader has committed none of its durable entries, if that is too long. Followers with full
-    /// or stuck disks still answer heartbeats, so it keeps leading.
-    fn commit_stall(&self) -> Option<Duration> {
-        self.raft.leads()?;
-        let since = self.facts.uncommitted_since?.max(self.facts.role_since);
-        let age = self.now.since(since);
-        let is_waiting = self.raft.durable() > self.raft.commit();
-        (is_waiting && age >= STALLED_COMMIT.max(self.about.election_timeout)).then_some(age)
-    }
-
-    /// What has kept this leader's executor from all writes for long, if anything has.
-    fn write_blocker(&self) -> Option<String> {
-        let blocked = self.execution.holds_log_for(self.now);
-        if blocked >= STALLED_COMMIT {
-            return Some(format!("a script or command has blocked all writes for {blocked:.1?}"));
-        }
-        self.raft.leads()?;
-        let (method, busy) = self.machine_stall(STALLED_COMMIT)?;
-        Some(format!("the state machine has been busy with `{method}` for {busy:.1?}"))
-    }
-
-    pub(super) fn reasons(&self) -> Vec<HealthReason> {
-        let mut reasons = Vec::new();
-        let mut tell = |code: &str, message: String| {
-            let node = Some(self.about.me.id);
-            reasons.push(HealthReason { code: code.to_owned(), node, message });
-        };
-        let (_, leader) = self.raft.term_and_leader();
-        if leader.is_none() {
-            tell("no_leader", "the node knows no leader".to_owned());
-        }
-        if self.log.is_full() {
-            tell("disk_full", "the disk is full, so the log can't grow".to_owned());
-        } else if !self.disk_is_ok() {
-            let age = self.log.busy_for(self.now).unwrap_or_default();
-            tell("disk_still", format!("the disk has been busy with one write for {age:.1?}"));
-        }
-        if let Some((code, text)) = self.volume_reason() {
-            tell(code, text);
-        }
-        if let Some(age) = self.commit_stall() {
-            tell("commit_stalled", format!("no majority has stored a write for {age:.1?}"));
-        }
-        if let Some(text) = self.write_blocker() {
-            tell("writes_blocked", text);
-        }
-        if let Some((code, text)) = self.memory_reason() {
-            tell(code, text);
-        }
-        if self.clients.is_full {
-            let text = "clients have taken all places (MaxConnections, or the file descriptors that \
-                        the process may have): others can neither read nor write here";
-            tell("clients_full", text.to_owned());
-        } else if let Some(most) = self.facts.descriptors_for
-            && u64::from(self.clients.count()) >= most - most / FREE_PART
-        {
-            let text = format!(
-                "{} of the {most} clients are connected for which the process has file \
-                 descriptors: raise its limit (LimitNOFILE, `ulimit -Hn`)",
-                self.clients.count()
-            );
-            tell("few_descriptors", text);
-        }
-        if self.is_loading_in_place() {
-            tell("replaying", "the node loads a snapshot in place of its data".to_owned());
-        } else if let Some(replay) = self.replay() {
-            tell("replaying", format!("the node {replay}"));
-        }
-        if self.access.is_ignored {
-            let text = "all its clients may do everything, because it was started with \
-                        --ignore-permissions: restart it without";
-            tell("permissions_ignored", text.to_owned());
-        }
-        if let Some(text) = &self.facts.certificate_ends {
-            tell("certificate_ends", text.clone());
-        }
-        if let Some(text) = &self.facts.certificates_not_loaded {
-            tell("certificates_not_loaded", text.clone());
-        }
-        if let Some(index) = self.replica.checkpoints.disputed() {
-            tell("state_disputed", format!("the nodes have different states at entry {index}"));
-        }
-        if self.disk.has_damage {
-            let text = "the node couldn't read data that another node asked for: restart it while \
-                        the others run, and it repairs itself";
-            tell("bad_read", text.to_owned());
-        }
-        if self.about.storage == StorageKind::Unsynced {
-            tell("sync_none", "writes aren't synced: a power cut may lose some".to_owned());
-        }
+    /// The health problems, in the order in which they are shown.
+    fn reasons(&self) -> Vec<HealthReason> {
+        let Driver {
+            core,
+            clients,
+            log,
+            replica,
+            access,
+            members,
+            snapshots,
+            execution,
+            capacity,
+            ..
+        } = self;
+        let (_, leader) = core.raft().term_and_leader();
+        let mut problems = vec![
+            leader.is_none().then(|| ("no_leader", "the node knows no leader".to_owned())),
+            log.disk_problem(core),
+            capacity.volume_problem(snapshots),
+            log.commit_problem(core, members.role_since()),
+            execution.problem(core),
+            capacity.memory_problem(core, replica),
+            clients.problem(),
+            replica.replay_problem(),
+        ];
+        problems.extend(access.problems());
+        problems.extend([replica.dispute_problem(), log.damage_problem(), sync_problem(core)]);
+        let node = Some(core.me().id);
+        let reason =
+            |(code, message): Problem| HealthReason { code: code.to_owned(), node, message };
+        let mut reasons: Vec<_> = problems.into_iter().flatten().map(reason).collect();
         if let Some(message) = self.missing_votes() {
             // Every node that is up says the same.
             reasons.push(HealthReason { code: "votes_missing".to_owned(), node: None, message });
         }
-        reasons.extend(self.identity_reasons());
-        reasons.extend(self.archive_reasons());
+        reasons.extend(members.identity_reasons(core));
+        reasons.extend(log.archive_reasons(core));
         reasons
     }
 
     /// Why no leader can be elected, if that is because initial members were absent.
     pub(crate) fn missing_votes(&self) -> Option<String> {
-        let (_, leader) = self.raft.term_and_leader();
-        let (_, members) = self.raft.configuration();
-        let is_there = |member| member == self.about.me || self.peers.is_connected(member);
+        let (_, leader) = self.core.raft().term_and_leader();
+        let (_, members) = self.core.raft().configuration();
+        let is_there = |member| member == self.core.me() || self.core.peers().is_connected(member);
         leader.is_none().then(|| missing_votes(members, is_there)).flatten()
+    }
+
+    /// Why new clients should use another node for now, if there is a reason.
+    #[must_use]
+    pub fn unready(&self) -> Option<String> {
+        if self.core.is_stopping() {
+            return Some("the node is shutting down".to_owned());
+        }
+        let mut reasons = self.reasons();
+        if let Some(at) = reasons.iter().position(|one| UNREADY.contains(&one.code.as_str())) {
+            return Some(reasons.swap_remove(at).message);
+        }
+        if is_still_joining(&self.core) {
+            return Some("the node is still joining the cluster".to_owned());
+        }
+        self.replica.lag_reason(&self.core)
+    }
+
+    /// Whether this node could serve as leader. Otherwise it tells the others no priority: a leader sees
+    /// only whether its log keeps up. A short replay doesn't count, since each change needs new hellos.
+    #[must_use]
+    pub fn is_fit_to_lead(&self) -> bool {
+        !self.log.is_full_or_damaged()
+            && !self.capacity.is_full()
+            && !self.clients.is_full()
+            && !self.replica.lags(&self.core)
+    }
+
+    /// Whether everything is durable, the other threads are idle, and no output waits.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.log.is_idle()
+            && self.execution.is_idle()
+            && !self.core.has_output()
+            && self.core.raft().is_all_durable()
+    }
+
+    /// How much work waits in this node.
+    #[must_use]
+    pub fn waiting(&self) -> Waiting {
+        Waiting {
+            entry_bytes: self.log.recent().bytes(),
+            proposals: self.core.unanswered_proposals() + self.replica.pending_writes(),
+            queries: self.replica.pending_reads(),
+            query_bytes: self.replica.query_bytes(&self.clients),
+        }
+    }
+
+    #[must_use]
+    pub fn figures(&self) -> Figures {
+        let requests = self.clients.figures();
+        let audit = self.access.figures();
+        Figures {
+            syncs: self.log.figures().syncs.clone(),
+            commits: self.replica.commit_times().clone(),
+            reads: requests.reads.clone(),
+            writes: requests.writes.clone(),
+            failed_writes: requests.failed_writes,
+            leader_changes: self.members.leader_changes(),
+            own_refusals: audit.own_refusals.clone(),
+            reported_refusals: audit.reported_refusals.clone(),
+            permission_changes: audit.permission_changes,
+            member_changes: audit.member_changes,
+            peers: self.core.peers().figures().clone(),
+        }
     }
 }

@@ -1,7 +1,10 @@
 //! What the driver does in each turn, and the budgets that keep a turn short.
 
-use super::expired_keys::due_at;
-use super::{Asked, Driver, DriverOutput};
+use super::Driver;
+use super::capacity::{held_by_replies, reserve_for_replies};
+use super::core::{DriverOutput, earliest};
+use super::status::Waiting;
+use crate::model::Time;
 use crate::raft::Input;
 
 /// How many steps the store does in one turn. Entries, steps of transactions, and expired
@@ -16,6 +19,9 @@ const APPLY_BYTES: usize = 4 << 20;
 
 /// The most reads that are answered in one turn.
 const ANSWERS: usize = 4096;
+
+/// A query for many keys counts as a further read for each so many bytes.
+const QUERY_BYTES_PER_ANSWER: usize = 64;
 
 /// The most bytes of answers to reads in one turn. The last answer may exceed this.
 const ANSWER_BYTES: usize = 4 << 20;
@@ -33,131 +39,191 @@ pub(super) struct Budget {
     part_bytes: usize,
 }
 
+impl Budget {
+    const FULL: Budget = Budget {
+        apply_steps: APPLY_STEPS,
+        apply_bytes: APPLY_BYTES,
+        answers: ANSWERS,
+        answer_bytes: ANSWER_BYTES,
+        part_bytes: PART_BYTES,
+    };
+}
+
 impl Driver {
-    /// Begins a turn: renews the budgets and does what is due by time.
-    pub(super) fn tick(&mut self) {
-        self.budget = Budget {
-            apply_steps: APPLY_STEPS,
-            apply_bytes: APPLY_BYTES,
-            answers: ANSWERS,
-            answer_bytes: ANSWER_BYTES,
-            part_bytes: PART_BYTES,
-        };
-        // Keepalives wait behind a long script, which must not end their leases.
-        let is_blocked = self.execution.holds_log_for(self.now) > self.about.election_timeout;
-        self.raft.note_writes_blocked(is_blocked);
-        self.core(Input::Tick);
-        self.expire_requests();
-        self.expire_executions();
-        self.name_suspects();
-        self.end_outdated_long_answers();
-        let is_cut_off = self.is_cut_off();
-        let spare_memory = self.memory_for_scans();
-        let (machine, mut host) = self.streams();
-        machine.tick(&mut host, is_cut_off, spare_memory);
-        self.check_log_thread();
-        self.check_file_thread();
-        self.check_machine();
-        self.check_snapshot_thread();
-        self.check_volume();
-        self.check_catch_up();
-        self.check_download();
-        self.check_memory();
-        self.relocate_some();
-        self.log_throttled_refusals();
-        self.handle_arrivals();
-        self.continue_stopping();
-        self.check_preference();
-        self.report_replay();
-        if self.may_propose() {
-            let checkpoint = if self.snapshots.schedule.is_due(self.raft.log_time()) {
-                self.replica.checkpoints.propose_for_snapshot()
-            } else {
-                let next_expiry = || due_at(&*self.replica.machine, &self.raft, self.now);
-                self.replica.checkpoints.propose(self.now, next_expiry)
-            };
-            if let Some(checkpoint) = checkpoint {
-                self.propose_checkpoint(checkpoint);
+    /// The next thing to do. `None` if nothing is left to do in this turn.
+    #[must_use]
+    pub fn poll(&mut self) -> Option<DriverOutput> {
+        while !self.core.has_output() {
+            self.follow_core();
+            if !self.core.has_output() && !self.step() {
+                self.replica.check_backlog(&mut self.core);
+                break;
             }
         }
+        self.core.pop_output()
     }
 
-    /// Does the next piece of this turn's work. Returns false if there is none.
-    pub(super) fn work(&mut self) -> bool {
-        if let Some((number, by_lease)) = self.requests.reads.close_group() {
-            self.core(Input::Read { token: Asked::Read(number).token(), by_lease });
-            return true;
-        }
-        // An offset is sent and written together with the first entry that it dates.
-        if self.record_clock_offset() {
-            return true;
-        }
-        // Others wait for what is sent and written, and nobody for what this node applies meanwhile.
-        // Frames come first, because they have to cross the network.
-        if let Some((peer, frames)) = self.peers.take_urgent() {
-            self.outputs.push_back(DriverOutput::ToPeer { peer, frames });
-            return true;
-        }
-        if self.peers.have_unsent_frames() {
-            self.outputs.push_back(DriverOutput::SendToPeers);
-            return true;
-        }
-        self.log.yielding = self.log_yielding();
-        if let Some(work) = self.log.next_work(self.now) {
-            self.disk.log_begun(self.now);
-            self.outputs.push_back(DriverOutput::Log(work));
-            return true;
-        }
-        if self.apply_some() || self.renew_leases() || self.answer_some() || self.begin_job() {
-            return true;
-        }
-        self.write_pending_snapshot();
-        self.begin_load_in_place();
-        if let Some(work) = self.files.next_work(self.now) {
-            self.outputs.push_back(DriverOutput::File(work));
-            return true;
-        }
-        let (machine, mut host) = self.streams();
-        if machine.work(&mut host) {
-            return true;
-        }
-        if self.note_denials() {
-            return true;
-        }
-        if let Some((client, replies)) = self.clients.take_replies() {
-            self.outputs.push_back(DriverOutput::ToClient { client, replies });
-            return true;
-        }
-        false
+    /// Takes the first step that has work, in the order in which a write travels. Returns false if none has.
+    fn step(&mut self) -> bool {
+        // Propose: these join this turn's messages and entries.
+        self.replica.request_read_index(&mut self.core)
+            || self.record_clock_offset()
+            // Replicate and store. Frames come first, because they have to cross the network.
+            || self.core.flush_peers()
+            || self.write_log()
+            // Apply, and do what waits for the new state. Meanwhile, the network and the disk work.
+            || self.apply_committed()
+            || self.renew_leases()
+            || self.answer_reads()
+            || self.begin_job()
+            || self.begin_file_work()
+            || self.feed_streams()
+            // Reply, once to each client.
+            || self.access.note_denials(&mut self.core, &mut self.clients, &self.replica)
+            || self.clients.flush(&mut self.core)
     }
 
-    /// Whether work is left that exceeded this turn's budgets.
-    pub(super) fn has_work_left(&self) -> bool {
-        (self.replica.applying.has_entries(&self.recent) && self.may_apply())
-            || self.requests.reads.has_answerable()
-            || self.long_answers.next_due(&self.clients).is_some()
+    /// When the next turn is due at the latest. This is the present time if this turn has left work.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Time> {
+        if self.replica.has_work_left(&self.log)
+            || self.execution.has_work_left(&self.clients)
             || self.relocates_values()
+        {
+            return Some(self.core.now());
+        }
+        earliest([
+            self.core.deadline(),
+            self.log.deadline(),
+            self.replica.deadline(&self.core, &self.clients),
+            self.access.deadline(),
+            self.members.deadline(),
+            self.snapshots.deadline(&self.core),
+            self.execution.deadline(),
+            self.may_propose().then(|| self.replica.checkpoint_deadline(&self.core)).flatten(),
+        ])
     }
 
-    fn answer_some(&mut self) -> bool {
+    /// Whether this node leads, and no job relies on the end of its log.
+    fn may_propose(&self) -> bool {
+        self.core.is_leader() && !self.execution.holds_log()
+    }
+}
+
+/// Steps that need several parts.
+impl Driver {
+    fn record_clock_offset(&mut self) -> bool {
+        self.may_propose() && self.log.record_clock_offset(&mut self.core, self.replica.machine())
+    }
+
+    fn write_log(&mut self) -> bool {
+        let yielding = self.capacity.log_yielding(&self.core, &self.log, &self.snapshots);
+        self.log.begin_write(&mut self.core, yielding)
+    }
+
+    fn renew_leases(&mut self) -> bool {
+        let follows_leader = self.members.follows().is_some();
+        let may_propose = self.may_propose();
+        self.replica.renew_leases(&mut self.core, follows_leader, may_propose)
+    }
+
+    fn answer_reads(&mut self) -> bool {
         let mut answered = false;
         while self.budget.answers > 0
             && self.budget.answer_bytes > 0
-            && let Some(read) = self.requests.reads.pop_answerable()
+            && let Some(read) = self.replica.pop_answerable_read()
         {
-            // A query for many keys counts more.
-            let weight = 1 + read.query.len() / 64;
-            let bytes = self.answer(read);
+            let weight = 1 + read.query.len() / QUERY_BYTES_PER_ANSWER;
+            let bytes = self.answer_read(read);
             self.budget.answers = self.budget.answers.saturating_sub(weight);
             self.budget.answer_bytes = self.budget.answer_bytes.saturating_sub(bytes);
             answered = true;
         }
         while self.budget.part_bytes > 0
-            && let Some(bytes) = self.continue_long_answer()
+            && let Some(bytes) =
+                self.execution.continue_long_answer(&mut self.core, &mut self.clients)
         {
             self.budget.part_bytes = self.budget.part_bytes.saturating_sub(bytes);
             answered = true;
         }
         answered
+    }
+
+    fn begin_file_work(&mut self) -> bool {
+        self.snapshots.write_pending(&self.core, self.log.files(), &self.replica);
+        // A job would keep the dropped data in memory.
+        if self.execution.is_idle() {
+            self.snapshots.begin_load_in_place(&self.core, &mut self.log, &self.replica);
+        }
+        self.log.begin_file_work(&mut self.core)
+    }
+
+    fn feed_streams(&mut self) -> bool {
+        let (streams, mut host) = self.streams();
+        streams.work(&mut host)
+    }
+}
+
+/// What is due by time.
+impl Driver {
+    /// Follows the inputs of a turn, and precedes its steps.
+    pub(super) fn tick(&mut self) {
+        self.budget = Budget::FULL;
+        // Keepalives wait behind a long script, which must not end their leases.
+        let is_blocked =
+            self.execution.holds_log_for(self.core.now()) > self.core.election_timeout();
+        self.core.raft_mut().note_writes_blocked(is_blocked);
+        self.core.handle(Input::Tick);
+        self.expire_requests();
+        self.tick_streams();
+        self.check_resources();
+        self.access.log_throttled_refusals(&mut self.core);
+        self.members.handle_arrivals(&mut self.core, &self.replica);
+        self.continue_shutdown();
+        self.members.check_preference(&mut self.core);
+        self.replica.report_replay(&mut self.core);
+        if self.may_propose() {
+            let is_snapshot_due = self.snapshots.schedule().is_due(self.core.raft().log_time());
+            self.replica.propose_checkpoint(&mut self.core, &self.log, is_snapshot_due);
+        }
+    }
+
+    fn expire_requests(&mut self) {
+        let Driver { core, clients, replica, snapshots, execution, .. } = self;
+        replica.expire_writes(core, clients);
+        replica.expire_reads(core, clients, execution.holds_log());
+        snapshots.expire_requests(core, clients);
+        execution.expire_requests(core, clients, replica);
+        execution.name_suspects(core, clients, replica);
+        let reserve_bytes = reserve_for_replies(core);
+        execution.end_outdated_long_answers(core, clients, replica, reserve_bytes);
+    }
+
+    fn tick_streams(&mut self) {
+        let is_cut_off = self.core.is_cut_off();
+        let reply_bytes = held_by_replies(&self.clients, &self.replica, &self.execution);
+        let spare_memory = self.capacity.memory_for_scans(&self.core, &self.replica, reply_bytes);
+        let (streams, mut host) = self.streams();
+        streams.tick(&mut host, is_cut_off, spare_memory);
+    }
+
+    /// Checks the other threads, the volume and the memory.
+    fn check_resources(&mut self) {
+        let Driver { core, log, replica, snapshots, execution, capacity, .. } = self;
+        log.check_threads(core);
+        execution.check_machine(core, replica);
+        snapshots.check_thread(core, log.files(), replica);
+        capacity.check_volume(core, log, replica, snapshots);
+        snapshots.release_unneeded(core, log.files());
+        capacity.check_memory(core, replica);
+        capacity.relocate_some(core, replica, snapshots, execution);
+    }
+
+    fn continue_shutdown(&mut self) {
+        if self.core.is_stopping() {
+            let Waiting { proposals, queries, .. } = self.waiting();
+            let is_answered = proposals == 0 && queries == 0 && self.execution.is_idle();
+            self.core.continue_shutdown(is_answered, self.log.writes().has_stopped());
+        }
     }
 }

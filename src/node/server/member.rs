@@ -13,7 +13,7 @@ use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::connections::outbound::Outbound;
 use crate::node::data::directory::{Formed, exit_of};
 use crate::node::driver::{
-    About, Driver, DriverInput, DriverOutput, Limits, Machine, Parts, SnapshotRules,
+    About, Driver, DriverInput, DriverOutput, Limits, MachineState, Setup, SnapshotRules,
 };
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
@@ -57,7 +57,7 @@ impl<O: Outside> Server<O> {
     pub(super) fn begin(
         &mut self,
         (restored, lineage): (Restored, Lineage),
-        (machine, snapshots): (Machine, Vec<KeptSnapshot>),
+        (machine, snapshots): (MachineState, Vec<KeptSnapshot>),
         about: About,
         bootstrap: BootstrapEntry,
         is_founder: bool,
@@ -72,7 +72,7 @@ impl<O: Outside> Server<O> {
         let limits = self.limits();
         let max_batch_bytes = self.config.cluster.max_batch_bytes;
         let snapshot_rules = snapshot_rules(&self.config.snapshot);
-        let parts = Parts {
+        let setup = Setup {
             about,
             limits,
             bootstrap,
@@ -84,7 +84,7 @@ impl<O: Outside> Server<O> {
         };
         self.close_unverified();
         self.close_clients_of_others(cluster, history);
-        let mut driver = Driver::new(parts, self.now);
+        let mut driver = Driver::new(setup, self.now);
         driver.set_wall_clock(self.outside.now(), self.outside.wall_time());
         driver.set_max_archive_age(self.max_archive_age);
         if self.ignores_permissions {

@@ -3,57 +3,64 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use super::ClientWrite;
-use crate::node::driver::Driver;
-use crate::node::driver::refusal::RequestRefusal;
+use super::{ClientWrite, Execution};
+use crate::node::driver::clients::{Clients, RequestRefusal};
+use crate::node::driver::core::Core;
+use crate::node::driver::replica::Replica;
 
-impl Driver {
+impl Execution {
     /// Refuses the requests whose deadline has passed before their job, and drops the replies that
     /// nobody has taken.
-    pub(in crate::node::driver) fn expire_executions(&mut self) {
-        let applied = self.state().applied();
-        self.execution.replies.drop_outdated(applied);
-        if self.execution.earliest_deadline.is_none_or(|deadline| self.now < deadline) {
+    pub(crate) fn expire_requests(
+        &mut self,
+        core: &Core,
+        clients: &mut Clients,
+        replica: &Replica,
+    ) {
+        let applied = replica.state().applied();
+        self.replies.drop_outdated(applied);
+        if self.earliest_deadline.is_none_or(|deadline| core.now() < deadline) {
             return;
         }
         // The requests that stay set it again.
-        self.execution.earliest_deadline = None;
-        self.expire_reads();
-        let writes = mem::take(&mut self.execution.writes);
-        self.execution.writes = self.expire_writes(writes);
-        let held_writes = mem::take(&mut self.execution.held_writes);
-        self.execution.held_writes = self.expire_writes(held_writes);
+        self.earliest_deadline = None;
+        self.expire_reads(core, clients, replica);
+        let writes = mem::take(&mut self.writes);
+        self.writes = self.expire_writes(core, clients, writes);
+        let held_writes = mem::take(&mut self.held_writes);
+        self.held_writes = self.expire_writes(core, clients, held_writes);
     }
 
-    fn expire_reads(&mut self) {
-        let refusal = match self.runs_own_machine() {
+    fn expire_reads(&mut self, core: &Core, clients: &mut Clients, replica: &Replica) {
+        let refusal = match replica.runs_own_machine() {
             true => RequestRefusal::MachineBusy,
             false => RequestRefusal::ExecutorBusy,
         };
-        for read in mem::take(&mut self.execution.reads) {
-            if self.now < read.deadline {
-                self.execution.note_deadline(read.deadline);
-                self.execution.reads.push_back(read);
+        for read in mem::take(&mut self.reads) {
+            if core.now() < read.deadline {
+                self.note_deadline(read.deadline);
+                self.reads.push_back(read);
             } else {
-                self.execution.count_out(&read.query);
-                self.clients.refuse(read.client, read.request, &refusal);
+                self.count_out(&read.query);
+                clients.refuse_read(&read, &refusal);
             }
         }
     }
 
     /// Refuses the writes whose deadline has passed, and returns the others.
-    fn expire_writes(&mut self, mut writes: VecDeque<ClientWrite>) -> VecDeque<ClientWrite> {
+    fn expire_writes(
+        &mut self,
+        core: &Core,
+        clients: &mut Clients,
+        mut writes: VecDeque<ClientWrite>,
+    ) -> VecDeque<ClientWrite> {
         writes.retain(|ClientWrite { waiter, command }| {
-            let has_time = self.now < waiter.deadline;
+            let has_time = core.now() < waiter.deadline;
             if has_time {
-                self.execution.note_deadline(waiter.deadline);
+                self.note_deadline(waiter.deadline);
             } else {
-                self.execution.count_out(command);
-                self.clients.refuse(
-                    waiter.client,
-                    waiter.request,
-                    &RequestRefusal::WriteNotExecuted,
-                );
+                self.count_out(command);
+                clients.refuse(waiter.client, waiter.request, &RequestRefusal::WriteNotExecuted);
             }
             has_time
         });

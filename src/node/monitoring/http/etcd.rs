@@ -22,8 +22,8 @@ const ROUND_TRIPS: Metric = Metric::new(
 pub(super) fn page(view: &View<'_>) -> String {
     let mut page = String::with_capacity(8 << 10);
     let status = &view.status;
-    let changes = view.figures.map_or(0, |figures| figures.leader_changes);
-    let failed = view.figures.map_or(0, |figures| figures.failed_writes);
+    let changes = view.figures.as_ref().map_or(0, |figures| figures.leader_changes);
+    let failed = view.figures.as_ref().map_or(0, |figures| figures.failed_writes);
     for (metric, value) in [
         (HAS_LEADER, u64::from(status.leader.is_some())),
         (IS_LEADER, u64::from(status.leader == Some(status.node.id))),
@@ -36,7 +36,7 @@ pub(super) fn page(view: &View<'_>) -> String {
     for (metric, value) in process::metrics() {
         put(&mut page, metric, value.map(|value| metric.sample(Labels::default(), value)));
     }
-    if let Some(figures) = view.figures {
+    if let Some(figures) = &view.figures {
         put_histograms(&mut page, SYNCS, [(Labels::default(), &figures.syncs)]);
         // etcd's label begins with a capital.
         let peers =

@@ -87,7 +87,7 @@ pub(crate) struct View<'a> {
     /// How much memory it may take.
     pub(crate) max_memory: Option<u64>,
     /// `None` while the node is in no cluster.
-    pub(crate) figures: Option<&'a Figures>,
+    pub(crate) figures: Option<Figures>,
     /// When its certificate or one of its CAs ends, if it has one.
     pub(crate) certificate_end: Option<SystemTime>,
     pub(crate) auto_joined: Option<AutoJoined>,
@@ -183,7 +183,7 @@ pub(crate) fn own(view: &View<'_>) -> String {
     }
     let pending = Value::Whole(view.pending_writes as u64);
     put(&mut page, PENDING_WRITES, [PENDING_WRITES.sample(node.clone(), pending)]);
-    if let Some(figures) = view.figures {
+    if let Some(figures) = &view.figures {
         put_figures(&mut page, figures, &node);
     }
     page + &view.program_metrics

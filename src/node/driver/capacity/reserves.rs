@@ -1,0 +1,48 @@
+//! What may still be written once [memory](super::memory) or the [volume](super::volume) is full.
+//!
+//! A full store can be emptied only if workers can record their jobs, take locks and consume queues. So each of these
+//! kinds of write has a *reserve* above the limit. Each reserve includes those before it, so a flood of one kind
+//! can't starve the later ones.
+
+use crate::model::Index;
+use crate::node::driver::core::Core;
+use crate::node::driver::replica::Replica;
+
+/// From which size of the data the reserves count. The limit won't do: writes that were on their way overshoot it,
+/// and it falls when other programs write, or when recent entries and Lua take more memory.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Baseline {
+    /// This node refuses no data.
+    #[default]
+    Unneeded,
+    /// The entries up to this index were accepted before the refusals began.
+    After(Index),
+    /// The size of the data when these had been applied.
+    Bytes(u64),
+}
+
+impl Baseline {
+    /// The next state of a baseline, while this leader refuses data.
+    pub(super) fn settled(self, core: &Core, replica: &Replica, data_bytes: u64) -> Baseline {
+        let last_accepted = match self {
+            Baseline::Unneeded => core.raft().last().index,
+            Baseline::After(index) => index,
+            Baseline::Bytes(_) => return self,
+        };
+        let is_applied = replica.state().applied().index >= last_accepted;
+        if is_applied { Baseline::Bytes(data_bytes) } else { Baseline::After(last_accepted) }
+    }
+
+    /// What data of this size leaves of a reserve.
+    pub(super) const fn left_of(self, reserve_bytes: i64, data_bytes: u64) -> i64 {
+        match self {
+            Baseline::Unneeded | Baseline::After(_) => reserve_bytes,
+            Baseline::Bytes(bytes) => reserve_bytes + headroom(bytes, data_bytes),
+        }
+    }
+}
+
+/// `limit - used`. No size reaches 2^63.
+pub(super) const fn headroom(limit: u64, used: u64) -> i64 {
+    limit.cast_signed() - used.cast_signed()
+}

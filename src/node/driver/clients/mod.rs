@@ -1,0 +1,487 @@
+//! The connected clients: who each one is, and the replies that wait for it.
+//!
+//! It guards the node against clients that don't read: their requests are no longer taken, and their reads are
+//! parked. Every reply passes through here, so it knows how much memory they hold.
+
+mod denial;
+mod outcomes;
+mod refusal;
+mod requester;
+mod roster;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use self::outcomes::RequestFigures;
+use self::roster::Rosters;
+use super::core::{ClientId, Core, Download, DriverOutput, Problem, Waiter};
+use crate::machine::checkpoint::FEATURE_LEVEL;
+use crate::machine::users::Permissions;
+use crate::model::{LogTime, Time};
+use crate::wire::{Consistency, Reply, ReplyBody};
+
+pub(crate) use self::denial::Denial;
+pub(crate) use self::refusal::RequestRefusal;
+pub use self::requester::Identity;
+pub(crate) use self::requester::{AuthorizeError, Requester};
+
+/// A node has few file descriptors left if less than one in so many is free for clients.
+const FREE_PART: u64 = 10;
+
+/// The most unanswered requests of one connection. Beyond that, no more is read from it.
+const MAX_UNANSWERED: usize = 4096;
+
+/// If more bytes of replies wait for a connection, no more is read from it and its reads wait.
+const UNSENT_BYTES: usize = 1 << 20;
+
+/// If more bytes of replies wait for a connection, its scans and watches produce none. That leaves
+/// room for the answers to its other requests.
+const STREAM_BYTES: usize = UNSENT_BYTES / 4;
+
+/// A buffer that held more replies than this isn't reused.
+const KEPT_BUFFER_BYTES: usize = 64 << 10;
+
+/// A read that a client asks for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ClientRead {
+    pub(crate) client: ClientId,
+    /// The client's number for the request.
+    pub(crate) request: u64,
+    /// When the request arrived.
+    pub(crate) since: Time,
+    pub(crate) deadline: Time,
+    pub(crate) consistency: Consistency,
+    pub(crate) query: Bytes,
+    /// Whether the client wants all pages of a scan, one reply for each.
+    pub(crate) is_scan: bool,
+    /// The log time at the first attempt to answer. Unless the read is stale, its answer shows no
+    /// key that had expired by then.
+    pub(crate) log_time: Option<LogTime>,
+}
+
+impl ClientRead {
+    pub(crate) const fn new(waiter: Waiter, consistency: Consistency, query: Bytes) -> ClientRead {
+        let Waiter { client, request, since, deadline } = waiter;
+        ClientRead {
+            client,
+            request,
+            since,
+            deadline,
+            consistency,
+            query,
+            is_scan: false,
+            log_time: None,
+        }
+    }
+}
+
+/// Where a client's requests come from.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Origin {
+    /// How the client has proved who it is.
+    pub(crate) identity: Identity,
+    pub(crate) address: String,
+}
+
+/// The connected clients.
+#[derive(Debug, Default)]
+pub(crate) struct Clients {
+    /// Whether they have taken all places, so that others are refused.
+    is_full: bool,
+    /// For how many clients the file descriptors suffice, if these are fewer than `MaxConnections`.
+    descriptors_for: Option<u64>,
+    by_id: BTreeMap<ClientId, Client>,
+    /// The clients with replies to send.
+    dirty: Vec<ClientId>,
+    /// The clients with replies of scans and watches only. They are served after the others.
+    dirty_by_streams: Vec<ClientId>,
+    /// The length of all parked queries.
+    parked_bytes: usize,
+    /// The sum of all [`Client::held_bytes`].
+    held_bytes: usize,
+    /// The requests that were denied in this turn, for the audit trail.
+    denials: Vec<(Origin, Denial)>,
+    rosters: Rosters,
+    figures: RequestFigures,
+}
+
+#[derive(Debug, Default)]
+struct Client {
+    /// This turn's replies.
+    replies: BytesMut,
+    /// Those of them that come first, if one was too long to be copied into that buffer.
+    sealed: VecDeque<Bytes>,
+    /// Whether the client is in one of the lists of clients with replies to send.
+    is_dirty: bool,
+    /// How many requests aren't answered yet.
+    unanswered: usize,
+    /// How many bytes of replies the socket hasn't taken yet.
+    unsent: usize,
+    /// How many bytes of its long answers aren't encoded yet. Reads wait for these, too.
+    unencoded: usize,
+    /// The lengths of the *pieces* that [`Clients::take_replies`] has given out, and that the socket hasn't taken
+    /// entirely. It has taken `sent_of_piece` bytes of the first.
+    pieces: VecDeque<usize>,
+    sent_of_piece: usize,
+    /// The memory of its replies. A piece is freed only with its last byte.
+    held_bytes: usize,
+    /// Whether it wants to hear of its suspects.
+    listens: bool,
+    /// Reads that wait until the replies before them are sent.
+    parked: VecDeque<ClientRead>,
+    /// The highest feature level whose answers the client can read; `None` if it can read all.
+    supports: Option<u32>,
+    origin: Origin,
+    /// What follows from that, once a request has needed it.
+    requester: Option<Arc<Requester>>,
+    /// The snapshot or log that it was last reported to fetch, and when.
+    last_download: Option<(Download, Time)>,
+}
+
+impl Clients {
+    pub(crate) fn connect(&mut self, client: ClientId) {
+        self.by_id.insert(client, Client::default());
+    }
+
+    /// The client can read answers up to this feature level.
+    pub(crate) fn set_level(&mut self, client: ClientId, level: u32) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.supports = Some(level);
+        }
+    }
+
+    /// The highest feature level whose answers the client can read, if it can't read all. Few clients are
+    /// that old, so the answers to the others needn't be looked at.
+    pub(crate) fn level_if_older(&self, client: ClientId) -> Option<u32> {
+        self.by_id.get(&client)?.supports.filter(|level| *level < FEATURE_LEVEL)
+    }
+
+    pub(crate) fn listen(&mut self, client: ClientId) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.listens = true;
+        }
+    }
+
+    pub(crate) fn listens(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.listens)
+    }
+
+    pub(crate) fn is_connected(&self, client: ClientId) -> bool {
+        self.by_id.contains_key(&client)
+    }
+
+    /// The client has proved who it is.
+    pub(crate) fn identify(&mut self, client: ClientId, origin: Origin) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.origin = origin;
+            state.requester = None;
+        }
+    }
+
+    pub(crate) fn identity(&self, client: ClientId) -> Identity {
+        self.by_id.get(&client).map(|state| state.origin.identity.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn origin(&self, client: ClientId) -> Origin {
+        self.by_id.get(&client).map(|state| state.origin.clone()).unwrap_or_default()
+    }
+
+    /// Where the audit keeps its last report of this client. `None` if the client has disconnected.
+    pub(crate) fn last_download(
+        &mut self,
+        client: ClientId,
+    ) -> Option<&mut Option<(Download, Time)>> {
+        self.by_id.get_mut(&client).map(|state| &mut state.last_download)
+    }
+
+    /// Notes that a request of this client, or a part of it, was denied.
+    pub(crate) fn note_denial(&mut self, client: ClientId, denial: Denial) {
+        if let Some(state) = self.by_id.get(&client) {
+            self.denials.push((state.origin.clone(), denial));
+        }
+    }
+
+    pub(crate) fn take_denials(&mut self) -> Vec<(Origin, Denial)> {
+        std::mem::take(&mut self.denials)
+    }
+
+    /// The client as a user with roles. `permissions` are the same as in all calls since the last
+    /// [`Clients::forget_requesters`].
+    pub(crate) fn requester(
+        &mut self,
+        client: ClientId,
+        permissions: &Permissions,
+    ) -> Arc<Requester> {
+        let Some(state) = self.by_id.get_mut(&client) else {
+            return Arc::new(Requester::new(&Identity::Unknown, permissions));
+        };
+        let made = || Arc::new(Requester::new(&state.origin.identity, permissions));
+        Arc::clone(state.requester.get_or_insert_with(made))
+    }
+
+    /// The users and roles have changed.
+    pub(crate) fn forget_requesters(&mut self) {
+        self.by_id.values_mut().for_each(|state| state.requester = None);
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        u32::try_from(self.by_id.len()).unwrap_or(u32::MAX)
+    }
+
+    pub(crate) const fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    pub(crate) const fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
+    }
+
+    pub(crate) const fn limit_descriptors(&mut self, max_clients: Option<u64>) {
+        self.descriptors_for = max_clients;
+    }
+
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        if self.is_full {
+            let text = "clients have taken all places (MaxConnections, or the file descriptors that \
+                        the process may have): others can neither read nor write here";
+            return Some(("clients_full", text.to_owned()));
+        }
+        let count = u64::from(self.count());
+        let most = self.descriptors_for.filter(|most| count >= most - most / FREE_PART)?;
+        let text = format!(
+            "{count} of the {most} clients are connected for which the process has file \
+             descriptors: raise its limit (LimitNOFILE, `ulimit -Hn`)"
+        );
+        Some(("few_descriptors", text))
+    }
+
+    /// A client has sent a request.
+    pub(crate) fn count_request(&mut self, client: ClientId) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.unanswered += 1;
+        }
+    }
+
+    /// The client has disconnected. Everything that waits for it is dropped.
+    pub(crate) fn remove(&mut self, client: ClientId) {
+        if let Some(state) = self.by_id.remove(&client) {
+            self.parked_bytes -= bytes_of(&state.parked);
+            self.held_bytes -= state.held_bytes;
+        }
+    }
+
+    /// Answers a request. `encode` appends the reply to the client's buffer. Does nothing if the
+    /// client has disconnected.
+    pub(crate) fn reply(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) {
+        let Some(state) = self.by_id.get_mut(&client) else { return };
+        self.held_bytes += state.write(encode);
+        state.unanswered = state.unanswered.saturating_sub(1);
+        if !std::mem::replace(&mut state.is_dirty, true) {
+            self.dirty.push(client);
+        }
+    }
+
+    pub(crate) fn reply_body(&mut self, client: ClientId, request: u64, body: ReplyBody) {
+        self.reply(client, |out| Reply { id: request, body }.encode(out));
+    }
+
+    /// Answers a request with frames that were made elsewhere. They may be too long to copy here.
+    pub(crate) fn reply_with(&mut self, client: ClientId, frames: BytesMut) {
+        if frames.len() <= KEPT_BUFFER_BYTES {
+            return self.reply(client, |out| out.unsplit(frames));
+        }
+        let Some(state) = self.by_id.get_mut(&client) else { return };
+        if !state.replies.is_empty() {
+            let earlier = state.take_buffer();
+            state.sealed.push_back(earlier);
+        }
+        state.count_in(frames.len());
+        self.held_bytes += frames.len();
+        state.sealed.push_back(frames.freeze());
+        // This only notes that the request is answered.
+        self.reply(client, |_| {});
+    }
+
+    /// Answers a request with a refusal. A denial is also noted for the audit trail.
+    pub(crate) fn refuse(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
+        self.note_if_denial(client, refusal);
+        self.reply(client, |out| refusal.encode(request, out));
+    }
+
+    /// Ends a watch or a gate's link with a refusal. Its request was answered when it began, and
+    /// [`Clients::refuse`] would count it as answered a second time. A denial is noted as there.
+    pub(crate) fn end_stream(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
+        self.note_if_denial(client, refusal);
+        self.tell(client, |out| refusal.encode(request, out));
+    }
+
+    fn note_if_denial(&mut self, client: ClientId, refusal: &RequestRefusal) {
+        if let RequestRefusal::Denied(denial) = refusal {
+            self.note_denial(client, denial.clone());
+        }
+    }
+
+    /// Like [`Clients::reply`], for a request that gets more replies. Returns the length of this
+    /// one.
+    pub(crate) fn tell(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) -> usize {
+        let Some(state) = self.by_id.get_mut(&client) else { return 0 };
+        let length = state.write(encode);
+        self.held_bytes += length;
+        if !std::mem::replace(&mut state.is_dirty, true) {
+            self.dirty_by_streams.push(client);
+        }
+        length
+    }
+
+    /// A request with many replies has got its last one.
+    pub(crate) fn answered(&mut self, client: ClientId) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.unanswered = state.unanswered.saturating_sub(1);
+        }
+    }
+
+    /// A long answer of so many bytes begins.
+    pub(crate) fn add_unencoded(&mut self, client: ClientId, bytes: usize) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.unencoded += bytes;
+        }
+    }
+
+    /// So many bytes of a long answer were encoded or dropped.
+    pub(crate) fn remove_unencoded(&mut self, client: ClientId, bytes: usize) {
+        if let Some(state) = self.by_id.get_mut(&client) {
+            state.unencoded -= bytes;
+        }
+    }
+
+    /// Whether a scan or watch may produce another reply for the client.
+    pub(crate) fn takes_more(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.unsent < STREAM_BYTES)
+    }
+
+    /// Whether so many replies wait for the client that it should get no long one.
+    pub(crate) fn has_unread(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.unsent >= UNSENT_BYTES)
+    }
+
+    /// Whether to read more requests from the client.
+    pub(crate) fn has_room(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_none_or(|state| {
+            state.unanswered < MAX_UNANSWERED
+                && state.unsent < UNSENT_BYTES
+                && state.parked.is_empty()
+        })
+    }
+
+    /// Returns the read if it may be answered now. If too many replies wait for the client, the
+    /// read is parked until they are sent. If the client has disconnected, the read is dropped.
+    pub(crate) fn admit(&mut self, read: ClientRead) -> Option<ClientRead> {
+        let state = self.by_id.get_mut(&read.client)?;
+        if state.unsent + state.unencoded < UNSENT_BYTES && state.parked.is_empty() {
+            return Some(read);
+        }
+        self.parked_bytes += read.query.len();
+        state.parked.push_back(read);
+        None
+    }
+
+    /// The socket has taken this many bytes of the client's replies. Returns the parked reads that
+    /// may be answered now.
+    pub(crate) fn sent(&mut self, client: ClientId, bytes: usize) -> VecDeque<ClientRead> {
+        let Some(state) = self.by_id.get_mut(&client) else { return VecDeque::new() };
+        self.held_bytes -= state.count_out(bytes);
+        if state.unsent + state.unencoded < UNSENT_BYTES / 2 {
+            let parked = std::mem::take(&mut state.parked);
+            self.parked_bytes -= bytes_of(&parked);
+            return parked;
+        }
+        VecDeque::new()
+    }
+
+    pub(crate) const fn parked_bytes(&self) -> usize {
+        self.parked_bytes
+    }
+
+    /// The memory of the replies that wait for all clients.
+    pub(crate) const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    pub(crate) fn unsent_bytes(&self, client: ClientId) -> usize {
+        self.by_id.get(&client).map_or(0, |state| state.unsent)
+    }
+
+    /// Gives the shell the replies for the next client. Returns whether there were any.
+    pub(crate) fn flush(&mut self, core: &mut Core) -> bool {
+        let Some((client, replies)) = self.take_replies() else { return false };
+        core.output(DriverOutput::ToClient { client, replies });
+        true
+    }
+
+    /// Takes the next piece of replies for a client that has some.
+    pub(crate) fn take_replies(&mut self) -> Option<(ClientId, Bytes)> {
+        while let Some(client) = self.dirty.pop().or_else(|| self.dirty_by_streams.pop()) {
+            if let Some(state) = self.by_id.get_mut(&client) {
+                let replies = state.sealed.pop_front().unwrap_or_else(|| state.take_buffer());
+                state.pieces.push_back(replies.len());
+                state.is_dirty = !state.sealed.is_empty() || !state.replies.is_empty();
+                if state.is_dirty {
+                    self.dirty.push(client);
+                }
+                return Some((client, replies));
+            }
+        }
+        None
+    }
+}
+
+impl Client {
+    /// Appends a reply to the buffer, and returns its length.
+    fn write(&mut self, encode: impl FnOnce(&mut BytesMut)) -> usize {
+        let before = self.replies.len();
+        encode(&mut self.replies);
+        let length = self.replies.len() - before;
+        self.count_in(length);
+        length
+    }
+
+    const fn count_in(&mut self, bytes: usize) {
+        self.unsent += bytes;
+        self.held_bytes += bytes;
+    }
+
+    fn take_buffer(&mut self) -> Bytes {
+        // A large buffer is given away with its replies. Otherwise a client that once read much would
+        // hold that memory for as long as it is connected.
+        if self.replies.len() > KEPT_BUFFER_BYTES {
+            return std::mem::take(&mut self.replies).freeze();
+        }
+        self.replies.split().freeze()
+    }
+
+    /// The socket has taken this many bytes. Returns the length of the pieces that are freed by that.
+    fn count_out(&mut self, bytes: usize) -> usize {
+        self.unsent = self.unsent.saturating_sub(bytes);
+        self.sent_of_piece += bytes;
+        let mut freed = 0;
+        while let Some(&length) = self.pieces.front()
+            && length <= self.sent_of_piece
+        {
+            self.pieces.pop_front();
+            self.sent_of_piece -= length;
+            freed += length;
+        }
+        // The socket also takes what isn't from the driver, such as the answer to the hello.
+        if self.pieces.is_empty() {
+            self.sent_of_piece = 0;
+        }
+        self.held_bytes -= freed;
+        freed
+    }
+}
+
+fn bytes_of(parked: &VecDeque<ClientRead>) -> usize {
+    parked.iter().map(|read| read.query.len()).sum()
+}

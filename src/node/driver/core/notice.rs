@@ -1,0 +1,101 @@
+//! What the driver tells the operator.
+
+use std::time::Duration;
+
+use crate::machine::checkpoint::CheckpointReport;
+use crate::model::{Actor, Incident, Index, LogId, NodeId, SnapshotId};
+use crate::raft::Event;
+
+/// Something that an operator may want to know.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Notice {
+    /// An event of the core.
+    Core(Event),
+    /// A write to the log took long.
+    SlowSync(Duration),
+    /// A client's write was committed only after this long.
+    SlowCommit(Duration),
+    /// Writes have waited, because the executor was `busy` for so long. `script` is the digest of the
+    /// script that was the cause, with the time of its longest run.
+    SlowExecution { busy: Duration, script: Option<(String, Duration)> },
+    /// A program's own machine was `busy` for so long, last in this method.
+    SlowMachine { machine: &'static str, busy: Duration, method: &'static str },
+    /// The disk has been busy with one operation for this long.
+    DiskWaits(Duration),
+    /// The disk has no space for the log.
+    DiskFull(String),
+    /// The disk has space again.
+    DiskHasRoom,
+    /// The volume has no room for the snapshots of more data.
+    VolumeFull(String),
+    /// It has room for more again.
+    VolumeHasRoom,
+    /// The data needs as much memory as the node may take.
+    MemoryFull(String),
+    /// The data needs less again.
+    MemoryHasRoom,
+    /// Data on the disk is damaged or can't be read. A leader transfers leadership. The node ends,
+    /// unless only a client or a damaged node wanted the data.
+    BadRead(String),
+    /// The disk has no space for a spare segment.
+    NoSpare(String),
+    /// A client was refused, by this node or by a gate.
+    Refused(Incident),
+    /// The leader has written a client's change of users, roles or members as this entry.
+    Changed(Index, AuditedChange),
+    /// The leader has begun to add an empty node by `AutoJoin`. It `replaces` a member, or is a further one.
+    ApplicantAdded { node: NodeId, address: String, replaces: bool },
+    /// A client fetches something that may reveal all data.
+    Downloaded(Actor, Download),
+    /// The replicated settings have changed.
+    Settings,
+    /// The cluster's feature level was raised.
+    FeatureLevel(u32),
+    /// The replay after the start takes long: so many of its `entries` are `applied`.
+    Replaying { applied: u64, entries: u64 },
+    /// The state machine has applied the log as of this node's start: this many entries.
+    CaughtUp { entries: u64 },
+    /// The members have different states at a checkpoint, and none has a majority.
+    Disputed(CheckpointReport),
+    /// This node has taken a snapshot, which was durable this long after its checkpoint.
+    SnapshotSaved { id: SnapshotId, took: Duration },
+    /// The disk has no space for the snapshot up to `index`. `text` is the error, with the file.
+    NoRoomForSnapshot { index: Index, text: String },
+    /// The disk has no space for the snapshot that the leader sends.
+    NoRoomForChunk(String),
+    /// A received snapshot is damaged.
+    SnapshotBad { id: SnapshotId, text: String },
+    /// The node has dropped its data, because this received snapshot doesn't fit beside it.
+    LoadingInPlace(SnapshotId),
+    /// Segments were removed. The log now begins after `base`, and takes `log_bytes` on disk.
+    Compacted { segments: usize, base: LogId, log_bytes: u64 },
+}
+
+/// A change of users, roles or members that a client has asked for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AuditedChange {
+    pub subject: ChangeSubject,
+    pub actor: Actor,
+    /// What changes, in words.
+    pub text: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChangeSubject {
+    Members,
+    /// Users, roles or tokens.
+    Permissions,
+}
+
+/// What a client fetches, if that may reveal all data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Download {
+    /// The snapshot that ends with this entry.
+    Snapshot(Index),
+    /// Entries of the log.
+    Log,
+    /// The values of all keys.
+    Keys,
+    /// The changes of all keys.
+    Changes,
+}

@@ -1,0 +1,79 @@
+//! The payloads of proposals. The core learns only their lengths, so they wait here until it has made an entry of
+//! each, or refused it.
+
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
+
+use super::Core;
+use super::output::ClientId;
+use super::tokens::Asked;
+use crate::model::{BatchBuilder, EntryKind, Index, LogTime, Time};
+use crate::raft::{Input, Token};
+
+/// The client that waits for a request, and until when.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Waiter {
+    pub(crate) client: ClientId,
+    /// The client's number for the request.
+    pub(crate) request: u64,
+    /// When the request arrived.
+    pub(crate) since: Time,
+    pub(crate) deadline: Time,
+}
+
+/// A proposal that the core hasn't answered yet.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Proposal {
+    /// `None` if the node itself proposes.
+    pub(crate) waiter: Option<Waiter>,
+    pub(crate) payload: Bytes,
+    /// The log time at which it was executed. Its entry must have the same, so that the same keys expire.
+    pub(crate) time: Option<LogTime>,
+}
+
+/// The core answers proposals in order, so they are a queue.
+#[derive(Debug, Default)]
+pub(super) struct Proposals {
+    unanswered: VecDeque<Proposal>,
+    next_number: u64,
+}
+
+impl Core {
+    pub(crate) fn propose(&mut self, kind: EntryKind, proposal: Proposal) {
+        let bytes = BatchBuilder::entry_bytes(&proposal.payload) as u64;
+        let token = self.next_proposal_token();
+        self.proposals.unanswered.push_back(proposal);
+        self.proposals.next_number += 1;
+        self.handle(Input::Propose { token, kind, bytes });
+    }
+
+    /// Proposes an entry for the node itself.
+    pub(crate) fn propose_own(&mut self, kind: EntryKind, payload: BytesMut) {
+        self.propose(kind, Proposal { waiter: None, payload: payload.freeze(), time: None });
+    }
+
+    /// The same, unless the core takes no entry at the moment. Returns the index of the new one.
+    pub(crate) fn try_propose_own(&mut self, kind: EntryKind, payload: BytesMut) -> Option<Index> {
+        if self.raft.proposal_refusal(BatchBuilder::entry_bytes(&payload) as u64).is_some() {
+            return None;
+        }
+        self.propose_own(kind, payload);
+        Some(self.raft.last().index)
+    }
+
+    pub(crate) const fn next_proposal_token(&self) -> Token {
+        Asked::Proposal(self.proposals.next_number).token()
+    }
+
+    /// The core has answered the proposal with this number.
+    pub(crate) fn take_proposal(&mut self, number: u64) -> Proposal {
+        let first = self.proposals.next_number - self.unanswered_proposals() as u64;
+        assert!(number == first, "the core answered proposal {number} before {first}");
+        self.proposals.unanswered.pop_front().expect("the core answers each proposal once")
+    }
+
+    pub(crate) fn unanswered_proposals(&self) -> usize {
+        self.proposals.unanswered.len()
+    }
+}

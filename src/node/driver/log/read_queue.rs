@@ -1,0 +1,105 @@
+//! Reads from disk: what is to be read, who waits for it, and the queue for the file thread.
+
+use std::collections::VecDeque;
+
+use crate::model::{Index, LogId, Member, SnapshotId};
+use crate::node::driver::core::ClientId;
+
+/// A read from disk, and who waits for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct DiskRead {
+    pub(crate) reader: Reader,
+    pub(crate) source: Source,
+    pub(crate) max_bytes: u64,
+}
+
+/// Who waits for a read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Reader {
+    /// This node's state machine, for committed entries.
+    Machine,
+    /// A member, for entries or a chunk of a snapshot. The core gave the ticket.
+    Peer { peer: Member, ticket: u64 },
+    /// A client that downloads a snapshot.
+    Client { client: ClientId, request: u64 },
+    /// A damaged node that repairs its log.
+    Borrower(Borrower),
+}
+
+/// A node that has lost entries and asks for them as a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Borrower {
+    pub(crate) client: ClientId,
+    pub(crate) request: u64,
+    /// The entry before the wanted ones.
+    pub(crate) prev: LogId,
+    /// The borrower wants entries only from a log that holds this one.
+    pub(crate) until: Option<LogId>,
+}
+
+/// What to read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Source {
+    /// Entries of the log.
+    Entries { first: Index, last: Index },
+    /// A chunk of a snapshot's file.
+    Snapshot { id: SnapshotId, offset: u64 },
+}
+
+impl DiskRead {
+    /// The member that waits for this read.
+    const fn peer(&self) -> Option<Member> {
+        match self.reader {
+            Reader::Peer { peer, .. } => Some(peer),
+            _ => None,
+        }
+    }
+
+    const fn is_of_snapshot(&self) -> bool {
+        matches!(self.source, Source::Snapshot { .. })
+    }
+}
+
+/// The reads that wait for the file thread.
+#[derive(Debug, Default)]
+pub(crate) struct ReadQueue {
+    pub(super) for_machine: Option<DiskRead>,
+    pub(super) for_peers: VecDeque<DiskRead>,
+    pub(super) for_clients: VecDeque<DiskRead>,
+}
+
+impl ReadQueue {
+    /// Adds a read. The state machine and each member wait only for their latest one.
+    pub(super) fn push(&mut self, read: DiskRead) {
+        match read.reader {
+            Reader::Machine => self.for_machine = Some(read),
+            Reader::Peer { peer, .. } => {
+                // A disputed snapshot is read late, when the member may already need entries
+                // instead. So a read of a snapshot replaces no read of entries.
+                let replaces = |old: &DiskRead| !read.is_of_snapshot() || old.is_of_snapshot();
+                self.for_peers.retain(|old| old.peer() != Some(peer) || !replaces(old));
+                self.for_peers.push_back(read);
+            }
+            Reader::Client { .. } | Reader::Borrower(_) => self.for_clients.push_back(read),
+        }
+    }
+
+    pub(super) fn drop_for_peer(&mut self, peer: Member) {
+        self.for_peers.retain(|read| read.peer() != Some(peer));
+    }
+
+    /// How many reads of snapshots wait for clients.
+    pub(crate) fn of_snapshots_for_clients(&self) -> usize {
+        self.for_clients.iter().filter(|read| read.is_of_snapshot()).count()
+    }
+
+    /// How many reads of the log wait for clients.
+    pub(super) fn of_entries_for_clients(&self) -> usize {
+        self.for_clients.len() - self.of_snapshots_for_clients()
+    }
+
+    /// Whether the state machine or a member waits.
+    pub(super) fn holds_up_cluster(&self) -> bool {
+        self.for_machine.is_some() || !self.for_peers.is_empty()
+    }
+}

@@ -1,0 +1,53 @@
+//! Which state machine a request is for.
+
+use super::Replica;
+use crate::machine::command::Envelope;
+use crate::machine::own::{describe, split_name, split_term};
+use crate::machine::state::Common;
+use crate::machine::users::PermissionChange;
+use crate::node::driver::clients::RequestRefusal;
+use crate::wire::{NodeQuestion, RequestBody};
+
+impl Replica {
+    /// Refuses a request for another machine than this one.
+    pub(crate) fn check_addressee(&self, request: &RequestBody) -> Result<(), RequestRefusal> {
+        match addressee(request) {
+            Addressee::Machine(wanted) if wanted != self.machine_name => {
+                let own = describe(self.machine_name);
+                Err(RequestRefusal::OtherMachine { own, wanted: describe(wanted) })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The state machine that a request is for.
+enum Addressee<'a> {
+    /// Every node understands the request.
+    AnyMachine,
+    /// The machine of this name. `None` is the key-value store.
+    Machine(Option<&'a str>),
+}
+
+fn addressee(request: &RequestBody) -> Addressee<'_> {
+    let named = match request {
+        RequestBody::Write(command)
+            if !Envelope::is_whole(command) && !PermissionChange::is_kind_of(command) =>
+        {
+            let (_, command) = split_term(command);
+            command
+        }
+        RequestBody::Read { query, .. }
+            if !Common::answers(query) && !NodeQuestion::is_kind_of(query) =>
+        {
+            query
+        }
+        RequestBody::Scan { .. } | RequestBody::Watch { .. } => return Addressee::Machine(None),
+        _ => return Addressee::AnyMachine,
+    };
+    match split_name(named) {
+        Ok((name, _)) => Addressee::Machine(name),
+        // The check of the request's content refuses it.
+        Err(_) => Addressee::AnyMachine,
+    }
+}

@@ -1,0 +1,214 @@
+//! A state machine as the driver sees it. This folder has only interfaces and adapters, and no state of the driver.
+//!
+//! The key-value store implements all of it, in `kv_server`. A program's own machine gets it from [`own_machine`].
+
+mod allowance;
+mod executor;
+mod loading;
+mod machine_type;
+mod own_machine;
+mod streams;
+
+use std::any::Any;
+use std::fmt;
+
+use bytes::BytesMut;
+
+use super::clients::{AuthorizeError, RequestRefusal, Requester};
+use super::core::{Halt, Limits};
+use crate::machine::apply::Applied;
+use crate::machine::checkpoint::CheckpointReport;
+use crate::machine::snapshot::{Image, Loader};
+use crate::machine::state::{Common, Replicated};
+use crate::machine::{Error, Native};
+use crate::model::{Batch, EntryRef, Index, LogId, LogTime};
+use crate::wire::RequestBody;
+
+pub(crate) use self::allowance::{Allowance, SpareBytes};
+pub(crate) use self::executor::{
+    AnswerParts, Answered, Executed, Executor, LongAnswer, Read, ReadReply, Submitted, Unread,
+    Writes, executor_job,
+};
+pub(crate) use self::loading::{Loading, check_end};
+pub(crate) use self::machine_type::Instance;
+pub use self::machine_type::MachineType;
+pub(crate) use self::own_machine::OwnMachine;
+pub(crate) use self::streams::{Host, Streams, Watch};
+
+/// A state machine with its sessions and users.
+pub(crate) trait Service: Streams + Any + Send {
+    fn machine_type(&self) -> MachineType;
+    /// The store itself, for a caller that knows its type.
+    fn as_any(&self) -> &dyn Any;
+    /// `None` for the store.
+    fn as_own(&self) -> Option<&dyn OwnMachine> {
+        None
+    }
+    /// The last checkpoint of the state that a node starts with. A snapshot ends with one.
+    fn first_report(&self) -> Option<CheckpointReport> {
+        let index = self.common().applied().index;
+        (index > Index::ZERO).then(|| CheckpointReport { index, hash: self.state_hash() })
+    }
+    /// The state that every machine has: sessions, users, settings, and the last applied entry.
+    fn common(&self) -> &Common;
+    /// The state hash. A program's own machine may panic here, unless it was just loaded or is at a checkpoint.
+    fn state_hash(&self) -> u128;
+    /// The state hash after any entry.
+    fn try_state_hash(&mut self) -> Result<u128, Error> {
+        Ok(self.state_hash())
+    }
+    /// The content of a snapshot. `hash` is the present state hash, which may be slow to compute.
+    fn image(&self, hash: u128) -> Image;
+    /// The earliest log time at which something expires.
+    fn due(&self) -> Option<LogTime>;
+    fn usage(&self) -> Usage;
+
+    /// Checks a command before it is proposed. Returns the feature level that it needs.
+    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, RequestRefusal>;
+    /// How a command may make the state larger; `None` if it can't.
+    fn growth(&self, command: &[u8]) -> Option<Growth>;
+    /// Checks that a user may make a request: a command, a query or a watch.
+    fn authorize(&self, requester: &Requester, request: &RequestBody)
+    -> Result<(), AuthorizeError>;
+
+    /// Applies the next entry. Also returns how many steps that took.
+    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt>;
+    /// The answer to the last entry. Empty if it wasn't a command.
+    fn answer(&self) -> &[u8];
+    /// Appends the answer to a query of this user to `out`.
+    fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
+    /// Swaps states with `loaded`, a service of the same type that was loaded from a snapshot.
+    fn install(&mut self, loaded: &mut dyn Any);
+    /// A service with the same state, as if the entries up to this index and log time had changed nothing.
+    /// It keeps no history.
+    fn continue_at(self: Box<Self>, index: Index, time: LogTime) -> Box<dyn Service>;
+
+    /// Applies entries before the node serves.
+    fn replay(&mut self, entries: &Batch) -> Result<(), Halt> {
+        for entry in entries.iter() {
+            self.apply(entry)?;
+        }
+        Ok(())
+    }
+
+    /// What executes requests before they become entries, if the machine has such requests.
+    fn executor(&self) -> Option<&dyn Executor> {
+        None
+    }
+
+    /// Takes what a job has prepared for its entry: the last one of the log, or the next to apply.
+    fn prepare(&mut self, _: LogId, _prepared: Box<dyn Any + Send>) {}
+
+    /// The earliest log time from which reads may have to wait for an entry.
+    fn next_expiry(&self) -> Option<LogTime> {
+        None
+    }
+
+    /// Whether the answer to a query might show something that had expired by `now`.
+    fn might_show_expired(&self, _query: &[u8], _now: LogTime) -> bool {
+        false
+    }
+
+    /// The feature level that a client needs to read an answer.
+    fn level_of_answer(&self, _answer: &[u8]) -> u32 {
+        0
+    }
+
+    /// Defragments about `bytes` of memory after this position. Returns where to go on.
+    fn relocate(&mut self, _after: &[u8], _bytes: usize) -> Option<Vec<u8>> {
+        None
+    }
+}
+
+/// How large a state is.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Usage {
+    pub(crate) keys: u64,
+    /// The bytes of the data itself.
+    pub(crate) bytes: u64,
+    /// What the structures around the data take.
+    pub(crate) overhead_bytes: u64,
+    /// What a program's own machine keeps on disk. It counts for snapshots, but takes no memory.
+    pub(crate) disk_bytes: u64,
+    /// What the applied entries take that are kept for watches.
+    pub(crate) history_bytes: u64,
+    /// Whether scans keep earlier states.
+    pub(crate) has_views: bool,
+}
+
+impl Usage {
+    pub(crate) const fn total_bytes(self) -> u64 {
+        self.bytes + self.overhead_bytes + self.disk_bytes
+    }
+}
+
+/// How a command may make the state larger.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Growth {
+    /// It only replaces values by others of the same length.
+    pub(crate) replaces: bool,
+    /// It may use the memory that is reserved for locks and leases.
+    pub(crate) is_for_locks: bool,
+}
+
+/// The key-value store, which this module doesn't know.
+pub(crate) trait Served: Native + Default {
+    fn serve(state: Replicated<Self>) -> Box<dyn Service>;
+}
+
+/// A [`Loader`] of snapshots without its type parameter.
+pub(crate) trait Load: Send {
+    fn take(&mut self, bytes: &[u8]) -> Result<(), Error>;
+    fn finish(self: Box<Self>) -> Result<MachineState, Error>;
+}
+
+impl<M: Served> Load for Loader<M> {
+    fn take(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        Loader::take(self, bytes)
+    }
+
+    fn finish(self: Box<Self>) -> Result<MachineState, Error> {
+        let state = Loader::finish(*self)?;
+        Ok(MachineState(M::serve(state)))
+    }
+}
+
+/// A state machine of any type, with its state.
+pub struct MachineState(pub(crate) Box<dyn Service>);
+
+impl MachineState {
+    /// The same state as of a later index. It has no history before that.
+    pub(crate) fn continue_at(self, index: Index) -> MachineState {
+        assert!(index > self.0.common().applied().index, "the state never goes back");
+        let time = self.0.common().log_time();
+        MachineState(self.0.continue_at(index, time))
+    }
+
+    /// The same state at a later log time. That stops where something expires, which takes an entry.
+    pub(crate) fn idle_until(self, time: LogTime) -> MachineState {
+        let common = self.0.common();
+        let index = common.applied().index;
+        let limit = self.0.due().map_or(time, |due| LogTime(due.0.saturating_sub(1)));
+        let time = time.min(limit).max(common.log_time());
+        MachineState(self.0.continue_at(index, time))
+    }
+}
+
+impl fmt::Debug for MachineState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Debug for dyn Load {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Load")
+    }
+}
+
+impl fmt::Debug for dyn Service {
+    /// Leaves out the state, which may be large.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} at {}", self.machine_type().name, self.common().applied())
+    }
+}

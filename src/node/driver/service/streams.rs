@@ -1,0 +1,115 @@
+//! What a machine with scans and watches does for the driver, and what it gets from it.
+
+use std::any::Any;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::model::{Batch, Index, Time};
+use crate::node::driver::clients::{ClientRead, Clients, RequestRefusal};
+use crate::node::driver::core::{ClientId, Core};
+
+/// Scans and watches: the requests with many replies. The defaults are for a machine that has none,
+/// and so never gets such a request.
+pub(crate) trait Streams {
+    /// Begins a watch. If the node `is_cut_off` from its leader, it may miss changes.
+    fn watch(&mut self, _: &mut Host<'_>, _: Watch, _is_cut_off: bool) {}
+
+    /// Checks the query of a scan.
+    fn check_scan(&self, _query: &[u8]) -> Result<(), RequestRefusal> {
+        Ok(())
+    }
+
+    /// Answers a confirmed scan with its first page. Returns how much work that was, in bytes of a reply.
+    fn scan(&mut self, _: &mut Host<'_>, _: &ClientRead, _heard_ago: Option<Duration>) -> usize {
+        0
+    }
+
+    /// Whether a query asks for the values of all keys.
+    fn reads_all_keys(&self, _query: &[u8]) -> bool {
+        false
+    }
+
+    /// Whether a watch asks for the changes of all keys.
+    fn watches_all_keys(&self, _keys: &[u8]) -> bool {
+        false
+    }
+
+    /// Tells the watches about entries that were just applied.
+    fn applied(&mut self, _: &mut Host<'_>, _: &Batch) {}
+
+    /// Ends the streams that the present users and roles don't permit.
+    fn review(&mut self, _: &mut Host<'_>) {}
+
+    /// A turn begins. Scans may take `spare_memory` for the states that they read.
+    fn tick(&mut self, _: &mut Host<'_>, _is_cut_off: bool, _spare_memory: u64) {}
+
+    /// Produces replies, as far as this turn allows. Returns whether there were any.
+    fn work(&mut self, _: &mut Host<'_>) -> bool {
+        false
+    }
+
+    /// When there is something to do: `now` if this turn has left work.
+    fn deadline(&self, _: &Clients, _now: Time) -> Option<Time> {
+        None
+    }
+
+    /// A client has read some of its replies.
+    fn resume(&mut self, _: ClientId, _: &Clients) {}
+
+    /// A client has disconnected.
+    fn forget(&mut self, _: &mut Host<'_>, _: ClientId) {}
+
+    /// Ends all streams for this reason.
+    fn end_all(&mut self, _: &mut Host<'_>, _: &RequestRefusal) {}
+}
+
+/// A client's request to watch keys.
+pub(crate) struct Watch {
+    pub(crate) client: ClientId,
+    pub(crate) request: u64,
+    /// The first entry whose changes it wants; `None` for the next one.
+    pub(crate) from: Option<Index>,
+    pub(crate) keys: Bytes,
+}
+
+/// What streams use of the driver.
+pub(crate) struct Host<'a> {
+    pub(crate) now: Time,
+    pub(crate) clients: &'a mut Clients,
+    /// How many bytes of applied entries are kept for watches.
+    pub(crate) history_bytes: usize,
+    /// How much memory changes have copied so far, if an earlier state was always kept.
+    pub(crate) copied: u64,
+    /// Whether this node leads, and isn't shutting down.
+    pub(crate) leads: bool,
+    /// Whether this node lets everybody do everything, whatever the permissions are.
+    pub(crate) ignores_permissions: bool,
+    pub(crate) election_timeout: Duration,
+    core: &'a mut Core,
+}
+
+impl<'a> Host<'a> {
+    pub(crate) fn new(
+        core: &'a mut Core,
+        clients: &'a mut Clients,
+        copied: u64,
+        ignores_permissions: bool,
+    ) -> Host<'a> {
+        Host {
+            now: core.now(),
+            clients,
+            history_bytes: core.limits().history_bytes,
+            copied,
+            leads: core.is_active_leader(),
+            ignores_permissions,
+            election_timeout: core.election_timeout(),
+            core,
+        }
+    }
+
+    /// Lets the file thread drop something large.
+    pub(crate) fn free(&mut self, value: impl Any + Send) {
+        self.core.free(Box::new(value));
+    }
+}
