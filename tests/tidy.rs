@@ -545,3 +545,19 @@ fn every_documented_event_is_logged_somewhere() {
     }
     report(&findings);
 }
+
+#[test]
+fn the_functions_that_the_architecture_links_are_in_those_files() {
+    let docs = root().join("docs");
+    let page = fs::read_to_string(docs.join("architecture.md")).expect("the page is there");
+    let mut checked = 0;
+    for link in page.split("[`").skip(1) {
+        let (name, rest) = link.split_once('`').expect("the name ends");
+        let Some((_, function)) = name.split_once("::") else { continue };
+        let file = rest.split(['(', ')']).nth(1).expect("the link has a target");
+        let text = fs::read_to_string(docs.join(file)).expect(file);
+        assert!(text.contains(&format!("fn {function}(")), "{file} has no {name}");
+        checked += 1;
+    }
+    assert!(checked > 20, "the paths of a write and a read weren't found");
+}
