@@ -212,7 +212,7 @@ impl Cluster {
             kept_snapshots(newest, &recovered.restored.snapshots, recovered.older_time);
         setup.machine = loaded(&(self.shape.machine)(), recovered.snapshot);
         let mut driver = Driver::new(setup, self.now);
-        driver.permissions_are_in(recovered.permissions);
+        driver.set_permission_entries(recovered.permissions);
         Node {
             driver,
             writer: recovered.writer,

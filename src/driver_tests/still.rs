@@ -48,7 +48,7 @@ fn a_pause_of_the_process_does_not_count_as_a_stalled_disk() {
     cluster.run(15);
     cluster.now = cluster.now + Duration::from_secs(25);
     let now = cluster.now;
-    cluster.node(leader).driver.was_away(now);
+    cluster.node(leader).driver.note_process_pause(now);
     cluster.run(15);
     assert_eq!(disk_waits(&cluster, leader), 0);
     assert!(!cluster.halts.iter().any(|(who, _)| *who == leader));

@@ -105,7 +105,9 @@ impl Driver {
             Applied::Settings => self.core.notice(Notice::Settings),
             Applied::FeatureLevel(level) => self.core.notice(Notice::FeatureLevel(level)),
             // A new cluster's leader can't raise the feature level until this entry is committed.
-            Applied::Nothing if entry.kind() == EntryKind::NOOP => self.members.check_arrivals(),
+            Applied::Nothing if entry.kind() == EntryKind::NOOP => {
+                self.members.schedule_arrivals_check()
+            }
             Applied::Nothing | Applied::Answered { .. } => {}
         }
     }
@@ -119,9 +121,8 @@ impl Driver {
     }
 
     fn checkpoint_applied(&mut self, id: LogId, report: CheckpointReport, wants_snapshot: bool) {
-        let Driver { core, log, replica, snapshots, capacity, .. } = self;
+        let Driver { core, replica, snapshots, capacity, .. } = self;
         replica.reached_checkpoint(core, report);
-        snapshots.release_undisputed(log.files(), replica);
         if wants_snapshot || snapshots.is_needed(core.now()) {
             let lacks_memory = capacity.lacks_memory_for_snapshot(core, replica);
             snapshots.begin(core, replica, id, report.hash, lacks_memory);
@@ -155,7 +156,7 @@ impl Driver {
         let loaded = snapshots.install(core, clients, snapshot);
         replica.skip_to(core, clients, log.files(), snapshot.last.index);
         if let Some(state) = loaded {
-            return self.continue_with(state);
+            return self.serve_snapshot(state);
         }
         // Long answers and scans would keep the data alive.
         execution.end_all_long_answers(core, clients, &RequestRefusal::LoadingSnapshot);
@@ -164,10 +165,9 @@ impl Driver {
     }
 
     /// Serves the state of the installed snapshot from now on.
-    pub(super) fn continue_with(&mut self, state: MachineState) {
+    pub(super) fn serve_snapshot(&mut self, state: MachineState) {
         self.replica.install(&mut self.core, state);
         self.review_access();
-        self.snapshots.release_undisputed(self.log.files(), &self.replica);
         if let Some(newer) = self.snapshots.installed(&self.replica) {
             self.load_received(newer);
         }

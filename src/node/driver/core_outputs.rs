@@ -2,7 +2,7 @@
 
 use super::Driver;
 use super::clients::RequestRefusal;
-use super::core::{Asked, Notice};
+use super::core::{Notice, TokenKind};
 use super::log::{DiskRead, EntriesFor, Reader, Source};
 use crate::raft::{Event, Output, Refusal, Token};
 use crate::wire::ReplyBody;
@@ -26,9 +26,14 @@ impl Driver {
     fn carry_out(&mut self, output: Output) {
         let Driver { core, clients, log, replica, access, members, snapshots, .. } = self;
         match output {
-            Output::Proposed { token, header, configuration } => match token.map(Asked::of) {
-                Some(Asked::Proposal(number)) => self.append_proposal(number, header),
-                asked => self.append_core_entry(asked, header, configuration.as_deref()),
+            Output::Proposed { token, header, configuration } => match token.map(TokenKind::of) {
+                Some(TokenKind::Proposal(number)) => self.append_proposal(number, header),
+                Some(TokenKind::Change(number)) => {
+                    let waiter = members.change_accepted(number);
+                    self.append_core_entry(waiter, header, configuration.as_deref());
+                }
+                None => self.append_core_entry(None, header, configuration.as_deref()),
+                Some(other) => unreachable!("{other:?} becomes no entry"),
             },
             Output::Extend { keep, batch } => {
                 access.truncate_and_append(keep, &batch);
@@ -45,14 +50,16 @@ impl Driver {
             }
             Output::Release(index) => log.release(index),
             Output::ReadAt { token, index } => {
-                replica.confirm_reads(Asked::number(token, Asked::Read), index)
+                replica.confirm_reads(TokenKind::number(token, TokenKind::Read), index)
             }
             Output::Refused { token, reason } => self.refused(token, reason),
             Output::Transferred(token) => {
-                members.transferred(core, Asked::number(token, Asked::Transfer))
+                members.transferred(core, TokenKind::number(token, TokenKind::Transfer))
             }
             Output::Unchanged { token, index } => {
-                if let Some(waiter) = members.change_accepted(Asked::number(token, Asked::Change)) {
+                if let Some(waiter) =
+                    members.change_accepted(TokenKind::number(token, TokenKind::Change))
+                {
                     clients.reply_body(waiter.client, waiter.request, ReplyBody::Members { index });
                 }
             }
@@ -86,13 +93,13 @@ impl Driver {
 
     fn refused(&mut self, token: Token, reason: Refusal) {
         let Driver { core, clients, replica, members, .. } = self;
-        match Asked::of(token) {
-            Asked::Proposal(number) => self.proposal_refused(number, reason),
-            Asked::Read(group) => {
+        match TokenKind::of(token) {
+            TokenKind::Proposal(number) => self.proposal_refused(number, reason),
+            TokenKind::Read(group) => {
                 replica.refuse_reads(clients, group, &RequestRefusal::of_core(reason, core));
             }
-            Asked::Transfer(number) => members.transfer_refused(core, clients, number, reason),
-            Asked::Change(number) => members.change_refused(core, clients, number, reason),
+            TokenKind::Transfer(number) => members.transfer_refused(core, clients, number, reason),
+            TokenKind::Change(number) => members.change_refused(core, clients, number, reason),
         }
     }
 
@@ -102,7 +109,6 @@ impl Driver {
             Event::SnapshotLost(_) => self.snapshots.note_loss(),
             Event::Configuration { .. } => {
                 self.replica.review_dispute(&mut self.core);
-                self.snapshots.release_undisputed(self.log.files(), &self.replica);
             }
             _ => {}
         }
@@ -117,7 +123,7 @@ impl Driver {
             replica.refuse_held_reads(core, clients);
             snapshots.refuse_for_lost_leadership(core, clients);
             replica.abandon_writes(core, clients);
-            members.check_arrivals();
+            members.schedule_arrivals_check();
         }
         if members.update_leader(core) {
             replica.refuse_held_reads(core, clients);

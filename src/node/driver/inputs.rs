@@ -98,14 +98,14 @@ impl Driver {
             }
             DriverInput::CheckpointReport { from, report } => {
                 replica.receive_report(core, from, report);
-                snapshots.release_undisputed(log.files(), replica);
             }
             DriverInput::PeerConnected { peer, boot, address, supports, max_memory } => {
                 capacity.note_limit(core, peer, max_memory);
-                core.connect(peer, boot, address, supports);
+                core.connect(peer, address, supports);
                 log.peer_connected(peer);
                 members.peer_connected(core, peer);
                 snapshots.forget_chunk(peer);
+                core.handle(Input::Connected { peer, boot });
             }
             DriverInput::PeerDisconnected(peer) => self.peer_disconnected(peer),
             DriverInput::PortClosed(node) => core.handle(Input::PortClosed(node)),

@@ -5,14 +5,15 @@
 //! what has happened, [`Driver::poll`] returns what to do, and [`Driver::deadline`] says when the
 //! next turn is due. So the event loop and a simulator can both run it.
 //!
-//! In each turn the caller passes any number of inputs, then [`DriverInput::Tick`], and then calls
+//! In each turn that caller, the *shell*, passes any number of inputs, then [`DriverInput::Tick`], and then calls
 //! [`Driver::poll`] until it returns nothing. Everything that arrives in one turn is handled
 //! together: it becomes one write for the log thread, one confirmation for all reads, and one piece
 //! of replies for each client.
 //!
 //! The state is in the *parts*, a folder each. A part's fields are private, and it uses only the parts above it in
 //! [`Driver`]. It gets those as arguments, so a signature shows all that a function may change. The files beside this
-//! one pass values between the parts; `turn.rs` is the one to read first.
+//! one pass values between the parts; `turn.rs` is the one to read first. The folder `service` is no part: it has the
+//! interface to state machines.
 
 mod access;
 mod capacity;

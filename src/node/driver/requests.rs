@@ -50,7 +50,7 @@ impl Driver {
             return Ok(());
         }
         self.access.permit(&self.core, &mut self.clients, &self.replica, client, body)?;
-        if self.core.is_stopping() && outlasts_shutdown(body) {
+        if self.core.is_stopping() && is_refused_during_shutdown(body) {
             return Err(RequestRefusal::Stopping);
         }
         Ok(())
@@ -166,7 +166,7 @@ impl Driver {
     }
 }
 
-const fn outlasts_shutdown(request: &RequestBody) -> bool {
+const fn is_refused_during_shutdown(request: &RequestBody) -> bool {
     matches!(
         request,
         RequestBody::Watch { .. }

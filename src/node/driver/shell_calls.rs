@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use super::Driver;
 use super::core::{ClientId, Limits};
-use super::members::{Applicant, IdentityFindings, JoinRefusal, Loss};
+use super::members::{Applicant, JoinRefusal, Loss};
 use super::replica::ReplayProgress;
 use super::service::MachineType;
 use crate::config::MaxArchiveAge;
+use crate::identity::claimants::Claim;
 use crate::machine::state::Common;
 use crate::model::{BootstrapEntry, LogId, LogTime, NodeId, PermissionEntries, Time};
 use crate::raft::Raft;
 use crate::storage::{Memo, SetAside};
+use crate::wire::HealthReason;
 
 /// Settings and measurements.
 impl Driver {
@@ -25,7 +27,7 @@ impl Driver {
         self.access.ignore_permissions();
     }
 
-    pub fn permissions_are_in(&mut self, entries: PermissionEntries) {
+    pub fn set_permission_entries(&mut self, entries: PermissionEntries) {
         self.access.start_with(&self.core, entries);
     }
 
@@ -155,13 +157,31 @@ impl Driver {
         self.members.add_applicant(&mut self.core, applicant)
     }
 
-    pub(crate) fn does_without(&mut self, now: Time, node: NodeId) -> bool {
+    pub(crate) fn can_spare_member(&mut self, now: Time, node: NodeId) -> bool {
         self.core.advance_to(now);
-        self.members.does_without(&mut self.core, node)
+        self.members.can_spare_member(&mut self.core, node)
     }
 
-    pub(crate) const fn identity_findings(&mut self) -> &mut IdentityFindings {
-        self.members.identity_findings()
+    pub(crate) fn note_claimant(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        claim: Claim,
+        place: &str,
+    ) -> Option<HealthReason> {
+        self.members.note_claimant(now, node, claim, place)
+    }
+
+    pub(crate) const fn is_suspended(&self) -> bool {
+        self.members.is_suspended()
+    }
+
+    pub(crate) fn note_suspension(&mut self, reason: Option<String>) {
+        self.members.note_suspension(reason);
+    }
+
+    pub(crate) fn note_set_aside(&mut self, folders: Vec<SetAside>) {
+        self.members.note_set_aside(folders);
     }
 
     pub(crate) fn set_aside(&self) -> &[SetAside] {

@@ -30,7 +30,7 @@ impl Driver {
             FileResult::Space(space) => capacity.note_space(space),
             FileResult::Snapshot(report) => {
                 if let Some(state) = snapshots.file_done(core, clients, log, report) {
-                    self.continue_with(state);
+                    self.serve_snapshot(state);
                 }
             }
         }
@@ -38,13 +38,13 @@ impl Driver {
 
     pub(super) fn snapshot_job_done(&mut self, report: JobReport) {
         if let Some(state) = self.snapshots.job_done(&mut self.core, self.log.files(), report) {
-            self.continue_with(state);
+            self.serve_snapshot(state);
         }
     }
 
     /// The process was paused, and with it the other threads. The pause doesn't count as time that
     /// their work takes.
-    pub fn was_away(&mut self, now: Time) {
+    pub fn note_process_pause(&mut self, now: Time) {
         self.log.restart_clocks(now);
         if self.replica.runs_own_machine() {
             self.execution.restart_clock(now);

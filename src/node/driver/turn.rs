@@ -65,7 +65,7 @@ impl Driver {
 
     /// Takes the first step that has work, in the order in which a write travels. Returns false if none has.
     fn step(&mut self) -> bool {
-        // Propose: these join this turn's messages and entries.
+        // Propose. Clients' writes were proposed as they arrived, and these join them.
         self.replica.request_read_index(&mut self.core)
             || self.record_clock_offset()
             // Replicate and store. Frames come first, because they have to cross the network.
@@ -117,8 +117,8 @@ impl Driver {
     }
 
     fn write_log(&mut self) -> bool {
-        let yielding = self.capacity.log_yielding(&self.core, &self.log, &self.snapshots);
-        self.log.begin_write(&mut self.core, yielding)
+        let pacing = self.capacity.write_pacing(&self.core, &self.log, &self.snapshots);
+        self.log.begin_write(&mut self.core, pacing)
     }
 
     fn renew_leases(&mut self) -> bool {
@@ -150,6 +150,7 @@ impl Driver {
     }
 
     fn begin_file_work(&mut self) -> bool {
+        self.snapshots.release_undisputed(self.log.files(), &self.replica);
         self.snapshots.write_pending(&self.core, self.log.files(), &self.replica);
         // A job would keep the dropped data in memory.
         if self.execution.is_idle() {

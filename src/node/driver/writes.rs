@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Driver;
 use super::capacity::held_by_replies;
 use super::clients::RequestRefusal;
-use super::core::{Asked, Core, Proposal, Waiter};
+use super::core::{Core, Proposal, Waiter};
 use super::execution::is_machine_overloaded;
 use crate::machine::own::split_term;
 use crate::model::{Configuration, EntryHeader, EntryKind, LogTime};
@@ -84,7 +84,7 @@ impl Driver {
     /// The same for an entry that the core has made itself: a configuration, or the empty first entry of a term.
     pub(super) fn append_core_entry(
         &mut self,
-        asked: Option<Asked>,
+        waiter: Option<Waiter>,
         header: EntryHeader,
         configuration: Option<&Configuration>,
     ) {
@@ -93,9 +93,7 @@ impl Driver {
             configuration.encode(&mut payload);
         }
         self.append(header, None, &payload);
-        if let Some(Asked::Change(number)) = asked
-            && let Some(waiter) = self.members.change_accepted(number)
-        {
+        if let Some(waiter) = waiter {
             self.replica.await_entry(header.id, waiter);
         }
     }
@@ -111,9 +109,10 @@ impl Driver {
             self.access.refused(&proposal.payload);
             self.clients.refuse(client, request, &RequestRefusal::of_core(reason, &self.core));
         } else {
-            // It was a checkpoint or a feature level. Both are proposed again later.
+            // It was a checkpoint or a feature level. Both are proposed again later. The node asks for its
+            // other entries only when they will be accepted.
             self.replica.abandon_checkpoint(self.core.now());
-            self.members.check_arrivals_later(self.core.now());
+            self.members.delay_arrivals_check(self.core.now());
         }
     }
 }

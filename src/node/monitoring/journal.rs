@@ -280,7 +280,12 @@ impl Journal {
 
     /// Logs that the event loop didn't turn for a while, and what its thread did in that time, if
     /// that is known.
-    pub(crate) fn was_away(&mut self, now: Time, passed: Duration, spent: Option<ThreadTime>) {
+    pub(crate) fn note_process_pause(
+        &mut self,
+        now: Time,
+        passed: Duration,
+        spent: Option<ThreadTime>,
+    ) {
         let route = self.troubles.route(now, "was_away", &magnitude(passed), NODE);
         let Some((target, suppressed)) = route else { return };
         let ran = spent.map(|spent| spent.ran.as_secs_f64());

@@ -230,7 +230,11 @@ impl<O: Outside> Server<O> {
         if code == HelloRefusal::REGRESSED && is_regressed {
             serving.driver.note_loss(node, &party.address, Loss::Regressed);
         }
-        Some(if serving.driver.does_without(self.now, node) { Seat::Free } else { Seat::Listed })
+        Some(if serving.driver.can_spare_member(self.now, node) {
+            Seat::Free
+        } else {
+            Seat::Listed
+        })
     }
 
     fn report_claimant(&mut self, id: ConnectionId, node: NodeId, party: &Party, claim: Claim) {
@@ -238,8 +242,7 @@ impl<O: Outside> Server<O> {
         let Some(connection) = self.state.connections.get(&id) else { return };
         // A clone has the original's raft.ini, so only its connection may show where it is.
         let place = format!("at {} (connected from {})", party.address, connection.remote.ip());
-        let claimants = &mut serving.driver.identity_findings().claimants;
-        if let Some(new) = claimants.note(self.now, node, claim, &place) {
+        if let Some(new) = serving.driver.note_claimant(self.now, node, claim, &place) {
             self.journal.warn(&new.code, &new.message);
         }
     }

@@ -64,12 +64,12 @@ impl<O: Outside> Server<O> {
         // Never twice in a row: a process that is always late must check its deadlines too.
         self.state.was_away = is_late && !self.state.was_away;
         if is_late {
-            self.journal.was_away(self.now, passed, spent);
+            self.journal.note_process_pause(self.now, passed, spent);
         }
         if self.state.was_away
             && let Phase::Serving(serving) = &mut self.phase
         {
-            serving.driver.was_away(self.now);
+            serving.driver.note_process_pause(self.now);
         }
         self.watch_wall_clock();
     }

@@ -107,10 +107,12 @@ impl<O: Outside> Server<O> {
             serving.driver.handle(self.now, DriverInput::Abstain(abstains));
         }
         let suspension = serving.eligibility.suspension().filter(|_| !is_withdrawn);
-        let reported = &mut serving.driver.identity_findings().suspension;
-        if suspension.is_some() != reported.is_some() {
-            *reported = suspension.map(|(by, text)| describe_suspension(by, text));
-            reported.iter().for_each(|detail| self.journal.warn("suspended", detail));
+        if suspension.is_some() != serving.driver.is_suspended() {
+            let reason = suspension.map(|(by, text)| describe_suspension(by, text));
+            if let Some(detail) = &reason {
+                self.journal.warn("suspended", detail);
+            }
+            serving.driver.note_suspension(reason);
         }
         if is_withdrawn {
             for id in self.connections_in(|stage| matches!(stage, Stage::Node { .. })) {
@@ -275,7 +277,7 @@ impl<O: Outside> Server<O> {
     /// Takes in which folders the data directory has in `set-aside/`.
     pub(in crate::node) fn note_set_aside(&mut self, folders: Vec<SetAside>) {
         if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.identity_findings().set_aside = folders;
+            serving.driver.note_set_aside(folders);
         }
     }
 }

@@ -49,7 +49,7 @@ impl<O: Outside> Server<O> {
         let about = self.about(cluster, epoch, restored.boot, (log_bytes, segments));
         self.begin((restored, lineage), (machine, snapshots), about, bootstrap, is_founder);
         if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.permissions_are_in(permissions);
+            serving.driver.set_permission_entries(permissions);
         }
         Ok(())
     }

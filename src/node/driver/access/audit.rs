@@ -5,8 +5,6 @@
 //! Any user with the privilege `monitor` can read those events, so none of them names a key of the
 //! store.
 
-use std::time::Duration;
-
 use super::Access;
 use crate::daemon::Throttle;
 use crate::machine::users::PermissionChange;
@@ -17,10 +15,6 @@ use crate::node::driver::core::{
 };
 use crate::node::driver::replica::Replica;
 use crate::raft::{Output, Token};
-
-/// A snapshot or the log is fetched with many requests. Those of one connection within this time are one
-/// event.
-const DOWNLOAD_PERIOD: Duration = Duration::from_secs(60);
 
 /// How many requests and logins were refused.
 #[derive(Clone, Debug, Default)]
@@ -229,11 +223,7 @@ pub(crate) fn audit_download_part(
     client: ClientId,
     download: Download,
 ) {
-    let Some(last_download) = clients.last_download(client) else { return };
-    let is_continued = last_download
-        .is_some_and(|(what, began)| what == download && core.now() < began + DOWNLOAD_PERIOD);
-    if !is_continued {
-        *last_download = Some((download, core.now()));
+    if clients.begin_download(core.now(), client, download) {
         audit_download(core, clients, replica, client, download);
     }
 }

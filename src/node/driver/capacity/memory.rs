@@ -358,7 +358,7 @@ impl Capacity {
         // term has applied all before it.
         let applied = replica.state().applied().term;
         let is_behind = core.leading_term().is_some_and(|term| applied < term);
-        if is_behind && replica.is_catching_up() { copied + log.disk_bytes() } else { copied }
+        if is_behind && replica.is_replaying() { copied + log.disk_bytes() } else { copied }
     }
 
     pub(crate) fn check_memory(&mut self, core: &mut Core, replica: &Replica) {

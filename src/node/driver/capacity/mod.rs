@@ -1,7 +1,7 @@
 //! How much more the node can take: in memory, on its volume, and in replies.
 //!
 //! It guards the way out of a full node: more data is refused while deletions, locks, reads and snapshots still have
-//! room. It measures the other parts, and gives them limits as plain values.
+//! room. It measures the other parts, and sets their limits. A full node also defragments, or transfers leadership.
 
 mod memory;
 mod reply_memory;

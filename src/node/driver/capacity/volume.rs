@@ -13,7 +13,7 @@ use super::reserves::{Baseline, headroom};
 use crate::model::Time;
 use crate::node::driver::clients::RequestRefusal;
 use crate::node::driver::core::{Core, Notice, Problem};
-use crate::node::driver::log::{Log, Yielding};
+use crate::node::driver::log::{Log, WritePacing};
 use crate::node::driver::replica::Replica;
 use crate::node::driver::service::SpareBytes;
 use crate::node::driver::snapshots::{LogBudget, SNAPSHOTS, Snapshots};
@@ -83,7 +83,7 @@ impl Volume {
 }
 
 impl Capacity {
-    /// The file thread has measured the space. If it can't, the last result stays in force.
+    /// The file thread has measured the space. That stays in force until it succeeds again.
     pub(crate) const fn note_space(&mut self, space: Space) {
         self.volume.space = Some(space);
     }
@@ -137,11 +137,16 @@ impl Capacity {
     }
 
     /// Whether new entries wait for the snapshot that is being written.
-    pub(crate) fn log_yielding(&self, core: &Core, log: &Log, snapshots: &Snapshots) -> Yielding {
+    pub(crate) fn write_pacing(
+        &self,
+        core: &Core,
+        log: &Log,
+        snapshots: &Snapshots,
+    ) -> WritePacing {
         match snapshots.log_waits_until(core) {
-            None => Yielding::No,
-            Some(_) if self.log_fills_volume(log, snapshots) => Yielding::Fully,
-            Some(_) => Yielding::Briefly,
+            None => WritePacing::Off,
+            Some(_) if self.log_fills_volume(log, snapshots) => WritePacing::Block,
+            Some(_) => WritePacing::Delay,
         }
     }
 

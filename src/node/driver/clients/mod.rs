@@ -11,6 +11,7 @@ mod roster;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
@@ -42,6 +43,10 @@ const STREAM_BYTES: usize = UNSENT_BYTES / 4;
 
 /// A buffer that held more replies than this isn't reused.
 const KEPT_BUFFER_BYTES: usize = 64 << 10;
+
+/// A snapshot or the log is fetched with many requests. Those of one connection within this time are one
+/// event.
+const DOWNLOAD_PERIOD: Duration = Duration::from_secs(60);
 
 /// A read that a client asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -127,7 +132,7 @@ struct Client {
     sent_of_piece: usize,
     /// The memory of its replies. A piece is freed only with its last byte.
     held_bytes: usize,
-    /// Whether it wants to hear of its suspects.
+    /// Whether it wants to hear which of its requests the executor has long been busy with.
     listens: bool,
     /// Reads that wait until the replies before them are sent.
     parked: VecDeque<ClientRead>,
@@ -188,12 +193,20 @@ impl Clients {
         self.by_id.get(&client).map(|state| state.origin.clone()).unwrap_or_default()
     }
 
-    /// Where the audit keeps its last report of this client. `None` if the client has disconnected.
-    pub(crate) fn last_download(
+    /// Notes that the client gets a part of a download. Returns whether that begins a new one for the audit trail.
+    pub(crate) fn begin_download(
         &mut self,
+        now: Time,
         client: ClientId,
-    ) -> Option<&mut Option<(Download, Time)>> {
-        self.by_id.get_mut(&client).map(|state| &mut state.last_download)
+        download: Download,
+    ) -> bool {
+        let Some(state) = self.by_id.get_mut(&client) else { return false };
+        let continues = |(what, began)| what == download && now < began + DOWNLOAD_PERIOD;
+        if state.last_download.is_some_and(continues) {
+            return false;
+        }
+        state.last_download = Some((download, now));
+        true
     }
 
     /// Notes that a request of this client, or a part of it, was denied.

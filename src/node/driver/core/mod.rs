@@ -1,4 +1,4 @@
-//! The Raft core, with the time of this turn and the outputs that wait for the shell.
+//! [`Core`] wraps [`Raft`], which comments call "the core", with the time of this turn and the outputs for the shell.
 //!
 //! It guards the order of effects: the shell gets outputs in the order in which they were made, and the core answers
 //! each proposal once. Every part builds on it, and it knows none of them. A function with a `&Core` only looks. One
@@ -32,7 +32,7 @@ pub use self::notice::{AuditedChange, ChangeSubject, Download, Notice};
 pub use self::output::{ClientId, DriverOutput, Halt};
 pub use self::peers::PeerFigures;
 pub(crate) use self::proposals::{Proposal, Waiter};
-pub(crate) use self::tokens::{Asked, OWN, PREFERRED};
+pub(crate) use self::tokens::{OWN, PREFERRED, TokenKind};
 
 /// What doesn't change about a node while it runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -187,6 +187,7 @@ impl Core {
         mem::replace(&mut self.leading_term, present) != present
     }
 
+    /// Whether there is a [`Core::leading_term`].
     pub(crate) const fn is_leader(&self) -> bool {
         self.leading_term.is_some()
     }
@@ -210,7 +211,7 @@ impl Core {
 
     /// Transfers leadership to any suitable node, if this node leads. `reason` is for the log.
     pub(crate) fn transfer_away(&mut self, reason: &'static str) {
-        let token = Asked::Transfer(OWN).token();
+        let token = TokenKind::Transfer(OWN).token();
         self.handle(Input::Transfer { token, to: None, reason });
     }
 }

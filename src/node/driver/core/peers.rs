@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::Core;
 use super::output::DriverOutput;
 use crate::metrics::Histogram;
-use crate::model::{Body, Boot, Member, Message, NodeId, Round, Term};
+use crate::model::{Body, Member, Message, NodeId, Round, Term};
 use crate::raft::Input;
 use crate::wire::{encode_follows, encode_message};
 
@@ -77,9 +77,8 @@ impl Core {
     }
 
     /// There is a new connection to a member. Frames for an earlier one are dropped.
-    pub(crate) fn connect(&mut self, peer: Member, boot: Boot, address: String, supports: u32) {
+    pub(crate) fn connect(&mut self, peer: Member, address: String, supports: u32) {
         self.peers.connected.insert(peer, Peer { address, supports, urgent: BytesMut::new() });
-        self.handle(Input::Connected { peer, boot });
     }
 
     pub(crate) fn disconnect(&mut self, peer: Member) {

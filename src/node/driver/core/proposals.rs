@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::Core;
 use super::output::ClientId;
-use super::tokens::Asked;
+use super::tokens::TokenKind;
 use crate::model::{BatchBuilder, EntryKind, Index, LogTime, Time};
 use crate::raft::{Input, Token};
 
@@ -63,7 +63,7 @@ impl Core {
     }
 
     pub(crate) const fn next_proposal_token(&self) -> Token {
-        Asked::Proposal(self.proposals.next_number).token()
+        TokenKind::Proposal(self.proposals.next_number).token()
     }
 
     /// The core has answered the proposal with this number.

@@ -52,6 +52,7 @@ impl Core {
 
     /// Begins an orderly shutdown that ends at `by` at the latest.
     pub(crate) fn begin_shutdown(&mut self, by: Time) {
+        assert!(!self.is_stopping(), "a node shuts down once");
         let left = by.since(self.now);
         let closing = CLOSING.min(left / 2);
         let transfer_at = self.now + (left - closing) / 2;

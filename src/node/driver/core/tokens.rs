@@ -10,7 +10,7 @@ pub(crate) const PREFERRED: u64 = u64::MAX >> 2;
 
 /// What a token of the core stands for. The two lowest bits are the kind, the others the number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum TokenKind {
     Proposal(u64),
     /// A group of reads.
     Read(u64),
@@ -20,30 +20,30 @@ pub(crate) enum Asked {
     Change(u64),
 }
 
-impl Asked {
+impl TokenKind {
     pub(crate) const fn token(self) -> Token {
         Token(match self {
-            Asked::Proposal(number) => number << 2,
-            Asked::Read(number) => number << 2 | 1,
-            Asked::Transfer(number) => number << 2 | 2,
-            Asked::Change(number) => number << 2 | 3,
+            TokenKind::Proposal(number) => number << 2,
+            TokenKind::Read(number) => number << 2 | 1,
+            TokenKind::Transfer(number) => number << 2 | 2,
+            TokenKind::Change(number) => number << 2 | 3,
         })
     }
 
     /// The number of a token that must be of this kind.
-    pub(crate) fn number(token: Token, kind: fn(u64) -> Asked) -> u64 {
+    pub(crate) fn number(token: Token, kind: fn(u64) -> TokenKind) -> u64 {
         let number = token.0 >> 2;
-        assert_eq!(Asked::of(token), kind(number), "the core answers what it was asked");
+        assert_eq!(TokenKind::of(token), kind(number), "the core answers what it was asked");
         number
     }
 
-    pub(crate) const fn of(token: Token) -> Asked {
+    pub(crate) const fn of(token: Token) -> TokenKind {
         let number = token.0 >> 2;
         match token.0 & 3 {
-            0 => Asked::Proposal(number),
-            1 => Asked::Read(number),
-            2 => Asked::Transfer(number),
-            _ => Asked::Change(number),
+            0 => TokenKind::Proposal(number),
+            1 => TokenKind::Read(number),
+            2 => TokenKind::Transfer(number),
+            _ => TokenKind::Change(number),
         }
     }
 }

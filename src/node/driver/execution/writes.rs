@@ -54,6 +54,10 @@ impl Execution {
     pub(crate) fn pop_held_write(&mut self) -> Option<(Waiter, Bytes)> {
         let ClientWrite { waiter, command } = self.held_writes.pop_front()?;
         self.count_out(&command);
+        if self.held_writes.is_empty() {
+            // After a flood, the empty queue would keep megabytes.
+            self.held_writes.shrink_to_fit();
+        }
         Some((waiter, command))
     }
 

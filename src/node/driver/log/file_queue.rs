@@ -403,7 +403,7 @@ mod tests {
     use super::*;
     use crate::model::{Incarnation, LogId, Member, NodeId, Term};
     use crate::node::driver::ClientId;
-    use crate::node::driver::log::read_queue::{Borrower, Reader};
+    use crate::node::driver::log::read_queue::{LogFetch, Reader};
     use crate::node::driver::service::Loading;
 
     fn peer(id: u16) -> Member {
@@ -539,14 +539,14 @@ mod tests {
     #[test]
     fn clients_that_ask_without_end_hold_up_nothing_else() {
         let client = ClientId(1);
-        let borrower = Borrower { client, request: 1, prev: LogId::ORIGIN, until: None };
+        let fetch = LogFetch { client, request: 1, prev: LogId::ORIGIN, until: None };
         let chunk = chunk(Reader::Client { client, request: 2 });
         let mut files = FileQueue::default();
         files.free(Box::new(vec![0_u8; 10]));
         files.remove(removal(20));
         let mut done = Vec::new();
         while done.len() < 2 {
-            files.reads.push(entries(Reader::Borrower(borrower), 10));
+            files.reads.push(entries(Reader::LogFetch(fetch), 10));
             files.reads.push(chunk);
             match files.next_work(Time::ZERO).expect("there is always something") {
                 FileWork::RemoveThrough { .. } => done.push("the log"),

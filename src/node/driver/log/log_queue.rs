@@ -26,12 +26,12 @@ const KEPT_SYNCS: usize = 256;
 /// It covers none that is older than this. On a quiet cluster, newer writes would take minutes to replace it.
 const SYNC_WINDOW: Duration = Duration::from_secs(20);
 
-/// How long [`Yielding::Briefly`] holds an entry back at most.
+/// How long [`WritePacing::Delay`] holds an entry back at most.
 const MAX_HOLD: Duration = Duration::from_millis(200);
 
 const GIVEN: &str = "the log thread reports only on work that it was given";
 
-/// The log thread does one piece of work at a time. Meanwhile the next write is queued.
+/// The log thread does one piece of work at a time. Meanwhile further writes queue up, to be merged.
 #[derive(Debug, Default)]
 pub(crate) struct LogQueue {
     group: GroupCommit,
@@ -50,7 +50,7 @@ pub(crate) struct LogQueue {
     full: Option<(LogWork, Time)>,
     /// Since when the disk has had no space.
     full_since: Option<Time>,
-    pub(super) yielding: Yielding,
+    pub(super) pacing: WritePacing,
     /// When the queued writes are released, if some of them have been held back.
     release_at: Option<Time>,
     /// The writes up to this one have waited long enough for the snapshot.
@@ -64,13 +64,13 @@ pub(crate) struct LogQueue {
 
 /// Whether entries wait for a snapshot, which sets their pace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Yielding {
+pub(crate) enum WritePacing {
     #[default]
-    No,
+    Off,
     /// Each waits for at most [`MAX_HOLD`].
-    Briefly,
+    Delay,
     /// They would take the space that the snapshot needs, without which the log is never shortened.
-    Fully,
+    Block,
 }
 
 /// How far the shutdown of the log is.
@@ -227,7 +227,7 @@ impl LogQueue {
         if self.given.is_some() {
             return None;
         }
-        let is_held = self.yielding == Yielding::Briefly && !self.group.is_empty();
+        let is_held = self.pacing == WritePacing::Delay && !self.group.is_empty();
         let release_at = self.release_at.filter(|_| is_held);
         let fresh_at = release_at.into_iter().chain(self.mark_at).min();
         self.full.as_ref().map(|(_, retry_at)| *retry_at).or(fresh_at)
@@ -286,11 +286,13 @@ impl LogQueue {
     /// Decides whether the next write waits for the snapshot.
     fn holds_back(&mut self, now: Time) -> bool {
         let Some((first, last)) = self.group.first_and_last() else { return false };
-        if self.yielding == Yielding::No || self.stop != Stop::No || !self.group.has_only_entries()
+        if self.pacing == WritePacing::Off
+            || self.stop != Stop::No
+            || !self.group.has_only_entries()
         {
             return false;
         }
-        if self.yielding == Yielding::Fully {
+        if self.pacing == WritePacing::Block {
             return true;
         }
         if Some(first) <= self.released {
@@ -402,7 +404,7 @@ mod tests {
     #[test]
     fn entries_wait_for_a_snapshot_but_a_vote_does_not() {
         let mut log = LogQueue::new(1 << 20);
-        log.yielding = Yielding::Fully;
+        log.pacing = WritePacing::Block;
         log.push(LogWrite { hard_state: None, ..write(1, (0, 1), 1) });
         assert!(log.next_work(Time::ZERO).is_none());
         log.push(write(2, (1, 2), 2));
@@ -414,7 +416,7 @@ mod tests {
     fn all_entries_that_have_waited_briefly_are_written_and_later_ones_wait_again() {
         // Each entry is a write of its own.
         let mut log = LogQueue::new(1);
-        log.yielding = Yielding::Briefly;
+        log.pacing = WritePacing::Delay;
         let entry_write = |seq| LogWrite { hard_state: None, ..write(seq, (1, seq), 1) };
         (1..=3).for_each(|seq| log.push(entry_write(seq)));
         assert!(log.next_work(Time::ZERO).is_none());
@@ -430,7 +432,7 @@ mod tests {
             log.finished(later, report, Duration::ZERO);
         }
         assert!(log.next_work(later).is_none());
-        log.yielding = Yielding::Fully;
+        log.pacing = WritePacing::Block;
         assert!(!matches!(log.next_work(later + MAX_HOLD), Some(LogWork::Write { .. })));
     }
 

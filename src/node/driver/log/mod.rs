@@ -31,7 +31,7 @@ use crate::storage::Memo;
 
 pub use self::archive::ArchiveWatch;
 pub(crate) use self::file_queue::{FileQueue, Held, STEP_BYTES};
-pub(crate) use self::log_queue::{STALLED, Yielding};
+pub(crate) use self::log_queue::{STALLED, WritePacing};
 pub(crate) use self::monitor::{STALLED_COMMIT, sync_problem};
 pub(crate) use self::read_queue::{DiskRead, Reader, Source};
 pub(crate) use self::recent::Recent;
@@ -155,11 +155,11 @@ impl Log {
     }
 
     /// Gives the log thread its next work, if it is idle. Returns whether it has got any.
-    pub(crate) fn begin_write(&mut self, core: &mut Core, yielding: Yielding) -> bool {
+    pub(crate) fn begin_write(&mut self, core: &mut Core, pacing: WritePacing) -> bool {
         if core.is_closing() {
             self.writes.stop();
         }
-        self.writes.yielding = yielding;
+        self.writes.pacing = pacing;
         let Some(work) = self.writes.next_work(core.now()) else { return false };
         self.monitor.log_begun(core.now());
         core.output(DriverOutput::Log(work));

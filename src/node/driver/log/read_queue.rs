@@ -23,17 +23,17 @@ pub(crate) enum Reader {
     /// A client that downloads a snapshot.
     Client { client: ClientId, request: u64 },
     /// A damaged node that repairs its log.
-    Borrower(Borrower),
+    LogFetch(LogFetch),
 }
 
-/// A node that has lost entries and asks for them as a client.
+/// The request of an archiver, or of a node that has lost entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Borrower {
+pub(crate) struct LogFetch {
     pub(crate) client: ClientId,
     pub(crate) request: u64,
     /// The entry before the wanted ones.
     pub(crate) prev: LogId,
-    /// The borrower wants entries only from a log that holds this one.
+    /// The node wants entries only from a log that holds this one.
     pub(crate) until: Option<LogId>,
 }
 
@@ -80,7 +80,7 @@ impl ReadQueue {
                 self.for_peers.retain(|old| old.peer() != Some(peer) || !replaces(old));
                 self.for_peers.push_back(read);
             }
-            Reader::Client { .. } | Reader::Borrower(_) => self.for_clients.push_back(read),
+            Reader::Client { .. } | Reader::LogFetch(_) => self.for_clients.push_back(read),
         }
     }
 

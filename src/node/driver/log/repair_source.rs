@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Log;
-use super::read_queue::{Borrower, DiskRead, Reader, Source};
+use super::read_queue::{DiskRead, LogFetch, Reader, Source};
 use crate::model::{Batch, LogId};
 use crate::node::driver::clients::{Clients, RequestRefusal};
 use crate::node::driver::core::{ClientId, Core};
@@ -38,7 +38,7 @@ impl Log {
             send_log_part(core, clients, client, request, Some(prev), Bytes::new());
             return Ok(false);
         }
-        let reader = Reader::Borrower(Borrower { client, request, prev, until });
+        let reader = Reader::LogFetch(LogFetch { client, request, prev, until });
         let source = Source::Entries { first, last };
         self.files.read(DiskRead { reader, source, max_bytes: PART_BYTES });
         Ok(true)
@@ -46,8 +46,13 @@ impl Log {
 }
 
 /// Sends the entries that were read. `None` if the log on disk doesn't hold them.
-pub(super) fn lend(core: &Core, clients: &mut Clients, borrower: Borrower, batch: Option<&Batch>) {
-    let Borrower { client, request, prev, until } = borrower;
+pub(super) fn send_fetched(
+    core: &Core,
+    clients: &mut Clients,
+    fetch: LogFetch,
+    batch: Option<&Batch>,
+) {
+    let LogFetch { client, request, prev, until } = fetch;
     // The log may have changed since the read began. The reply must describe one state of it.
     let is_held = |batch: &Batch| core.raft().id(batch.last().index) == Some(batch.last());
     let held = first_held(core, &[prev], until).filter(|_| batch.is_none_or(is_held));
@@ -56,8 +61,8 @@ pub(super) fn lend(core: &Core, clients: &mut Clients, borrower: Borrower, batch
 }
 
 /// The entries can't be read. The answer is the same as if the log didn't hold them.
-pub(super) fn lend_nothing(core: &Core, clients: &mut Clients, borrower: Borrower) {
-    send_log_part(core, clients, borrower.client, borrower.request, None, Bytes::new());
+pub(super) fn send_no_entries(core: &Core, clients: &mut Clients, fetch: LogFetch) {
+    send_log_part(core, clients, fetch.client, fetch.request, None, Bytes::new());
 }
 
 /// The first of `candidates` that the log holds. `None` if it doesn't hold `until`.

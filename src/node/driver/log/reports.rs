@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Log;
 use super::log_queue::Finished;
 use super::read_queue::{Reader, Source};
-use super::repair_source::{lend, lend_nothing};
+use super::repair_source::{send_fetched, send_no_entries};
 use crate::model::{Batch, Index, LogId};
 use crate::node::advice::with_advice;
 use crate::node::driver::clients::{Clients, RequestRefusal};
@@ -125,7 +125,7 @@ impl Log {
         match self.files.read_done(ticket).reader {
             Reader::Machine => return Some(FileResult::Entries(batch)),
             Reader::Peer { peer, ticket } => self.read_for_peer_done(core, peer, ticket, batch),
-            Reader::Borrower(borrower) => lend(core, clients, borrower, Some(&batch)),
+            Reader::LogFetch(fetch) => send_fetched(core, clients, fetch, Some(&batch)),
             Reader::Client { .. } => unreachable!("clients read only snapshots"),
         }
         None
@@ -140,7 +140,7 @@ impl Log {
     ) -> Option<FileResult> {
         let read = self.files.read_done(ticket);
         match (read.reader, read.source) {
-            (Reader::Borrower(borrower), _) => lend(core, clients, borrower, None),
+            (Reader::LogFetch(fetch), _) => send_fetched(core, clients, fetch, None),
             (Reader::Machine, Source::Entries { first, .. }) => {
                 return Some(FileResult::EntriesMissing(first));
             }
@@ -162,9 +162,9 @@ impl Log {
         error: &StorageError,
     ) {
         match self.files.read_done(ticket).reader {
-            Reader::Borrower(borrower) => {
+            Reader::LogFetch(fetch) => {
                 self.monitor.bad_read_for_client(core, error);
-                lend_nothing(core, clients, borrower);
+                send_no_entries(core, clients, fetch);
             }
             Reader::Client { client, request } => {
                 self.monitor.bad_read_for_client(core, error);

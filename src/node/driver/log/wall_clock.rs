@@ -61,7 +61,7 @@ impl Log {
         self.wall_clock.reading = Some((now, wall));
     }
 
-    /// Proposes the next offset that the log lacks. Returns whether there was one.
+    /// Proposes the next offset that the log lacks. No job may hold the log. Returns whether there was one.
     pub(crate) fn record_clock_offset(&mut self, core: &mut Core, machine: &dyn Service) -> bool {
         let Some(offset) = self.wall_clock.unrecorded.front() else { return false };
         if !self.may_record_offsets(core, machine) || core.is_stopping() {

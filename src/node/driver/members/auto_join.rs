@@ -9,7 +9,7 @@ use super::Members;
 use super::changes::goal_with_present_addresses;
 use crate::identity::remedy::{other_change, unfinished_change};
 use crate::model::{Member, MemberInfo, MemberRole, NodeId};
-use crate::node::driver::core::{Asked, Core, Notice, OWN};
+use crate::node::driver::core::{Core, Notice, OWN, TokenKind};
 use crate::raft::{Input, Status};
 
 /// How long a member must have been silent before another directory may take its place. A running node
@@ -66,7 +66,7 @@ impl Members {
 
         let (expected, configuration) = status.configuration;
         let members = goal_with(core, applicant)?;
-        let token = Asked::Change(OWN).token();
+        let token = TokenKind::Change(OWN).token();
         core.handle(Input::ChangeMembers { token, expected, members });
         let (index, _) = core.raft().configuration();
         if index == expected {
@@ -80,7 +80,7 @@ impl Members {
     }
 
     /// Whether this node leads, has long heard nobody with the number `node`, and commits without that member.
-    pub(crate) fn does_without(&self, core: &mut Core, node: NodeId) -> bool {
+    pub(crate) fn can_spare_member(&self, core: &mut Core, node: NodeId) -> bool {
         core.handle(Input::Clock);
         core.raft().has_quorum_without(node)
             && self.check_silence_of(core, &core.raft().status(), node).is_ok()

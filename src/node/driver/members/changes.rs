@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Members;
 use crate::model::{Member, MemberInfo, MemberRole, Time};
 use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{Asked, Core, OWN, Waiter};
+use crate::node::driver::core::{Core, OWN, TokenKind, Waiter};
 use crate::node::driver::replica::Replica;
 use crate::raft::{Input, PeerStatus, Refusal, Token};
 use crate::wire::StorageKind;
@@ -18,7 +18,7 @@ impl Members {
     /// Returns the token for an operator's change. The answer comes when the first configuration of the change is
     /// committed. From then on the cluster completes the change under any leader, and the status shows its progress.
     pub(crate) fn await_change(&mut self, waiter: Waiter) -> Token {
-        Asked::Change(self.changes.ask(waiter)).token()
+        TokenKind::Change(self.changes.ask(waiter)).token()
     }
 
     /// The core has begun a change, or found it needless. Returns its client, unless it is the node's own.
@@ -39,17 +39,17 @@ impl Members {
                 waiter.request,
                 &RequestRefusal::of_core(reason, core),
             ),
-            None => self.check_arrivals_later(core.now()),
+            None => self.delay_arrivals_check(core.now()),
         }
     }
 
     /// A member may have arrived: the leader checks in this turn.
-    pub(crate) fn check_arrivals(&mut self) {
+    pub(crate) fn schedule_arrivals_check(&mut self) {
         self.check_arrivals_at = Some(Time::ZERO);
     }
 
     /// The leader checks again after a while.
-    pub(crate) fn check_arrivals_later(&mut self, now: Time) {
+    pub(crate) fn delay_arrivals_check(&mut self, now: Time) {
         self.check_arrivals_at = Some(now + ARRIVALS_INTERVAL);
     }
 
@@ -71,10 +71,10 @@ impl Members {
         if let Some(input) = found {
             core.handle(input);
             // There may be others.
-            self.check_arrivals_later(core.now());
+            self.delay_arrivals_check(core.now());
         } else if running_nodes(core).any(|(member, at)| has_successor_at(core, member, at)) {
             // It may turn out to have returned.
-            self.check_arrivals_later(core.now());
+            self.delay_arrivals_check(core.now());
         }
     }
 }
@@ -86,7 +86,7 @@ fn configure_arrival(core: &Core) -> Option<Input> {
         members.any(|info| info.incarnation.is_none())
     };
     let (member, address) = core.peers().connected().find(|(member, _)| vacant(*member))?;
-    let token = Asked::Change(OWN).token();
+    let token = TokenKind::Change(OWN).token();
     Some(Input::FillVacancy { token, member, address: address.to_owned() })
 }
 
@@ -101,7 +101,7 @@ fn change_for_arrivals(core: &Core) -> Option<Input> {
             replace_incarnation(core, &mut members, member, address);
         }
     }
-    let token = Asked::Change(OWN).token();
+    let token = TokenKind::Change(OWN).token();
     let differs = members != configuration.goal();
     differs.then_some(Input::ChangeMembers { token, expected, members })
 }

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 
 use super::Members;
-use crate::identity::claimants::Claimants;
+use crate::identity::claimants::{Claim, Claimants};
 use crate::identity::remedy::{describe_set_aside, remedy_for_lost_member};
-use crate::model::{Member, MemberInfo, MemberRole, NodeId};
+use crate::model::{Member, MemberInfo, MemberRole, NodeId, Time};
 use crate::node::driver::core::Core;
 use crate::storage::SetAside;
 use crate::wire::HealthReason;
 
 /// What `health` reports of it.
 #[derive(Debug, Default)]
-pub(crate) struct IdentityFindings {
+pub(super) struct IdentityFindings {
     /// The members that were last seen without their data. Such a node may exit at the first refusal, so only the
     /// one that has refused it can tell.
     lost_members: BTreeMap<Member, Loss>,
-    pub(crate) claimants: Claimants,
+    claimants: Claimants,
     /// Why this node is suspended, if it is.
-    pub(crate) suspension: Option<String>,
-    pub(crate) set_aside: Vec<SetAside>,
+    suspension: Option<String>,
+    set_aside: Vec<SetAside>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,8 +29,27 @@ pub(crate) enum Loss {
 }
 
 impl Members {
-    pub(crate) const fn identity_findings(&mut self) -> &mut IdentityFindings {
-        &mut self.identity
+    /// A second node uses the number of a member. Returns the health problem, if it is new.
+    pub(crate) fn note_claimant(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        claim: Claim,
+        place: &str,
+    ) -> Option<HealthReason> {
+        self.identity.claimants.note(now, node, claim, place)
+    }
+
+    pub(crate) const fn is_suspended(&self) -> bool {
+        self.identity.suspension.is_some()
+    }
+
+    pub(crate) fn note_suspension(&mut self, reason: Option<String>) {
+        self.identity.suspension = reason;
+    }
+
+    pub(crate) fn note_set_aside(&mut self, folders: Vec<SetAside>) {
+        self.identity.set_aside = folders;
     }
 
     pub(crate) fn set_aside(&self) -> &[SetAside] {

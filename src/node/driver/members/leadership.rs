@@ -5,7 +5,7 @@ use std::mem;
 use super::{Members, Waiters};
 use crate::model::{Member, NodeId, Term, Time};
 use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{Asked, Core, OWN, PREFERRED, Waiter};
+use crate::node::driver::core::{Core, OWN, PREFERRED, TokenKind, Waiter};
 use crate::raft::{Input, Refusal, RoleKind};
 use crate::wire::ReplyBody;
 
@@ -91,7 +91,7 @@ impl Members {
 
     /// Transfers leadership for a client.
     pub(crate) fn transfer(&mut self, core: &mut Core, waiter: Waiter, to: Option<NodeId>) {
-        let token = Asked::Transfer(self.leadership.transfers.ask(waiter)).token();
+        let token = TokenKind::Transfer(self.leadership.transfers.ask(waiter)).token();
         core.handle(Input::Transfer { token, to, reason: "a client asked for it" });
     }
 

@@ -86,7 +86,7 @@ impl Members {
         }
         // The proposal may be lost, so the leader checks until its own level is applied.
         if present < core.about().feature_level {
-            self.check_arrivals_later(core.now());
+            self.delay_arrivals_check(core.now());
         }
     }
 

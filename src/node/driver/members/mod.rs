@@ -12,6 +12,7 @@ mod preference;
 
 use std::collections::BTreeMap;
 
+use self::identity::IdentityFindings;
 use self::leadership::Leadership;
 use self::levels::Levels;
 use self::preference::Preference;
@@ -19,7 +20,7 @@ use super::core::{Core, Waiter, earliest};
 use crate::model::{Member, Time};
 
 pub(crate) use self::auto_join::{Applicant, JoinRefusal};
-pub(crate) use self::identity::{IdentityFindings, Loss, is_still_joining};
+pub(crate) use self::identity::{Loss, is_still_joining};
 
 #[derive(Debug)]
 pub(crate) struct Members {
@@ -51,12 +52,12 @@ impl Members {
     pub(crate) fn peer_connected(&mut self, core: &mut Core, peer: Member) {
         self.forget_loss(peer);
         self.announce_leader(core, Some(peer));
-        self.check_arrivals();
+        self.schedule_arrivals_check();
     }
 
     pub(crate) fn peer_disconnected(&mut self, peer: Member) {
         self.note_unsteady(peer);
-        self.check_arrivals();
+        self.schedule_arrivals_check();
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::Members;
 use crate::model::{Member, NodeId, Time};
-use crate::node::driver::core::{Asked, Core, PREFERRED};
+use crate::node::driver::core::{Core, PREFERRED, TokenKind};
 use crate::raft::{Input, Status};
 
 /// For how many election timeouts a node must have kept up.
@@ -141,7 +141,7 @@ impl Members {
             status.transferring.is_some() || status.change.is_some() || core.is_stopping();
         if !is_busy && let Some(successor) = self.preferred_successor(core) {
             self.preference.chosen = Some(successor);
-            let token = Asked::Transfer(PREFERRED).token();
+            let token = TokenKind::Transfer(PREFERRED).token();
             let reason = "the other node has a higher priority";
             core.handle(Input::Transfer { token, to: Some(successor), reason });
         }

@@ -119,7 +119,7 @@ impl Applying {
     }
 
     /// Whether entries are left that were in the log when the node started.
-    pub(super) fn is_catching_up(&self) -> bool {
+    pub(super) fn is_replaying(&self) -> bool {
         self.applied < self.last_at_start
     }
 }

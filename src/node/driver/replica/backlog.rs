@@ -114,8 +114,8 @@ impl Replica {
     }
 
     /// Whether entries are left that were in the log when the node started.
-    pub(crate) fn is_catching_up(&self) -> bool {
-        self.applying.is_catching_up()
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.applying.is_replaying()
     }
 
     /// How far the replay is, while it lasts.

@@ -215,7 +215,7 @@ impl Replica {
     pub(crate) fn propose_checkpoint(&mut self, core: &mut Core, log: &Log, is_snapshot_due: bool) {
         let due = match is_snapshot_due {
             true => self.checkpoints.propose_for_snapshot(),
-            false => self.checkpoints.propose(core.now(), || next_expiry(core, &*self.machine)),
+            false => self.checkpoints.propose(core.now(), || due_at(core, &*self.machine)),
         };
         let Some(checkpoint) = due else { return };
         let mut payload = BytesMut::new();
@@ -232,7 +232,7 @@ impl Replica {
     }
 
     pub(crate) fn checkpoint_deadline(&self, core: &Core) -> Option<Time> {
-        self.checkpoints.deadline(|| next_expiry(core, self.machine()))
+        self.checkpoints.deadline(|| due_at(core, self.machine()))
     }
 
     pub(crate) const fn latest_checkpoint(&self) -> Option<CheckpointReport> {
@@ -301,7 +301,7 @@ impl Replica {
 }
 
 /// When the next key or session expires, by the clock of this leader.
-fn next_expiry(core: &Core, machine: &dyn Service) -> Option<Time> {
+fn due_at(core: &Core, machine: &dyn Service) -> Option<Time> {
     let left = machine.due()?.0.saturating_sub(core.raft().log_time().0);
     Some(core.now() + Duration::from_nanos(left))
 }

@@ -1,7 +1,7 @@
 //! The state machine, and the writes and reads that wait until it has applied an entry.
 //!
 //! It guards linearizability: committed entries are applied once and in order, a write is done only if its own entry
-//! was applied, and a read waits for its read index. Other parts only look at the machine.
+//! was applied, and a read waits for its read index. No other part can change the data.
 
 mod addressee;
 mod apply;

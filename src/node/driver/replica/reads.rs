@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use super::Replica;
 use crate::model::{Index, LogTime};
 use crate::node::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::node::driver::core::{Asked, ClientId, Core};
+use crate::node::driver::core::{ClientId, Core, TokenKind};
 use crate::raft::Input;
 use crate::wire::Consistency;
 
@@ -46,7 +46,7 @@ impl Replica {
     /// Asks the core for one read index for the reads of this turn. Returns whether there were any.
     pub(crate) fn request_read_index(&mut self, core: &mut Core) -> bool {
         let Some((number, by_lease)) = self.reads.close_group() else { return false };
-        core.handle(Input::Read { token: Asked::Read(number).token(), by_lease });
+        core.handle(Input::Read { token: TokenKind::Read(number).token(), by_lease });
         true
     }
 

@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     pub(crate) bytes: usize,
-    /// The part of it that is free in the account, and so may stay with the reply.
+    /// The part of it that other replies don't hold, and so may stay with the reply.
     pub(crate) free_bytes: usize,
     /// Whether a request that doesn't fit may get more later, so that it mustn't be refused for good.
     pub(crate) may_grow: bool,

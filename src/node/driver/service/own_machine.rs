@@ -25,7 +25,7 @@ use crate::node::driver::core::{Halt, Limits};
 use crate::wire::RequestBody;
 
 /// What only the service of a program's own machine has. The event loop must leave `apply`, `commit`, `image` and
-/// the machine's queries to jobs.
+/// the machine's queries to the executor thread.
 pub(crate) trait OwnMachine: Service {
     /// A copy of the sessions, users and settings that refers to the same machine. Once it has applied an entry, it
     /// must replace the original.

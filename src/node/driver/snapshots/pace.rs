@@ -10,7 +10,7 @@
 //! | more than it has earned | doesn't pause | waits for the next steps |
 //!
 //! One long write can put the log in debt for many steps. So the log lets its entries go after a
-//! [short time](crate::node::driver::log::Yielding), and the debt slows the following ones down.
+//! [short time](crate::node::driver::log::WritePacing), and the debt slows the following ones down.
 //!
 //! Writes also cost memory: they copy the pages that the snapshot has yet to write, and each step frees
 //! only the pages that it has written. While those copies show in the size of the process, writes have to

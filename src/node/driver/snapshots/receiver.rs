@@ -104,7 +104,8 @@ impl Snapshots {
     }
 
     /// Begins to load once the old data and log are freed, since the file thread won't do that during the load.
-    /// A snapshot that is being written still holds the data. The log goes when its reset is durable.
+    /// A snapshot that is being written still holds the data. So would a job, so the executor must be idle.
+    /// The log goes when its reset is durable.
     pub(crate) fn begin_load_in_place(&mut self, core: &Core, log: &mut Log, replica: &Replica) {
         if let Some(load) = &mut self.in_place
             && !load.has_begun

@@ -40,6 +40,9 @@ impl Snapshots {
 
     /// Begins the reads that were held back if the dispute has ended.
     pub(crate) fn release_undisputed(&mut self, files: &mut FileQueue, replica: &Replica) {
+        if self.held_back.is_empty() {
+            return;
+        }
         for (peer, (snapshot, read)) in mem::take(&mut self.held_back) {
             self.read_chunk_for_peer(files, replica, peer, snapshot, read);
         }

@@ -45,7 +45,7 @@ impl Snapshots {
         // A replay can't be slowed down like clients. It would copy most pages of the image, which costs
         // memory and time.
         let is_large = replica.treats_as_large() || self.schedule.data_bytes() >= LARGE_STATE_BYTES;
-        if replica.is_catching_up() && (is_large || lacks_memory) {
+        if replica.is_replaying() && (is_large || lacks_memory) {
             return self.schedule.postpone(core.now());
         }
         if !self.schedule.begin(last.index, time, core.now()) {
