@@ -4,25 +4,18 @@
 use std::time::Duration;
 
 use super::Endpoint;
+use super::backoff::{Backoff, Growth};
 use crate::model::Term;
-
-/// The first pause after all endpoints were tried without success. Each further one is a quarter
-/// longer: a client that waits for an election asks again before it has waited half as long again.
-/// Pauses for a busy node double instead, to spare it.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-
-/// The longest pause.
-const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// After this many answers in a row that any node could have given, the client moves on to the next node.
 /// So clients spread over all nodes again after one was down and theirs moved away.
-const STAY: u32 = 1 << 16;
+const REBALANCE_AFTER_ANSWERS: u32 = 1 << 16;
 
 /// Decides which node to ask next.
 ///
 /// It follows a hint only once for each term until a node answers. So two nodes that name each
 /// other can't send a client in circles, and neither can a node that doesn't know yet that it was
-/// replaced as the leader. After each round without success there is a pause, longer each time.
+/// replaced as the leader. After each round without success it backs off exponentially.
 #[derive(Clone, Debug)]
 pub struct Finder {
     endpoints: Vec<Endpoint>,
@@ -33,16 +26,14 @@ pub struct Finder {
     turn: usize,
     stride: usize,
     /// The node to ask next, out of turn.
-    next: Option<Endpoint>,
+    preferred: Option<Endpoint>,
     /// The term of the last hint that was followed.
-    followed: Option<Term>,
+    hint_term: Option<Term>,
     /// How many nodes were asked without success since the last pause.
-    in_vain: usize,
+    attempts_in_round: usize,
     /// How many answers in a row any node could have given, since the client last moved on to the next node.
     served: u32,
-    /// The longest that the next pause may be.
-    pause: Duration,
-    chance: u64,
+    backoff: Backoff,
 }
 
 /// What to do next.
@@ -72,103 +63,93 @@ impl Finder {
             fixed,
             turn: turn as usize,
             stride: if is_backward { count - 1 } else { 1 },
-            next: None,
-            followed: None,
-            in_vain: 0,
+            preferred: None,
+            hint_term: None,
+            attempts_in_round: 0,
             served: 0,
-            pause: FIRST_PAUSE,
-            chance: seed,
+            backoff: Backoff::new(seed),
         }
     }
 
     pub(super) fn step(&mut self) -> Step {
-        if let Some(endpoint) = self.next.take() {
+        if let Some(endpoint) = self.preferred.take() {
             return Step::Ask(endpoint);
         }
-        if self.in_vain >= self.endpoints.len() {
-            return Step::Pause(self.lengthen_pause(self.pause / 4));
+        if self.attempts_in_round >= self.endpoints.len() {
+            return Step::Pause(self.back_off(Growth::ByQuarter));
         }
         let endpoint = self.endpoints[self.turn].clone();
         self.turn = (self.turn + self.stride) % self.endpoints.len();
-        self.in_vain += 1;
+        self.attempts_in_round += 1;
         Step::Ask(endpoint)
     }
 
     /// The node that was asked isn't the leader. It may have named the leader.
     pub(super) fn redirected(&mut self, hint: Option<(Term, Endpoint)>) {
         let Some((term, endpoint)) = hint else { return };
-        if self.fixed || self.followed.is_some_and(|followed| term <= followed) {
+        if self.fixed || self.hint_term.is_some_and(|hint_term| term <= hint_term) {
             return;
         }
-        self.followed = Some(term);
+        self.hint_term = Some(term);
         let known = self.endpoints.iter().find(|known| known.address == endpoint.address);
-        self.next = Some(known.cloned().unwrap_or(endpoint));
+        self.preferred = Some(known.cloned().unwrap_or(endpoint));
     }
 
     /// The node that was asked has answered properly: it stays the first choice.
     pub(super) fn found(&mut self, endpoint: &Endpoint) {
         self.served = 0;
-        if self.next.as_ref() != Some(endpoint) {
-            self.next = Some(endpoint.clone());
+        if self.preferred.as_ref() != Some(endpoint) {
+            self.preferred = Some(endpoint.clone());
         }
         // If it falls silent, it has the last turn: asking it again would cost another timeout.
-        if let Some(at) = self.endpoints.iter().position(|it| it.address == endpoint.address) {
+        if let Some(at) = self.endpoints.iter().position(|known| known.address == endpoint.address)
+        {
             self.turn = (at + self.stride) % self.endpoints.len();
         }
-        self.followed = None;
-        self.in_vain = 0;
-        self.pause = FIRST_PAUSE;
+        self.hint_term = None;
+        self.attempts_in_round = 0;
+        self.backoff.reset();
     }
 
     /// The node that was asked has answered a request that any node could have answered.
     pub(super) fn served(&mut self, endpoint: &Endpoint) {
         let served = self.served + 1;
         self.found(endpoint);
-        self.served = served % STAY;
-        if served == STAY {
-            self.next = None;
+        self.served = served % REBALANCE_AFTER_ANSWERS;
+        if served == REBALANCE_AFTER_ANSWERS {
+            self.preferred = None;
         }
     }
 
     /// The node that was the first choice has failed: the others are asked first.
     pub(super) fn lost(&mut self) {
-        self.next = None;
+        self.preferred = None;
     }
 
     /// There is another way to the node that couldn't be reached, so it is asked again at once.
-    pub(super) fn again(&mut self, endpoint: &Endpoint) {
-        self.next = Some(endpoint.clone());
+    pub(super) fn retry_at_once(&mut self, endpoint: &Endpoint) {
+        self.preferred = Some(endpoint.clone());
     }
 
     /// The node that was asked can't do it now but may soon: it is asked again after this pause.
     pub(super) fn busy(&mut self, endpoint: &Endpoint) -> Duration {
-        self.next = Some(endpoint.clone());
-        self.lengthen_pause(self.pause)
+        self.preferred = Some(endpoint.clone());
+        self.back_off(Growth::Double)
     }
 
-    fn lengthen_pause(&mut self, by: Duration) -> Duration {
-        let longest = self.pause;
-        self.pause = (longest + by).min(MAX_PAUSE);
-        self.in_vain = 0;
+    /// Ends a round of attempts, and returns the pause before the next one.
+    fn back_off(&mut self, growth: Growth) -> Duration {
+        self.attempts_in_round = 0;
         // The node that was named before may have been elected meanwhile.
-        self.followed = None;
-        self.jittered(longest)
-    }
-
-    /// A random duration between half of `longest` and all of it, from the generator splitmix64.
-    fn jittered(&mut self, longest: Duration) -> Duration {
-        self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.chance;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^= mixed >> 31;
-        longest / 2 + (longest / 2) * (mixed >> 56) as u32 / 255
+        self.hint_term = None;
+        self.backoff.next_pause(growth)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::backoff::{FIRST_PAUSE, MAX_PAUSE};
 
     fn endpoint(port: u16) -> Endpoint {
         Endpoint::parse(&format!("10.0.0.1:{port}")).unwrap()
@@ -254,7 +235,7 @@ mod tests {
     fn a_client_with_many_reads_moves_on_in_the_end() {
         let mut finder = finder();
         assert_eq!(asked(&mut finder), 1);
-        for _ in 1..STAY {
+        for _ in 1..REBALANCE_AFTER_ANSWERS {
             finder.served(&endpoint(1));
             assert_eq!(asked(&mut finder), 1);
         }
@@ -266,7 +247,7 @@ mod tests {
     fn a_client_that_also_needs_the_leader_stays_there() {
         let mut finder = finder();
         assert_eq!(asked(&mut finder), 1);
-        for _ in 0..STAY {
+        for _ in 0..REBALANCE_AFTER_ANSWERS {
             finder.found(&endpoint(1));
             finder.served(&endpoint(1));
             assert_eq!(asked(&mut finder), 1);

@@ -42,6 +42,7 @@ mod access_files;
 mod ask;
 #[cfg(feature = "tokio")]
 mod asynchronous;
+mod backoff;
 mod blocking;
 mod call;
 mod channel;

@@ -28,6 +28,7 @@ mod permission_entries;
 mod restored;
 mod snapshot;
 mod span;
+mod splitmix;
 mod time;
 
 pub use batch::BatchError;
@@ -60,6 +61,7 @@ pub use self::{
     permission_entries::PermissionEntries,
     restored::Restored,
     span::{Span, TermRun},
+    splitmix::SplitMix64,
 };
 
 /// What a node must remember across restarts: its term and its vote in that term (paper, figure 2),

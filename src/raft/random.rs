@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-/// The generator splitmix64. It is small, and good enough to spread timeouts.
+use crate::model::SplitMix64;
+
+/// Draws the durations that spread timeouts.
 #[derive(Clone, Debug)]
-pub(super) struct Random(u64);
+pub(super) struct Random(SplitMix64);
 
 impl Random {
     pub(super) const fn new(seed: u64) -> Random {
-        Random(seed)
+        Random(SplitMix64::new(seed))
     }
 
     /// A duration from `least` to `most`, both included, in whole nanoseconds.
@@ -16,15 +18,8 @@ impl Random {
         let nanoseconds = |duration: Duration| u64::try_from(duration.as_nanos());
         let least = nanoseconds(least).unwrap_or(u64::MAX);
         let width = nanoseconds(most).unwrap_or(u64::MAX).saturating_sub(least);
-        let drawn = u128::from(self.next()) * (u128::from(width) + 1);
+        let drawn = u128::from(self.0.next_u64()) * (u128::from(width) + 1);
         Duration::from_nanos(least.saturating_add((drawn >> 64) as u64))
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 }
 

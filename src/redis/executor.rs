@@ -30,7 +30,6 @@ use super::keyspace::{
 };
 use super::notifications::Notifications;
 use super::parts::{LongReply, ReadAnswer, ReplyParts};
-use super::random::Random;
 use super::reserves::{Footprint, Spare};
 use super::stop::{Halt, NO_MEMORY, NOT_PERMITTED, Result, Stop};
 use super::table::find;
@@ -38,7 +37,7 @@ use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions
 use crate::kv::effect::{EXECUTED_ANSWER, PATCH_LEVEL};
 use crate::kv::execution::can_remember;
 use crate::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
-use crate::model::{Index, LogId, LogTime, Term};
+use crate::model::{Index, LogId, LogTime, SplitMix64, Term};
 
 /// What a batch may use on the executor thread, and so the most for one call. It is about a second of work.
 const FULL_BUDGET: Budget =
@@ -257,7 +256,7 @@ impl<'a> Keyspace<'a> {
             room: Room::new(environment.memory_bytes, store_bytes),
             removals: Removals::default(),
             omission: Omission::default(),
-            random: Cell::new(Random(batch.seed)),
+            random: Cell::new(SplitMix64::new(batch.seed)),
         }
     }
 

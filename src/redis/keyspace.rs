@@ -32,7 +32,6 @@ use super::executor::{Environment, Reporter};
 use super::expiry::Left;
 use super::link::Topic;
 use super::notifications::{Notifications, OMISSION_CHANNEL};
-use super::random::Random;
 use super::reserves::Footprint;
 use super::stop::{Halt, Result, Stop};
 use super::words::check_key;
@@ -40,7 +39,7 @@ use super::{Batch, Database, Reply, Wait, glob};
 use crate::kv::effect::EffectLog;
 use crate::kv::living::Living;
 use crate::kv::{Effect, KeyEnd, KeyRange, Map, MapKind, Right, Store, Typed};
-use crate::model::{Index, LogTime};
+use crate::model::{Index, LogTime, SplitMix64};
 
 /// The most changes of an entry. Every node applies them in one turn, in less than 0.1 s.
 pub(super) const MAX_CHANGES: usize = 150_000;
@@ -139,7 +138,7 @@ pub(super) struct Keyspace<'a> {
     pub(super) budget: Cell<Budget>,
     pub(super) room: Room,
     /// The state of [`Keyspace::random_below`].
-    pub(super) random: Cell<Random>,
+    pub(super) random: Cell<SplitMix64>,
 
     // The executor resets the remaining fields at the beginning of each call.
     /// The client's database. `SELECT` changes it for the rest of a transaction or script.
@@ -216,7 +215,7 @@ impl Keyspace<'_> {
     /// A random number below `end`, which isn't 0.
     pub(super) fn random_below(&self, end: usize) -> usize {
         let mut random = self.random.get();
-        let number = random.below(end);
+        let number = random.below(end as u64) as usize;
         self.random.set(random);
         number
     }

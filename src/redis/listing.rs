@@ -11,10 +11,10 @@ use bytes::Bytes;
 use super::Reply;
 use super::keyspace::{Keyspace, Target};
 use super::parts::{LongReply, PART_BYTES, Source};
-use super::random::Random;
 use super::reply::Shape;
 use super::stop::{Result, Stop};
 use crate::kv::{Map, Typed};
+use crate::model::SplitMix64;
 
 /// One item of a reply. It borrows from the store.
 #[derive(Clone, Copy)]
@@ -50,7 +50,7 @@ pub(super) enum Ranks {
     Drawn {
         among: Range<usize>,
         count: usize,
-        random: Random,
+        random: SplitMix64,
     },
 }
 
@@ -71,7 +71,7 @@ impl Ranks {
             Ranks::Chosen(ranks) => map.nth(ranks.next()?),
             Ranks::Drawn { among, count, random } => {
                 *count = count.checked_sub(1)?;
-                map.nth(among.start + random.below(among.len()))
+                map.nth(among.start + random.below(among.len() as u64) as usize)
             }
         })
     }

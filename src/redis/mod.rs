@@ -25,7 +25,6 @@ pub mod notifications;
 mod number;
 mod parts;
 mod prefixes;
-mod random;
 mod reply;
 mod reply_codec;
 pub mod report;

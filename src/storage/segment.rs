@@ -2,7 +2,7 @@
 
 use bytes::BufMut;
 
-use crate::model::{Boot, ByteReader, Index, LogId, Term};
+use crate::model::{Boot, ByteReader, Index, LogId, SplitMix64, Term};
 
 use super::identity::Identity;
 use super::layout::segment_name;
@@ -106,11 +106,9 @@ impl NewSegment {
 pub(super) fn salt(seed: u64, boot: u64, ordinal: u64) -> u64 {
     let mut mixed = seed;
     for part in [boot, ordinal] {
-        // The finalizer of splitmix64: each input bit changes half of the output bits.
-        mixed = mixed.wrapping_add(part.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^= mixed >> 31;
+        let mut random = SplitMix64::new(mixed);
+        random.skip(part);
+        mixed = random.next_u64();
     }
     mixed
 }

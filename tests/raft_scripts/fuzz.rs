@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_node::model::{
-    Boot, Configuration, Incarnation, Index, LogId, Member, MemberInfo, MemberRole, Message, Term,
+    Boot, Configuration, Incarnation, Index, LogId, Member, MemberInfo, MemberRole, Message,
+    SplitMix64, Term,
 };
 use raft_node::raft::{Config, Input, RoleKind, Token};
 
@@ -17,15 +18,16 @@ use super::facts::Facts;
 /// The length of a run, before its faults end.
 const STEPS: usize = 3000;
 
-/// The random number generator splitmix64.
-pub(super) struct Random(pub(super) u64);
+/// The random choices of a run.
+pub(super) struct Random(SplitMix64);
 
 impl Random {
+    pub(super) const fn new(seed: u64) -> Random {
+        Random(SplitMix64::new(seed))
+    }
+
     pub(super) fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
+        self.0.next_u64() % bound
     }
 
     pub(super) fn one_in(&mut self, bound: u64) -> bool {
@@ -92,7 +94,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(seed: u64) -> Cluster {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let count = random.pick(&[1, 2, 3, 3, 3, 4, 5, 5]);
         let joint = count == 5 && random.one_in(2);
         let vacant = if count == 3 && random.one_in(3) { 3 } else { 0 };

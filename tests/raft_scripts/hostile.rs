@@ -235,7 +235,7 @@ fn no_message_ends_the_process() {
     let mut seen = [0_usize; 4];
     let mut installed = 0;
     for seed in 0..150 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let disk = if random.one_in(2) { after_a_snapshot() } else { bootstrapped(&voters(3)) };
         let mut config = config(member(1));
         config.pre_vote = random.one_in(2);
@@ -293,7 +293,7 @@ fn leader(seed: u64) -> Host {
 fn no_answer_about_a_snapshot_ends_the_process_or_the_transfers() {
     let (mut sent, mut lost) = (0, 0);
     for seed in 0..100 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut host = leader(seed);
         for step in 0..300 {
             let mut stranger = Stranger { random: &mut random, host: &host };

@@ -44,7 +44,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
         self.fallback = self.greeting.routes().failed(&self.endpoint, &self.route);
         if self.fallback.is_some() {
-            self.finder.again(&self.endpoint);
+            self.finder.retry_at_once(&self.endpoint);
         }
     }
 }

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::actions::give_the_longest_answer;
 use super::properties::{Seen, TICK, Turn, go_on, steps};
 use super::*;
+use crate::model::SplitMix64;
 
 const PAGE: &str = include_str!("../../../tests/state-vectors.md");
 
@@ -134,7 +135,7 @@ fn an_image_stays_as_it_was_while_the_machine_goes_on() {
 
 #[test]
 fn the_way_to_a_state_leaves_no_trace_in_the_content() {
-    let noise = |number: u64| format!("{}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40);
+    let noise = |number: u64| format!("{}", number.wrapping_mul(SplitMix64::GAMMA) >> 40);
     let keeps = |number: u64| number.is_multiple_of(3);
     let [mut noisy, mut quiet] = [Fed::default(), Fed::default()];
     for number in 0..4000 {

@@ -1,4 +1,4 @@
-//! When and where the node calls other nodes: one attempt at a time for each, with growing pauses
+//! When and where the node calls other nodes: one attempt at a time for each, with exponential backoff
 //! after failures. Only a call to where another member sees the node doesn't wait for the attempt under way.
 
 use std::collections::BTreeMap;
@@ -10,12 +10,12 @@ use crate::config::Address;
 use crate::model::Time;
 
 /// The pause after the first failed call. Each further failure doubles it.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
 
-const MAX_PAUSE: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The first pause after an urgent call. A process that is ending may still accept that one.
-const URGENT_PAUSE: Duration = Duration::from_millis(2);
+const URGENT_BACKOFF: Duration = Duration::from_millis(2);
 
 /// The time between two urgent calls of a node, so that connections that end at once don't make this
 /// node spin.
@@ -44,7 +44,7 @@ pub(crate) enum Source {
 pub(crate) struct Calls {
     calls: BTreeMap<Callee, Call>,
     /// The state of the random generator for the pauses.
-    chance: u64,
+    jitter_state: u64,
 }
 
 #[derive(Debug)]
@@ -55,7 +55,8 @@ struct Call {
     /// The IP addresses of the present host name that are still to be tried, the next one first.
     found: Vec<SocketAddr>,
     state: State,
-    pause: Duration,
+    /// The longest that the pause after the next failure may be.
+    backoff: Duration,
     /// Where the node has last accepted a call.
     reached_at: Option<SocketAddr>,
     /// The earliest time for the next urgent call.
@@ -112,7 +113,7 @@ enum State {
 
 impl Calls {
     pub(crate) fn new(seed: u64) -> Calls {
-        Calls { calls: BTreeMap::new(), chance: seed | 1 }
+        Calls { calls: BTreeMap::new(), jitter_state: seed | 1 }
     }
 
     /// Sets the address that `source` reports for a node, and calls it from now on. If the sources
@@ -123,7 +124,7 @@ impl Calls {
             tried: 0,
             found: Vec::new(),
             state: State::Due(now),
-            pause: SHORTEST_PAUSE,
+            backoff: MIN_BACKOFF,
             reached_at: None,
             urgent_from: Time::ZERO,
             sighted: None,
@@ -132,7 +133,7 @@ impl Calls {
             return;
         }
         call.addresses.insert(source, address.clone());
-        (call.tried, call.pause) = (0, SHORTEST_PAUSE);
+        (call.tried, call.backoff) = (0, MIN_BACKOFF);
         call.found.clear();
         if let State::Due(at) = call.state {
             call.state = State::Due(at.min(now));
@@ -221,7 +222,7 @@ impl Calls {
             && now >= call.urgent_from
         {
             call.state = State::Due(now);
-            call.pause = URGENT_PAUSE;
+            call.backoff = URGENT_BACKOFF;
             // This skips the look-up of the host name.
             call.found = vec![address];
             call.urgent_from = now + URGENT_INTERVAL;
@@ -247,7 +248,7 @@ impl Calls {
     /// The other node has accepted the connection, so the next pause is a short one.
     pub(crate) fn accepted(&mut self, callee: Callee, address: SocketAddr) {
         if let Some(call) = self.calls.get_mut(&callee) {
-            call.pause = SHORTEST_PAUSE;
+            call.backoff = MIN_BACKOFF;
             call.reached_at = Some(address);
         }
     }
@@ -255,13 +256,13 @@ impl Calls {
     /// The host name couldn't be looked up, or the call has failed. The next call follows after a
     /// pause.
     pub(crate) fn failed(&mut self, callee: Callee, now: Time) {
-        let share = self.share();
+        let jitter = self.draw_jitter();
         let Some(call) = self.calls.get_mut(&callee) else { return };
-        // Between half and all of the pause, so that nodes that have lost each other at the same
+        // Between half and all of the backoff, so that nodes that have lost each other at the same
         // time don't call at the same time.
-        let pause = call.pause / 2 + call.pause.mul_f64(share / 2.0);
+        let pause = call.backoff / 2 + call.backoff.mul_f64(jitter / 2.0);
         call.state = State::Due(now + pause);
-        call.pause = (call.pause * 2).min(MAX_PAUSE);
+        call.backoff = (call.backoff * 2).min(MAX_BACKOFF);
         if call.found.is_empty() {
             call.tried += 1;
         }
@@ -278,11 +279,11 @@ impl Calls {
     }
 
     /// A number from 0 to 1 (xorshift).
-    fn share(&mut self) -> f64 {
-        self.chance ^= self.chance << 13;
-        self.chance ^= self.chance >> 7;
-        self.chance ^= self.chance << 17;
-        (self.chance >> 40) as f64 / f64::from(1 << 24)
+    fn draw_jitter(&mut self) -> f64 {
+        self.jitter_state ^= self.jitter_state << 13;
+        self.jitter_state ^= self.jitter_state >> 7;
+        self.jitter_state ^= self.jitter_state << 17;
+        (self.jitter_state >> 40) as f64 / f64::from(1 << 24)
     }
 }
 
@@ -306,7 +307,7 @@ mod tests {
     fn pauses_grow_from_fifty_milliseconds_to_two_seconds_and_are_spread() {
         let (mut calls, callee) = calls();
         let mut now = Time::ZERO;
-        let mut expected = SHORTEST_PAUSE;
+        let mut expected = MIN_BACKOFF;
         for attempt in 0..10 {
             assert_eq!(calls.due(now), Some(callee));
             calls.called(callee, ConnectionId(attempt));
@@ -314,13 +315,13 @@ mod tests {
             calls.ended(ConnectionId(attempt), now);
             let pause = calls.deadline().unwrap().since(now);
             assert!(pause >= expected / 2 && pause <= expected, "{pause:?} of {expected:?}");
-            expected = (expected * 2).min(MAX_PAUSE);
+            expected = (expected * 2).min(MAX_BACKOFF);
             now = calls.deadline().unwrap();
         }
         calls.called(callee, ConnectionId(99));
         calls.accepted(callee, SocketAddr::from(([127, 0, 0, 1], 3111)));
         calls.ended(ConnectionId(99), now);
-        assert!(calls.deadline().unwrap().since(now) <= SHORTEST_PAUSE);
+        assert!(calls.deadline().unwrap().since(now) <= MIN_BACKOFF);
     }
 
     #[test]

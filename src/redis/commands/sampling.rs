@@ -11,9 +11,9 @@ use bytes::Bytes;
 use super::arguments::read_signed_count;
 use super::hashed_names::{NO_PREFIX, all_ranks, show_name, unhashed};
 use crate::kv::{Map, MapKind};
+use crate::model::SplitMix64;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::{Listing, Ranks};
-use crate::redis::random::Random;
 use crate::redis::reply::Shape;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words};
@@ -37,7 +37,7 @@ pub(super) fn random_ranks(
     }
     keyspace.spend(wanted.saturating_mul(DRAW_STEPS))?;
     if may_repeat {
-        let random = Random(keyspace.random_below(usize::MAX) as u64);
+        let random = SplitMix64::new(keyspace.random_below(usize::MAX) as u64);
         return Ok(Ranks::Drawn { among, count: wanted, random });
     }
     keyspace.reserve_items(wanted)?;

@@ -422,7 +422,7 @@ fn what_a_killed_process_left_in_the_cache_is_durable_before_it_counts() {
 #[test]
 fn random_work_with_random_crashes_loses_nothing_that_was_reported() {
     for seed in 0..150 {
-        let mut bits = Bits(seed);
+        let mut bits = Bits::new(seed);
         let mut run = Run::new(&LosableDisk::new());
         for _ in 0..6 {
             run.disk.set_trouble(match bits.next() % 3 {

@@ -15,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use crate::model::SplitMix64;
 use crate::storage::{Access, Disk, DiskFile, Region, StorageError};
 
 /// The unit that survives a power cut as a whole or not at all.
@@ -534,21 +535,21 @@ impl Region for LosableRegion {
 }
 
 /// A sequence of pseudo-random bits.
-pub(super) struct Bits(pub(super) u64);
+pub(super) struct Bits(SplitMix64);
 
 impl Bits {
+    pub(super) const fn new(seed: u64) -> Bits {
+        Bits(SplitMix64::new(seed))
+    }
+
     pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
 
     /// Decides for each change whether it survives. Seed 0 loses everything, seed 1 keeps
     /// everything, other seeds choose.
     pub(super) fn keeper(seed: u64) -> impl FnMut() -> bool {
-        let mut bits = Bits(seed);
+        let mut bits = Bits::new(seed);
         move || match seed {
             0 => false,
             1 => true,

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use raft_node::model::SplitMix64;
+
 use super::faults::DiskFaults;
 use super::file::{FileState, PAGE};
 use super::journal::{Entry, Undo};
@@ -187,7 +189,7 @@ impl State {
 
     /// Adds a number to the hash of everything that happened.
     pub(super) fn note(&mut self, number: u64) {
-        let mixed = (self.trace ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.trace ^ number).wrapping_mul(SplitMix64::GAMMA);
         self.trace = mixed ^ (mixed >> 29);
     }
 

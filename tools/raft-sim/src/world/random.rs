@@ -1,37 +1,35 @@
 //! Random streams. Each purpose has its own, so that a change in one doesn't affect the others.
 
-/// A stream of random numbers that depends only on its seed (SplitMix64).
+use raft_node::model::SplitMix64;
+
+/// A stream of random numbers that depends only on its seed.
 #[derive(Clone, Debug)]
-pub struct Random(u64);
+pub struct Random(SplitMix64);
 
 impl Random {
     /// The stream of `seed` for one purpose.
     pub(crate) fn stream(seed: u64, concern: &str) -> Random {
-        let mut state = seed ^ 0x9e37_79b9_7f4a_7c15;
+        let mut state = seed ^ SplitMix64::GAMMA;
         for byte in concern.bytes() {
             state = (state ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }
-        let mut random = Random(state);
+        let mut random = Random(SplitMix64::new(state));
         random.next();
         random
     }
 
     /// The stream of a disk.
     pub(crate) const fn of_disk(seed: u64) -> Random {
-        Random(seed ^ 0x6a09_e667_f3bc_c909)
+        Random(SplitMix64::new(seed ^ 0x6a09_e667_f3bc_c909))
     }
 
     pub(crate) const fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
 
     /// A number below `bound`, or zero if that is zero.
     pub const fn below(&mut self, bound: u64) -> u64 {
-        ((self.next() as u128 * bound as u128) >> 64) as u64
+        self.0.below(bound)
     }
 
     /// A number from `low` to `high`, both included.

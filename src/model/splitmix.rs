@@ -1,0 +1,63 @@
+//! The pseudo-random generator for everything that must follow from a seed.
+
+/// The generator SplitMix64. It is small and fast, but not fit for secrets. A copy draws the same numbers.
+#[derive(Clone, Copy, Debug)]
+pub struct SplitMix64 {
+    state: u64,
+}
+
+impl SplitMix64 {
+    /// What each draw adds to the state: 2^64 divided by the golden ratio.
+    pub const GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
+
+    /// Equal seeds give equal sequences.
+    #[must_use]
+    pub const fn new(seed: u64) -> SplitMix64 {
+        SplitMix64 { state: seed }
+    }
+
+    /// Draws the next number.
+    #[inline]
+    pub const fn next_u64(&mut self) -> u64 {
+        self.skip(1);
+        let mut mixed = self.state;
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+
+    /// Draws a number below `bound`, or zero if that is zero.
+    #[inline]
+    pub const fn below(&mut self, bound: u64) -> u64 {
+        // Scaling needs no division, unlike a remainder.
+        ((self.next_u64() as u128 * bound as u128) >> u64::BITS) as u64
+    }
+
+    /// Skips `count` numbers, in constant time.
+    #[inline]
+    pub const fn skip(&mut self, count: u64) {
+        self.state = self.state.wrapping_add(count.wrapping_mul(SplitMix64::GAMMA));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The simulator's recorded seeds depend on the exact sequence.
+    const OF_SEED_0: [u64; 3] =
+        [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4, 0x06c4_5d18_8009_454f];
+
+    #[test]
+    fn a_seed_keeps_its_sequence() {
+        let mut random = SplitMix64::new(0);
+        assert_eq!([(); 3].map(|()| random.next_u64()), OF_SEED_0);
+    }
+
+    #[test]
+    fn skipping_equals_drawing() {
+        let mut random = SplitMix64::new(0);
+        random.skip(2);
+        assert_eq!(random.next_u64(), OF_SEED_0[2]);
+    }
+}
