@@ -2,7 +2,7 @@
 //! because the nodes see only the gate's address, and never see a failed login.
 //!
 //! [`refused`] logs an event, an *incident*, at once. During a flood the throttle only counts further ones.
-//! The thread that probes the cluster regularly calls [`sum_up`], which logs these counts, and [`report`].
+//! The thread that probes the cluster regularly calls [`log_summary_if_due`] for these counts, and [`report`].
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -41,7 +41,7 @@ impl Audit {
         self.unreported.truncate(MAX_REPORTED);
     }
 
-    fn sum_up(&mut self) {
+    fn log_summary(&mut self) {
         for incident in self.throttle.take_sums() {
             self.log(incident);
         }
@@ -77,12 +77,17 @@ pub(crate) fn wrong_password(name: &[u8], address: &str, owner: Option<&str>) {
     refused(IncidentKind::Login, name, address, reason);
 }
 
-/// Logs a summary of the throttled refusals, if one is due or the gate `is_stopping`.
-pub(crate) fn sum_up(is_stopping: bool) {
+/// Logs a summary of the throttled refusals, if one is due.
+pub(crate) fn log_summary_if_due() {
     let mut audit = audit();
-    if is_stopping || audit.throttle.deadline().is_some_and(|at| at <= now()) {
-        audit.sum_up();
+    if audit.throttle.deadline().is_some_and(|at| at <= now()) {
+        audit.log_summary();
     }
+}
+
+/// Logs that summary at once, so that a shutdown doesn't lose it.
+pub(crate) fn log_summary() {
+    audit().log_summary();
 }
 
 /// Tells a node what was logged since the last time. If that fails, only the gate's log has it: a second

@@ -233,10 +233,9 @@ fn serve(
     if let Some(detail) = few_descriptors {
         warn!(detail; "few_descriptors");
     }
-    Cluster::watch(cluster, options, access, gate.require_login)?;
+    cluster::spawn_prober(cluster, options, access, gate.require_login)?;
     let result = server.run();
-    let is_stopping = true;
-    crate::audit::sum_up(is_stopping);
+    crate::audit::log_summary();
     result
 }
 

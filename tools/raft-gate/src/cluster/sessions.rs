@@ -1,0 +1,41 @@
+//! Closes the gate's sessions when it shuts down, so that the cluster needn't keep them until they expire.
+
+use std::sync::mpsc::{Receiver, channel};
+use std::thread;
+use std::time::Instant;
+
+use log::warn;
+use raft_node::client::{Access, Client, Options};
+
+/// The credentials of a session's user, and the session's name.
+type UserSession = (Access, Vec<u8>);
+
+/// Closes these sessions on another thread. The receiver disconnects when that has ended.
+pub(crate) fn close_sessions(options: Options, sessions: Vec<UserSession>) -> Receiver<()> {
+    let (running, ended) = channel();
+    let close = move || {
+        close_within_timeout(&options, &sessions);
+        drop(running);
+    };
+    // Without a thread, the sessions expire by themselves.
+    let _ = thread::Builder::new().name("sessions".to_owned()).spawn(close);
+    ended
+}
+
+fn close_within_timeout(options: &Options, sessions: &[UserSession]) {
+    let deadline = Instant::now() + options.timeout;
+    for of_user in sessions.chunk_by(|(one, _), (other, _)| one == other) {
+        let (access, _) = &of_user[0];
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let options = Options { timeout, ..options.clone() };
+        let mut client = Client::with(options.with(access));
+        let mut names = of_user.iter().map(|(_, name)| name);
+        if let Err(failure) = names.try_for_each(|name| client.end_session(name).map(drop)) {
+            let detail = "the cluster closes them when they were idle for their timeout";
+            warn!(reason:% = failure, detail; "sessions_left");
+            if Instant::now() >= deadline {
+                return;
+            }
+        }
+    }
+}
