@@ -1,29 +1,35 @@
-//! The link of one gate: what it subscribes to, and how far it has got its messages.
+//! The leader's end of one gate's *link*: a request that is never completed, so that the leader can keep replying.
 //!
-//! A gate opens a link with a request that is never completed. The leader sends its *notices*
-//! (messages, wake-ups, refusals) as further replies to that request. The gate sends its *updates*
-//! as separate requests, one at a time.
+//! ```text
+//! gate                                   leader
+//!   |--- Update::Open ---------------------->|   names the last entry whose messages the gate has
+//!   |--- Update::Restore ------------------->|   repeats what the previous leader knew
+//!   |--- Update::Change -------------------->|   a client blocks, subscribes or leaves
+//!   |<-- notices, as replies to Open --------|   messages, changed keys, wake-ups, refusals
+//! ```
+//!
+//! Each *update* is a request of its own, and the gate awaits its answer before it sends the next. Messages
+//! aren't queued: a link is a cursor in the history of applied entries.
+//!
+//! When the leader wakes a client that is blocked on a list, it reserves one element for that client, so that
+//! the element wakes no other. This reservation is a *claim*, and [`waiters`](super::waiters) keeps it. The gate
+//! ends it with an update, after it has retried the client's command. If the claim expires instead, the gate is
+//! probably stuck. Its clients then get no claims until its next update, so they can't delay those of other gates.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::notices::NoticeWriter;
+use super::Context;
+use super::notices::{EncodedNotices, encode_batch};
 use super::topics::Topics;
-use super::{Context, TURN_STEPS};
 use crate::kv::{KeyRange, Right};
+use crate::kv_server::history::AppliedBatch;
 use crate::model::Index;
 use crate::node::driver::{ClientId, Clients, Requester};
 use crate::redis::link::{Change, Notice, Topic, Waiter};
 use crate::wire::{Reply, ReplyBody};
-
-/// A reply takes the messages of a further entry only while it stays below this size.
-const REPLY_BYTES: usize = 64 << 10;
-
-/// Sending this many bytes counts as a step, and so does walking over this many entries.
-const BYTES_PER_STEP: usize = 256;
-const ENTRIES_PER_STEP: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct Link {
@@ -31,20 +37,19 @@ pub(super) struct Link {
     pub(super) client: ClientId,
     /// The number of the request that has opened the link. All notices are replies to it.
     pub(super) opening_request: u64,
-    /// Its user; `None` if permissions aren't checked.
+    /// The gate's user; `None` if permissions aren't checked.
     pub(super) requester: Option<Arc<Requester>>,
+    /// What the gate's clients subscribe to.
     pub(super) topics: Topics,
-    /// It has got its messages up to this entry.
-    pub(super) delivered_through: Index,
-    /// Whether the gate is still repeating what it had told the previous leader. Messages wait
-    /// until it has finished.
-    pub(super) is_restoring: bool,
-    pub(super) pending_update: Option<PendingUpdate>,
-    /// Whether it is in the hub's queue.
-    pub(super) is_scheduled: bool,
-    /// Whether its gate has let a claim expire, and has sent nothing since. Its clients are then
-    /// woken without claims, so that they don't hold up those of other gates.
-    pub(super) is_unresponsive: bool,
+    /// The cursor: the messages up to this entry were sent.
+    delivered_through: Index,
+    /// Whether the gate is still repeating its subscriptions. The cursor waits, or it would skip their messages.
+    is_restoring: bool,
+    pending_update: Option<PendingUpdate>,
+    /// Whether the link is in the hub's queue.
+    is_scheduled: bool,
+    /// Whether a claim has expired since the gate's last update.
+    is_unresponsive: bool,
 }
 
 /// An update that isn't answered yet.
@@ -52,7 +57,7 @@ pub(super) struct Link {
 pub(super) struct PendingUpdate {
     pub(super) request: u64,
     pub(super) changes: Vec<Change>,
-    /// It is carried out when the link has got its messages up to this entry.
+    /// The update is due when the cursor has reached this entry.
     due_after: Index,
 }
 
@@ -84,6 +89,27 @@ impl Link {
         }
     }
 
+    /// Notes that the hub has taken the link from its queue.
+    pub(super) const fn note_dequeued(&mut self) {
+        self.is_scheduled = false;
+    }
+
+    pub(super) const fn note_expired_claim(&mut self) {
+        self.is_unresponsive = true;
+    }
+
+    /// Whether elements are reserved for the woken clients of this gate.
+    pub(super) const fn gets_claims(&self) -> bool {
+        !self.is_unresponsive
+    }
+}
+
+/// Updates, from the gate to the leader.
+impl Link {
+    pub(super) const fn has_pending_update(&self) -> bool {
+        self.pending_update.is_some()
+    }
+
     /// Keeps an update until it is due. `last_applied` is the newest entry at its arrival.
     pub(super) fn queue_update(&mut self, request: u64, changes: Vec<Change>, last_applied: Index) {
         // A subscription must take effect at its place among the messages. Waiters needn't queue
@@ -102,27 +128,34 @@ impl Link {
             .is_some_and(|update| self.delivered_through >= update.due_after)
     }
 
-    pub(super) fn may_wait(&self, waiter: &Waiter) -> bool {
-        waiter.keys.iter().all(|key| self.may_read_key(key))
+    pub(super) const fn take_update(&mut self) -> Option<PendingUpdate> {
+        self.pending_update.take()
     }
 
-    pub(super) fn may_read_key(&self, key: &[u8]) -> bool {
-        self.requester.as_ref().is_none_or(|requester| requester.permits_key(Right::Read, key))
+    pub(super) const fn finish_restoring(&mut self) {
+        self.is_restoring = false;
+    }
+}
+
+/// Notices, from the leader to the gate.
+impl Link {
+    /// Whether there are entries whose messages can be sent now.
+    pub(super) fn is_lagging(&self, last_applied: Index) -> bool {
+        !self.is_restoring && self.delivered_through < last_applied
     }
 
-    pub(super) fn may_read(&self, topic: &Topic) -> bool {
-        let Some(requester) = &self.requester else { return true };
-        match topic.prefix() {
-            // The right to each key is checked when it changes.
-            _ if topic.kind.is_of_keys() => true,
-            // A pattern needs the right to all channels that it could match.
-            Some(prefix) => requester.keys(Right::Read, &KeyRange::prefix(prefix)).is_ok(),
-            None => requester.permits_key(Right::Read, &topic.name),
+    /// Moves the cursor over a new batch if that comes next and has nothing for this gate. Returns whether it did.
+    pub(super) fn try_skip(&mut self, batch: &AppliedBatch, has_messages: bool) -> bool {
+        let may_get_messages = has_messages && !self.topics.is_empty();
+        let may_get_notices = may_get_messages || self.is_restoring || self.topics.tracks_keys();
+        if may_get_notices || self.delivered_through.next() != batch.first() {
+            return false;
         }
+        self.delivered_through = batch.last();
+        true
     }
 
-    /// Sends the messages of the next entries, and returns the steps that this took. The messages
-    /// of one entry are in one reply, so an index says exactly what a gate has got.
+    /// Advances the cursor by at most one reply. Returns the cost, in the hub's steps.
     pub(super) fn send_messages(&mut self, context: &mut Context<'_>) -> usize {
         if self.topics.is_empty() {
             self.delivered_through = context.history.last();
@@ -135,28 +168,8 @@ impl Link {
             self.send_notice(&Notice::Gap, context.clients);
             return 1;
         };
-
-        let mut writer =
-            NoticeWriter::new(self, batch.notifications, context.notifications_after(batch));
-        let mut notices = Vec::new();
-        let mut through = self.delivered_through;
-        for (entry, changes) in batch.entries_from(batch.first()) {
-            if entry.id().index < next {
-                writer.follow_setting(changes);
-                continue;
-            }
-            writer.write(entry, changes);
-            if !notices.is_empty() && notices.len() + writer.encoded.len() > REPLY_BYTES {
-                break;
-            }
-            notices.append(&mut writer.encoded);
-            through = entry.id().index;
-            if writer.steps > TURN_STEPS {
-                break;
-            }
-        }
-        let steps =
-            1 + writer.steps + batch.len() / ENTRIES_PER_STEP + notices.len() / BYTES_PER_STEP;
+        let EncodedNotices { notices, through, steps } =
+            encode_batch(self, batch, self.delivered_through, context.notifications_after(batch));
         self.delivered_through = through;
         // A gate whose clients have caches answers a write only when it has heard of its entry here.
         if !notices.is_empty() || self.topics.tracks_keys() {
@@ -180,5 +193,27 @@ impl Link {
         let body =
             ReplyBody::Events { through: self.delivered_through, events: Bytes::from(encoded) };
         clients.tell(self.client, |out| Reply { id: self.opening_request, body }.encode(out));
+    }
+}
+
+/// The permissions of the gate's user.
+impl Link {
+    pub(super) fn may_wait(&self, waiter: &Waiter) -> bool {
+        waiter.keys.iter().all(|key| self.may_read_key(key))
+    }
+
+    pub(super) fn may_read_key(&self, key: &[u8]) -> bool {
+        self.requester.as_ref().is_none_or(|requester| requester.permits_key(Right::Read, key))
+    }
+
+    pub(super) fn may_subscribe(&self, topic: &Topic) -> bool {
+        let Some(requester) = &self.requester else { return true };
+        match topic.prefix() {
+            // The right to each key is checked when it changes.
+            _ if topic.kind.is_of_keys() => true,
+            // A pattern needs the right to all channels that it could match.
+            Some(prefix) => requester.keys(Right::Read, &KeyRange::prefix(prefix)).is_ok(),
+            None => requester.permits_key(Right::Read, &topic.name),
+        }
     }
 }

@@ -121,11 +121,11 @@ impl Hub {
                 self.open(context, Link::new(client, request, requester, delivered_through));
             }
             (Update::Restore(changes) | Update::Change(changes), Some(link))
-                if link.pending_update.is_none() =>
+                if !link.has_pending_update() =>
             {
                 link.queue_update(request, changes, context.history.last());
                 if ends_restoring {
-                    link.is_restoring = false;
+                    link.finish_restoring();
                 }
                 link.requester = requester;
                 link.schedule(&mut self.scheduled);
@@ -166,14 +166,7 @@ impl Hub {
             }
         }
         for link in self.links.values_mut() {
-            let may_get_messages = has_messages && !link.topics.is_empty();
-            let may_get_notices =
-                may_get_messages || link.is_restoring || link.topics.tracks_keys();
-            let was_up_to_date = link.delivered_through.next() == batch.first();
-            if was_up_to_date && !may_get_notices {
-                // The batch has nothing for this link, so it needn't be served.
-                link.delivered_through = batch.last();
-            } else {
+            if !link.try_skip(batch, has_messages) {
                 link.schedule(&mut self.scheduled);
             }
         }
@@ -279,9 +272,9 @@ impl Hub {
         clients: &mut Clients,
         refusal: &RequestRefusal,
     ) {
-        let Some(link) = self.links.remove(&client) else { return };
+        let Some(mut link) = self.links.remove(&client) else { return };
         clients.end_stream(client, link.opening_request, refusal);
-        if let Some(update) = link.pending_update {
+        if let Some(update) = link.take_update() {
             clients.refuse(client, update.request, refusal);
         }
         self.ended.push((client, link.topics));
@@ -294,8 +287,8 @@ impl Hub {
     fn serve_next_link(&mut self, context: &mut Context<'_>) -> usize {
         let Some(client) = self.scheduled.pop_front() else { return 0 };
         let Some(link) = self.links.get_mut(&client) else { return 1 };
-        link.is_scheduled = false;
-        let is_lagging = !link.is_restoring && link.delivered_through < context.history.last();
+        link.note_dequeued();
+        let is_lagging = link.is_lagging(context.history.last());
         if is_lagging && !link.is_update_due() {
             // The link is resumed when its connection has room again.
             if !context.clients.takes_more(client) {
@@ -306,7 +299,7 @@ impl Hub {
             return steps;
         }
 
-        let Some(update) = link.pending_update.take() else { return 1 };
+        let Some(update) = link.take_update() else { return 1 };
         if is_lagging {
             // The link's messages continue after the update.
             link.schedule(&mut self.scheduled);
@@ -355,7 +348,7 @@ impl Hub {
             }
             Change::Subscribers(topic, count) => {
                 let is_new = count > 0 && link.topics.count(&topic) == 0;
-                if is_new && !link.may_read(&topic) {
+                if is_new && !link.may_subscribe(&topic) {
                     return Err(Notice::TopicRefused(topic, Refusal::Denied));
                 }
                 if is_new && !self.subscribers.has_room_for(&topic) {
@@ -387,7 +380,7 @@ impl Hub {
     fn wake_next(&mut self, context: &mut Context<'_>) -> usize {
         if let Some(waiter) = self.waiters.expired_claim(context.now) {
             if let Some(link) = self.links.get_mut(&waiter.link) {
-                link.is_unresponsive = true;
+                link.note_expired_claim();
             }
             return self.waiters.remove(waiter);
         }
@@ -398,7 +391,7 @@ impl Hub {
             link.send_notice(&Notice::Wake(waiter.ticket), context.clients);
         }
         // Reserve no element for a gate that probably won't fetch it.
-        if link.is_none_or(|link| link.is_unresponsive) {
+        if !link.is_some_and(Link::gets_claims) {
             self.waiters.remove(waiter);
         }
         steps

@@ -4,18 +4,66 @@
 //! All of that follows from the entry and its record of changes, which are the same on every node. So the next
 //! leader sends exactly what a gate has missed.
 
+use super::TURN_STEPS;
 use super::link::Link;
 use crate::kv::{Change, ChangeKind, Effect, Executed, KeyEnd, MAX_COMMAND_BYTES};
+use crate::kv_server::history::AppliedBatch;
 use crate::model::{EntryKind, EntryRef, Index};
 use crate::redis::Database;
 use crate::redis::link::{Cause, FLUSH_CHANNEL, Notice};
 use crate::redis::notifications::{CHANNEL_PREFIX, Class, Notifications, Omitted, SETTING_KEY};
+
+/// A reply takes the messages of a further entry only while it stays below this size.
+const REPLY_BYTES: usize = 64 << 10;
+
+/// Sending this many bytes counts as a step, and so does walking over this many entries.
+const BYTES_PER_STEP: usize = 256;
+const ENTRIES_PER_STEP: usize = 8;
 
 /// The notices of an entry are one reply, so they may be as long as an entry.
 const MAX_NOTICE_BYTES: usize = MAX_COMMAND_BYTES;
 
 /// If the changed keys of an entry take more, the gate's clients flush their caches instead.
 const MAX_CHANGED_KEY_BYTES: usize = 1 << 20;
+
+/// The content of one reply on a link.
+pub(super) struct EncodedNotices {
+    pub(super) notices: Vec<u8>,
+    /// The last entry that the reply covers.
+    pub(super) through: Index,
+    /// The cost of encoding and sending it.
+    pub(super) steps: usize,
+}
+
+/// Encodes the notices of the entries after `delivered_through`, as far as one reply and one turn allow. An entry
+/// is never split, so an index says exactly what a gate has got.
+pub(super) fn encode_batch(
+    link: &Link,
+    batch: &AppliedBatch,
+    delivered_through: Index,
+    setting_after_batch: Notifications,
+) -> EncodedNotices {
+    let mut writer = NoticeWriter::new(link, batch.notifications, setting_after_batch);
+    let mut notices = Vec::new();
+    let mut through = delivered_through;
+    for (entry, changes) in batch.entries_from(batch.first()) {
+        if entry.id().index <= delivered_through {
+            writer.follow_setting(changes);
+            continue;
+        }
+        writer.write(entry, changes);
+        if !notices.is_empty() && notices.len() + writer.encoded.len() > REPLY_BYTES {
+            break;
+        }
+        notices.append(&mut writer.encoded);
+        through = entry.id().index;
+        if writer.steps > TURN_STEPS {
+            break;
+        }
+    }
+    let steps = 1 + writer.steps + batch.len() / ENTRIES_PER_STEP + notices.len() / BYTES_PER_STEP;
+    EncodedNotices { notices, through, steps }
+}
 
 /// The changed keys of an entry can't be listed, so caches must be flushed.
 struct MustFlush;
@@ -24,24 +72,20 @@ struct MustFlush;
 struct Gap;
 
 /// Encodes the notices of consecutive entries for one link.
-pub(super) struct NoticeWriter<'a> {
+struct NoticeWriter<'a> {
     link: &'a Link,
     /// The setting that holds for the next entry.
     notifications: Notifications,
     follows_setting: bool,
     /// The notices of the entry that was written last.
-    pub(super) encoded: Vec<u8>,
+    encoded: Vec<u8>,
     /// The work so far.
-    pub(super) steps: usize,
+    steps: usize,
 }
 
 impl NoticeWriter<'_> {
     /// The settings are those before and after a batch of entries.
-    pub(super) fn new(
-        link: &Link,
-        before: Notifications,
-        after: Notifications,
-    ) -> NoticeWriter<'_> {
+    fn new(link: &Link, before: Notifications, after: Notifications) -> NoticeWriter<'_> {
         let wants_events = link.topics.may_want(CHANNEL_PREFIX);
         NoticeWriter {
             link,
@@ -53,7 +97,7 @@ impl NoticeWriter<'_> {
     }
 
     /// Notes if an entry has changed the setting. Entries that the link has got already need only this.
-    pub(super) fn follow_setting<'c>(&mut self, changes: impl Iterator<Item = Change<'c>>) {
+    fn follow_setting<'c>(&mut self, changes: impl Iterator<Item = Change<'c>>) {
         if !self.follows_setting {
             return;
         }
@@ -67,7 +111,7 @@ impl NoticeWriter<'_> {
     }
 
     /// Replaces [`NoticeWriter::encoded`] with the notices of the next entry.
-    pub(super) fn write<'c>(
+    fn write<'c>(
         &mut self,
         entry: EntryRef<'_>,
         changes: impl Iterator<Item = Change<'c>> + Clone,
