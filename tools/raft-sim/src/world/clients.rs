@@ -10,6 +10,8 @@ mod outcomes;
 mod payments;
 mod proposals;
 #[cfg(feature = "store")]
+mod redis;
+#[cfg(feature = "store")]
 mod waiting;
 #[cfg(feature = "store")]
 mod worker;
@@ -31,9 +33,9 @@ use self::election::Leading;
 use self::expiry::Expiring;
 use self::outcomes::Outcomes;
 #[cfg(feature = "store")]
-use self::waiting::Waiting;
+pub(super) use self::redis::read_all;
 #[cfg(feature = "store")]
-pub(super) use self::worker::read_all;
+use self::waiting::Waiting;
 #[cfg(feature = "store")]
 use self::worker::{Work, Worker};
 use super::dispatchers::{Submission, dispatcher_of};
@@ -66,7 +68,7 @@ enum Purpose {
     Own { query: Option<Vec<u8>>, since: Index },
     /// A request of a worker, and the first entry whose state may answer it.
     #[cfg(feature = "store")]
-    Work { work: Work, since: Index },
+    Work { work: Work, min_index: Index },
     /// Transfer leadership.
     Transfer,
     /// Read or change the members.
@@ -145,7 +147,7 @@ pub(crate) struct Client {
     /// When it last got an answer to any request.
     pub(crate) answered_at: u64,
     /// What is wrong with an answer that it got.
-    pub(crate) wrong: Option<String>,
+    pub(crate) finding: Option<String>,
 }
 
 impl Client {
@@ -207,7 +209,7 @@ impl Client {
             is_done: false,
             answered: 0,
             answered_at: 0,
-            wrong: None,
+            finding: None,
             outcomes,
         }
     }
@@ -404,13 +406,8 @@ impl Client {
             }
             (Purpose::Own { query, since }, result) => self.told_own(now, query, since, result),
             #[cfg(feature = "store")]
-            (Purpose::Work { work, since }, Ok(body)) => {
-                let checked = self.told_of_work(now, (work, since), body, &mut history.batches);
-                self.wrong = checked.err();
-            }
-            #[cfg(feature = "store")]
-            (Purpose::Work { work, .. }, Err(failure)) => {
-                self.work_failed(work, &failure, &mut history.batches);
+            (Purpose::Work { work, min_index }, result) => {
+                self.handle_work_result(now, work, min_index, result, &mut history.batches);
             }
             (Purpose::Recorded(call), result) => self.record(history, now / 1000, call, result),
             (Purpose::Payment { number, called_us }, result) => {

@@ -155,7 +155,7 @@ impl World {
             let node = shared.dispatcher.endpoint().node;
             self.clients[client].dispatched(self.now, &mut self.history, node, result);
             self.plan_alarm(client);
-            if let Some(finding) = self.clients[client].wrong.take() {
+            if let Some(finding) = self.clients[client].finding.take() {
                 self.found(finding);
             }
         }

@@ -241,14 +241,14 @@ impl World {
         }
         let cluster = &self.cluster;
         let is_committed = |index, term| cluster.committed_term(index) == Some(term);
-        let wrong = self.visits.check(is_committed).or_else(|| self.history.payments.check());
-        let wrong = wrong.or_else(|| self.history.leaders.check());
+        let finding = self.visits.check(is_committed).or_else(|| self.history.payments.check());
+        let finding = finding.or_else(|| self.history.leaders.check());
         let check_lifetimes = || {
             let is_committed = |id: LogId| is_committed(id.index, id.term);
             self.history.lifetimes.check(is_committed, self.scenario.max_drift_ppm()).err()
         };
-        if let Some(wrong) = wrong.or_else(check_lifetimes) {
-            self.found(wrong);
+        if let Some(finding) = finding.or_else(check_lifetimes) {
+            self.found(finding);
         }
     }
 }

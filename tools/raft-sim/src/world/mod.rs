@@ -402,9 +402,10 @@ impl World {
         }
         self.plan_alarm(client);
         self.dispatch_request(client);
-        let wrong = self.clients.iter_mut().find_map(|it| it.wrong.take());
-        if let Some(wrong) = wrong.or(self.watchers.iter_mut().find_map(|it| it.wrong.take())) {
-            self.found(wrong);
+        let finding = self.clients.iter_mut().find_map(|it| it.finding.take());
+        if let Some(finding) = finding.or(self.watchers.iter_mut().find_map(|it| it.finding.take()))
+        {
+            self.found(finding);
         }
     }
 

@@ -50,7 +50,7 @@ pub(crate) struct Watcher {
     /// What was reported of each key last.
     keys: BTreeMap<Vec<u8>, Reported>,
     /// A change that can't follow the one before it.
-    pub(crate) wrong: Option<String>,
+    pub(crate) finding: Option<String>,
     pub(super) alarm: Alarm,
 }
 
@@ -78,7 +78,7 @@ impl Watcher {
             is_over: true,
             goes_on: false,
             keys: BTreeMap::new(),
-            wrong: None,
+            finding: None,
             alarm: Alarm::default(),
         }
     }
@@ -201,8 +201,8 @@ impl Watcher {
         // What there was before the watch began isn't known.
         let follows = before.is_none_or(|before| now.follows(before));
         let is_created_here = now.created.is_none_or(|created| created == *index);
-        if !(follows && (is_created_here || version > 1)) && self.wrong.is_none() {
-            self.wrong = Some(format!(
+        if !(follows && (is_created_here || version > 1)) && self.finding.is_none() {
+            self.finding = Some(format!(
                 "a watch was told of {now:?} of \"{}\" at entry {index}, after {before:?}",
                 key.escape_ascii()
             ));

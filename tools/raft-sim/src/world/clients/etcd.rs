@@ -3,7 +3,7 @@
 //! polls for changes. It also makes *plain* writes, with the store's own API, to some of the same keys.
 //!
 //! The worker has one call in flight at a time. `worker.rs` gets it from [`Client::draw_etcd`], and hands its
-//! answer to [`Client::told_of_etcd`]. Both record what they see in [`Revisions`], which all workers of etcd
+//! answer to [`Client::handle_etcd_answer`]. Both record what they see in [`Revisions`], which all workers of etcd
 //! share, and which is compared with a replay of the log when the world ends. A revision is the index of an
 //! entry. Throughout this file, `latest` is the highest one that any of these workers has seen.
 //!
@@ -28,7 +28,7 @@ use raft_node::model::{Index, LogTime};
 use raft_node::wire::{Consistency, ReplyBody};
 
 use self::watch_gate::WatchGate;
-use super::worker::{NumberedWrite, Work};
+use super::worker::{NumberedWrite, Protocol, Work};
 use super::{Client, Purpose};
 use crate::check::revisions::{MIXED, ONLY_ETCD, Revisions, Told};
 use crate::world::journal;
@@ -70,7 +70,7 @@ enum CallKind {
 
 /// What the call in flight asks for, unless it is a numbered write.
 #[derive(Clone, Debug)]
-pub(super) enum Asked {
+pub(super) enum EtcdWork {
     Read(Request),
     Poll(Poll),
     /// A plain write, or the beginning or end of a lease. The replay of the log shows what it has done, so its
@@ -82,7 +82,7 @@ pub(super) enum Asked {
 
 /// The state that only a worker of etcd has.
 #[derive(Debug)]
-pub(super) struct EtcdClient {
+pub(super) struct EtcdWorker {
     random: Random,
     /// How many of a thousand calls are plain writes.
     plain_permille: u64,
@@ -111,8 +111,8 @@ pub(super) struct EtcdClient {
     gate: Option<WatchGate>,
 }
 
-impl EtcdClient {
-    pub(super) fn new(scenario: &Scenario, index: usize) -> EtcdClient {
+impl EtcdWorker {
+    pub(super) fn new(scenario: &Scenario, index: usize) -> EtcdWorker {
         // All clients of a world draw the same rates from this stream.
         let mut rates = Random::stream(scenario.seed, "calls of etcd");
         let first_number = (index as u64 + 1) * NUMBERS_PER_CLIENT;
@@ -120,7 +120,7 @@ impl EtcdClient {
         // large. Without compactions the journal serves such a poll, and after one the recent entries do.
         let has_long_history = scenario.has_long_history();
         let never_compacts = has_long_history && rates.coin();
-        EtcdClient {
+        EtcdWorker {
             random: Random::stream(scenario.seed, &format!("calls of etcd by {index}")),
             plain_permille: rates.spread(2, 200),
             compaction_permille: if never_compacts { 0 } else { rates.spread(2, 100) },
@@ -329,12 +329,14 @@ impl EtcdClient {
 }
 
 impl Client {
-    fn etcd(&mut self) -> &mut EtcdClient {
-        self.worker().etcd.as_mut().expect("it is a client of etcd")
+    fn etcd(&mut self) -> &mut EtcdWorker {
+        let Protocol::Etcd(etcd) = &mut self.worker().protocol else {
+            unreachable!("it is a worker of etcd")
+        };
+        etcd
     }
 
-    /// Draws the worker's next call: one for its gate, or else one of its own. In the returned purpose, `since`
-    /// is the oldest entry whose state the answer may show.
+    /// Draws the worker's next call: one for its gate, or else one of its own.
     pub(super) fn draw_etcd(
         &mut self,
         session: Vec<u8>,
@@ -342,24 +344,27 @@ impl Client {
     ) -> (Ask, Purpose) {
         let etcd = self.etcd();
         let latest = revisions.latest();
-        let mut since = Index::ZERO;
+        let mut min_index = Index::ZERO;
         if let Some((ask, call)) = etcd.gate.as_mut().and_then(|gate| gate.next_call(revisions)) {
-            return (ask, Purpose::Work { work: Work::Etcd(Asked::ForGate(call)), since });
+            return (ask, Purpose::Work { work: Work::Etcd(EtcdWork::ForGate(call)), min_index });
         }
         let (ask, asked) = match etcd.draw_call_kind(revisions) {
-            CallKind::PlainWrite => (etcd.draw_plain(), Asked::Plain),
-            CallKind::Lease => (etcd.draw_lease(), Asked::Plain),
+            CallKind::PlainWrite => (etcd.draw_plain(), EtcdWork::Plain),
+            CallKind::Lease => (etcd.draw_lease(), EtcdWork::Plain),
             CallKind::Poll => {
                 let poll = etcd.draw_poll(latest);
-                (Ask::poll(&poll), Asked::Poll(poll))
+                (Ask::poll(&poll), EtcdWork::Poll(poll))
             }
             CallKind::Read(consistency) => {
                 if consistency != Consistency::Stale {
-                    since = latest;
+                    min_index = latest;
                 }
                 let range = etcd.next_page.take().unwrap_or_else(|| etcd.range(latest));
                 let request = Request::of(read(range));
-                (Ask::etcd_read(&request, consistency).expect("it is short"), Asked::Read(request))
+                (
+                    Ask::etcd_read(&request, consistency).expect("it is short"),
+                    EtcdWork::Read(request),
+                )
             }
             CallKind::NumberedWrite => {
                 let request = etcd.draw_write(latest);
@@ -367,15 +372,15 @@ impl Client {
                 let ask = ask.expect("it is short");
                 let id = self.take_request_id(session);
                 revisions.sent.insert(id.clone(), request);
-                let write = NumberedWrite { ask: ask.clone(), id, is_repeated: false };
-                return (ask, Purpose::Work { work: Work::Write(write), since: latest });
+                let write = NumberedWrite { ask: ask.clone(), id, is_retry: false };
+                return (ask, Purpose::Work { work: Work::Write(write), min_index: latest });
             }
         };
-        (ask, Purpose::Work { work: Work::Etcd(asked), since })
+        (ask, Purpose::Work { work: Work::Etcd(asked), min_index })
     }
 
     /// Records an answer, and plans what follows from it. Returns the index of the entry whose state it shows.
-    pub(super) fn told_of_etcd(
+    pub(super) fn handle_etcd_answer(
         &mut self,
         work: Work,
         body: ReplyBody,
@@ -384,16 +389,16 @@ impl Client {
         let decode = |answer| Answer::read(answer).ok_or("an answer of etcd's API is malformed");
         let (index, told) = match (work, body) {
             (Work::Write(write), ReplyBody::Done { at, answer }) => {
-                if write.is_repeated {
+                if write.is_retry {
                     journal::mark("world", "a transaction is repeated");
                 }
                 let id = write.id.clone();
-                self.worker().maybe_repeat_answered(write);
+                self.worker().maybe_retry_answered(write);
                 revisions.written = revisions.written.max(at.index);
                 (at.index, Told::Executed(id, decode(answer)?))
             }
             (
-                Work::Etcd(Asked::Read(request)),
+                Work::Etcd(EtcdWork::Read(request)),
                 ReplyBody::Answer { read_index, log_time, answer, .. },
             ) => {
                 let etcd = self.etcd();
@@ -402,18 +407,18 @@ impl Client {
                 etcd.told_of_read(&request, &answer, read_index, revisions.written);
                 (read_index, Told::Read(request, answer))
             }
-            (Work::Etcd(Asked::Poll(poll)), ReplyBody::Answer { answer, .. }) => {
+            (Work::Etcd(EtcdWork::Poll(poll)), ReplyBody::Answer { answer, .. }) => {
                 let changes = Changes::decode(answer).map_err(|error| error.to_string())?;
                 self.etcd().told_of_changes(&changes);
                 let applied =
                     changes.header.as_ref().ok_or("a poll's answer has no header")?.revision;
                 (Index(applied.cast_unsigned()), Told::Polled(poll, changes))
             }
-            (Work::Etcd(Asked::ForGate(call)), body) => {
+            (Work::Etcd(EtcdWork::ForGate(call)), body) => {
                 let gate = self.etcd().gate.as_mut().expect("its gate has asked");
                 return gate.told(call, body, revisions);
             }
-            (Work::Etcd(Asked::Plain), ReplyBody::Done { at, .. }) => return Ok(at.index),
+            (Work::Etcd(EtcdWork::Plain), ReplyBody::Done { at, .. }) => return Ok(at.index),
             (work, body) => return Err(format!("{work:?} is answered with {body:?}")),
         };
         revisions.tell(index, told);

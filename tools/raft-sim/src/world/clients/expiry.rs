@@ -85,7 +85,7 @@ impl Client {
         let Some((index, end)) = shown(known, answer) else { return };
         if end <= *log_time {
             let key = self.expiring.key.escape_ascii();
-            self.wrong = Some(format!(
+            self.finding = Some(format!(
                 "a read at log time {log_time:?} shows the key \"{key}\", which expires at {end:?}"
             ));
         }
@@ -129,7 +129,7 @@ mod tests {
             let (read_index, log_time, answer) = (Index(9), LogTime(log_time), answer.freeze());
             let body = ReplyBody::Answer { read_index, log_time, heard_ago: None, answer };
             client.told_of_expiring(0, &body);
-            client.wrong.take().is_some()
+            client.finding.take().is_some()
         };
         assert!(!is_found(5, 99));
         assert!(is_found(5, 100));

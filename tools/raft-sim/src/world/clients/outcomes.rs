@@ -60,7 +60,7 @@ impl Client {
         match result {
             Ok(ReplyBody::Answer { answer, .. }) if is_newer_answer(answer) => {
                 let text = "a client of an earlier version is told an outcome that it can't read";
-                self.wrong = Some(text.to_owned());
+                self.finding = Some(text.to_owned());
             }
             Err(Failure::Refused(refused))
                 if matches!(

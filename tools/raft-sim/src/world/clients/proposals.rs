@@ -30,7 +30,7 @@ impl Client {
 
     /// Takes the result of a request at the time `now`, in nanoseconds. `query` is `None` for a command.
     ///
-    /// An invalid request, or an answer from before the entry `since`, is a finding: it goes to `self.wrong`,
+    /// An invalid request, or an answer from before the entry `since`, is a finding: it goes to `self.finding`,
     /// and the world ends with that text.
     pub(super) fn told_own(
         &mut self,
@@ -51,7 +51,7 @@ impl Client {
                 if matches!(refused.reason, Reason::Node { code: RefusalCode::BadRequest, .. }) =>
             {
                 let what = if query.is_some() { "query" } else { "command" };
-                self.wrong =
+                self.finding =
                     Some(format!("the workload made an invalid {what}: {}", refused.reason));
                 return;
             }
@@ -59,7 +59,7 @@ impl Client {
             _ => return self.maybe_end_session(),
         };
         if index < since {
-            self.wrong =
+            self.finding =
                 Some(format!("a request is answered as of entry {index}, after one as of {since}"));
         }
         let workload = self.workload.as_ref().expect("it has made the request");

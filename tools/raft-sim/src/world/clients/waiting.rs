@@ -110,7 +110,7 @@ impl Client {
         // Dropping the connection closes the link, so the leader forgets the waiter.
         self.line = None;
         let pop = |key| Call::one(Database::default(), vec![Bytes::from("LPOP"), key]);
-        self.worker().planned_calls.extend(waiter.keys.into_iter().map(pop));
+        self.plan_calls(waiter.keys.into_iter().map(pop));
     }
 
     /// Takes a reply that arrives while the client has no ordinary request in flight. Unless the reply is about
@@ -136,7 +136,7 @@ impl Client {
                 }
                 unexpected => {
                     // This is a finding, which ends the world.
-                    self.wrong = Some(format!("a waiting worker is told {unexpected:?}"));
+                    self.finding = Some(format!("a waiting worker is told {unexpected:?}"));
                     self.resume_work(now, batches);
                 }
             },
