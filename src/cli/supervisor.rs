@@ -26,7 +26,7 @@ use rustix::process::{Pid, Signal, WaitOptions, wait};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR2};
 
 use super::{exit, local};
-use child::{Child, Stage};
+use child::{Child, ChildPhase};
 use events::Event;
 pub(crate) use events::Events;
 use gate::Gate;
@@ -222,7 +222,7 @@ impl Supervisor<'_> {
         let Some(child) = self.child(pid) else { return };
         let is_ready = child.note(report);
         match &self.gate.child {
-            Some(gate) if gate.pid == pid => self.gate_reported(gate.stage),
+            Some(gate) if gate.pid == pid => self.gate_reported(gate.phase),
             _ if self.plan.node.is_some() => self.manager.pass_on(report),
             _ => {}
         }
@@ -234,7 +234,7 @@ impl Supervisor<'_> {
 
     /// Tells systemd if all children have started.
     fn report_if_ready(&mut self) {
-        let are_nodes_ready = self.nodes.iter().all(|(_, child)| child.stage == Stage::Ready);
+        let are_nodes_ready = self.nodes.iter().all(|(_, child)| child.phase == ChildPhase::Ready);
         if are_nodes_ready && !self.waits_for_gate() && !self.is_stopping() {
             self.manager.ready();
         }

@@ -36,12 +36,12 @@ use crate::wire::ReplyBody;
 #[derive(Debug)]
 pub struct Call {
     run: Run,
-    stage: Stage,
+    state: CallState,
 }
 
 /// What a call waits for.
 #[derive(Debug)]
-enum Stage {
+enum CallState {
     Connecting(Endpoint),
     Answering { endpoint: Endpoint, timeout: Duration },
     Pausing,
@@ -94,7 +94,7 @@ impl Call {
     /// Begins a request at the time `now`, and returns what to do first.
     pub fn begin(ask: Ask, options: &Options, finder: &mut Finder, now: Time) -> (Call, Next) {
         let run = Run::begin(ask, options, now + options.timeout, options.timeout);
-        let mut call = Call { run, stage: Stage::Ended };
+        let mut call = Call { run, state: CallState::Ended };
         let next = call.try_next(None, finder, now);
         (call, next)
     }
@@ -105,32 +105,34 @@ impl Call {
     ///
     /// If the event can't happen now, for example a reply before anything was sent.
     pub fn handle(&mut self, finder: &mut Finder, now: Time, event: Event) -> Next {
-        let stage = std::mem::replace(&mut self.stage, Stage::Ended);
-        let judged = match (stage, event) {
-            (Stage::Connecting(endpoint), Event::Connected) => match self.run.connected(now) {
+        let state = std::mem::replace(&mut self.state, CallState::Ended);
+        let judged = match (state, event) {
+            (CallState::Connecting(endpoint), Event::Connected) => match self.run.connected(now) {
                 Some(timeout) => {
-                    self.stage = Stage::Answering { endpoint, timeout };
+                    self.state = CallState::Answering { endpoint, timeout };
                     return Next::Send { until: now + timeout };
                 }
                 None => Judged::End(self.run.give_up()),
             },
-            (Stage::Connecting(endpoint), Event::Unopened(unopened)) => {
+            (CallState::Connecting(endpoint), Event::Unopened(unopened)) => {
                 self.run.unopened(&endpoint, &unopened, now);
                 return self.try_next(None, finder, now);
             }
-            (Stage::Connecting(endpoint), Event::TimePassed) => {
+            (CallState::Connecting(endpoint), Event::TimePassed) => {
                 self.run.unopened(&endpoint, &Unopened::timed_out(), now);
                 return self.try_next(None, finder, now);
             }
-            (Stage::Answering { endpoint, .. }, Event::Replied(body)) => {
+            (CallState::Answering { endpoint, .. }, Event::Replied(body)) => {
                 self.run.replied(finder, &endpoint, body)
             }
-            (Stage::Answering { endpoint, .. }, Event::Lost(lost)) => {
+            (CallState::Answering { endpoint, .. }, Event::Lost(lost)) => {
                 self.run.lost(&endpoint, &lost)
             }
-            (Stage::Answering { endpoint, .. }, Event::TimePassed) => self.run.timed_out(&endpoint),
-            (Stage::Pausing, Event::TimePassed) => return self.try_next(None, finder, now),
-            (stage, event) => panic!("{event:?} can't happen to a call that is {stage:?}"),
+            (CallState::Answering { endpoint, .. }, Event::TimePassed) => {
+                self.run.timed_out(&endpoint)
+            }
+            (CallState::Pausing, Event::TimePassed) => return self.try_next(None, finder, now),
+            (state, event) => panic!("{event:?} can't happen to a call that is {state:?}"),
         };
         match judged {
             Judged::End(result) => Next::End(result),
@@ -145,8 +147,8 @@ impl Call {
     ///
     /// If the last step wasn't [`Next::Send`].
     pub fn gather(&self, channel: &mut Channel, id: u64) {
-        let Stage::Answering { timeout, .. } = self.stage else {
-            panic!("nothing is to be sent by a call that is {:?}", self.stage);
+        let CallState::Answering { timeout, .. } = self.state else {
+            panic!("nothing is to be sent by a call that is {:?}", self.state);
         };
         self.run.gather(channel, id, timeout);
     }
@@ -156,9 +158,9 @@ impl Call {
         let Some(next) = self.run.next(retry, finder, now) else {
             return Next::End(self.run.give_up());
         };
-        self.stage = match &next {
-            Next::Connect { endpoint, .. } => Stage::Connecting(endpoint.clone()),
-            _ => Stage::Pausing,
+        self.state = match &next {
+            Next::Connect { endpoint, .. } => CallState::Connecting(endpoint.clone()),
+            _ => CallState::Pausing,
         };
         next
     }

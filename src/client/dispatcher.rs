@@ -3,7 +3,7 @@
 //!
 //! The blocking client, the async client and the gate each drive a [`Dispatcher`] from their own *loop*.
 //! An *attempt* is one sending of a request to one node. Each request's [`Run`] judges whether a reply ends
-//! it or calls for another attempt, and the [`Finder`] chooses the node. All requests share one [`Stage`]:
+//! it or calls for another attempt, and the [`Finder`] chooses the node. All requests share one [`DispatchState`]:
 //!
 //! ```text
 //! Pausing <---> Searching ---> Connecting ---> Sending
@@ -67,7 +67,7 @@ pub struct Dispatcher<S, T> {
     /// A request has timed out on the connection, which is closed once it owes no more replies. The
     /// node may have stopped reading, and requests would pile up.
     is_stalled: bool,
-    stage: Stage,
+    state: DispatchState,
     /// Where the first failed attempt since the last search suggests to go. The next search takes it.
     retry: Option<Retry>,
     /// The requests that haven't ended, by rising id.
@@ -93,7 +93,7 @@ pub struct Dispatcher<S, T> {
 
 /// What the dispatcher does with the requests that wait to be sent.
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+enum DispatchState {
     /// The next request needs a search for a node, once none is in flight.
     Searching,
     /// No node can serve them now, so the next search waits until this time.
@@ -155,7 +155,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             greeting,
             connection: None,
             is_stalled: false,
-            stage: Stage::Searching,
+            state: DispatchState::Searching,
             retry: None,
             requests: VecDeque::new(),
             in_flight: 0,
@@ -221,7 +221,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// on, or callers with little patience would never get a connection.
     #[cfg(feature = "tokio")]
     pub(super) fn abandon(&mut self, is_unwanted: impl Fn(&T) -> bool) {
-        if matches!(self.stage, Stage::Pausing { .. } | Stage::Connecting { .. }) {
+        if matches!(self.state, DispatchState::Pausing { .. } | DispatchState::Connecting { .. }) {
             return;
         }
         // The loop runs backwards, because `give_up` removes the request from the queue.
@@ -233,7 +233,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     pub(super) const fn is_connecting(&self) -> bool {
-        matches!(self.stage, Stage::Connecting { .. })
+        matches!(self.state, DispatchState::Connecting { .. })
     }
 
     /// Whether a request that hasn't ended may have taken effect.
@@ -263,16 +263,20 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// When to call [`Dispatcher::time_passed`].
     pub fn timer(&self) -> Option<Time> {
-        let stage = match self.stage {
-            Stage::Pausing { until } | Stage::Connecting { until } => Some(until),
-            Stage::Searching | Stage::Sending => None,
+        let state = match self.state {
+            DispatchState::Pausing { until } | DispatchState::Connecting { until } => Some(until),
+            DispatchState::Searching | DispatchState::Sending => None,
         };
-        [stage, self.next_timeout, self.silence.timer()].into_iter().flatten().min()
+        [state, self.next_timeout, self.silence.timer()].into_iter().flatten().min()
     }
 
     /// Whether only the socket or the timer can bring progress.
     pub(super) fn is_waiting(&self) -> bool {
-        self.in_flight > 0 || matches!(self.stage, Stage::Pausing { .. } | Stage::Connecting { .. })
+        self.in_flight > 0
+            || matches!(
+                self.state,
+                DispatchState::Pausing { .. } | DispatchState::Connecting { .. }
+            )
     }
 
     /// Sends what is due, as far as a non-blocking socket takes it. Returns a socket that the loop must open,
@@ -296,10 +300,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
         // Some requests wait to be sent.
         while self.in_flight < self.requests.len() {
-            match self.stage {
-                Stage::Sending if self.is_usable() => self.write_waiting(now),
-                Stage::Sending => self.stage = Stage::Searching,
-                Stage::Searching if self.in_flight == 0 => return self.search(now),
+            match self.state {
+                DispatchState::Sending if self.is_usable() => self.write_waiting(now),
+                DispatchState::Sending => self.state = DispatchState::Searching,
+                DispatchState::Searching if self.in_flight == 0 => return self.search(now),
                 // A pause, a handshake or the replies in flight must end first.
                 _ => break,
             }
@@ -314,7 +318,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             let reply = reader.read(connection);
             // That read may have completed the handshake.
             if connection.is_accepted() && self.is_connecting() {
-                self.stage = Stage::Sending;
+                self.state = DispatchState::Sending;
             }
             let Reply { id, body } = match reply {
                 Ok(Some(reply)) => reply,
@@ -368,11 +372,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Ends the pauses, attempts and requests whose time is over.
     pub fn time_passed(&mut self, now: Time) {
-        match self.stage {
-            Stage::Connecting { until } if until <= now => {
+        match self.state {
+            DispatchState::Connecting { until } if until <= now => {
                 self.connecting_failed(&Unopened::timed_out())
             }
-            Stage::Pausing { until } if until <= now => self.stage = Stage::Searching,
+            DispatchState::Pausing { until } if until <= now => {
+                self.state = DispatchState::Searching
+            }
             _ => {}
         }
         self.break_silence(now);
@@ -414,10 +420,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         if self.connection.take().is_none() {
             return;
         }
-        match self.stage {
-            Stage::Connecting { .. } => return self.connecting_failed(&broken.into()),
-            Stage::Sending => self.stage = Stage::Searching,
-            Stage::Searching | Stage::Pausing { .. } => {}
+        match self.state {
+            DispatchState::Connecting { .. } => return self.connecting_failed(&broken.into()),
+            DispatchState::Sending => self.state = DispatchState::Searching,
+            DispatchState::Searching | DispatchState::Pausing { .. } => {}
         }
         self.end_attempts(&Lost::from(broken));
     }
@@ -466,10 +472,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 if !is_open {
                     return Some(self.dial(fallback, until));
                 }
-                self.stage = Stage::Sending;
+                self.state = DispatchState::Sending;
                 self.write_waiting(now);
             }
-            Some(Next::Pause { until }) => self.stage = Stage::Pausing { until },
+            Some(Next::Pause { until }) => self.state = DispatchState::Pausing { until },
             // Not even the latest request has time for another attempt.
             _ => {
                 while !self.requests.is_empty() {
@@ -516,7 +522,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.requests[at].partial_answer = Vec::new();
         self.in_flight -= 1;
         if self.is_stalled || matches!(judged, Judged::Retry(_)) {
-            self.stage = Stage::Searching;
+            self.state = DispatchState::Searching;
         }
         if self.in_flight == 0 && self.is_stalled {
             self.is_stalled = false;
@@ -548,7 +554,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             (result, _) => self.ended.push_back((tag, result)),
         }
         if self.requests.is_empty() {
-            self.stage = Stage::Searching;
+            self.state = DispatchState::Searching;
             self.retry = None;
             self.next_timeout = None;
             self.silence.end();

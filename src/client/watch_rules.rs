@@ -28,11 +28,11 @@ pub struct Watching {
     again: usize,
     /// The cluster that the entries belong to.
     cluster: Option<(ClusterId, Epoch)>,
-    stage: Stage,
+    state: WatchState,
 }
 
 #[derive(Debug)]
-enum Stage {
+enum WatchState {
     /// Looking for a node that serves the watch.
     Asking(Box<Call>),
     /// A node serves the watch. `is_asked`: it was silent for a while and was asked whether it is
@@ -126,7 +126,7 @@ impl Watching {
             told: 0,
             again: 0,
             cluster: None,
-            stage: Stage::Ended,
+            state: WatchState::Ended,
         }
     }
 
@@ -146,14 +146,14 @@ impl Watching {
     /// Whether a node serves the watch.
     #[must_use]
     pub const fn is_listening(&self) -> bool {
-        matches!(self.stage, Stage::Listening { .. })
+        matches!(self.state, WatchState::Listening { .. })
     }
 
     /// Looks for a node that serves the watch, at the beginning and after an end.
     pub fn begin(&mut self, finder: &mut Finder, now: Time) -> WatchNext {
         let ask = Ask::watch_as(self.next, self.query.clone());
         let (call, next) = Call::begin(ask, &self.options, finder, now);
-        self.stage = Stage::Asking(Box::new(call));
+        self.state = WatchState::Asking(Box::new(call));
         self.continue_search(now, next)
     }
 
@@ -166,7 +166,7 @@ impl Watching {
         cluster: Option<(ClusterId, Epoch)>,
     ) -> WatchNext {
         if self.cluster.is_some() && cluster.is_some() && self.cluster != cluster {
-            self.stage = Stage::Ended;
+            self.state = WatchState::Ended;
             return WatchNext::End(WatchEnd::Anew);
         }
         self.cluster = self.cluster.or(cluster);
@@ -179,24 +179,27 @@ impl Watching {
     ///
     /// If the event can't happen now.
     pub fn handle(&mut self, finder: &mut Finder, now: Time, event: Event) -> WatchNext {
-        match (&mut self.stage, event) {
-            (Stage::Asking(call), event) => {
+        match (&mut self.state, event) {
+            (WatchState::Asking(call), event) => {
                 let next = call.handle(finder, now, event);
                 self.continue_search(now, next)
             }
-            (Stage::Listening { .. }, Event::Replied(ReplyBody::Events { through, events })) => {
-                self.hear(now, through, &events)
-            }
-            (Stage::Listening { .. }, Event::Replied(ReplyBody::Pong)) => self.listen(now),
-            (Stage::Listening { is_asked }, Event::TimePassed) if !*is_asked => {
+            (
+                WatchState::Listening { .. },
+                Event::Replied(ReplyBody::Events { through, events }),
+            ) => self.hear(now, through, &events),
+            (WatchState::Listening { .. }, Event::Replied(ReplyBody::Pong)) => self.listen(now),
+            (WatchState::Listening { is_asked }, Event::TimePassed) if !*is_asked => {
                 *is_asked = true;
                 WatchNext::Send { until: now + patience(self.options.timeout) }
             }
-            (Stage::Listening { .. }, _) => {
+            (WatchState::Listening { .. }, _) => {
                 finder.lost();
                 self.begin(finder, now)
             }
-            (Stage::Ended, event) => panic!("{event:?} can't happen to a watch that has ended"),
+            (WatchState::Ended, event) => {
+                panic!("{event:?} can't happen to a watch that has ended")
+            }
         }
     }
 
@@ -207,8 +210,8 @@ impl Watching {
     ///
     /// If there is nothing to send.
     pub fn gather(&self, channel: &mut super::Channel, id: u64) {
-        match &self.stage {
-            Stage::Asking(call) => call.gather(channel, id),
+        match &self.state {
+            WatchState::Asking(call) => call.gather(channel, id),
             _ => channel.request(id, patience(self.options.timeout), RequestBody::Ping),
         }
     }
@@ -232,12 +235,12 @@ impl Watching {
             }
             Next::End(Err(failure)) => WatchEnd::Failed(failure),
         };
-        self.stage = Stage::Ended;
+        self.state = WatchState::Ended;
         WatchNext::End(end)
     }
 
     fn listen(&mut self, now: Time) -> WatchNext {
-        self.stage = Stage::Listening { is_asked: false };
+        self.state = WatchState::Listening { is_asked: false };
         WatchNext::Wait { until: now + self.options.timeout }
     }
 
@@ -245,11 +248,11 @@ impl Watching {
         match self.take(through, events) {
             Ok(told) if told.events.is_empty() => self.listen(now),
             Ok(told) => {
-                self.stage = Stage::Listening { is_asked: false };
+                self.state = WatchState::Listening { is_asked: false };
                 WatchNext::Told { told, until: now + self.options.timeout }
             }
             Err(error) => {
-                self.stage = Stage::Ended;
+                self.state = WatchState::Ended;
                 WatchNext::End(Failure::refused(Reason::Answer(error), Vec::new()).into())
             }
         }

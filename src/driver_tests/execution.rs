@@ -15,7 +15,7 @@ use crate::kv::{
 };
 use crate::model::{Configuration, Index, LogTime};
 use crate::node::driver::ClientId;
-use crate::redis::{Batch, Call, MEMORY_FULL, NOT_PERMITTED, Outcome, Reply, VOLUME_FULL};
+use crate::redis::{Batch, Call, CallOutcome, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
 use crate::wire::{Consistency, ReplyBody, RequestBody, StorageKind};
 
 /// Calls have semicolons between them, the commands of a transaction commas, and words spaces.
@@ -70,9 +70,9 @@ pub(super) fn replies(cluster: &mut Cluster, request: u64) -> Vec<Reply> {
         | ReplyBody::Answer { answer, .. } => answer,
         other => panic!("{other:?}"),
     });
-    let outcomes = Outcome::decode_all(&parts.collect::<Vec<_>>().concat().into());
+    let outcomes = CallOutcome::decode_all(&parts.collect::<Vec<_>>().concat().into());
     let reply =
-        |outcome| if let Outcome::Reply(reply) = outcome { reply } else { Reply::NullArray };
+        |outcome| if let CallOutcome::Reply(reply) = outcome { reply } else { Reply::NullArray };
     outcomes.expect("it is a batch's answer").into_iter().map(reply).collect()
 }
 

@@ -30,7 +30,7 @@ const ENOUGH_BYTES: usize = 1 << 20;
 const COMPARED_KEYS: usize = 64;
 
 /// An answer without its header, and what is left of the budget.
-type Outcome = (Result<Answer, Problem>, Budget);
+type AnswerAndBudget = (Result<Answer, Problem>, Budget);
 
 /// What a write may add to the store.
 #[derive(Clone, Copy, Debug)]
@@ -154,7 +154,7 @@ fn ranges_read_by(txn: &TxnRequest) -> impl Iterator<Item = KeyRange> {
 
 /// Encodes the answer to a read at once, unless the read must be repeated on the executor thread.
 pub(super) fn outcome_of(
-    (answer, budget): Outcome,
+    (answer, budget): AnswerAndBudget,
     state: &State,
     limits: ReadLimits,
 ) -> ReadOutcome {
@@ -167,7 +167,7 @@ pub(super) fn outcome_of(
 }
 
 /// Runs a request within a budget.
-fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -> Outcome {
+fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -> AnswerAndBudget {
     let is_lone = request.is_lone;
     let mut run = Run { target, common, budget, is_lone, is_partial: false, deleted_keys: 0 };
     let answer = answer(&mut run, request);

@@ -74,7 +74,7 @@ struct Watch {
 
 /// How many of the available events were sent to a watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Told {
+enum Delivery {
     /// All of them.
     All,
     /// Some. The client must read some replies first.
@@ -147,7 +147,7 @@ impl Watches {
             };
             let events = of_watch.iter().map(|(_, at)| &events[*at]);
             let told = watch.tell(client, events, batch.last(), clients, bytes);
-            if told != Told::All {
+            if told != Delivery::All {
                 watch.has_caught_up = false;
                 self.note_behind(id, told);
             }
@@ -156,12 +156,12 @@ impl Watches {
     }
 
     /// Queues a watch that hasn't caught up: until its client has read some replies, or for the next batch.
-    fn note_behind(&mut self, id: WatchId, told: Told) {
+    fn note_behind(&mut self, id: WatchId, told: Delivery) {
         match told {
-            Told::UntilClientIsFull => {
+            Delivery::UntilClientIsFull => {
                 self.held_up.insert(id);
             }
-            Told::All | Told::UntilBudgetIsSpent => {
+            Delivery::All | Delivery::UntilBudgetIsSpent => {
                 if let Some(watch) = self.open.get(&id) {
                     self.behind.insert((watch.next, id));
                 }
@@ -330,7 +330,7 @@ impl Watch {
         last: Index,
         clients: &mut Clients,
         bytes: &mut usize,
-    ) -> Told {
+    ) -> Delivery {
         let next = self.next;
         let from_next = events.filter(|detailed| detailed.event.index >= next);
         let mut events = from_next.skip(self.sent_of_next).peekable();
@@ -339,17 +339,17 @@ impl Watch {
                 self.move_to(event.index);
             }
             if !clients.takes_more(client) {
-                return Told::UntilClientIsFull;
+                return Delivery::UntilClientIsFull;
             }
             if *bytes == 0 {
-                return Told::UntilBudgetIsSpent;
+                return Delivery::UntilBudgetIsSpent;
             }
             let length = clients.tell(client, |out| self.put_reply(&mut events, last, out));
             *bytes = bytes.saturating_sub(length + WRITING_BYTES);
         }
         let after_all = self.next.max(last.next());
         self.move_to(after_all);
-        Told::All
+        Delivery::All
     }
 
     /// Continues with this entry, of which no event was sent yet.
@@ -397,7 +397,7 @@ mod tests {
         let query = WatchQuery { keys: KeyRange::all(), is_detailed: false };
         watches.open((ClientId(1), 1), query, Index(1), Index(0));
         let (id, ..) = watches.all()[0];
-        watches.note_behind(id, Told::UntilClientIsFull);
+        watches.note_behind(id, Delivery::UntilClientIsFull);
         watches.end(&[id].into());
         assert!(watches.is_empty() && watches.held_up.is_empty());
     }

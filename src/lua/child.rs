@@ -12,7 +12,7 @@ use rustix::process::{
 };
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::instance::{Instance, Outcome};
+use super::instance::{Instance, ScriptOutcome};
 use super::limits::{MAX_MEMORY, MAX_PROCESS_BYTES, STACK_BYTES};
 use super::link::{HALT, Job, NO_MEMORY, Pipes, READY, REPLY, UNKNOWN, put_reply};
 use super::sandbox;
@@ -85,7 +85,7 @@ pub(super) fn serve(pipes: Pipes) -> io::Result<()> {
     loop {
         // Between two scripts, the node sends only `RUN`.
         let (_, message) = state.link.borrow_mut().receive(usize::MAX)?;
-        let outcome = Job::read(&message, |job| -> io::Result<Outcome> {
+        let outcome = Job::read(&message, |job| -> io::Result<ScriptOutcome> {
             // The node may have less to spare than for the last script.
             if instance.holds_too_much_of(job.lua_bytes()) {
                 instance = Instance::new(&state).map_err(to_io_error)?;
@@ -93,12 +93,14 @@ pub(super) fn serve(pipes: Pipes) -> io::Result<()> {
             Ok(instance.run(job))
         });
         match outcome.map_err(io::Error::other)?? {
-            Outcome::LacksMemory => state.link.borrow_mut().send(NO_MEMORY, |_| {}),
-            Outcome::NeedsText => state.link.borrow_mut().send(UNKNOWN, |_| {}),
-            Outcome::Finished(reply) => {
+            ScriptOutcome::LacksMemory => state.link.borrow_mut().send(NO_MEMORY, |_| {}),
+            ScriptOutcome::NeedsText => state.link.borrow_mut().send(UNKNOWN, |_| {}),
+            ScriptOutcome::Finished(reply) => {
                 state.link.borrow_mut().send(REPLY, |out| put_reply(&reply, out))
             }
-            Outcome::Aborted(error) => state.link.borrow_mut().send(HALT, |out| error.write(out)),
+            ScriptOutcome::Aborted(error) => {
+                state.link.borrow_mut().send(HALT, |out| error.write(out))
+            }
         }
         if instance.holds_too_much_of(MAX_MEMORY) {
             instance = Instance::new(&state).map_err(to_io_error)?;

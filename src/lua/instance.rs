@@ -20,7 +20,7 @@ use crate::redis::{COMPILE_ERROR, Reply};
 
 /// How a job has ended.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum ScriptOutcome {
     /// The script's reply, which may be its own error. Its writes are kept.
     Finished(Reply),
     /// A limit or a failure of Lua has aborted the script with this error. The node rolls its writes back.
@@ -31,12 +31,12 @@ pub(super) enum Outcome {
     NeedsText,
 }
 
-impl Outcome {
-    fn of_limit(limit: Limit, job: &Job<'_>) -> Outcome {
+impl ScriptOutcome {
+    fn of_limit(limit: Limit, job: &Job<'_>) -> ScriptOutcome {
         match limit {
-            Limit::NodeMemory => Outcome::LacksMemory,
-            Limit::Memory if job.lua_bytes() < MAX_MEMORY => Outcome::LacksMemory,
-            limit => Outcome::Aborted(limit.into()),
+            Limit::NodeMemory => ScriptOutcome::LacksMemory,
+            Limit::Memory if job.lua_bytes() < MAX_MEMORY => ScriptOutcome::LacksMemory,
+            limit => ScriptOutcome::Aborted(limit.into()),
         }
     }
 }
@@ -71,24 +71,24 @@ impl Instance {
         self.lua.used_memory() > limit_bytes / KEPT_MEMORY_DIVISOR
     }
 
-    pub(super) fn run(&mut self, job: &Job<'_>) -> Outcome {
+    pub(super) fn run(&mut self, job: &Job<'_>) -> ScriptOutcome {
         let ran = self.state.begin(&self.lua, job).and_then(|()| self.try_run(job));
         self.state.pause();
         // A recorded limit comes first: whatever the script has returned or raised since is only its consequence.
         if let Some(limit) = self.state.aborted_by.get() {
-            return Outcome::of_limit(limit, job);
+            return ScriptOutcome::of_limit(limit, job);
         }
         match ran {
             Ok(outcome) => outcome,
             Err(error) => match limit_of_error(&self.lua, &error) {
-                Some(limit) => Outcome::of_limit(limit, job),
-                None => Outcome::Aborted(Reply::error(reason(&error))),
+                Some(limit) => ScriptOutcome::of_limit(limit, job),
+                None => ScriptOutcome::Aborted(Reply::error(reason(&error))),
             },
         }
     }
 
     /// Compiles the job's text, if it has one, and runs the script.
-    fn try_run(&mut self, job: &Job<'_>) -> Result<Outcome> {
+    fn try_run(&mut self, job: &Job<'_>) -> Result<ScriptOutcome> {
         let digest = without_limit_if_safe(&self.lua, job.digest.len(), || {
             self.lua.create_string(job.digest)
         })?;
@@ -99,16 +99,16 @@ impl Instance {
                 self.compile.call((self.lua.create_string(text)?, SCRIPT))?;
             let Some(function) = function else {
                 let text = format!("{COMPILE_ERROR} (new function): {}", problem.to_string()?);
-                return Ok(Outcome::Finished(Reply::error(text)));
+                return Ok(ScriptOutcome::Finished(Reply::error(text)));
             };
             self.compiled.raw_set(&digest, function)?;
         }
         match self.compiled.raw_get(digest)? {
-            None => Ok(Outcome::NeedsText),
+            None => Ok(ScriptOutcome::NeedsText),
             // Compiling, or the earlier scripts of the transaction, may have used up the time.
             Some(_) if self.state.is_out_of_time() => Err(self.state.time_limit().into()),
-            Some(_) if job.only_compiles => Ok(Outcome::Finished(Reply::Null)),
-            Some(function) => self.run_script(function, job).map(Outcome::Finished),
+            Some(_) if job.only_compiles => Ok(ScriptOutcome::Finished(Reply::Null)),
+            Some(function) => self.run_script(function, job).map(ScriptOutcome::Finished),
         }
     }
 

@@ -36,13 +36,13 @@ pub(super) struct SnapshotSending {
     /// How many bytes the member has stored.
     pub(super) has: u64,
     pub(super) sent: u64,
-    stage: Stage,
+    state: TransferState,
     /// When the member last stored more bytes. `None` before its first answer.
     progressed: Option<Time>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum TransferState {
     /// The leader doesn't know how much the member has. `asked` is when it last asked.
     Asking { asked: Option<Time> },
     /// The leader sends bytes. `moved` is when the member last stored some, or when the leader sent
@@ -52,14 +52,14 @@ enum Stage {
 
 impl SnapshotSending {
     pub(super) const fn new(snapshot: SnapshotId) -> SnapshotSending {
-        let stage = Stage::Asking { asked: None };
-        SnapshotSending { snapshot, has: 0, sent: 0, stage, progressed: None }
+        let state = TransferState::Asking { asked: None };
+        SnapshotSending { snapshot, has: 0, sent: 0, state, progressed: None }
     }
 
     /// Bytes in flight may be lost, so the leader must ask how much the member has. `asked` is when
     /// it last asked; `None` asks at once.
     pub(super) const fn ask_again(&mut self, asked: Option<Time>) {
-        self.stage = Stage::Asking { asked };
+        self.state = TransferState::Asking { asked };
         self.sent = self.has;
     }
 
@@ -67,14 +67,14 @@ impl SnapshotSending {
     /// must send next.
     fn receipt(&mut self, has: u64, now: Time) -> bool {
         let has = has.min(self.snapshot.bytes);
-        let was_asking = matches!(self.stage, Stage::Asking { .. });
+        let was_asking = matches!(self.state, TransferState::Asking { .. });
         let jumps = was_asking || has < self.has || has > self.sent;
         // A member that has all bytes is busy loading them, which counts as progress.
         if self.progressed.is_none() || has > self.has || has == self.snapshot.bytes {
             self.progressed = Some(now);
         }
         if was_asking || has != self.has {
-            self.stage = Stage::Sending { moved: now };
+            self.state = TransferState::Sending { moved: now };
         }
         if jumps {
             self.sent = has;
@@ -85,7 +85,7 @@ impl SnapshotSending {
 
     fn sent_more(&mut self, bytes: u64, now: Time) {
         if self.has == self.sent {
-            self.stage = Stage::Sending { moved: now };
+            self.state = TransferState::Sending { moved: now };
         }
         self.sent += bytes;
         assert!(
@@ -98,7 +98,7 @@ impl SnapshotSending {
     /// Whether the member hasn't answered for `patience`, although it owes an answer.
     fn has_waited(&self, now: Time, patience: Duration) -> bool {
         let owes = self.has < self.sent || self.sent == self.snapshot.bytes;
-        matches!(self.stage, Stage::Sending { moved } if owes && now >= moved + patience)
+        matches!(self.state, TransferState::Sending { moved } if owes && now >= moved + patience)
     }
 
     /// Whether the leader may switch to another snapshot, because the member has made no progress
@@ -111,7 +111,9 @@ impl SnapshotSending {
     fn room(&self, max_inflight_bytes: u64) -> Option<u64> {
         let chunk = (max_inflight_bytes / CHUNKS).clamp(1, MAX_CHUNK_BYTES as u64);
         let has_room = self.sent - self.has + chunk <= chunk * CHUNKS;
-        (matches!(self.stage, Stage::Sending { .. }) && has_room && self.sent < self.snapshot.bytes)
+        (matches!(self.state, TransferState::Sending { .. })
+            && has_room
+            && self.sent < self.snapshot.bytes)
             .then_some(chunk)
     }
 }
@@ -148,7 +150,7 @@ impl Raft {
         let now = self.now;
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(progress) = leading.peer_mut(from) else { return };
-        let asked = matches!(sending.stage, Stage::Asking { .. });
+        let asked = matches!(sending.state, TransferState::Asking { .. });
         if sending.receipt(has, now) {
             progress.reading = None;
         }
@@ -225,7 +227,7 @@ impl Sender<'_> {
             sending.ask_again(None);
             progress.reading = None;
         }
-        if let Stage::Asking { asked } = &mut sending.stage {
+        if let TransferState::Asking { asked } = &mut sending.state {
             if asked.is_none_or(|asked| self.interval_passed(asked)) {
                 *asked = Some(self.now);
                 self.ask_about(progress.member, sending.snapshot);

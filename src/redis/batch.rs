@@ -1,7 +1,7 @@
 //! What a gate sends to the nodes, and what they answer. docs/state-machine.md has the encodings.
 //!
 //! The gate gathers the *calls* of many clients, each a command or a transaction, into a [`Batch`]. The node's
-//! *answer* has an [`Outcome`] for each call that it has run, and then an [`Appendix`], if the gate wants
+//! *answer* has an [`CallOutcome`] for each call that it has run, and then an [`Appendix`], if the gate wants
 //! one. A "key in the cluster" is a key with the prefix of its database.
 //!
 //! Decoders take the whole message as `source`, so that what they return can share its memory.
@@ -138,7 +138,7 @@ pub struct Watched {
 
 /// What became of a call.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Outcome {
+pub enum CallOutcome {
     Reply(Reply),
     /// The command found nothing. Its client waits, and the gate sends it again when a key is ready.
     Wait(Wait),
@@ -279,15 +279,15 @@ impl Batch {
     }
 }
 
-impl Outcome {
+impl CallOutcome {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Outcome::Reply(reply) => {
+            CallOutcome::Reply(reply) => {
                 // Growing in steps would take up to three times the memory.
                 out.reserve(reply.written_bytes());
                 reply.write(out);
             }
-            Outcome::Wait(wait) => {
+            CallOutcome::Wait(wait) => {
                 out.put_slice(&[WAIT, wait.kind as u8]);
                 put_words(&wait.keys, out);
                 // 0 encodes "no timeout", so a real timeout is rounded up to at least 1 ms.
@@ -300,20 +300,20 @@ impl Outcome {
     }
 
     /// Reads the answer to a batch: the outcomes of its first calls.
-    pub fn decode_all(answer: &Bytes) -> Result<Vec<Outcome>, Malformed> {
-        Outcome::decode_answer(answer, Reply::read).map(|(outcomes, _)| outcomes)
+    pub fn decode_all(answer: &Bytes) -> Result<Vec<CallOutcome>, Malformed> {
+        CallOutcome::decode_answer(answer, Reply::read).map(|(outcomes, _)| outcomes)
     }
 
     /// Reads all of an answer, for a gate: in a long answer, each collection is a [`Reply::Encoded`].
-    pub fn decode_to_pass_on(answer: &Bytes) -> Result<(Vec<Outcome>, Appendix), Malformed> {
+    pub fn decode_to_pass_on(answer: &Bytes) -> Result<(Vec<CallOutcome>, Appendix), Malformed> {
         let is_short = answer.len() <= SHORT_ANSWER_BYTES;
-        Outcome::decode_answer(answer, if is_short { Reply::read } else { Reply::read_lazily })
+        CallOutcome::decode_answer(answer, if is_short { Reply::read } else { Reply::read_lazily })
     }
 
     fn decode_answer(
         answer: &Bytes,
         read_reply: ReadReply,
-    ) -> Result<(Vec<Outcome>, Appendix), Malformed> {
+    ) -> Result<(Vec<CallOutcome>, Appendix), Malformed> {
         let mut reader = reader_after(EXECUTED_ANSWER, "answer", answer)?;
         let mut outcomes = Vec::new();
         let mut appendix = Appendix::default();
@@ -324,7 +324,7 @@ impl Outcome {
             } else if first == REPORT {
                 appendix.report = Some(Report::decode(&mut reader, answer)?);
             } else {
-                outcomes.push(Outcome::decode(&mut reader, answer, read_reply)?);
+                outcomes.push(CallOutcome::decode(&mut reader, answer, read_reply)?);
             }
         }
         Ok((outcomes, appendix))
@@ -334,9 +334,9 @@ impl Outcome {
         reader: &mut ByteReader<'_>,
         source: &Bytes,
         read_reply: ReadReply,
-    ) -> Result<Outcome, Malformed> {
+    ) -> Result<CallOutcome, Malformed> {
         if source[reader.offset()] != WAIT {
-            return read_reply(reader, source).map(Outcome::Reply);
+            return read_reply(reader, source).map(CallOutcome::Reply);
         }
         reader.u8("outcome")?;
         let kind = MapKind::decode(reader)?;
@@ -345,7 +345,7 @@ impl Outcome {
             0 => None,
             milliseconds => Some(Duration::from_millis(milliseconds)),
         };
-        Ok(Outcome::Wait(Wait { kind, keys, timeout, retry: read_words(reader, source)? }))
+        Ok(CallOutcome::Wait(Wait { kind, keys, timeout, retry: read_words(reader, source)? }))
     }
 }
 

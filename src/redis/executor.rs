@@ -33,7 +33,9 @@ use super::parts::{LongReply, ReadAnswer, ReplyParts};
 use super::reserves::{Footprint, Spare};
 use super::stop::{Halt, NO_MEMORY, NOT_PERMITTED, Result, Stop};
 use super::table::find;
-use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
+use super::{
+    Batch, Call, CallOutcome, Counts, Mistake, Reply, Scripts, Subscriptions, Words, quoted,
+};
 use crate::kv::effect::{EXECUTED_ANSWER, PATCH_LEVEL};
 use crate::kv::execution::can_remember;
 use crate::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
@@ -207,7 +209,7 @@ pub fn read(
 
 /// The result of a call that wasn't halted.
 enum Completed {
-    Whole(Outcome),
+    Whole(CallOutcome),
     Long(Box<LongReply>),
 }
 
@@ -299,16 +301,16 @@ impl<'a> Keyspace<'a> {
                 }
                 Err(Halt::NoMemory) => {
                     self.environment.has_lacked_memory.set(true);
-                    Outcome::Reply(Reply::Error(NO_MEMORY.into()))
+                    CallOutcome::Reply(Reply::Error(NO_MEMORY.into()))
                 }
-                Err(Halt::Exhausted(why)) => Outcome::Reply(Reply::error(format_args!(
+                Err(Halt::Exhausted(why)) => CallOutcome::Reply(Reply::error(format_args!(
                     "the command {why}; nothing was done"
                 ))),
                 Err(Halt::Denied) => {
                     self.environment.has_denied.set(true);
-                    Outcome::Reply(Reply::Error(NOT_PERMITTED.into()))
+                    CallOutcome::Reply(Reply::Error(NOT_PERMITTED.into()))
                 }
-                Err(Halt::Limit(error)) => Outcome::Reply(error),
+                Err(Halt::Limit(error)) => CallOutcome::Reply(error),
             };
             let earlier_bytes = answer.len();
             outcome.encode(&mut answer);
@@ -426,8 +428,8 @@ impl<'a> Keyspace<'a> {
             false => self.run(&call.commands[0]),
         };
         match ran {
-            Ok(reply) | Err(Stop::Error(reply)) => Ok(Completed::Whole(Outcome::Reply(reply))),
-            Err(Stop::Wait(wait)) => Ok(Completed::Whole(Outcome::Wait(*wait))),
+            Ok(reply) | Err(Stop::Error(reply)) => Ok(Completed::Whole(CallOutcome::Reply(reply))),
+            Err(Stop::Wait(wait)) => Ok(Completed::Whole(CallOutcome::Wait(*wait))),
             Err(Stop::Long(reply)) => Ok(Completed::Long(reply)),
             Err(Stop::Refused(error)) => Err(Halt::Limit(error)),
             Err(Stop::Halt(halt)) => Err(halt),

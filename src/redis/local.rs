@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::table::find;
-use super::{Batch, Call, Database, Environment, Outcome, Reply, Request, Scripts, Unanswered};
+use super::{Batch, Call, CallOutcome, Database, Environment, Reply, Request, Scripts, Unanswered};
 use crate::kv::{
     Effect, Executed, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, SessionPart,
 };
@@ -98,7 +98,7 @@ impl Local {
     }
 
     /// Runs one command in database 0, as a read if it is one.
-    pub fn outcome<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Outcome {
+    pub fn outcome<W: AsRef<[u8]>>(&mut self, words: &[W]) -> CallOutcome {
         let words: Vec<Bytes> =
             words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
         let writes = find(&words[0]).is_none_or(|entry| entry.writes());
@@ -106,14 +106,14 @@ impl Local {
         let batch =
             Batch { wall: self.wall, seed: self.next_id().index.0, calls, ..Batch::default() };
         let answer = if writes { self.execute(None, &batch).1 } else { self.read(&batch) };
-        Outcome::decode_all(&answer).expect("it was just encoded").remove(0)
+        CallOutcome::decode_all(&answer).expect("it was just encoded").remove(0)
     }
 
     /// Like [`Local::outcome`], but a command that would block gets the reply of its timeout.
     pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Reply {
         match self.outcome(words) {
-            Outcome::Reply(reply) => reply,
-            Outcome::Wait(_) => Reply::NullArray,
+            CallOutcome::Reply(reply) => reply,
+            CallOutcome::Wait(_) => Reply::NullArray,
         }
     }
 }

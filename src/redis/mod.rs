@@ -36,7 +36,7 @@ pub mod table;
 pub mod typed_scan;
 mod words;
 
-pub use batch::{Appendix, Batch, Call, Outcome, Script, Undecoded, Wait, Watched};
+pub use batch::{Appendix, Batch, Call, CallOutcome, Script, Undecoded, Wait, Watched};
 pub use commands::pubsub::Subscriptions;
 pub use commands::scripting::{Invocation, Scripts};
 pub use commands::{FieldChange, hyperloglog_registers};

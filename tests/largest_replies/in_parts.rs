@@ -37,14 +37,14 @@ fn parts_of(store: &mut Local, batch: &Batch) -> Option<ReplyParts> {
     }
 }
 
-fn joined(mut parts: ReplyParts) -> Vec<Outcome> {
+fn joined(mut parts: ReplyParts) -> Vec<CallOutcome> {
     let mut answer = BytesMut::new();
     while parts.left_bytes() > 0 {
         let start = answer.len();
         parts.put_next(&mut answer);
         assert!((1..512 << 10).contains(&(answer.len() - start)));
     }
-    Outcome::decode_all(&answer.freeze()).expect("it is an answer")
+    CallOutcome::decode_all(&answer.freeze()).expect("it is an answer")
 }
 
 #[test]
@@ -64,9 +64,11 @@ fn the_parts_take_little_memory_and_are_the_reply_of_a_transaction_whatever_is_w
         store.call(&words(line));
     }
     for (line, parts, whole) in begun {
-        let Outcome::Reply(reply) = joined(parts).remove(0) else { panic!("{line} doesn't wait") };
-        let in_transaction = Outcome::Reply(Reply::Array(vec![reply]));
-        assert!(Outcome::decode_all(&whole).unwrap() == [in_transaction], "{line}");
+        let CallOutcome::Reply(reply) = joined(parts).remove(0) else {
+            panic!("{line} doesn't wait")
+        };
+        let in_transaction = CallOutcome::Reply(Reply::Array(vec![reply]));
+        assert!(CallOutcome::decode_all(&whole).unwrap() == [in_transaction], "{line}");
     }
 }
 
@@ -79,7 +81,7 @@ fn only_a_long_reply_ends_its_batch_and_it_has_the_usual_limits() {
     let outcomes = joined(parts_of(&mut store, &calls).unwrap());
     assert!(matches!(
         outcomes[..],
-        [Outcome::Reply(Reply::Integer(1)), Outcome::Reply(Reply::Array(_))]
+        [CallOutcome::Reply(Reply::Integer(1)), CallOutcome::Reply(Reply::Array(_))]
     ));
     for line in ["srandmember set -700", "srandmember set -MAX"] {
         let reply = store.call(&words(line));

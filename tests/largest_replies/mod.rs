@@ -8,7 +8,7 @@ use allocation_counter::measure;
 use bytes::Bytes;
 use raft_node::model::{LogId, Term};
 use raft_node::redis::{
-    Batch, Call, Database, Local, NO_MEMORY, Outcome, Reply, Request, execute, table,
+    Batch, Call, CallOutcome, Database, Local, NO_MEMORY, Reply, Request, execute, table,
 };
 
 /// How many elements each collection has, and how often the words between braces are repeated.
@@ -121,9 +121,9 @@ fn run(store: &mut Local, batch: &Batch, allowance: usize) -> (Option<String>, u
     let taken =
         measure(|| answer = execute(&mut state, at, &request, &store.environment, None).answer);
     let answer = Bytes::from(answer.expect("it has no session"));
-    let (outcomes, _) = Outcome::decode_to_pass_on(&answer).expect("it is an answer");
+    let (outcomes, _) = CallOutcome::decode_to_pass_on(&answer).expect("it is an answer");
     let error = match &outcomes[0] {
-        Outcome::Reply(Reply::Error(text)) => Some(text.to_string()),
+        CallOutcome::Reply(Reply::Error(text)) => Some(text.to_string()),
         _ => None,
     };
     (error, taken.bytes_max as usize)
@@ -193,8 +193,8 @@ fn a_gate_takes_little_more_memory_for_a_long_reply_than_its_length() {
     let answer = store.read(&Batch { calls, ..Batch::default() });
     let mut out = bytes::BytesMut::new();
     let taken = measure(|| {
-        let (outcomes, _) = Outcome::decode_to_pass_on(&answer).unwrap();
-        let Outcome::Reply(reply) = &outcomes[0] else { panic!("it doesn't wait") };
+        let (outcomes, _) = CallOutcome::decode_to_pass_on(&answer).unwrap();
+        let CallOutcome::Reply(reply) = &outcomes[0] else { panic!("it doesn't wait") };
         reply.encode(raft_node::redis::Version::Two, &mut out);
     });
     assert!(out == ["*400000\r\n", &"$1\r\nf\r\n$1\r\nv\r\n".repeat(200_000)].concat());

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use raft_node::redis::{Batch, Call, Database, Outcome, Reply, Script};
+use raft_node::redis::{Batch, Call, CallOutcome, Database, Reply, Script};
 use raft_node::wire::{ReplyBody, RequestBody};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
@@ -56,10 +56,10 @@ impl Scripts {
         let body = self.client.reply().body;
         let ReplyBody::Done { answer, .. } = &body else { panic!("{body:?}") };
         let reply = |outcome| match outcome {
-            Outcome::Reply(reply) => reply,
-            Outcome::Wait(wait) => panic!("{wait:?}"),
+            CallOutcome::Reply(reply) => reply,
+            CallOutcome::Wait(wait) => panic!("{wait:?}"),
         };
-        Outcome::decode_all(answer).expect("it is an answer").into_iter().map(reply).collect()
+        CallOutcome::decode_all(answer).expect("it is an answer").into_iter().map(reply).collect()
     }
 
     /// A script works, and sees the key as it was at first. Returns the interpreter.

@@ -2,7 +2,7 @@
 
 use raft_node::model::{LogId, Term};
 use raft_node::redis::{
-    Batch, Call, Database, Local, MEMORY_FULL, Outcome, Reply, Request, Spare, execute,
+    Batch, Call, CallOutcome, Database, Local, MEMORY_FULL, Reply, Request, Spare, execute,
 };
 
 use crate::formats::local_of_level_7;
@@ -18,7 +18,8 @@ fn repeat(store: &mut Local, commands: &[&str], times: usize) -> Reply {
     let call =
         Call { is_transaction: true, commands, ..Call::one(Database::default(), Vec::new()) };
     let (_, answer) = store.execute(None, &Batch { calls: vec![call], ..Batch::default() });
-    let Outcome::Reply(reply) = Outcome::decode_all(&answer).expect("it is an answer").remove(0)
+    let CallOutcome::Reply(reply) =
+        CallOutcome::decode_all(&answer).expect("it is an answer").remove(0)
     else {
         panic!()
     };

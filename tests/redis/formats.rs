@@ -8,7 +8,7 @@ use raft_node::kv::{
 };
 use raft_node::model::{EntryKind, Index, LogId, LogTime, Term};
 use raft_node::redis::typed_scan::{Detail, Resume, TypedScan};
-use raft_node::redis::{Batch, Call, Local, Outcome, Reply, Request, Wait, execute};
+use raft_node::redis::{Batch, Call, CallOutcome, Local, Reply, Request, Wait, execute};
 
 const PAGE: &str = include_str!("../state-vectors.md");
 
@@ -100,14 +100,14 @@ fn each_outcome_keeps_its_bytes() {
         reply.write(&mut written);
         assert_eq!(written, hex(digits), "{reply:?}");
         assert_eq!(
-            Outcome::decode_all(&hex(&format!("14 {digits}"))),
-            Ok(vec![Outcome::Reply(reply)])
+            CallOutcome::decode_all(&hex(&format!("14 {digits}"))),
+            Ok(vec![CallOutcome::Reply(reply)])
         );
     }
     let timeout = Some(Duration::from_millis(5));
     let wait = Wait { kind: MapKind::List, keys: vec!["k".into()], timeout, retry: Vec::new() };
     let bytes = hex("14 57 02 01000000 010000006b 0500000000000000 00000000");
-    assert_eq!(Outcome::decode_all(&bytes), Ok(vec![Outcome::Wait(wait)]));
+    assert_eq!(CallOutcome::decode_all(&bytes), Ok(vec![CallOutcome::Wait(wait)]));
 }
 
 #[test]

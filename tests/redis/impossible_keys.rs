@@ -1,6 +1,6 @@
 //! Names that no key can have: they are absent, and only creating them fails.
 
-use raft_node::redis::{Local, Outcome, Reply};
+use raft_node::redis::{CallOutcome, Local, Reply};
 
 use crate::keys::{error, say};
 use crate::scripts::{eval, local};
@@ -67,7 +67,10 @@ fn a_command_that_would_create_one_does_nothing_even_if_a_script_catches_its_err
 fn a_client_waits_only_for_its_other_keys() {
     for command in ["blpop @ other 0", "xread block 0 streams @ other 0 0"] {
         let outcome = store().outcome(&words(command, &[b'k'; 4097]));
-        assert!(matches!(&outcome, Outcome::Wait(wait) if wait.keys == ["other"]), "{outcome:?}");
+        assert!(
+            matches!(&outcome, CallOutcome::Wait(wait) if wait.keys == ["other"]),
+            "{outcome:?}"
+        );
     }
 }
 

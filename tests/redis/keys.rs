@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::kv::{Right, Role};
-use raft_node::redis::{Batch, Call, Local, NOT_PERMITTED, Outcome, Reply};
+use raft_node::redis::{Batch, Call, CallOutcome, Local, NOT_PERMITTED, Reply};
 
 use crate::twin::{Resp, Twin, local};
 
@@ -49,8 +49,8 @@ fn transaction(store: &mut Local, commands: &[&str]) -> Vec<Reply> {
     let commands = commands.iter().map(words).collect();
     let calls = vec![Call { is_transaction: true, commands, ..Call::default() }];
     let (_, answer) = store.execute(None, &Batch { wall: store.wall, calls, ..Batch::default() });
-    match Outcome::decode_all(&answer).expect("it is an answer").remove(0) {
-        Outcome::Reply(Reply::Array(replies)) => replies,
+    match CallOutcome::decode_all(&answer).expect("it is an answer").remove(0) {
+        CallOutcome::Reply(Reply::Array(replies)) => replies,
         other => panic!("{other:?} is no array"),
     }
 }

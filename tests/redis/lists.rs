@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_node::kv::{Effect, Executed, MapKind};
 use raft_node::model::{EntryKind, LogId};
-use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply, Request, Wait, execute};
+use raft_node::redis::{Batch, Call, CallOutcome, Database, Local, Reply, Request, Wait, execute};
 use rand::RngExt;
 
 use crate::twin::{Resp, Twin, local};
@@ -178,6 +178,6 @@ fn pops_wait_for_their_sources() {
         let keys = keys.iter().map(|key| (*key).into()).collect();
         let timeout = milliseconds.map(Duration::from_millis);
         let wait = Wait { kind, keys, timeout, retry: Vec::new() };
-        assert_eq!(local().outcome(&line.split(' ').collect::<Vec<_>>()), Outcome::Wait(wait));
+        assert_eq!(local().outcome(&line.split(' ').collect::<Vec<_>>()), CallOutcome::Wait(wait));
     }
 }

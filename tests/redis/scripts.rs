@@ -5,7 +5,9 @@ mod limits;
 
 use bytes::{Bytes, BytesMut};
 use raft_node::lua::Interpreter;
-use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply, Script, Unanswered, Version};
+use raft_node::redis::{
+    Batch, Call, CallOutcome, Database, Local, Reply, Script, Unanswered, Version,
+};
 
 use crate::twin::{Resp, Twin};
 
@@ -30,9 +32,9 @@ fn batch(commands: &[&[&str]]) -> Batch {
 }
 
 fn first_reply(answer: &Bytes) -> Reply {
-    match Outcome::decode_all(answer).expect("it is an answer").remove(0) {
-        Outcome::Reply(reply) => reply,
-        Outcome::Wait(wait) => panic!("{wait:?}"),
+    match CallOutcome::decode_all(answer).expect("it is an answer").remove(0) {
+        CallOutcome::Reply(reply) => reply,
+        CallOutcome::Wait(wait) => panic!("{wait:?}"),
     }
 }
 
@@ -121,9 +123,9 @@ fn the_scripts_of_a_batch_do_what_they_do_alone() {
         }
     }
     while !all.calls.is_empty() {
-        for outcome in Outcome::decode_all(&together.execute(None, &all).1).unwrap() {
+        for outcome in CallOutcome::decode_all(&together.execute(None, &all).1).unwrap() {
             let one = Batch { calls: vec![all.calls.remove(0)], ..all.clone() };
-            assert!(outcome == Outcome::Reply(execute(&mut alone, &one)), "{:?}", one.calls);
+            assert!(outcome == CallOutcome::Reply(execute(&mut alone, &one)), "{:?}", one.calls);
         }
     }
 }
@@ -148,7 +150,7 @@ fn a_batch_gets_the_first_lines_of_the_log_if_it_asks() {
         batch(&[&["EVALSHA", "for i = 1, 99 do redis.log(redis.LOG_NOTICE, 'a', i) end", "0"]]);
     let asking = Batch { wants_log: true, ..plain.clone() };
     assert_eq!(Batch::decode(&asking.encode().into()).as_ref(), Ok(&asking));
-    let lines = |answer| Outcome::decode_to_pass_on(&answer).unwrap().1.script_log;
+    let lines = |answer| CallOutcome::decode_to_pass_on(&answer).unwrap().1.script_log;
     assert_eq!(lines(local.execute(None, &plain).1), [""; 0]);
     let expected: Vec<_> = (1..=64).map(|number| format!("LOG_NOTICE a {number}")).collect();
     assert_eq!(lines(local.execute(None, &asking).1), expected);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_node::kv::MapKind;
-use raft_node::redis::{Local, Outcome, Reply, Wait};
+use raft_node::redis::{CallOutcome, Local, Reply, Wait};
 
 use crate::twin::{Resp, Twin, local};
 
@@ -111,8 +111,8 @@ fn call(store: &mut Local, line: &str) -> String {
 
 fn waits(store: &mut Local, line: &str) -> Wait {
     match store.outcome(&words(line)) {
-        Outcome::Wait(wait) => wait,
-        Outcome::Reply(reply) => panic!("{line} got {reply:?}"),
+        CallOutcome::Wait(wait) => wait,
+        CallOutcome::Reply(reply) => panic!("{line} got {reply:?}"),
     }
 }
 
@@ -199,7 +199,7 @@ fn a_reader_waits_for_what_follows_the_last_id_that_it_saw() {
     assert_eq!((wait.kind, wait.timeout), (MapKind::Stream, Some(Duration::from_millis(1500))));
     assert_eq!(wait.keys, ["s", "t"]);
     call(&mut store, "SET t text");
-    assert!(matches!(store.outcome(&wait.retry), Outcome::Wait(it) if it.retry.is_empty()));
+    assert!(matches!(store.outcome(&wait.retry), CallOutcome::Wait(it) if it.retry.is_empty()));
     call(&mut store, "XADD s 6 f new");
     assert_eq!(show(&store.call(&wait.retry)), "[s:[[6-0 [f new]]]]");
     assert_eq!(waits(&mut store, "XREAD BLOCK 0 STREAMS s 6").timeout, None);
@@ -215,7 +215,7 @@ fn a_consumer_that_is_woken_in_vain_changes_nothing() {
     store.pass(Duration::from_secs(9));
     waits(&mut store, line);
     store.pass(Duration::from_secs(60));
-    assert!(matches!(store.outcome(&retry), Outcome::Wait(_)));
+    assert!(matches!(store.outcome(&retry), CallOutcome::Wait(_)));
     assert_eq!(written(&store), before);
     let consumers = |store: &mut Local| call(store, "XINFO CONSUMERS s g");
     assert_eq!(consumers(&mut store), "[[name:c pending:0 idle:69000 inactive:-1]]");

@@ -6,21 +6,21 @@ mod cases;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use raft_sim::world::{Choices, Fault, Outcome, Scenario, marker_names, run};
+use raft_sim::world::{Choices, Fault, RunReport, Scenario, marker_names, run};
 
 /// The worlds in tests are short.
 fn short() -> Choices {
     Choices { time: Some(Duration::from_secs(4)), ..Choices::default() }
 }
 
-fn run_short(seed: u64) -> Outcome {
+fn run_short(seed: u64) -> RunReport {
     let scenario = Scenario::draw(seed, &short());
     catch_unwind(AssertUnwindSafe(|| run(&scenario, false))).unwrap_or_else(|_| {
         panic!("replay it with: raft-sim replay --seed {seed} --time 4000ms");
     })
 }
 
-fn finds_nothing(seed: u64) -> Outcome {
+fn finds_nothing(seed: u64) -> RunReport {
     let outcome = run_short(seed);
     if let Some(finding) = &outcome.finding {
         panic!("{finding}\nreplay it with: raft-sim replay --seed {seed} --time 4000ms");
@@ -30,7 +30,7 @@ fn finds_nothing(seed: u64) -> Outcome {
 
 #[test]
 fn the_same_worlds_as_ever_find_nothing() {
-    let executes = |outcome: &Outcome| outcome.markers.contains_key("executes a batch");
+    let executes = |outcome: &RunReport| outcome.markers.contains_key("executes a batch");
     let with_batches = (0..24).map(finds_nothing).filter(executes).count();
     assert!(with_batches >= 5, "only {with_batches} of them run the executor");
 }
@@ -65,7 +65,7 @@ fn an_archive_that_is_green_can_be_restored() {
     let choices = Choices { faults: Some(vec![Fault::Archives]), ..Choices::default() };
     let world = |seed| run(&Scenario::draw(seed, &choices), false);
     let outcomes = Vec::from_iter((0..10).chain(WITH_FULL_TARGETS).map(world));
-    for Outcome { seed, finding, .. } in &outcomes {
+    for RunReport { seed, finding, .. } in &outcomes {
         assert_eq!(*finding, None, "raft-sim replay --seed {seed} --faults archives");
     }
     let markers =

@@ -22,7 +22,7 @@ const MAX_REPORT_BYTES: usize = 4096;
 
 /// What a child has last reported.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum ChildPhase {
     /// Also during a reload, for which a gate may execute its program again.
     Starting,
     Ready,
@@ -32,7 +32,7 @@ pub(super) enum Stage {
 /// The process of a node or a gate.
 pub(super) struct Child {
     pub(super) pid: Pid,
-    pub(super) stage: Stage,
+    pub(super) phase: ChildPhase,
     /// Set when the process is reaped. From then on, its id may belong to another process.
     pub(super) status: Option<ExitStatus>,
     pub(super) has_log_ended: bool,
@@ -58,7 +58,7 @@ impl Child {
         let pid = Pid::from_child(&command.process_group(0).spawn()?);
         let child = Child {
             pid,
-            stage: Stage::Starting,
+            phase: ChildPhase::Starting,
             status: None,
             has_log_ended: false,
             is_reload_due: false,
@@ -88,13 +88,13 @@ impl Child {
     pub(super) fn note(&mut self, report: &str) -> bool {
         let says = |wanted| report.lines().any(|line| line == wanted);
         if says("STOPPING=1") {
-            self.stage = Stage::Stopping;
-        } else if says("RELOADING=1") && self.stage == Stage::Ready {
-            self.stage = Stage::Starting;
+            self.phase = ChildPhase::Stopping;
+        } else if says("RELOADING=1") && self.phase == ChildPhase::Ready {
+            self.phase = ChildPhase::Starting;
         }
-        let is_ready = says("READY=1") && self.stage != Stage::Stopping;
+        let is_ready = says("READY=1") && self.phase != ChildPhase::Stopping;
         if is_ready {
-            self.stage = Stage::Ready;
+            self.phase = ChildPhase::Ready;
             if mem::take(&mut self.is_reload_due) {
                 self.reload();
             }
@@ -103,18 +103,18 @@ impl Child {
     }
 
     pub(super) fn reload(&mut self) {
-        match self.stage {
+        match self.phase {
             // The signal would kill a process that has no handler yet.
-            Stage::Starting => self.is_reload_due = true,
-            Stage::Ready => self.signal(Signal::HUP),
-            Stage::Stopping => {}
+            ChildPhase::Starting => self.is_reload_due = true,
+            ChildPhase::Ready => self.signal(Signal::HUP),
+            ChildPhase::Stopping => {}
         }
     }
 
     /// Asks it to stop, unless it does already: a service manager may have signalled all processes,
     /// and a second signal would cut the shutdown short.
     pub(super) fn stop(&self) {
-        if self.stage != Stage::Stopping {
+        if self.phase != ChildPhase::Stopping {
             self.signal(Signal::TERM);
         }
     }

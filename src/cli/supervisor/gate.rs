@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use log::{error, info, log, warn};
 use rustix::process::Signal;
 
-use super::child::{Child, Stage};
+use super::child::{Child, ChildPhase};
 use super::events::Event;
 use super::own_cluster::OwnCluster;
 use super::{Supervisor, own_cluster};
@@ -71,9 +71,9 @@ impl Supervisor<'_> {
     }
 
     /// Any report of a gate that listens shows that its event loop turns.
-    pub(super) fn gate_reported(&mut self, stage: Stage) {
-        self.gate.has_served |= stage != Stage::Starting;
-        let timeout = self.watchdog.filter(|_| stage == Stage::Ready);
+    pub(super) fn gate_reported(&mut self, phase: ChildPhase) {
+        self.gate.has_served |= phase != ChildPhase::Starting;
+        let timeout = self.watchdog.filter(|_| phase == ChildPhase::Ready);
         self.gate.due = timeout.map(|timeout| Instant::now() + timeout);
     }
 
@@ -88,7 +88,9 @@ impl Supervisor<'_> {
 
     /// Lets the gate execute its program again. One that is starting has just done so.
     pub(super) fn upgrade_gate(&self) {
-        if let Some(child) = self.gate.child.as_ref().filter(|child| child.stage == Stage::Ready) {
+        if let Some(child) =
+            self.gate.child.as_ref().filter(|child| child.phase == ChildPhase::Ready)
+        {
             child.signal(Signal::USR2);
         }
     }

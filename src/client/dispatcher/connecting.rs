@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
 
-use super::{Dial, Dispatcher, Stage};
+use super::{Dial, DispatchState, Dispatcher};
 use crate::client::routes::Route;
 use crate::client::{Connection, Unopened};
 use crate::model::Time;
@@ -13,7 +13,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     pub(super) fn dial(&mut self, route: Option<Route>, until: Time) -> Dial {
         self.route = route.unwrap_or_else(|| self.greeting.routes().first(&self.endpoint));
         self.connection = None;
-        self.stage = Stage::Connecting { until };
+        self.state = DispatchState::Connecting { until };
         Dial { address: self.route.address.clone(), until }
     }
 
@@ -36,9 +36,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// The dial or the handshake has failed. Nothing was sent, and each request notes why for its error.
     pub(super) fn connecting_failed(&mut self, unopened: &Unopened) {
-        let Stage::Connecting { until } = self.stage else { unreachable!("nothing was dialed") };
+        let DispatchState::Connecting { until } = self.state else {
+            unreachable!("nothing was dialed")
+        };
         self.connection = None;
-        self.stage = Stage::Searching;
+        self.state = DispatchState::Searching;
         for request in &mut self.requests {
             request.run.unopened(&self.endpoint, unopened, until);
         }

@@ -13,7 +13,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Dispatcher, Request, Stage};
+use super::{DispatchState, Dispatcher, Request};
 use crate::client::lookout::{Leader, Lookout, pause_after};
 use crate::client::{Connection, Greeting, Unopened};
 use crate::model::{Term, Time};
@@ -198,14 +198,14 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Whether the dispatcher should abandon what it does now, and go to this leader.
     fn should_leave_for(&self, leader: &Leader) -> bool {
-        match self.stage {
-            Stage::Pausing { .. } => true,
-            Stage::Connecting { .. } => {
+        match self.state {
+            DispatchState::Pausing { .. } => true,
+            DispatchState::Connecting { .. } => {
                 // It goes on if it is connecting to that leader already, perhaps under another address.
                 self.endpoint.address != leader.endpoint.address
                     && self.endpoint.node != Some(leader.id)
             }
-            Stage::Searching | Stage::Sending => {
+            DispatchState::Searching | DispatchState::Sending => {
                 // Only the old leader can still tell the outcome of a request that isn't sent twice.
                 let must_stay = |request: &Request<T>| {
                     request.is_in_flight() && !request.run.may_go_elsewhere()
@@ -223,7 +223,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         while let Some(at) = self.requests.iter().rposition(Request::is_in_flight) {
             self.time_out(at);
         }
-        self.stage = Stage::Searching;
+        self.state = DispatchState::Searching;
     }
 }
 

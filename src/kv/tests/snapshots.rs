@@ -91,8 +91,9 @@ fn the_longest_answer_fits_into_the_content() {
     let answer = give_the_longest_answer(&mut fed);
     let loaded = load(&content(&fed.machine), 1000).unwrap();
     let query = Query::Outcome { name: b"s", number: 1 };
-    let told = Fed { machine: loaded, ..fed }.query(&query);
-    let Ok(Answer::Outcome(NumberOutcome::Done { answer: found, .. })) = Answer::decode(&told)
+    let transcript = Fed { machine: loaded, ..fed }.query(&query);
+    let Ok(Answer::Outcome(NumberOutcome::Done { answer: found, .. })) =
+        Answer::decode(&transcript)
     else {
         panic!("it is remembered")
     };
@@ -215,9 +216,9 @@ fn what_is_not_the_content_of_a_snapshot_is_refused_and_says_why() {
     {
         assert_eq!(twice(at), LoadError::OutOfOrder { part: what, offset: PARTS[at + 1] as u64 });
     }
-    for (at, parts, told) in [(2, "answers", 1), (3, "keys", 3), (5, "keys", 3)] {
+    for (at, parts, transcript) in [(2, "answers", 1), (3, "keys", 3), (5, "keys", 3)] {
         let without = changed(|content| drop(content.drain(part(at))));
-        assert_eq!(without, LoadError::WrongCount { parts, told, found: told - 1 });
+        assert_eq!(without, LoadError::WrongCount { parts, transcript, found: transcript - 1 });
     }
     let without_session = changed(|content| drop(content.drain(part(1))));
     assert_eq!(without_session, LoadError::OutOfOrder { part: "answer", offset: 59 });
@@ -330,16 +331,16 @@ fn no_flipped_bit_gives_a_state_that_is_not_told() {
 }
 
 /// For each command: the entry that carried it out, the answer, and the state hash after it.
-type Told = Vec<(Index, Vec<u8>, u128)>;
+type Transcript = Vec<(Index, Vec<u8>, u128)>;
 
-fn go<'a>(fed: &mut Fed, sent: &mut Vec<&'a [u8]>, steps: &'a [Turn]) -> Told {
-    let mut told = Told::new();
+fn go<'a>(fed: &mut Fed, sent: &mut Vec<&'a [u8]>, steps: &'a [Turn]) -> Transcript {
+    let mut transcript = Transcript::new();
     go_on(fed, sent, steps, |fed, seen| {
         if let Seen::Command(_, index, answer) = seen {
-            told.push((index, answer, fed.machine.state_hash()));
+            transcript.push((index, answer, fed.machine.state_hash()));
         }
     });
-    told
+    transcript
 }
 
 proptest! {
@@ -359,8 +360,8 @@ proptest! {
         let machine = load(&content_here, read).unwrap();
         prop_assert_eq!(&content(&machine), &content_here);
         let mut loaded = Fed { machine, ..first };
-        let told = go(&mut first, &mut sent.clone(), &after);
-        prop_assert_eq!(go(&mut loaded, &mut sent, &after), told);
+        let transcript = go(&mut first, &mut sent.clone(), &after);
+        prop_assert_eq!(go(&mut loaded, &mut sent, &after), transcript);
         prop_assert_eq!(content(&first.machine), content(&loaded.machine));
         prop_assert_eq!(first.machine.due(), loaded.machine.due());
     }
@@ -378,8 +379,8 @@ proptest! {
             damage.apply(&mut damaged);
         }
         if let Ok(machine) = load(&damaged, read) {
-            let told = u128::from_le_bytes(*damaged.last_chunk().unwrap());
-            prop_assert_eq!(machine.state_hash(), told);
+            let transcript = u128::from_le_bytes(*damaged.last_chunk().unwrap());
+            prop_assert_eq!(machine.state_hash(), transcript);
             prop_assert_eq!(content(&machine), damaged);
         }
     }

@@ -30,7 +30,7 @@ use crate::model::Malformed;
 #[derive(Debug, Default)]
 pub(crate) struct Loader<M> {
     state: Replicated<M>,
-    stage: Stage,
+    expected: ExpectedPart,
     /// The beginning of a part whose rest hasn't arrived yet.
     partial: Vec<u8>,
     /// Where `partial` begins in the content.
@@ -45,7 +45,7 @@ pub(crate) struct Loader<M> {
 
 /// Which parts may come next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Stage {
+enum ExpectedPart {
     /// The machine's name. The key-value store has none, and begins with the head.
     #[default]
     Name,
@@ -97,7 +97,7 @@ impl<M: Native> Loader<M> {
     pub(crate) fn new(machine: M) -> Loader<M> {
         Loader {
             state: Replicated::new(machine),
-            stage: Stage::Name,
+            expected: ExpectedPart::Name,
             partial: Vec::new(),
             offset: 0,
             session_name: Vec::new(),
@@ -137,8 +137,8 @@ impl<M: Native> Loader<M> {
 
     /// The state, once all bytes have been read.
     pub(crate) fn finish(self) -> Result<Replicated<M>, LoadError> {
-        match self.stage {
-            Stage::Finished => Ok(self.state),
+        match self.expected {
+            ExpectedPart::Finished => Ok(self.state),
             _ => Err(LoadError::Cut { offset: self.offset + self.partial.len() as u64 }),
         }
     }
@@ -159,27 +159,29 @@ impl<M: Native> Loader<M> {
 
     /// Loads the part at the beginning of `bytes`, which aren't empty, and returns its length.
     fn load_part(&mut self, bytes: &[u8]) -> Result<usize, Error> {
-        if self.stage == Stage::Name {
+        if self.expected == ExpectedPart::Name {
             let name_length = check_machine_name::<M>(bytes)?;
-            self.stage = Stage::Head;
+            self.expected = ExpectedPart::Head;
             if let Some(length) = name_length {
                 return Ok(length);
             }
         }
-        if self.stage == Stage::Head && bytes[0] != LAYOUT {
+        if self.expected == ExpectedPart::Head && bytes[0] != LAYOUT {
             return Err(LoadError::UnknownLayout { layout: bytes[0] }.into());
         }
-        if self.stage == Stage::Finished {
+        if self.expected == ExpectedPart::Finished {
             return Err(BadPart::Misplaced("byte").into());
         }
         let Some((part, length)) = Part::decode(bytes).map_err(short_as_incomplete)? else {
             return self.load_machine_part(bytes);
         };
-        match (part, self.stage) {
-            (Part::Head(head), Stage::Head) => self.load_head(&head)?,
-            (Part::Permissions(encoded), Stage::Sessions) => self.load_permissions(encoded)?,
-            (Part::Session(session), Stage::Sessions) => self.load_session(&session)?,
-            (Part::Answer(answer), Stage::Sessions) => self.load_answer(&answer)?,
+        match (part, self.expected) {
+            (Part::Head(head), ExpectedPart::Head) => self.load_head(&head)?,
+            (Part::Permissions(encoded), ExpectedPart::Sessions) => {
+                self.load_permissions(encoded)?
+            }
+            (Part::Session(session), ExpectedPart::Sessions) => self.load_session(&session)?,
+            (Part::Answer(answer), ExpectedPart::Sessions) => self.load_answer(&answer)?,
             (Part::End(end), _) => self.load_end(&end)?,
             _ => return Err(BadPart::Misplaced("part").into()),
         }
@@ -188,7 +190,7 @@ impl<M: Native> Loader<M> {
 
     fn load_machine_part(&mut self, bytes: &[u8]) -> Result<usize, Error> {
         let length = M::part_bytes(bytes).map_err(short_as_incomplete)?;
-        self.stage = Stage::Machine;
+        self.expected = ExpectedPart::Machine;
         self.state.machine.restore(&Context::new(&self.state.common), &bytes[..length])?;
         Ok(length)
     }
@@ -207,7 +209,7 @@ impl<M: Native> Loader<M> {
             log_time: head.log_time,
             ..Common::default()
         };
-        self.stage = Stage::Sessions;
+        self.expected = ExpectedPart::Sessions;
         Ok(())
     }
 
@@ -298,7 +300,7 @@ impl<M: Native> Loader<M> {
                 return Err(LoadError::WrongCount { parts, told, found }.into());
             }
         }
-        self.stage = Stage::Finished;
+        self.expected = ExpectedPart::Finished;
 
         let hash = self.state.try_state_hash()?;
         if hash == end.hash {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::lua::Interpreter;
-use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply, Script};
+use raft_node::redis::{Batch, Call, CallOutcome, Database, Local, Reply, Script};
 use serde_json::Value;
 
 /// So long that a busy machine ends no script. libFuzzer has its own limit.
@@ -81,13 +81,13 @@ fn eval(script: &'static str, arguments: &[&[u8]]) -> Result<Reply, String> {
         ..Batch::default()
     };
     let (_, answer) = STORE.with_borrow_mut(|local| local.execute(None, &batch));
-    match Outcome::decode_all(&answer).expect("the answer can be read").remove(0) {
-        Outcome::Reply(Reply::Error(error)) => {
+    match CallOutcome::decode_all(&answer).expect("the answer can be read").remove(0) {
+        CallOutcome::Reply(Reply::Error(error)) => {
             assert!(!error.contains("interpreter"), "the interpreter has ended: {error}");
             Err(error.to_string())
         }
-        Outcome::Reply(reply) => Ok(reply),
-        Outcome::Wait(wait) => panic!("a script waits: {wait:?}"),
+        CallOutcome::Reply(reply) => Ok(reply),
+        CallOutcome::Wait(wait) => panic!("a script waits: {wait:?}"),
     }
 }
 

@@ -8,7 +8,7 @@ use raft_node::redis::link::{Notice, Update};
 use raft_node::redis::report::ReportRequest;
 use raft_node::redis::table::{self, Entry};
 use raft_node::redis::typed_scan::{Content, Detail, Resume, TypedPage, TypedRecord, TypedScan};
-use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply};
+use raft_node::redis::{Batch, Call, CallOutcome, Database, Local, Reply};
 
 use super::edits::Script;
 
@@ -145,13 +145,13 @@ fn words(group: &str, entry: &Entry, script: &mut Script<'_>) -> Vec<Bytes> {
 /// Runs a batch as a read, which must refuse its writes, and as an entry.
 fn run(local: &mut Local, batch: &Batch) {
     for answer in [local.read(batch), local.execute(None, batch).1] {
-        let outcomes = Outcome::decode_all(&answer).expect("the answer can be read");
+        let outcomes = CallOutcome::decode_all(&answer).expect("the answer can be read");
         assert!((batch.calls.len().min(1)..=batch.calls.len()).contains(&outcomes.len()));
     }
 }
 
 fn encoding(local: &mut Local, bytes: &Bytes) {
-    let _ = (Outcome::decode_all(bytes), TypedPage::decode(bytes));
+    let _ = (CallOutcome::decode_all(bytes), TypedPage::decode(bytes));
     let _ = (Notice::decode_all(bytes), Update::decode(bytes));
     if let Ok(batch) = Batch::decode(bytes) {
         assert_eq!(batch.encode(), *bytes);
@@ -202,9 +202,9 @@ fn assert_collections_are_restored(machine: &Machine) {
         let database = Database::of(&key).expect("a command has named it");
         let target = Target { database, name: key.slice_ref(database.name(&key)), kind };
         for batch in target.restore(&all, offset == 0) {
-            let outcomes = Outcome::decode_all(&other.execute(None, &batch).1);
+            let outcomes = CallOutcome::decode_all(&other.execute(None, &batch).1);
             let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
-            let is_done = matches!(outcomes.as_deref(), Ok([Outcome::Reply(Reply::Array(replies))])
+            let is_done = matches!(outcomes.as_deref(), Ok([CallOutcome::Reply(Reply::Array(replies))])
                 if !replies.iter().any(is_error));
             assert!(is_done, "{batch:?}: {outcomes:?}");
         }

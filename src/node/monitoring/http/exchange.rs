@@ -23,11 +23,11 @@ pub(super) struct Exchange {
     pub(super) until: Time,
     /// Whether the socket may have data, or take some.
     pub(super) is_ready: bool,
-    stage: Stage,
+    state: ExchangeState,
 }
 
 #[derive(Debug)]
-enum Stage {
+enum ExchangeState {
     /// This has arrived of the request's head.
     Reading(Vec<u8>),
     /// This is left of the response.
@@ -40,8 +40,8 @@ enum Stage {
 impl Exchange {
     /// A connection that was accepted at `now`. Its request may have arrived already.
     pub(super) fn new(stream: TcpStream, now: Time) -> Exchange {
-        let stage = Stage::Reading(Vec::new());
-        Exchange { stream, until: now + PATIENCE, is_ready: true, stage }
+        let state = ExchangeState::Reading(Vec::new());
+        Exchange { stream, until: now + PATIENCE, is_ready: true, state }
     }
 
     /// The same connection, whose time begins again at `now`.
@@ -51,15 +51,15 @@ impl Exchange {
 
     /// Reads and writes until the socket would block or the connection ends. `answer` is called once at most.
     pub(super) fn advance(&mut self, answer: impl FnOnce(Page) -> Response) -> io::Result<()> {
-        if let Stage::Reading(head) = &mut self.stage {
+        if let ExchangeState::Reading(head) = &mut self.state {
             let response = match read_head(&mut self.stream, head)? {
                 Ok(page) => answer(page),
                 Err(refusal) => refusal,
             };
             let response = response.encode(is_head(head));
-            self.stage = Stage::Writing { response, sent: 0 };
+            self.state = ExchangeState::Writing { response, sent: 0 };
         }
-        if let Stage::Writing { response, sent } = &mut self.stage {
+        if let ExchangeState::Writing { response, sent } = &mut self.state {
             while *sent < response.len() {
                 match retried(|| self.stream.write(&response[*sent..]))? {
                     0 => return Err(io::ErrorKind::WriteZero.into()),
@@ -67,10 +67,10 @@ impl Exchange {
                 }
             }
             self.stream.shutdown(Shutdown::Write)?;
-            self.stage = Stage::Ending { dropped: 0 };
+            self.state = ExchangeState::Ending { dropped: 0 };
         }
         let mut scratch = [0; 4096];
-        while let Stage::Ending { dropped } = &mut self.stage {
+        while let ExchangeState::Ending { dropped } = &mut self.state {
             match retried(|| self.stream.read(&mut scratch))? {
                 0 => break,
                 count => *dropped += count,

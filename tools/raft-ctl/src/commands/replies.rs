@@ -1,23 +1,23 @@
 //! Formats the replies to Redis commands, as the log and sessions hold them.
 
 use bytes::Bytes;
-use raft_node::redis::{Outcome, Reply, digits};
+use raft_node::redis::{CallOutcome, Reply, digits};
 use serde_json::{Value, json};
 
 use crate::output::{self, Blob};
 
 /// Returns the answer to a batch as JSON and as text. `None` if it is the answer to something else.
 pub(super) fn decode(answer: &[u8]) -> Option<(Value, String)> {
-    let outcomes = Outcome::decode_all(&Bytes::copy_from_slice(answer)).ok()?;
+    let outcomes = CallOutcome::decode_all(&Bytes::copy_from_slice(answer)).ok()?;
     let (values, texts): (Vec<_>, Vec<_>) = outcomes.iter().map(format_outcome).unzip();
     Some((Value::Array(values), texts.join("; ")))
 }
 
-fn format_outcome(outcome: &Outcome) -> (Value, String) {
+fn format_outcome(outcome: &CallOutcome) -> (Value, String) {
     match outcome {
-        Outcome::Reply(reply) => format_reply(reply),
+        CallOutcome::Reply(reply) => format_reply(reply),
         // A blocking command, such as BLPOP, that has found nothing yet.
-        Outcome::Wait(wait) => {
+        CallOutcome::Wait(wait) => {
             let keys: Vec<_> = wait.keys.iter().map(|key| Blob(key)).collect();
             (json!({ "waits_for": keys }), "(waits)".to_owned())
         }

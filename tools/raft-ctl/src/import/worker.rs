@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raft_node::client::{Failure, Pipeline, Received, Setup, Ticket};
 use raft_node::etcd::session_name;
 use raft_node::kv::{Action, Lifetime, Operation, TransactionBuilder};
-use raft_node::redis::{Batch, Outcome, Reply, elements};
+use raft_node::redis::{Batch, CallOutcome, Reply, elements};
 
 use super::lines::{Line, WrongLine};
 use super::session::MAX_IDLE_TIME;
@@ -253,14 +253,16 @@ impl Worker {
 
 /// The first error in the answer to a batch, which has one transaction.
 fn first_error(answer: Bytes) -> Option<String> {
-    let outcomes = Outcome::decode_all(&answer).unwrap_or_default();
+    let outcomes = CallOutcome::decode_all(&answer).unwrap_or_default();
     match &outcomes[..] {
-        [Outcome::Reply(Reply::Array(replies))] => replies.iter().find_map(|reply| match reply {
-            Reply::Error(text) => Some(text.to_string()),
-            _ => None,
-        }),
+        [CallOutcome::Reply(Reply::Array(replies))] => {
+            replies.iter().find_map(|reply| match reply {
+                Reply::Error(text) => Some(text.to_string()),
+                _ => None,
+            })
+        }
         // The transaction as a whole was refused.
-        [Outcome::Reply(Reply::Error(text))] => Some(text.to_string()),
+        [CallOutcome::Reply(Reply::Error(text))] => Some(text.to_string()),
         _ => Some("the answer can't be read".to_owned()),
     }
 }

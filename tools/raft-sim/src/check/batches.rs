@@ -1,5 +1,5 @@
 //! Checks batches of Redis commands. *Workers* are the simulated clients that send them. A batch is a list of
-//! `Call`s, each a command or a transaction, and its answer has one `Outcome` for each call that was executed.
+//! `Call`s, each a command or a transaction, and its answer has one `CallOutcome` for each call that was executed.
 //!
 //! While a world runs, the workers record their requests and answers in [`Batches`]. When it ends,
 //! [`Batches::check`] replays the requests of the committed entries on a model, the [`Keyspace`], in the order of
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use raft_node::kv::{Command, Executed, Operation, UserCommand};
 use raft_node::model::{EntryKind, EntryRef, Index, LogTime};
-use raft_node::redis::{Call, Outcome};
+use raft_node::redis::{Call, CallOutcome};
 
 use super::keyspace::Keyspace;
 use super::revisions::Revisions;
@@ -29,13 +29,13 @@ pub(crate) type RequestId = (Vec<u8>, u64);
 
 /// What a worker was told about an entry, or about the state after it.
 #[derive(Clone, Debug)]
-pub(crate) enum Told {
+pub(crate) enum RedisObservation {
     /// The entry has executed this request.
-    Executed(RequestId, Vec<Outcome>),
+    Executed(RequestId, Vec<CallOutcome>),
     /// The entry is a plain increment of [`SHARED`], with this result.
     Incremented(i64),
     /// A read of the state after the entry: its calls, its log time, and its outcomes.
-    Read(Vec<Call>, LogTime, Vec<Outcome>),
+    Read(Vec<Call>, LogTime, Vec<CallOutcome>),
     /// The leader has applied the entry without waking the only client that waits for this list.
     NotWoken(Bytes),
 }
@@ -52,7 +52,7 @@ pub(crate) struct Batches {
     /// The same record for the workers that send etcd's calls.
     pub(crate) revisions: Revisions,
     /// The answers, by the entry that each is about.
-    told: BTreeMap<Index, Vec<Told>>,
+    told: BTreeMap<Index, Vec<RedisObservation>>,
 }
 
 /// The state of a replay.
@@ -64,7 +64,7 @@ struct Replay {
 }
 
 impl Batches {
-    pub(crate) fn tell(&mut self, index: Index, told: Told) {
+    pub(crate) fn tell(&mut self, index: Index, told: RedisObservation) {
         self.told.entry(index).or_default().push(told);
     }
 
@@ -101,27 +101,27 @@ impl Batches {
             None => None,
         };
         self.told.get(&index).into_iter().flatten().try_for_each(|told| match told {
-            Told::Executed(id, outcomes) => match &executed {
+            RedisObservation::Executed(id, outcomes) => match &executed {
                 Some((executed_id, expected)) if executed_id == id => {
                     same("the reply", outcomes, expected)
                 }
                 _ => Err(format!("it is said to have executed {}, and hasn't", name(id))),
             },
-            Told::Incremented(value) if Some(*value) == count => Ok(()),
-            Told::Incremented(value) => {
+            RedisObservation::Incremented(value) if Some(*value) == count => Ok(()),
+            RedisObservation::Incremented(value) => {
                 Err(format!("an increment gives {value}, and the model {count:?}"))
             }
-            Told::Read(calls, time, outcomes) => {
+            RedisObservation::Read(calls, time, outcomes) => {
                 // A read has a log time of its own, by which more keys may have expired. That must not affect
                 // the replay of later entries, so the read runs on a copy.
                 let mut keys = replay.keys.clone();
                 keys.advance(index, *time);
                 same("a read", outcomes, &first_outcomes(&mut keys, calls, outcomes.len()))
             }
-            Told::NotWoken(key) if replay.keys.has(key) => {
+            RedisObservation::NotWoken(key) if replay.keys.has(key) => {
                 Err(format!("{key:?} has a job, and the client that waits for it isn't woken"))
             }
-            Told::NotWoken(_) => Ok(()),
+            RedisObservation::NotWoken(_) => Ok(()),
         })
     }
 
@@ -135,7 +135,7 @@ impl Batches {
         &self,
         replay: &mut Replay,
         executed: &Executed<'_>,
-    ) -> Result<Option<(RequestId, Vec<Outcome>)>, String> {
+    ) -> Result<Option<(RequestId, Vec<CallOutcome>)>, String> {
         let session = executed.session.ok_or("it has lost its session")?;
         let id = (session.id.name.to_vec(), session.number);
         let previous_number = replay.numbers.insert(session.id.name.to_vec(), session.number);
@@ -151,7 +151,7 @@ impl Batches {
         }
         let calls = self.sent.get(&id).ok_or_else(|| format!("nobody has sent {}", name(&id)))?;
         // The entry has the answer, so that the session can remember it for retries.
-        let remembered = Outcome::decode_all(&Bytes::copy_from_slice(executed.answer))
+        let remembered = CallOutcome::decode_all(&Bytes::copy_from_slice(executed.answer))
             .map_err(|error| format!("its answer can't be read: {error}"))?;
         let expected = first_outcomes(&mut replay.keys, calls, remembered.len());
         same("the remembered answer", &remembered, &expected)?;
@@ -160,7 +160,7 @@ impl Batches {
 }
 
 /// Runs the first `count` calls on the model. It runs at least one, so an answer without outcomes differs.
-fn first_outcomes(keys: &mut Keyspace, calls: &[Call], count: usize) -> Vec<Outcome> {
+fn first_outcomes(keys: &mut Keyspace, calls: &[Call], count: usize) -> Vec<CallOutcome> {
     calls.iter().take(count.max(1)).map(|call| keys.call(call)).collect()
 }
 
@@ -182,7 +182,7 @@ fn name((session, number): &RequestId) -> String {
 }
 
 /// Fails with a description of the first outcome that differs.
-fn same(what: &str, found: &[Outcome], expected: &[Outcome]) -> Result<(), String> {
+fn same(what: &str, found: &[CallOutcome], expected: &[CallOutcome]) -> Result<(), String> {
     if found == expected {
         return Ok(());
     }

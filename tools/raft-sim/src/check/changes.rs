@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use raft_node::model::{Index, LogId};
 
-use super::history::{Asked, Change, End, Freshness, History, Operation, Outcome, Told};
+use super::history::{Asked, Change, Completion, End, Freshness, History, Operation, WriteResult};
 use super::values::{Key, Sight};
 use super::{Check, CheckReport};
 
@@ -26,7 +26,7 @@ pub(super) struct Done {
     pub(super) ended_us: u64,
     /// Absent if the state machine refused the change: then no answer names an entry.
     pub(super) at: Option<LogId>,
-    pub(super) told: Told,
+    pub(super) told: WriteResult,
 }
 
 /// The state of some keys that a client has read.
@@ -51,12 +51,12 @@ pub(super) fn changes(history: &History, report: &mut CheckReport) -> Vec<Change
     for (place, operation) in history.operations.iter().enumerate() {
         let Asked::Change { key, change, number } = operation.asked else { continue };
         let done = match operation.outcome {
-            Outcome::Unknown => None,
-            Outcome::Done { at, told } => {
+            Completion::Unknown => None,
+            Completion::Done { at, told } => {
                 let ended_us = operation.ended_us.expect("what is done has returned");
                 Some(Done { ended_us, at, told })
             }
-            Outcome::Refused | Outcome::Seen { .. } | Outcome::Absurd(_) => continue,
+            Completion::Refused | Completion::Seen { .. } | Completion::Absurd(_) => continue,
         };
         let changed = Changed { key, change, called_us: operation.called_us, done, place };
         let first = number.and_then(|number| numbered.get(&number).copied());
@@ -94,7 +94,7 @@ pub(super) fn reads(history: &History) -> Vec<Seen> {
 }
 
 fn seen(history: &History, place: usize, operation: &Operation) -> Option<Seen> {
-    let Outcome::Seen { index, sights, end } = &operation.outcome else { return None };
+    let Completion::Seen { index, sights, end } = &operation.outcome else { return None };
     let everything: (&[u8], &[u8]) = (&[], &[]);
     let (freshness, range) = match &operation.asked {
         Asked::Get { freshness, .. } => (*freshness, None),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::history::{Change, Told};
+use super::history::{Change, WriteResult};
 use super::model::{self, Held};
 use super::values::{Content, Key, Shown, Sight};
 
@@ -36,7 +36,7 @@ pub(super) struct Event {
 #[derive(Clone, Debug)]
 pub(super) enum What {
     /// A change and its answer.
-    Change(Change, Told),
+    Change(Change, WriteResult),
     /// A change with unknown outcome wrote what was read later, in all these ways.
     Wrote { version: u64, shown: Vec<Shown> },
     /// The key was in this state after the entry at the index.
@@ -64,7 +64,7 @@ pub(super) struct Doubt {
 pub(super) struct Refused {
     pub(super) place: usize,
     pub(super) change: Change,
-    pub(super) told: Told,
+    pub(super) told: WriteResult,
     pub(super) called_us: u64,
     pub(super) ended_us: u64,
     /// The index of its entry is higher than this.
@@ -153,7 +153,7 @@ impl Event {
             What::Change(change, told) => {
                 model::after(state.map(|stood| stood.held), *change, *told)?;
                 match told {
-                    Told::NotSwapped(sight) if !shows(*sight, state) => None,
+                    WriteResult::NotSwapped(sight) if !shows(*sight, state) => None,
                     _ => Some(next(state, *change, self.index).unwrap_or(state)),
                 }
             }
@@ -174,13 +174,13 @@ impl Event {
     pub(super) const fn needs(&self) -> Needs {
         match &self.what {
             What::Change(_, told) => match told {
-                Told::Put { version }
-                | Told::Swapped { version }
-                | Told::Incremented { version, .. } => Needs::version_before(*version),
-                Told::Deleted { existed } => Needs::Version(*existed as u64),
-                Told::NotSwapped(Sight::Absent) => Needs::Version(0),
-                Told::NotSwapped(Sight::Present { .. }) => Needs::Nothing,
-                Told::NotANumber | Told::Overflow => Needs::Anything,
+                WriteResult::Put { version }
+                | WriteResult::Swapped { version }
+                | WriteResult::Incremented { version, .. } => Needs::version_before(*version),
+                WriteResult::Deleted { existed } => Needs::Version(*existed as u64),
+                WriteResult::NotSwapped(Sight::Absent) => Needs::Version(0),
+                WriteResult::NotSwapped(Sight::Present { .. }) => Needs::Nothing,
+                WriteResult::NotANumber | WriteResult::Overflow => Needs::Anything,
             },
             What::Wrote { version, .. } => Needs::version_before(*version),
             What::Seen(Sight::Absent) => Needs::Version(0),
@@ -196,7 +196,7 @@ impl Event {
             Some(_) => return None,
         };
         let (made, needed) = match &self.what {
-            What::Change(Change::Increment(by), Told::Incremented { value, version }) => {
+            What::Change(Change::Increment(by), WriteResult::Incremented { value, version }) => {
                 (i128::from(*value) - i128::from(*by), version.checked_sub(1)?)
             }
             What::Wrote { version, shown } => {
@@ -220,32 +220,36 @@ impl Event {
             What::Seen(sight) => return sight_fault(*sight, state, self.index),
         };
         match *told {
-            Told::Put { version }
-            | Told::Swapped { version }
-            | Told::Incremented { version, .. }
+            WriteResult::Put { version }
+            | WriteResult::Swapped { version }
+            | WriteResult::Incremented { version, .. }
                 if version <= had =>
             {
                 "a version doesn't continue the one before, and nobody deleted the key"
             }
-            Told::Put { version }
-            | Told::Swapped { version }
-            | Told::Incremented { version, .. }
+            WriteResult::Put { version }
+            | WriteResult::Swapped { version }
+            | WriteResult::Incremented { version, .. }
                 if version > had + 1 =>
             {
                 "a version counts more changes than were sent"
             }
-            Told::Put { .. } => "a version doesn't follow the one before",
-            Told::Swapped { .. } => "a value was swapped although it wasn't the expected one",
-            Told::Incremented { .. } => "a sum isn't the old number plus what was added",
-            Told::Deleted { existed: false } => {
+            WriteResult::Put { .. } => "a version doesn't follow the one before",
+            WriteResult::Swapped { .. } => {
+                "a value was swapped although it wasn't the expected one"
+            }
+            WriteResult::Incremented { .. } => "a sum isn't the old number plus what was added",
+            WriteResult::Deleted { existed: false } => {
                 "a deletion found no key, and nobody had deleted it"
             }
-            Told::Deleted { existed: true } => "a deletion found a key that nobody had written",
-            Told::NotSwapped(sight) if !shows(sight, state) => {
+            WriteResult::Deleted { existed: true } => {
+                "a deletion found a key that nobody had written"
+            }
+            WriteResult::NotSwapped(sight) if !shows(sight, state) => {
                 sight_fault(sight, state, self.index.saturating_sub(1))
             }
-            Told::NotSwapped(_) => "a value wasn't swapped although it was the expected one",
-            Told::NotANumber | Told::Overflow => REFUSED_FOR_NOTHING,
+            WriteResult::NotSwapped(_) => "a value wasn't swapped although it was the expected one",
+            WriteResult::NotANumber | WriteResult::Overflow => REFUSED_FOR_NOTHING,
         }
     }
 }

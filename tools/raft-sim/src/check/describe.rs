@@ -1,6 +1,6 @@
 //! Describes operations in words.
 
-use super::history::{Asked, Change, Expected, History, Operation, Outcome, Told};
+use super::history::{Asked, Change, Completion, Expected, History, Operation, WriteResult};
 use super::values::{Content, Key, Quoted, Shown, Sight};
 use super::{Check, CheckReport, Finding};
 
@@ -67,20 +67,22 @@ impl History {
         }
     }
 
-    fn outcome(&self, outcome: &Outcome) -> String {
+    fn outcome(&self, outcome: &Completion) -> String {
         match outcome {
-            Outcome::Unknown => "outcome unknown".to_owned(),
-            Outcome::Refused => "refused".to_owned(),
-            Outcome::Absurd(answer) => answer.clone(),
-            Outcome::Done { at, told } => {
+            Completion::Unknown => "outcome unknown".to_owned(),
+            Completion::Refused => "refused".to_owned(),
+            Completion::Absurd(answer) => answer.clone(),
+            Completion::Done { at, told } => {
                 let at = at.map_or_else(String::new, |at| format!(", entry {at}"));
                 let told = match told {
-                    Told::NotSwapped(sight) => format!("not swapped, {}", self.sight(*sight)),
+                    WriteResult::NotSwapped(sight) => {
+                        format!("not swapped, {}", self.sight(*sight))
+                    }
                     told => format!("{told:?}"),
                 };
                 format!("{told}{at}")
             }
-            Outcome::Seen { index, sights, .. } => {
+            Completion::Seen { index, sights, .. } => {
                 let sights: Vec<String> = sights
                     .iter()
                     .take(4)

@@ -84,7 +84,7 @@ pub(crate) enum Operation {
 
 /// What the replies to an operation say.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum OperationResult {
     /// The counter has this value, after the increment if it was one.
     Count(u64),
     /// This job was popped.
@@ -101,9 +101,9 @@ pub(crate) enum Outcome {
 
 impl Operation {
     /// Whether it may have changed something, given its outcome.
-    pub(crate) const fn may_have_changed(self, outcome: Outcome) -> bool {
+    pub(crate) const fn may_have_changed(self, outcome: OperationResult) -> bool {
         let is_change = !matches!(self, Operation::Read(_) | Operation::Watch | Operation::Echo(_));
-        is_change && !matches!(outcome, Outcome::NoEffect | Outcome::Empty)
+        is_change && !matches!(outcome, OperationResult::NoEffect | OperationResult::Empty)
     }
 
     /// The counter that it increments, if it does.
@@ -202,27 +202,27 @@ impl GateHistory {
     pub(crate) fn end(
         &mut self,
         begun: Begun,
-        outcome: Outcome,
+        outcome: OperationResult,
         now: u64,
         past: &mut Past,
     ) -> Result<(), String> {
         let operation = begun.operation;
         match outcome {
-            Outcome::NoEffect => self.end_without_effect(operation),
-            Outcome::Unknown => self.end_unknown(operation),
+            OperationResult::NoEffect => self.end_without_effect(operation),
+            OperationResult::Unknown => self.end_unknown(operation),
             _ => {
                 self.end_waiting(operation);
                 self.note_write(operation, Write::Acknowledged);
             }
         }
         let checked = match (operation, outcome) {
-            (_, Outcome::Count(count)) => self.take_count(begun, count, past),
+            (_, OperationResult::Count(count)) => self.take_count(begun, count, past),
             (
                 Operation::Pop { queue } | Operation::BlockingPop { queue, .. },
-                Outcome::Job(job),
+                OperationResult::Job(job),
             ) => self.queues[queue].pop(job),
             // `BLPOP` may return nothing only after its timeout, and never if it has none.
-            (Operation::BlockingPop { timeout_ms, .. }, Outcome::Empty) => {
+            (Operation::BlockingPop { timeout_ms, .. }, OperationResult::Empty) => {
                 let waited_ms = (now - begun.at).div_ceil(NANOS_PER_MS);
                 match timeout_ms {
                     Some(timeout_ms) if timeout_ms <= waited_ms => Ok(()),
@@ -355,11 +355,12 @@ fn read(state: &State, words: &[&'static str]) -> Result<Vec<u64>, String> {
     let batch = Batch { calls: vec![call], ..Batch::default() };
     let answer = redis::read(state, state.log_time(), &batch, &Environment::default(), None)
         .map_err(|why| format!("the last state doesn't answer {words:?}: {why:?}"))?;
-    let outcomes = redis::Outcome::decode_all(&answer.into()).map_err(|error| error.to_string())?;
+    let outcomes =
+        redis::CallOutcome::decode_all(&answer.into()).map_err(|error| error.to_string())?;
     let replies = match &outcomes[..] {
-        [redis::Outcome::Reply(Reply::Null)] => &[],
-        [redis::Outcome::Reply(Reply::Array(replies))] => &replies[..],
-        [redis::Outcome::Reply(reply)] => std::slice::from_ref(reply),
+        [redis::CallOutcome::Reply(Reply::Null)] => &[],
+        [redis::CallOutcome::Reply(Reply::Array(replies))] => &replies[..],
+        [redis::CallOutcome::Reply(reply)] => std::slice::from_ref(reply),
         _ => return Err(format!("the last state answers {words:?} with {outcomes:?}")),
     };
     let number_in = |reply: &Reply| match reply {

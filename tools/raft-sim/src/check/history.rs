@@ -106,7 +106,7 @@ pub(super) struct Operation {
     /// When the call returned, if it has.
     pub(super) ended_us: Option<u64>,
     pub(super) asked: Asked,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: Completion,
 }
 
 #[derive(Clone, Debug)]
@@ -141,14 +141,14 @@ pub(super) enum Expected {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Outcome {
+pub(super) enum Completion {
     /// The call hasn't returned, or its outcome is unknown.
     Unknown,
     /// The call had no effect.
     Refused,
     /// The result of a change. `at` is absent if the state machine refused the change: then no
     /// answer names an entry.
-    Done { at: Option<LogId>, told: Told },
+    Done { at: Option<LogId>, told: WriteResult },
     /// A read showed the state at this index.
     Seen { index: Index, sights: Vec<(Key, Sight)>, end: End },
     /// The answer doesn't belong to the request.
@@ -157,7 +157,7 @@ pub(super) enum Outcome {
 
 /// The answer to a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Told {
+pub(super) enum WriteResult {
     Put { version: u64 },
     Deleted { existed: bool },
     Swapped { version: u64 },
@@ -222,7 +222,7 @@ impl History {
                 Asked::Scan { page: Page { prefix, from, limit: scan.limit }, freshness }
             }
         };
-        let outcome = Outcome::Unknown;
+        let outcome = Completion::Unknown;
         let operation = Operation { client, called_us: time_us, ended_us: None, asked, outcome };
         self.operations.push(operation);
         let number = self.operations.len() - 1;
@@ -233,8 +233,8 @@ impl History {
     pub fn done(&mut self, call: Call, time_us: u64, at: LogId, answer: &Answer<'_>) {
         let asked = &self.operations[call.place()].asked;
         let outcome = match self.told(asked.clone(), answer) {
-            Some(told) => Outcome::Done { at: Some(at), told },
-            None => Outcome::Absurd(format!("{answer:?}")),
+            Some(told) => Completion::Done { at: Some(at), told },
+            None => Completion::Absurd(format!("{answer:?}")),
         };
         self.end(call, time_us, outcome);
     }
@@ -250,7 +250,7 @@ impl History {
                     (*key, Sight::of_item(*item, &mut self.texts))
                 };
                 let sights = keys.iter().zip(items).map(sight).collect();
-                Outcome::Seen { index, sights, end: End::Named }
+                Completion::Seen { index, sights, end: End::Named }
             }
             (Asked::Scan { page, .. }, Answer::Page { items, cursor })
                 if page.allows(items, *cursor) =>
@@ -261,9 +261,9 @@ impl History {
                     sights.push((self.key(item.key), sight));
                 }
                 let end = cursor.map_or(End::Last, |cursor| End::Below(cursor.to_vec()));
-                Outcome::Seen { index, sights, end }
+                Completion::Seen { index, sights, end }
             }
-            _ => Outcome::Absurd(format!("{answer:?}")),
+            _ => Completion::Absurd(format!("{answer:?}")),
         };
         self.end(call, time_us, outcome);
     }
@@ -272,16 +272,18 @@ impl History {
     /// the change when it was applied.
     pub fn refused(&mut self, call: Call, time_us: u64, why: Option<Refusal>) {
         let outcome = match why {
-            Some(Refusal::NotANumber) => Outcome::Done { at: None, told: Told::NotANumber },
-            Some(Refusal::Overflow) => Outcome::Done { at: None, told: Told::Overflow },
-            _ => Outcome::Refused,
+            Some(Refusal::NotANumber) => {
+                Completion::Done { at: None, told: WriteResult::NotANumber }
+            }
+            Some(Refusal::Overflow) => Completion::Done { at: None, told: WriteResult::Overflow },
+            _ => Completion::Refused,
         };
         self.end(call, time_us, outcome);
     }
 
     /// The outcome of a call is unknown: it may take effect at any time from the call on, or never.
     pub fn unknown(&mut self, call: Call, time_us: u64) {
-        self.end(call, time_us, Outcome::Unknown);
+        self.end(call, time_us, Completion::Unknown);
     }
 
     /// The complete state of a node at `index`, read when all clients were done. It must show every
@@ -301,7 +303,7 @@ impl History {
             called_us: time_us,
             ended_us: Some(time_us),
             asked: Asked::Contents,
-            outcome: Outcome::Seen { index, sights, end: End::Last },
+            outcome: Completion::Seen { index, sights, end: End::Last },
         });
     }
 
@@ -319,14 +321,14 @@ impl History {
 
     fn check_form(&self, report: &mut CheckReport) {
         for (place, operation) in self.operations.iter().enumerate() {
-            if let Outcome::Absurd(_) = operation.outcome {
+            if let Completion::Absurd(_) = operation.outcome {
                 let text = "the answer isn't one to what was asked";
                 report.found(self, Check::Form, None, text, &[place]);
             }
         }
     }
 
-    fn end(&mut self, call: Call, time_us: u64, outcome: Outcome) {
+    fn end(&mut self, call: Call, time_us: u64, outcome: Completion) {
         let operation = &mut self.operations[call.place()];
         assert!(operation.ended_us.is_none(), "a call returns once");
         assert!(operation.called_us <= time_us, "a call returns after it was called");
@@ -365,22 +367,24 @@ impl History {
         }
     }
 
-    fn told(&mut self, asked: Asked, answer: &Answer<'_>) -> Option<Told> {
+    fn told(&mut self, asked: Asked, answer: &Answer<'_>) -> Option<WriteResult> {
         let Asked::Change { change, .. } = asked else { return None };
         Some(match (change, answer) {
-            (Change::Put(_), Answer::Put { version }) => Told::Put { version: *version },
-            (Change::Delete, Answer::Deleted { existed }) => Told::Deleted { existed: *existed },
+            (Change::Put(_), Answer::Put { version }) => WriteResult::Put { version: *version },
+            (Change::Delete, Answer::Deleted { existed }) => {
+                WriteResult::Deleted { existed: *existed }
+            }
             (Change::Swap { .. }, Answer::Swapped { version }) => {
-                Told::Swapped { version: *version }
+                WriteResult::Swapped { version: *version }
             }
             (Change::Swap { .. }, Answer::NotSwapped(found)) => {
-                Told::NotSwapped(Sight::of_found(found, &mut self.texts))
+                WriteResult::NotSwapped(Sight::of_found(found, &mut self.texts))
             }
             (Change::Increment(_), Answer::Incremented { value, version }) => {
-                Told::Incremented { value: *value, version: *version }
+                WriteResult::Incremented { value: *value, version: *version }
             }
-            (Change::Increment(_), Answer::Refused(Refusal::NotANumber)) => Told::NotANumber,
-            (Change::Increment(_), Answer::Refused(Refusal::Overflow)) => Told::Overflow,
+            (Change::Increment(_), Answer::Refused(Refusal::NotANumber)) => WriteResult::NotANumber,
+            (Change::Increment(_), Answer::Refused(Refusal::Overflow)) => WriteResult::Overflow,
             _ => return None,
         })
     }

@@ -13,8 +13,8 @@ use raft_node::model::LogId;
 use super::changes::{Changed, Done, Seen};
 use super::course::{Course, Doubt, Doubts, Event, Occupied, REFUSED_FOR_NOTHING, Refused, What};
 use super::explain::{BUDGET, Explained, Placed, Stuck, explain, fit};
-use super::history::{Asked, Change, History, Told};
-use super::plain::ToldOf;
+use super::history::{Asked, Change, History, WriteResult};
+use super::plain::MentionedTexts;
 use super::stands::Stands;
 use super::values::{Content, Key, Shown, Sight};
 use super::{Check, CheckReport, Undecided};
@@ -41,7 +41,7 @@ pub(super) fn check(
     let mut entries = Entries::new(history);
     entries.take_changes(changes, report);
     for changed in changes {
-        if let Some(Told::NotSwapped(sight)) = changed.done.map(|done| done.told) {
+        if let Some(WriteResult::NotSwapped(sight)) = changed.done.map(|done| done.told) {
             entries.take_sight(changed.key, sight, changed.place, report);
         }
     }
@@ -95,9 +95,11 @@ impl<'a> Entries<'a> {
             let (key, place) = (changed.key, changed.place);
             ids.push((at, place));
             let left = match (told, changed.change) {
-                (Told::Put { version }, Change::Put(content)) => Some((version, content)),
-                (Told::Swapped { version }, Change::Swap { value, .. }) => Some((version, value)),
-                (Told::Incremented { value, version }, _) => {
+                (WriteResult::Put { version }, Change::Put(content)) => Some((version, content)),
+                (WriteResult::Swapped { version }, Change::Swap { value, .. }) => {
+                    Some((version, value))
+                }
+                (WriteResult::Incremented { value, version }, _) => {
                     Some((version, Content::Number(value)))
                 }
                 _ => None,
@@ -188,7 +190,7 @@ fn courses(
     let mut events: Vec<Vec<Event>> = vec![Vec::new(); history.keys.len()];
     let mut refused: Vec<Vec<Refused>> = vec![Vec::new(); history.keys.len()];
     let mut doubts: Vec<BTreeMap<Change, Vec<Doubt>>> = vec![BTreeMap::new(); history.keys.len()];
-    let told_of = ToldOf::new(changes, reads);
+    let told_of = MentionedTexts::new(changes, reads);
     for changed in changes {
         let Changed { key, change, called_us, done, place } = *changed;
         let (key, floor) = (key.0 as usize, stands.floor(called_us));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_node::kv::MapKind;
 use raft_node::model::{Index, LogTime};
-use raft_node::redis::{Call, Outcome, Reply, Wait};
+use raft_node::redis::{Call, CallOutcome, Reply, Wait};
 
 /// The keys of the workers, as of an entry.
 #[derive(Clone, Debug, Default)]
@@ -51,23 +51,23 @@ impl Keyspace {
     }
 
     /// Runs a single command, or a transaction.
-    pub(super) fn call(&mut self, call: &Call) -> Outcome {
+    pub(super) fn call(&mut self, call: &Call) -> CallOutcome {
         if !call.is_transaction {
             return match self.command(&call.commands[0]) {
-                Ok(reply) => Outcome::Reply(reply),
-                Err(wait) => Outcome::Wait(wait),
+                Ok(reply) => CallOutcome::Reply(reply),
+                Err(wait) => CallOutcome::Wait(wait),
             };
         }
         for watched in &call.watched {
             let has_changed = self.watch(&watched.key) != (watched.mod_index, watched.expires_at);
             if has_changed {
                 // This is the reply of an aborted `EXEC`.
-                return Outcome::Reply(Reply::NullArray);
+                return CallOutcome::Reply(Reply::NullArray);
             }
         }
         // As in Redis, a blocking command doesn't wait inside a transaction.
         let reply = |words: &Vec<Bytes>| self.command(words).unwrap_or(Reply::NullArray);
-        Outcome::Reply(Reply::Array(call.commands.iter().map(reply).collect()))
+        CallOutcome::Reply(Reply::Array(call.commands.iter().map(reply).collect()))
     }
 
     /// Runs a command. `Err` means that it blocks.

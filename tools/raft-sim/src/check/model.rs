@@ -1,6 +1,6 @@
 //! How a correct store changes one key.
 
-use super::history::{Change, Expected, Told};
+use super::history::{Change, Expected, WriteResult};
 use super::values::{Content, Sight};
 
 /// The value of a key.
@@ -13,19 +13,19 @@ pub(super) struct Held {
 pub(super) type State = Option<Held>;
 
 /// The state after a change with the answer `told`, or `None` if that answer is impossible.
-pub(super) fn after(state: State, change: Change, told: Told) -> Option<State> {
+pub(super) fn after(state: State, change: Change, told: WriteResult) -> Option<State> {
     let next = next(state, change);
     let is_right = match told {
-        Told::Put { version } | Told::Swapped { version } => {
+        WriteResult::Put { version } | WriteResult::Swapped { version } => {
             next.is_some_and(|held| held.is_some_and(|held| held.version == version))
         }
-        Told::Deleted { existed } => existed == state.is_some(),
-        Told::NotSwapped(sight) => next.is_none() && shows(sight, state),
-        Told::Incremented { value, version } => {
+        WriteResult::Deleted { existed } => existed == state.is_some(),
+        WriteResult::NotSwapped(sight) => next.is_none() && shows(sight, state),
+        WriteResult::Incremented { value, version } => {
             next == Some(Some(Held { content: Content::Number(value), version }))
         }
-        Told::NotANumber => state.is_some_and(|held| number(Some(held)).is_none()),
-        Told::Overflow => next.is_none() && number(state).is_some(),
+        WriteResult::NotANumber => state.is_some_and(|held| number(Some(held)).is_none()),
+        WriteResult::Overflow => next.is_none() && number(state).is_some(),
     };
     is_right.then_some(next.unwrap_or(state))
 }

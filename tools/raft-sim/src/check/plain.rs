@@ -3,23 +3,23 @@
 use std::collections::BTreeSet;
 
 use super::changes::{Changed, Seen};
-use super::history::{Change, Expected, Told};
+use super::history::{Change, Expected, WriteResult};
 use super::values::{Content, Shown, Sight};
 
 /// The texts that an answer or an expectation mentions.
-pub(super) struct ToldOf {
+pub(super) struct MentionedTexts {
     texts: BTreeSet<u32>,
     lengths: BTreeSet<u32>,
 }
 
-impl ToldOf {
-    pub(super) fn new(changes: &[Changed], reads: &[Seen]) -> ToldOf {
-        let mut known = ToldOf { texts: BTreeSet::new(), lengths: BTreeSet::new() };
+impl MentionedTexts {
+    pub(super) fn new(changes: &[Changed], reads: &[Seen]) -> MentionedTexts {
+        let mut known = MentionedTexts { texts: BTreeSet::new(), lengths: BTreeSet::new() };
         for changed in changes {
             if let Change::Swap { expected: Expected::Value(content), .. } = changed.change {
                 known.content(content);
             }
-            if let Some(Told::NotSwapped(sight)) = changed.done.map(|done| done.told) {
+            if let Some(WriteResult::NotSwapped(sight)) = changed.done.map(|done| done.told) {
                 known.sight(sight);
             }
         }

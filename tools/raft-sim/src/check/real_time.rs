@@ -7,7 +7,7 @@
 use super::changes::{Changed, Seen};
 use super::history::History;
 use super::indexes::Order;
-use super::plain::ToldOf;
+use super::plain::MentionedTexts;
 use super::search::{Searched, Step, What, follows, search};
 use super::values::Key;
 use super::{Check, CheckReport, Undecided};
@@ -27,7 +27,7 @@ pub(super) fn check(
     report: &mut CheckReport,
 ) {
     let mut keys: Vec<Vec<Placed>> = vec![Vec::new(); history.keys.len()];
-    let told_of = ToldOf::new(changes, reads);
+    let told_of = MentionedTexts::new(changes, reads);
     for changed in changes {
         let what = match changed.done {
             Some(done) => What::Change(changed.change, done.told),

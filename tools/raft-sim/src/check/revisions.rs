@@ -38,7 +38,7 @@ const SHOWN_CHARACTERS: usize = 600;
 
 /// What a client of etcd's API was told about an entry, or about the state after it.
 #[derive(Clone, Debug)]
-pub(crate) enum Told {
+pub(crate) enum EtcdObservation {
     /// The entry has executed this request.
     Executed(RequestId, Answer),
     /// A read of the state after the entry.
@@ -57,7 +57,7 @@ pub(crate) struct Revisions {
     /// The last entry with a write that a client was told of.
     pub(crate) written: Index,
     /// The answers, by the entry that each is about.
-    pub(crate) told: BTreeMap<Index, Vec<Told>>,
+    pub(crate) told: BTreeMap<Index, Vec<EtcdObservation>>,
 }
 
 /// The state of a replay. Its lists have an element for each index, from 0 on.
@@ -70,7 +70,7 @@ struct Replay {
 }
 
 impl Revisions {
-    pub(crate) fn tell(&mut self, index: Index, told: Told) {
+    pub(crate) fn tell(&mut self, index: Index, told: EtcdObservation) {
         self.told.entry(index).or_default().push(told);
     }
 
@@ -124,13 +124,13 @@ impl Revisions {
             same("the state after a write", after, &model.keys)?;
         }
         self.told.get(&index).into_iter().flatten().try_for_each(|told| match told {
-            Told::Executed(id, answer) => {
+            EtcdObservation::Executed(id, answer) => {
                 let in_log = executed.as_ref().map(|(id, answer)| (id, answer));
                 same("the reply", &Some((id, answer)), &in_log)
             }
-            Told::Read(request, answer) => model(after.clone()).check(request, answer),
-            Told::Polled(poll, changes) => replay.check_poll(poll, changes),
-            Told::Watched(delivery) => delivery.check(&replay.events),
+            EtcdObservation::Read(request, answer) => model(after.clone()).check(request, answer),
+            EtcdObservation::Polled(poll, changes) => replay.check_poll(poll, changes),
+            EtcdObservation::Watched(delivery) => delivery.check(&replay.events),
         })
     }
 

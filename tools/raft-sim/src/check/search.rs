@@ -9,7 +9,7 @@
 
 use std::collections::HashSet;
 
-use super::history::{Change, Told};
+use super::history::{Change, WriteResult};
 use super::model::{self, State};
 use super::values::Sight;
 
@@ -25,7 +25,7 @@ pub(super) struct Step {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum What {
     /// A change and its answer.
-    Change(Change, Told),
+    Change(Change, WriteResult),
     /// A change that may have been done.
     Perhaps(Change),
     /// The result of a read.

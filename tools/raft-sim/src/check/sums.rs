@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::changes::{Changed, Seen};
-use super::history::{Change, History, Told};
+use super::history::{Change, History, WriteResult};
 use super::values::{Content, Key, Shown, Sight};
 use super::{Check, CheckReport};
 
@@ -28,7 +28,7 @@ pub(super) fn check(
     for changed in changes {
         let counter = counters.entry(changed.key).or_default();
         match (changed.change, changed.done.map(|done| done.told)) {
-            (Change::Increment(by), Some(Told::Incremented { .. })) => {
+            (Change::Increment(by), Some(WriteResult::Incremented { .. })) => {
                 counter.done += i128::from(by);
                 counter.times += 1;
             }

@@ -1,6 +1,6 @@
 //! Simulates one seed.
 
-use raft_sim::world::{Outcome, Scenario, run as run_world};
+use raft_sim::world::{RunReport, Scenario, run as run_world};
 
 use super::output::{quote, quote_all, say, written};
 use super::worker::{self, cpu_milliseconds};
@@ -48,7 +48,7 @@ fn headline(scenario: &Scenario) -> String {
     format!("seed {}@{TAG}: {scenario}", scenario.seed)
 }
 
-fn told(outcome: &Outcome) -> String {
+fn told(outcome: &RunReport) -> String {
     let mut text = format!(
         "trace {:016x}, {} steps in {:.1} simulated s and {:.1} s of processor time, {} entries \
          committed, {} calls answered\n",
@@ -69,7 +69,7 @@ fn told(outcome: &Outcome) -> String {
     }
 }
 
-fn code(outcome: &Outcome) -> u8 {
+fn code(outcome: &RunReport) -> u8 {
     if outcome.finding.is_some() { FINDING } else { FINE }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn again(command: &str, seed: u64, choices: &[String]) -> String {
     format!("raft-sim {command} --seed {seed}@{TAG}{choices}")
 }
 
-fn json(outcome: &Outcome) -> String {
+fn json(outcome: &RunReport) -> String {
     let finding = outcome.finding.as_ref().map(|finding| quote(&finding.to_string()));
     let at = outcome.finding.as_ref().map(|finding| format!("{:.6}", finding.at.as_secs_f64()));
     format!(
@@ -106,8 +106,8 @@ mod tests {
 
     use super::*;
 
-    fn outcome() -> Outcome {
-        Outcome {
+    fn outcome() -> RunReport {
+        RunReport {
             seed: 7,
             hash: 1,
             finding: None,
@@ -125,7 +125,7 @@ mod tests {
     fn what_could_not_be_decided_is_told() {
         let fine = outcome();
         assert!(told(&fine).ends_with("\nnothing was found"), "{}", told(&fine));
-        let given_up = Outcome { undecided: vec!["indexes, key \"k\"".to_owned()], ..outcome() };
+        let given_up = RunReport { undecided: vec!["indexes, key \"k\"".to_owned()], ..outcome() };
         let text = told(&given_up);
         assert!(text.contains("UNDECIDED indexes, key \"k\"\n"), "{text}");
         assert!(text.ends_with("nothing was found in what could be decided"), "{text}");
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn a_finding_is_told_and_is_in_the_exit_code() {
         let finding = Finding { at: Duration::from_secs(2), text: "two leaders".to_owned() };
-        let found = Outcome { finding: Some(finding), ..outcome() };
+        let found = RunReport { finding: Some(finding), ..outcome() };
         assert!(told(&found).ends_with("FOUND at 2.000000 s: two leaders"), "{}", told(&found));
         assert_eq!(code(&found), FINDING);
         let json: serde_json::Value = serde_json::from_str(&json(&found)).unwrap();

@@ -262,10 +262,10 @@ impl Nodes {
     }
 }
 
-type Outcome = (Host, Vec<Message>, Vec<Answer>);
+type EventEffects = (Host, Vec<Message>, Vec<Answer>);
 
 /// Gives an event to a copy of the node, and carries out all outputs.
-fn happen(before: &Host, event: Event, letters: &[Letter]) -> Result<Outcome, String> {
+fn happen(before: &Host, event: Event, letters: &[Letter]) -> Result<EventEffects, String> {
     attempt(|| {
         let mut host = before.clone();
         event.happen(&mut host, letters);

@@ -11,7 +11,7 @@ use raft_node::model::{
 };
 use raft_node::raft::{Config, Input, Output, Raft, Restored, Token, Write};
 
-use super::snapshots::{Files, Machine, Part, Snapshot};
+use super::snapshots::{Files, Part, RecordingMachine, Snapshot};
 
 /// Where each clock starts. No duration comes near it, so a time is never mistaken for one.
 pub(crate) const CLOCK_START: Time = Time::from_nanos(1_000_000_000_000_000_000);
@@ -64,7 +64,7 @@ impl Disk {
 
     /// Empties the disk, except for a snapshot that ends with `base`.
     pub fn begin_behind(&mut self, base: LogId, configuration: Configuration) {
-        let snapshot = Snapshot::new(&Machine::new(base), (base.index, configuration));
+        let snapshot = Snapshot::new(&RecordingMachine::new(base), (base.index, configuration));
         (self.base, self.entries, self.snapshots) = (base, Vec::new(), vec![snapshot]);
     }
 
@@ -174,7 +174,7 @@ pub struct Host {
     /// Messages that the caller must take and deliver.
     pub outbox: VecDeque<Message>,
     /// The state machine.
-    pub(crate) machine: Machine,
+    pub(crate) machine: RecordingMachine,
     /// The log as the process sees it: all entries after `base`.
     pub entries: Vec<Stored>,
     /// The id of the entry before the first one of the log.
@@ -202,7 +202,7 @@ impl Host {
             reads: VecDeque::new(),
             files: Files::default(),
             outbox: VecDeque::new(),
-            machine: Machine::new(LogId::ORIGIN),
+            machine: RecordingMachine::new(LogId::ORIGIN),
             entries: Vec::new(),
             base: LogId::ORIGIN,
             proposals: BTreeMap::new(),
@@ -225,7 +225,8 @@ impl Host {
         (self.entries, self.base) = (self.disk.entries.clone(), self.disk.base);
         self.released = self.disk.last().index;
         let newest = self.disk.snapshots.first();
-        self.machine = newest.map_or(Machine::new(LogId::ORIGIN), |newest| newest.machine.clone());
+        self.machine =
+            newest.map_or(RecordingMachine::new(LogId::ORIGIN), |newest| newest.machine.clone());
         let restored = self.disk.restored();
         let raft = Raft::new(self.config.clone(), restored, self.now, seed);
         self.in_force = raft.configuration().1.clone();

@@ -20,4 +20,4 @@ pub use self::host::{
 };
 pub use self::promises::broken_promise;
 pub(crate) use self::recovery::{leads_alone, recovers};
-pub use self::snapshots::{Files, Machine, Part, Snapshot};
+pub use self::snapshots::{Files, Part, RecordingMachine, Snapshot};

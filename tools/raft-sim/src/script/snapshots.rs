@@ -13,7 +13,7 @@ use super::host::Host;
 
 /// A state machine that remembers everything it was given.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Machine {
+pub struct RecordingMachine {
     /// The last entry that was applied.
     pub last: LogId,
     /// Its log time.
@@ -22,10 +22,10 @@ pub struct Machine {
     pub applied: Vec<(LogId, Vec<u8>)>,
 }
 
-impl Machine {
+impl RecordingMachine {
     /// A state that counts as the result of all entries up to `last`.
-    pub const fn new(last: LogId) -> Machine {
-        Machine { last, time: LogTime(0), applied: Vec::new() }
+    pub const fn new(last: LogId) -> RecordingMachine {
+        RecordingMachine { last, time: LogTime(0), applied: Vec::new() }
     }
 }
 
@@ -37,13 +37,13 @@ pub struct Snapshot {
     /// The configuration as of the last entry, and its log index.
     pub configuration: (Index, Configuration),
     /// The state.
-    pub machine: Machine,
+    pub machine: RecordingMachine,
     bytes: Bytes,
 }
 
 impl Snapshot {
     /// The snapshot of this state.
-    pub fn new(machine: &Machine, configuration: (Index, Configuration)) -> Snapshot {
+    pub fn new(machine: &RecordingMachine, configuration: (Index, Configuration)) -> Snapshot {
         let mut bytes = Vec::new();
         bytes.put_u64(machine.last.term.0);
         bytes.put_u64(machine.last.index.0);
@@ -90,7 +90,7 @@ impl Snapshot {
             applied.push((id, rest[..length].to_vec()));
             rest.advance(length);
         }
-        let (machine, bytes) = (Machine { last, time, applied }, file.to_vec().into());
+        let (machine, bytes) = (RecordingMachine { last, time, applied }, file.to_vec().into());
         Some(Snapshot { id, configuration: (index, configuration), machine, bytes })
     }
 }
@@ -242,7 +242,7 @@ impl Host {
     pub fn load_unchecked(&mut self, configuration: (Index, Configuration)) {
         let Some(snapshot) = self.files.loading.take() else { return };
         let part = self.disk.part.take().expect("all of it was stored");
-        let (machine, bytes) = (Machine::new(snapshot.last), part.bytes.into());
+        let (machine, bytes) = (RecordingMachine::new(snapshot.last), part.bytes.into());
         self.accept(Snapshot { id: snapshot, configuration, machine, bytes });
     }
 

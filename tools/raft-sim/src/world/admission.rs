@@ -18,7 +18,7 @@ pub(crate) struct Admission {
 
 /// The match indexes that a leader sends in its term, and its commit index.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Told<'a> {
+pub(crate) struct MatchReport<'a> {
     pub(crate) term: Term,
     pub(crate) commit: Index,
     pub(crate) matches: &'a [PeerMatch],
@@ -37,7 +37,11 @@ struct KnownMatch {
 impl Admission {
     /// Members that the leader doesn't mention and that aren't in the configuration, as far as the
     /// process knows, may be forgotten.
-    pub(crate) fn forget_others(&mut self, told: &Told<'_>, configuration: Option<&Configuration>) {
+    pub(crate) fn forget_others(
+        &mut self,
+        told: &MatchReport<'_>,
+        configuration: Option<&Configuration>,
+    ) {
         if told.commit <= Index(1) || told.matches.is_empty() {
             return;
         }
@@ -48,8 +52,8 @@ impl Admission {
     }
 
     /// A leader sends the match indexes of the members.
-    pub(crate) fn learn(&mut self, told: &Told<'_>, members: Option<&Configuration>) {
-        let Told { term, commit, matches } = *told;
+    pub(crate) fn learn(&mut self, told: &MatchReport<'_>, members: Option<&Configuration>) {
+        let MatchReport { term, commit, matches } = *told;
         if commit <= Index(1) {
             return;
         }
@@ -140,7 +144,7 @@ mod tests {
     fn told() -> Admission {
         let mut admission = Admission::default();
         let peer = PeerMatch { member: member(), matched: Index(20), boot: Boot(4) };
-        admission.learn(&Told { term: Term(5), commit: Index(10), matches: &[peer] }, None);
+        admission.learn(&MatchReport { term: Term(5), commit: Index(10), matches: &[peer] }, None);
         admission
     }
 
@@ -169,7 +173,7 @@ mod tests {
     fn nothing_is_taken_from_a_leader_that_has_committed_nothing() {
         let mut admission = Admission::default();
         let peer = PeerMatch { member: member(), matched: Index(20), boot: Boot(4) };
-        admission.learn(&Told { term: Term(5), commit: Index(1), matches: &[peer] }, None);
+        admission.learn(&MatchReport { term: Term(5), commit: Index(1), matches: &[peer] }, None);
         assert_eq!(admission.admits(&party(1, 1, 1, 1)), None);
     }
 }

@@ -9,7 +9,7 @@
 use raft_node::model::Configuration;
 use raft_node::wire::Party;
 
-use super::admission::{Admission, Told};
+use super::admission::{Admission, MatchReport};
 use super::ear::Heard;
 use super::host::{Host, State};
 use super::invariants::{Broken, Seen};
@@ -208,7 +208,7 @@ impl World {
         &mut self,
         machine: usize,
         heard: &[Heard],
-        learn: fn(&mut Admission, &Told<'_>, Option<&Configuration>),
+        learn: fn(&mut Admission, &MatchReport<'_>, Option<&Configuration>),
     ) {
         for one in heard {
             if let Heard::Matches { term, commit, matches } = one {
@@ -217,7 +217,7 @@ impl World {
                 let members = driver.map(|driver| driver.raft().configuration().1);
                 learn(
                     &mut process.admission,
-                    &Told { term: *term, commit: *commit, matches },
+                    &MatchReport { term: *term, commit: *commit, matches },
                     members,
                 );
             }

@@ -21,7 +21,7 @@ impl fmt::Display for Finding {
 
 /// The result of a world.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct RunReport {
     /// The seed of the world.
     pub seed: u64,
     /// A hash of everything that happened. Equal runs have equal hashes.

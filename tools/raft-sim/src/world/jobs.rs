@@ -163,10 +163,10 @@ impl World {
 #[cfg(test)]
 mod tests {
     use raft_node::etcd::Answer;
-    use raft_node::redis::{Outcome, Reply};
+    use raft_node::redis::{CallOutcome, Reply};
 
     use super::*;
-    use crate::check::batches::{Batches, Told};
+    use crate::check::batches::{Batches, RedisObservation};
     use crate::check::revisions;
     use crate::world::{Choices, Scenario};
 
@@ -185,14 +185,15 @@ mod tests {
             batches.check(world.committed_entries()).unwrap_err()
         };
         let last = world.cluster.committed();
-        let early = finding(&|batches| batches.tell(last.next(), Told::Incremented(1)));
+        let early = finding(&|batches| batches.tell(last.next(), RedisObservation::Incremented(1)));
         assert!(early.contains("isn't committed"), "{early}");
         let refused = finding(&|batches| batches.refused.extend(batches.sent.keys().cloned()));
         assert!(refused.contains("although it was refused"), "{refused}");
         let reordered =
             finding(&|batches| batches.sent.values_mut().for_each(|calls| calls.reverse()));
         assert!(reordered.contains("and the model"), "{reordered}");
-        let told = Told::Executed((b"nobody".into(), 1), vec![Outcome::Reply(Reply::OK)]);
+        let told =
+            RedisObservation::Executed((b"nobody".into(), 1), vec![CallOutcome::Reply(Reply::OK)]);
         let invented = finding(&|batches| batches.tell(last, told.clone()));
         assert!(invented.contains("and hasn't"), "{invented}");
     }
@@ -206,20 +207,20 @@ mod tests {
         let mut world = World::new(&scenario, false);
         world.live();
         assert_eq!(world.finding, None);
-        let finds = |text: &str, change: fn(&mut revisions::Told)| {
+        let finds = |text: &str, change: fn(&mut revisions::EtcdObservation)| {
             let mut revisions = world.history.batches.revisions.clone();
             revisions.told.values_mut().flatten().for_each(change);
             let finding = world.check_revisions(&revisions).unwrap_err();
             assert!(finding.contains(text), "{finding}");
         };
         finds("the change after the last one", |told| {
-            if let revisions::Told::Polled(_, changes) = told {
+            if let revisions::EtcdObservation::Polled(_, changes) = told {
                 changes.events.clear();
             }
         });
         // Pretends that each read has asked for the present. Then the answers from the past are wrong.
         finds("an answer is Ok", |told| {
-            if let revisions::Told::Read(request, Answer { code: 0, .. }) = told {
+            if let revisions::EtcdObservation::Read(request, Answer { code: 0, .. }) = told {
                 for operation in request.txn.iter_mut().flat_map(|txn| &mut txn.success) {
                     if let Some(range) = &mut operation.request_range {
                         range.revision = 0;

@@ -70,7 +70,7 @@ use self::clients::Client;
 use self::dispatchers::SharedDispatcher;
 use self::drills::Drills;
 use self::faults::Faults;
-pub use self::findings::{Finding, Outcome};
+pub use self::findings::{Finding, RunReport};
 use self::gates::Gates;
 use self::host::{Host, State};
 use self::invariants::{Cluster, Seen};
@@ -107,7 +107,7 @@ pub fn lines_so_far() -> Vec<String> {
 /// Runs the world of a scenario until it ends or a check fails. With `is_verbose`, the outcome
 /// includes the timeline.
 #[must_use]
-pub fn run(scenario: &Scenario, is_verbose: bool) -> Outcome {
+pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     journal::begin(is_verbose);
     #[cfg(feature = "store")]
     if scenario.has(Fault::Archives) {
@@ -449,7 +449,7 @@ impl World {
         self.trace.note(self.now, machine, text);
     }
 
-    fn outcome(mut self) -> Outcome {
+    fn outcome(mut self) -> RunReport {
         let commits = self.cluster.committed().0;
         let answered = self.clients.iter().map(|client| client.answered).sum();
         // The processes are dropped before the things they use.
@@ -466,7 +466,7 @@ impl World {
         let counts = markers::all()
             .map(|(mark, name)| (name, markers.get(&mark).copied().unwrap_or_default()));
         let markers: BTreeMap<&'static str, u64> = counts.filter(|(_, count)| *count > 0).collect();
-        Outcome {
+        RunReport {
             seed: self.scenario.seed,
             hash: self.trace.hash(),
             finding: self.finding,

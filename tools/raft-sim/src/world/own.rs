@@ -172,11 +172,11 @@ pub(super) struct Workload {
     /// The program's function that makes the next request.
     pub(super) draw: Box<dyn FnMut(&mut Random) -> Request>,
     /// The answers that the clients got, by the index of the command's entry or of the state that was read.
-    pub(super) told: BTreeMap<Index, Vec<Told>>,
+    pub(super) told: BTreeMap<Index, Vec<RecordedAnswer>>,
 }
 
 /// The answer to a query, or the reply to a command.
-pub(super) struct Told {
+pub(super) struct RecordedAnswer {
     /// `None` for a command, which the replay finds in the log.
     pub(super) query: Option<Vec<u8>>,
     pub(super) answer: Bytes,
@@ -226,7 +226,8 @@ impl World {
             let index = entry.id().index;
             let failed = |error| format!("the replay of the log fails at entry {index}: {error}");
             let reply = model.apply(entry).map_err(failed)?;
-            for Told { query, answer } in workload.told.get(&index).into_iter().flatten() {
+            for RecordedAnswer { query, answer } in workload.told.get(&index).into_iter().flatten()
+            {
                 let (what, expected) = match query {
                     Some(query) => ("answer to a query after", model.query(query).map_err(failed)?),
                     None => ("reply to the command in", reply.clone()),

@@ -79,12 +79,12 @@ pub(super) struct Visits {
     last: Index,
     /// The last change whose answer has arrived.
     acknowledged: Index,
-    told: Vec<Told>,
+    told: Vec<GuestAnswer>,
 }
 
 /// An answer to the guest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Told {
+enum GuestAnswer {
     /// It saw the state after this entry.
     Read(Index),
     /// This entry is its write.
@@ -126,13 +126,13 @@ impl Visits {
         }
         let at = |index: Index| states.partition_point(|(since, ..)| *since <= index) - 1;
         self.told.iter().find_map(|told| match *told {
-            Told::Read(index) if !states[at(index)].1 => {
+            GuestAnswer::Read(index) if !states[at(index)].1 => {
                 Some(format!("permissions: the guest read the state at {index}, where it may not"))
             }
-            Told::Written(index) if !states[at(index.previous())].2 => {
+            GuestAnswer::Written(index) if !states[at(index.previous())].2 => {
                 Some(format!("permissions: the guest wrote entry {index}, when it might not"))
             }
-            Told::Refused { since, until }
+            GuestAnswer::Refused { since, until }
                 if states[at(since)..=at(until)].iter().all(|(_, may_read, _)| *may_read) =>
             {
                 Some(format!(
@@ -273,17 +273,19 @@ impl Visitor {
                 visits.acknowledged = visits.acknowledged.max(at.index);
                 self.done += 1;
             }
-            (Asked::Write, ReplyBody::Done { at, .. }) => visits.told.push(Told::Written(at.index)),
+            (Asked::Write, ReplyBody::Done { at, .. }) => {
+                visits.told.push(GuestAnswer::Written(at.index))
+            }
             (Asked::Read(_), ReplyBody::Answer { read_index, .. }) => {
                 journal::mark("world", "a guest is served");
-                visits.told.push(Told::Read(*read_index));
+                visits.told.push(GuestAnswer::Read(*read_index));
             }
             (Asked::Read(consistency), ReplyBody::Refused { text, .. })
                 if text.starts_with(PERMISSION_DENIED) =>
             {
                 journal::mark("world", "a guest is refused");
                 if consistency != Consistency::Stale {
-                    visits.told.push(Told::Refused { since, until: visits.last });
+                    visits.told.push(GuestAnswer::Refused { since, until: visits.last });
                 }
             }
             _ => {}

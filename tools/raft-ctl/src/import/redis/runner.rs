@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use raft_node::client::{Failure, Pipeline};
-use raft_node::redis::{Batch, Call, Database, Outcome, Reply};
+use raft_node::redis::{Batch, Call, CallOutcome, Database, Reply};
 
 use crate::codes::Code;
 use crate::context::Context;
@@ -73,14 +73,14 @@ impl Runner<'_> {
         while !self.queued.calls.is_empty() {
             let answer =
                 self.send_queued().map_err(|failure| explain::failed(&failure, self.context))?;
-            let outcomes = Outcome::decode_all(&answer).unwrap_or_default();
+            let outcomes = CallOutcome::decode_all(&answer).unwrap_or_default();
             if outcomes.is_empty() || outcomes.len() > self.queued.calls.len() {
                 return Err(CliError::new(Code::Differs, "the leader's answer can't be read"));
             }
             let executed = self.queued.calls.drain(..outcomes.len());
             for (call, outcome) in executed.zip(outcomes) {
                 let reply = match outcome {
-                    Outcome::Reply(reply) => reply,
+                    CallOutcome::Reply(reply) => reply,
                     _ => Reply::Null,
                 };
                 check_reply(&call, &reply)?;

@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_util::stream::{self, StreamExt};
 use raft_node::etcd::problem::Problem;
 
-pub use self::feed::{Feed, Job, Outcome, Question, Serial, access_check};
+pub use self::feed::{Feed, Job, JobResult, Question, Serial, access_check};
 pub use self::outbox::{Backlog, Message};
 use self::reader::Reader;
 use self::requests::RequestTask;

@@ -19,7 +19,7 @@ use raft_node::wire::ReplyBody;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
-use super::feed::{Job, Outcome, Question, access_check};
+use super::feed::{Job, JobResult, Question, access_check};
 use super::{SharedFeed, lock};
 use crate::etcd::api::Call;
 use crate::etcd::failure::{RETRY_PAUSE, unreadable};
@@ -71,12 +71,12 @@ pub(super) async fn work(call: Call, feed: SharedFeed) {
 }
 
 /// Does a job, and returns it with its outcome.
-async fn run(call: &Call, client: &OnceCell<AsyncClient>, job: Job) -> (Job, Outcome) {
+async fn run(call: &Call, client: &OnceCell<AsyncClient>, job: Job) -> (Job, JobResult) {
     let outcome = match &job.question {
-        Question::Poll(request) => Outcome::Polled(poll(call, client, request).await),
+        Question::Poll(request) => JobResult::Polled(poll(call, client, request).await),
         Question::Check(spans) => {
             let checks = stream::iter(spans.clone()).map(|span| check_access(call, Some(span)));
-            Outcome::Checked(checks.buffered(MAX_CHECKS).collect().await)
+            JobResult::Checked(checks.buffered(MAX_CHECKS).collect().await)
         }
     };
     if outcome.needs_pause() {

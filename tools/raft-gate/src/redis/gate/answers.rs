@@ -13,11 +13,11 @@ use raft_node::kv::Answer;
 use raft_node::model::Index;
 use raft_node::redis::link::Ticket;
 use raft_node::redis::report::CallReport;
-use raft_node::redis::{Call, ErrorCode, Outcome, Reply};
+use raft_node::redis::{Call, CallOutcome, ErrorCode, Reply};
 use raft_node::wire::{RefusalCause, RefusalCode, ReplyBody};
 
 use super::batch::{Batch, Command, Kind, ReplySource};
-use super::clients::{ClientId, Stage};
+use super::clients::{Activity, ClientId};
 use super::once::{earlier_reply, other_command};
 use super::parts::{Origin, may_concern_one_command};
 use super::{Gate, Now, Work, failed, not_ready};
@@ -139,7 +139,7 @@ impl Gate {
             client.refuse_rest(not_ready());
             client.has_unknown_outcome = true;
         }
-        client.stage = Stage::Free;
+        client.activity = Activity::Free;
         client.answered_at = now;
         client.note_refusal(reply, now);
         self.count_reply(id.place, reply);
@@ -181,7 +181,7 @@ impl Gate {
     fn reply_to_calls(&mut self, batch: Batch, answer: &Bytes, index: Index, now: Now) {
         let sent_calls = batch.calls.calls.len();
         // The leader executes at least one call.
-        let (mut outcomes, report) = match Outcome::decode_to_pass_on(answer) {
+        let (mut outcomes, report) = match CallOutcome::decode_to_pass_on(answer) {
             Ok((outcomes, appendix)) if (1..=sent_calls).contains(&outcomes.len()) => {
                 appendix.script_log.iter().for_each(|line| log_line(line));
                 (outcomes.into_iter(), appendix.report)
@@ -209,20 +209,20 @@ impl Gate {
             };
             let earlier_calls = executed_calls - outcomes.len();
             match outcomes.next() {
-                Some(Outcome::Reply(reply)) => {
+                Some(CallOutcome::Reply(reply)) => {
                     self.note_call(id, &job.call, report.call(earlier_calls), read_at);
                     self.repeat_broadcasts(origin.user, &job.call, read_at);
                     self.finish_call(id, job, reply, now);
                 }
                 // A blocking command has found nothing.
-                Some(Outcome::Wait(wait)) if job.waits_since().is_some() => {
+                Some(CallOutcome::Wait(wait)) if job.waits_since().is_some() => {
                     // Blocked clients are served in the order of their tickets: by entry, and then by the
                     // position of the call in it, counted from 1.
                     let position = earlier_calls as u32 + 1;
                     self.block(id, job, wait, Ticket(index, position));
                 }
                 // After `RAFT.ONCE`, a command never waits.
-                Some(Outcome::Wait(_)) => self.finish(id, &Reply::NullArray),
+                Some(CallOutcome::Wait(_)) => self.finish(id, &Reply::NullArray),
                 // The leader has stopped before this call.
                 None => {
                     let rest = [(id, Command::Job(job))].into_iter().chain(commands).collect();
@@ -261,7 +261,8 @@ impl Gate {
             return self.finish(batch.slots[0].client, &reply);
         }
         // A well-formed answer to calls, or to a command of the store, belongs to another command.
-        let has_outcomes = Outcome::decode_all(answer).is_ok_and(|outcomes| !outcomes.is_empty());
+        let has_outcomes =
+            CallOutcome::decode_all(answer).is_ok_and(|outcomes| !outcomes.is_empty());
         let is_of_other_command = has_outcomes
             || Answer::decode(answer).is_ok_and(|answer| !matches!(answer, Answer::Refused(_)));
         let error = match batch.once {

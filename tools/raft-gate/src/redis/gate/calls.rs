@@ -12,8 +12,8 @@ use raft_node::redis::table::{Entry, Mode};
 use raft_node::redis::{Call, Database, ErrorCode, Mistake, Reply, Script, Words};
 
 use super::batch::{Batch, Command, Kind};
-use super::clients::{ClientId, Stage};
-use super::requests::{Handled, Outcome};
+use super::clients::{Activity, ClientId};
+use super::requests::{Disposition, Handled};
 use super::tracking::TrackingRequest;
 use super::transactions::Own;
 use super::{Gate, Now};
@@ -154,26 +154,32 @@ impl Gate {
     }
 
     /// Adds a call to the batch that has the client's earlier commands, or if it has none, to the next batch
-    /// of this kind. Returns `Outcome::Wait` if the call can't join the earlier commands.
-    pub(super) fn submit(&mut self, place: usize, kind: Kind, mut job: Job, now: Now) -> Outcome {
+    /// of this kind. Returns `Disposition::Wait` if the call can't join the earlier commands.
+    pub(super) fn submit(
+        &mut self,
+        place: usize,
+        kind: Kind,
+        mut job: Job,
+        now: Now,
+    ) -> Disposition {
         job.call.is_tracked |= self.clients[place].caches_reads_of(&job);
         let id = self.clients[place].id;
         let bytes = job.call.bytes();
         let is_barrier = job.is_barrier();
         let fits = |batch: &Batch| batch.has_room_for_call(batch.bytes_of(bytes, &job.scripts));
-        let Some(batch) = self.join_batch(place, kind, fits, now) else { return Outcome::Wait };
+        let Some(batch) = self.join_batch(place, kind, fits, now) else { return Disposition::Wait };
         batch.add(id, Command::Job(job));
         if is_barrier {
-            self.clients[place].stage = Stage::Awaiting;
+            self.clients[place].activity = Activity::Awaiting;
         }
-        Outcome::Begun
+        Disposition::Begun
     }
 
     /// Sends a client's call again: the next attempt of a blocking command, or the next step of a flush. The
     /// client has no other commands under way.
     pub(super) fn resubmit(&mut self, place: usize, job: Job, now: Now) {
         // A free client always finds a batch, so `submit` can't tell it to wait.
-        self.clients[place].stage = Stage::Free;
+        self.clients[place].activity = Activity::Free;
         self.submit(place, Kind::Executed, job, now);
     }
 

@@ -1,7 +1,7 @@
 //! What the gate knows of each client's connection. The other files of `gate` work on this state.
 //!
 //! A request moves from `Client::input` into a batch for the cluster, unless the gate answers it itself, and
-//! its reply is added to `Client::output`. [`Stage`] says whether the client's next request can begin.
+//! its reply is added to `Client::output`. [`Activity`] says whether the client's next request can begin.
 
 use std::collections::VecDeque;
 
@@ -77,7 +77,7 @@ pub(crate) struct Client {
     /// Its transaction. `Some` from `MULTI` until `EXEC` or `DISCARD`.
     pub(super) queue: Option<Queue>,
     pub(super) watched: Watches,
-    pub(super) stage: Stage,
+    pub(super) activity: Activity,
     /// When it last got a reply from the cluster. Its calls that are sent again time out from then on.
     pub(super) answered_at: Time,
     /// Its blocking command, such as `BLPOP`, while that waits.
@@ -152,7 +152,7 @@ pub(crate) enum Backlog {
 
 /// What a connection has under way. `Gate::finish` gives it a reply, and sets it back to `Free`.
 #[derive(Debug, Default)]
-pub(super) enum Stage {
+pub(super) enum Activity {
     /// Nothing: the next request can begin.
     #[default]
     Free,
@@ -168,11 +168,11 @@ pub(super) enum Stage {
     Login(Box<Login>),
 }
 
-impl Stage {
+impl Activity {
     /// Takes the login and frees the connection. Other stages stay.
     pub(super) fn login(&mut self) -> Option<Box<Login>> {
         match std::mem::take(self) {
-            Stage::Login(taken) => return Some(taken),
+            Activity::Login(taken) => return Some(taken),
             other => *self = other,
         }
         None
@@ -205,7 +205,7 @@ impl Client {
     }
 
     pub(super) const fn is_free(&self) -> bool {
-        matches!(self.stage, Stage::Free)
+        matches!(self.activity, Activity::Free)
     }
 
     /// Whether nothing of this connection is under way or waits to begin.

@@ -14,7 +14,7 @@ use raft_node::redis::{Mistake, Reply, Words, glob, integer, quoted};
 use super::batch::Kind;
 use super::calls::{After, Job};
 use super::info::KEYSPACE_COMMAND;
-use super::requests::Outcome;
+use super::requests::Disposition;
 use super::{Gate, Now};
 use crate::cluster::MUST_BE_UPGRADED;
 use crate::redis::command::{help, subcommand};
@@ -124,7 +124,7 @@ impl Gate {
         place: usize,
         words: &[Bytes],
         now: Now,
-    ) -> Result<Option<Outcome>, Mistake> {
+    ) -> Result<Option<Disposition>, Mistake> {
         let database = self.clients[place].database;
         let subcommand = subcommand("config", &mut Words::new(words, database))?;
         let arguments = &words[1..];

@@ -14,7 +14,7 @@ use super::clients::{Client, ReplyMode};
 use super::info::client_line;
 use super::login::{HELLO_NEEDS_LOGIN, Hello};
 use super::pubsub::subscription_command;
-use super::requests::{Handled, Outcome};
+use super::requests::{Disposition, Handled};
 use super::{Gate, Now};
 use crate::redis::command::{about_commands, help, subcommand};
 use crate::redis::resp::Reader;
@@ -58,19 +58,19 @@ impl Gate {
             "info" => Ok(self.begin_info(place, words.rest(), now)),
             "config" => match self.begin_config(place, words.rest(), now)? {
                 Some(outcome) => Ok(outcome),
-                None => self.answer_at_once(place, name, words, now).map(Outcome::Reply),
+                None => self.answer_at_once(place, name, words, now).map(Disposition::Reply),
             },
             "client" if words.len() > 1 && words.takes("TRACKING") => {
                 self.switch_tracking(place, words, now)
             }
             "client" if words.len() == 2 && words.takes("REPLY") => {
-                set_reply_mode(&mut self.clients[place], words).map(Outcome::Reply)
+                set_reply_mode(&mut self.clients[place], words).map(Disposition::Reply)
             }
-            "wait" | "waitaof" if self.defers_wait(place) => Ok(Outcome::Wait),
+            "wait" | "waitaof" if self.defers_wait(place) => Ok(Disposition::Wait),
             "raft.once" => self.once(place, words, now),
             _ => match subscription_command(name) {
                 Some(command) => self.subscribe(place, command, words.rest()),
-                None => self.answer_at_once(place, name, words, now).map(Outcome::Reply),
+                None => self.answer_at_once(place, name, words, now).map(Disposition::Reply),
             },
         }
     }

@@ -12,7 +12,7 @@ use raft_node::redis::table::VERSION;
 use super::batch::Kind;
 use super::calls::{After, Job};
 use super::clients::Client;
-use super::requests::Outcome;
+use super::requests::Disposition;
 use super::{Gate, Now};
 use crate::audit;
 use crate::files::certificate_metrics;
@@ -41,7 +41,7 @@ pub(crate) struct Counters {
 
 impl Gate {
     /// Begins `INFO` for these sections. Only the nodes can count the keys.
-    pub(super) fn begin_info(&mut self, place: usize, wanted: &[Bytes], now: Now) -> Outcome {
+    pub(super) fn begin_info(&mut self, place: usize, wanted: &[Bytes], now: Now) -> Disposition {
         if let Some(error) = self.info_error(place) {
             return error.into();
         }

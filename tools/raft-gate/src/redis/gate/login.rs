@@ -6,8 +6,8 @@ use raft_node::kv::{KnownUsers, MAX_KEYS, TokenHash, UserQuery};
 use raft_node::model::Time;
 use raft_node::redis::{Database, Reply, Version};
 
-use super::clients::{ClientId, ReplyMode, Stage};
-use super::requests::{Handled, Outcome};
+use super::clients::{Activity, ClientId, ReplyMode};
+use super::requests::{Disposition, Handled};
 use super::users::UserId;
 use super::{Gate, Now, Work};
 use crate::audit;
@@ -61,9 +61,9 @@ impl Gate {
         }
         let name = name.map(Bytes::copy_from_slice);
         let client = &mut self.clients[place];
-        client.stage = Stage::Login(Box::new(Login { name, token, access, hello }));
+        client.activity = Activity::Login(Box::new(Login { name, token, access, hello }));
         self.logins.push_back((client.id, now.time + self.settings.timeout));
-        Ok(Outcome::Begun)
+        Ok(Disposition::Begun)
     }
 
     /// Takes the waiting logins as one question for the cluster, unless another check is in flight.
@@ -77,7 +77,7 @@ impl Gate {
         while tokens.len() < MAX_KEYS as usize
             && let Some((id, _)) = self.logins.pop_front()
         {
-            if let Some(Stage::Login(login)) = self.client(id).map(|client| &client.stage) {
+            if let Some(Activity::Login(login)) = self.client(id).map(|client| &client.activity) {
                 tokens.push(login.token);
                 clients.push(id);
             }
@@ -111,7 +111,9 @@ impl Gate {
 
     /// Ends the login of a client, given the user who has its token.
     fn finish_login(&mut self, id: ClientId, owner: Option<String>, has_permissions: bool) {
-        let Some(login) = self.client(id).and_then(|client| client.stage.login()) else { return };
+        let Some(login) = self.client(id).and_then(|client| client.activity.login()) else {
+            return;
+        };
         let Login { name, token, access, hello } = *login;
         let is_named = name.as_ref().is_some_and(|name| name != NO_NAME);
         let needs_token = is_named || has_permissions || self.requires_login(id.place);

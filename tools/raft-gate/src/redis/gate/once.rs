@@ -10,7 +10,7 @@ use raft_node::redis::{Mistake, Reply, Words};
 
 use super::batch::{Batch, Command, Kind, ReplySource, Slot};
 use super::calls::{After, Job, NO_SCRIPT, is_call};
-use super::requests::{Handled, Outcome};
+use super::requests::{Disposition, Handled};
 use super::transactions::EndedTransaction;
 use super::{Gate, Now};
 use crate::redis::command::{Expected, Numbered, find};
@@ -41,7 +41,7 @@ impl Gate {
             let batch = self.batch_once(place, Kind::Direct, once, now);
             batch.transaction = transaction;
             batch.slots.push(Slot { client: id, source: ReplySource::Numbered(expected) });
-            return Ok(Outcome::Begun);
+            return Ok(Disposition::Begun);
         }
         let mut job = if entry.name == "exec" {
             match self.take_transaction(place)? {
@@ -61,7 +61,7 @@ impl Gate {
         job.call.is_tracked = self.clients[place].caches_reads_of(&job);
         let batch = self.batch_once(place, Kind::Executed, once, now);
         batch.add(id, Command::Job(job));
-        Ok(Outcome::Begun)
+        Ok(Disposition::Begun)
     }
 
     /// Queues an empty batch that no other command can join. `once` has the session's name and the number.

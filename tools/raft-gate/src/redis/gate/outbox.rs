@@ -14,7 +14,7 @@ use std::time::Duration;
 use raft_node::model::Time;
 
 use super::batch::{Batch, Kind};
-use super::clients::{ClientId, Stage};
+use super::clients::{Activity, ClientId};
 use super::registry::Unconfirmed;
 use super::{Gate, Now};
 
@@ -145,7 +145,7 @@ impl Outbox {
 impl Gate {
     /// The batch that has the client's earlier commands, if it wasn't sent yet.
     pub(super) fn unsent_batch(&mut self, place: usize) -> Option<&mut Batch> {
-        let Stage::InBatch(number) = self.clients[place].stage else { return None };
+        let Activity::InBatch(number) = self.clients[place].activity else { return None };
         let Outbox { changes, reads } = &mut self.users[self.clients[place].user].outbox;
         changes.iter_mut().rev().chain(reads.iter_mut().rev()).find(|batch| batch.number == number)
     }
@@ -170,7 +170,7 @@ impl Gate {
         fits: impl Fn(&Batch) -> bool,
         now: Now,
     ) -> Option<&mut Batch> {
-        if let Stage::InBatch(_) = self.clients[place].stage {
+        if let Activity::InBatch(_) = self.clients[place].activity {
             let batch = self.unsent_batch(place)?;
             let is_same_kind = batch.kind == kind;
             let has_room = fits(batch);
@@ -198,7 +198,7 @@ impl Gate {
             return Some(self.new_batch(place, kind, now));
         };
         let batch = &mut self.users[user].outbox.queue(kind)[at];
-        self.clients[place].stage = Stage::InBatch(batch.number);
+        self.clients[place].activity = Activity::InBatch(batch.number);
         Some(batch)
     }
 
@@ -210,7 +210,7 @@ impl Gate {
         };
         let number = self.number_batch();
         let client = &mut self.clients[place];
-        client.stage = Stage::InBatch(number);
+        client.activity = Activity::InBatch(number);
         let queue = self.users[client.user].outbox.queue(kind);
         let mut batch = Batch::new(number, client.user, kind, now.time + timeout);
         batch.gathers_until = now.time + GATHERING_TIME;

@@ -16,7 +16,7 @@ use raft_node::redis::{ErrorCode, Reply};
 use raft_node::wire::{RefusalCause, RefusalCode};
 
 use super::batch::{Batch, Command, Kind};
-use super::clients::{Client, ClientId, Stage};
+use super::clients::{Activity, Client, ClientId};
 use super::users::UserId;
 use super::{Gate, Now};
 
@@ -100,7 +100,7 @@ impl Gate {
                 continue;
             }
             let deadline = origin.deadline.max(client.answered_at + timeout);
-            match (command, &mut client.stage) {
+            match (command, &mut client.activity) {
                 // No earlier call of the client is left, so its known reply can go out now.
                 (Command::Answered(reply), _) if !with_calls_left.contains(&id) => {
                     self.finish(id, &reply);
@@ -113,12 +113,12 @@ impl Gate {
                     continue;
                 }
                 // The client must read first. `send_unread` continues with these commands.
-                (command, Stage::Unread { commands, .. }) => commands.push(command),
-                (command, stage) if client.output.len() >= max_output => {
-                    *stage = Stage::Unread { kind, commands: vec![command] };
+                (command, Activity::Unread { commands, .. }) => commands.push(command),
+                (command, activity) if client.output.len() >= max_output => {
+                    *activity = Activity::Unread { kind, commands: vec![command] };
                 }
-                (command, stage) => {
-                    *stage = Stage::Awaiting;
+                (command, activity) => {
+                    *activity = Activity::Awaiting;
                     batch.add(id, command);
                     batch.deadline = batch.deadline.min(deadline);
                 }
@@ -135,7 +135,7 @@ impl Gate {
     pub(super) fn send_unread(&mut self, place: usize, now: Now) {
         let has_read = self.clients[place].output.len() < self.max_output();
         let client = &mut self.clients[place];
-        if has_read && let Stage::Unread { kind, commands } = &mut client.stage {
+        if has_read && let Activity::Unread { kind, commands } = &mut client.activity {
             let id = client.id;
             let kind = *kind;
             let commands = std::mem::take(commands);

@@ -19,9 +19,9 @@ use raft_node::redis::link::{Topic, TopicKind};
 use raft_node::redis::{Mistake, Reply, Version};
 
 use super::Gate;
-use super::clients::{Client, ClientId, Stage};
+use super::clients::{Activity, Client, ClientId};
 use super::read_table::ReadTable;
-use super::requests::{Handled, Outcome};
+use super::requests::{Disposition, Handled};
 use super::tracking::Options;
 use super::users::UserId;
 
@@ -219,7 +219,7 @@ impl Gate {
             self.clients[place].check_room_for_topics(topics.iter().map(Topic::weight).sum())?;
         }
         self.change_topics(place, action, topics, Purpose::Messages(kind));
-        Ok(Outcome::Begun)
+        Ok(Disposition::Begun)
     }
 
     /// Begins the subscriptions of `CLIENT TRACKING ON`.
@@ -235,7 +235,7 @@ impl Gate {
         purpose: Purpose,
     ) {
         let subscribes = action == Action::Subscribe;
-        let Client { id, user, subscriber, stage, is_on_sentinel_port, .. } =
+        let Client { id, user, subscriber, activity, is_on_sentinel_port, .. } =
             &mut self.clients[place];
         let id = *id;
         let registry = &mut self.users[*user].registry;
@@ -256,7 +256,7 @@ impl Gate {
         }
         let confirmation = is_changed.then(|| registry.ask_for_confirmation(id));
         subscriber.request = Some(Box::new(Request { confirmation, action, topics, purpose }));
-        *stage = Stage::Awaiting;
+        *activity = Activity::Awaiting;
         if is_changed {
             self.set_timer(place, Some(self.now.time + self.settings.timeout));
         } else {
@@ -293,7 +293,7 @@ impl Gate {
                 client.reply(&Reply::OK);
             }
         }
-        client.stage = Stage::Free;
+        client.activity = Activity::Free;
         self.count_reply(id.place, &Reply::OK);
         self.wake(id);
     }

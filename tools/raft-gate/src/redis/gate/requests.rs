@@ -25,10 +25,10 @@ use crate::redis::resp::{MAX_REQUEST_BYTES, MAX_WORDS, Request};
 type Begun = Result<(), Request>;
 
 /// The result of a command's handler. The error is a mistake in the command, which the client is told.
-pub(super) type Handled = Result<Outcome, Mistake>;
+pub(super) type Handled = Result<Disposition, Mistake>;
 
 /// How a request goes on.
-pub(super) enum Outcome {
+pub(super) enum Disposition {
     /// The reply is known.
     Reply(Reply),
     /// The cluster was asked, or the reply was given already.
@@ -37,9 +37,9 @@ pub(super) enum Outcome {
     Wait,
 }
 
-impl From<Reply> for Outcome {
-    fn from(reply: Reply) -> Outcome {
-        Outcome::Reply(reply)
+impl From<Reply> for Disposition {
+    fn from(reply: Reply) -> Disposition {
+        Disposition::Reply(reply)
     }
 }
 
@@ -85,9 +85,9 @@ impl Gate {
             }
         };
         let reply = match outcome {
-            Ok(Outcome::Reply(reply)) => reply,
-            Ok(Outcome::Begun) => return self.count_under_way(place, held_bytes),
-            Ok(Outcome::Wait) => return Err(request),
+            Ok(Disposition::Reply(reply)) => reply,
+            Ok(Disposition::Begun) => return self.count_under_way(place, held_bytes),
+            Ok(Disposition::Wait) => return Err(request),
             Err(mistake) => {
                 self.break_transaction(place);
                 mistake.into()
@@ -197,7 +197,7 @@ impl Gate {
             self.break_transaction(place);
         }
         let outcome = self.dispatch(place, entry, words, now);
-        if matches!(outcome, Ok(Outcome::Begun)) {
+        if matches!(outcome, Ok(Disposition::Begun)) {
             let may_change = entry.writes() || is_exec;
             self.clients[place].pipeline.note_sent(may_change);
         }
@@ -230,18 +230,18 @@ impl Gate {
             "watch" => self.watch(place, &words[1..], now),
             // These needn't wait for the client's earlier commands. `begin` puts their replies in order.
             "ping" | "echo" | "select" => {
-                self.answer_at_once(place, entry.name, rest, now).map(Outcome::Reply)
+                self.answer_at_once(place, entry.name, rest, now).map(Disposition::Reply)
             }
             // Nor does this, which rueidis puts before each read of its pipelines.
             "client" if words[1].eq_ignore_ascii_case(b"caching") => {
-                self.answer_at_once(place, entry.name, rest, now).map(Outcome::Reply)
+                self.answer_at_once(place, entry.name, rest, now).map(Disposition::Reply)
             }
             // `RAFT.ONCE` needs a batch of its own, so it is among the commands of the gate below.
             _ if needs_cluster(entry, words) && entry.name != "raft.once" => {
                 self.begin_call(place, entry, words, now)
             }
             // The gate's other commands may change the connection, so its earlier ones must be done.
-            _ if !is_free => Ok(Outcome::Wait),
+            _ if !is_free => Ok(Disposition::Wait),
             name => self.run_own_command(place, name, rest, now),
         }
     }
@@ -260,7 +260,7 @@ impl Gate {
         let size = command.size();
         let fits = |batch: &Batch| batch.has_room(size.steps, size.bytes);
         let Some(batch) = self.join_batch(place, Kind::Direct, fits, now) else {
-            return Ok(Outcome::Wait);
+            return Ok(Disposition::Wait);
         };
         let source = match command.add(now.wall, &mut batch.transaction) {
             Ok(steps) => ReplySource::Steps { steps, database, words: take(words) },
@@ -271,7 +271,7 @@ impl Gate {
         if let Some(words) = logged_words {
             self.log_quick_command(place, &words[0], &words[1..]);
         }
-        Ok(Outcome::Begun)
+        Ok(Disposition::Begun)
     }
 }
 

@@ -15,7 +15,7 @@ use super::batch::Kind;
 use super::calls::{After, Job};
 use super::clients::{Client, ClientId};
 use super::config::names_notifications;
-use super::requests::Outcome;
+use super::requests::Disposition;
 use super::users::UserId;
 use super::{Gate, NOT_OWN_SESSION, Now};
 use crate::audit;
@@ -49,10 +49,15 @@ pub(super) fn depends_on_admin(name: &str, words: &[Bytes]) -> bool {
 
 impl Gate {
     /// Asks the nodes whether the client's user is an admin. The command in `words` waits for the reply.
-    pub(super) fn ask_about_admin(&mut self, place: usize, words: &[Bytes], now: Now) -> Outcome {
+    pub(super) fn ask_about_admin(
+        &mut self,
+        place: usize,
+        words: &[Bytes],
+        now: Now,
+    ) -> Disposition {
         let client = &self.clients[place];
         if !client.is_free() {
-            return Outcome::Wait;
+            return Disposition::Wait;
         }
         let job = Job::new(client.database, vec!["raft.admin".into()], After::Admin(words.into()));
         self.submit(place, Kind::Info, job, now)
@@ -79,16 +84,18 @@ impl Gate {
             // If the check itself has failed, its error tells the client more than a denial would.
             let has_check_failed = matches!(admin_reply, Reply::Error(_));
             let error = if has_check_failed { admin_reply } else { Reply::Error(denial.into()) };
-            Ok(Outcome::Reply(error))
+            Ok(Disposition::Reply(error))
         } else if client.queue.is_some() {
             self.queue(place, entry, words)
         } else {
             let words = &mut Words::new(&words[1..], client.database);
-            self.answer_at_once(place, entry.name, words, now).map(Outcome::Reply)
+            self.answer_at_once(place, entry.name, words, now).map(Disposition::Reply)
         };
         let reply = match outcome {
-            Ok(Outcome::Reply(reply)) => reply,
-            Ok(Outcome::Begun | Outcome::Wait) => unreachable!("the gate answers these at once"),
+            Ok(Disposition::Reply(reply)) => reply,
+            Ok(Disposition::Begun | Disposition::Wait) => {
+                unreachable!("the gate answers these at once")
+            }
             Err(mistake) => mistake.into(),
         };
         if matches!(reply, Reply::Error(_)) {

@@ -18,7 +18,7 @@ use super::calls::{After, Job};
 use super::clients::{Client, ClientId};
 use super::config::{NOTIFICATIONS_COMMAND, explain_outdated};
 use super::invalidations::Unsent;
-use super::requests::{Handled, Outcome};
+use super::requests::{Disposition, Handled};
 use super::{Gate, Now};
 use crate::redis::command::find;
 
@@ -84,7 +84,7 @@ impl Gate {
         let topics = client.topics_for(options.selection, prefixes)?;
         if self.nodes_report {
             self.subscribe_to_keys(place, options, topics);
-            return Ok(Outcome::Begun);
+            return Ok(Disposition::Begun);
         }
         // An older leader would end the link at such a topic. This command fails while there can be one.
         let after = After::Track(Box::new(TrackingRequest { options, topics }));

@@ -19,7 +19,7 @@ use raft_node::redis::{Call, Database, Mistake, Reply, Script, Watched, Words, i
 use super::batch::Kind;
 use super::calls::{After, Job, NO_SCRIPT, is_call};
 use super::clients::Client;
-use super::requests::{Handled, Outcome};
+use super::requests::{Disposition, Handled};
 use super::{Gate, Now};
 use crate::redis::command::mode;
 
@@ -231,7 +231,7 @@ impl Gate {
         if !self.clients[place].is_free() {
             let batch = self.join_batch(place, kind, |batch| batch.has_room_for_call(bytes), now);
             if batch.is_none() {
-                return Ok(Outcome::Wait);
+                return Ok(Disposition::Wait);
             }
         }
         Ok(match self.take_transaction(place)? {

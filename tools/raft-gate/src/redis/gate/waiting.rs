@@ -27,7 +27,7 @@ use raft_node::redis::{ErrorCode, Mistake, Reply, Wait, Words};
 use super::Gate;
 use super::batch::{Batch, Command};
 use super::calls::Job;
-use super::clients::{Client, ClientId, ReplyMode, Stage, Timer};
+use super::clients::{Activity, Client, ClientId, ReplyMode, Timer};
 use crate::redis::resp::Reader;
 
 /// The pause before the next attempt, if the cluster has refused one.
@@ -188,7 +188,7 @@ impl Gate {
             return false;
         }
         blocked.job = Some(job);
-        client.stage = Stage::Awaiting;
+        client.activity = Activity::Awaiting;
         let earliest = deadline.into_iter().chain(retry_at).min();
         self.set_timer(id.place, earliest);
         // Published messages may have been held back during the attempt, and can be sent now.
@@ -260,13 +260,13 @@ impl Gate {
     /// Ends a client's wait from outside, with this reply. An attempt that was sent already may pop an
     /// element, which must not be lost. So the client then gets `reply` only if that attempt finds nothing.
     pub(super) fn unblock(&mut self, place: usize, reply: Reply) {
-        let Client { id, user, stage, blocked: Some(blocked), .. } = &mut self.clients[place]
+        let Client { id, user, activity, blocked: Some(blocked), .. } = &mut self.clients[place]
         else {
             return;
         };
         let id = *id;
         // The client is asleep, or its attempt is set aside until it reads its replies.
-        let is_unsent = blocked.job.is_some() || matches!(stage, Stage::Unread { .. });
+        let is_unsent = blocked.job.is_some() || matches!(activity, Activity::Unread { .. });
         if is_unsent {
             return self.end_wait(id, &reply);
         }

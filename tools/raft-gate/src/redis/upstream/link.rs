@@ -69,9 +69,9 @@ pub(crate) struct Links<T: Transport = Dialer> {
 #[derive(Debug)]
 struct Link<T: Transport> {
     user: UserId,
-    /// Finds the leader, and opens the link there. It then hands its connection over to [`Stage::Open`].
+    /// Finds the leader, and opens the link there. It then hands its connection over to [`LinkState::Open`].
     dispatcher: Dispatcher<T::Socket, ()>,
-    stage: Stage<T>,
+    state: LinkState<T>,
     /// The value of `Links::attempts` at its latest dial. Sockets from earlier dials are dropped.
     attempt: u64,
     /// When the next search may begin.
@@ -84,7 +84,7 @@ struct Link<T: Transport> {
 }
 
 #[derive(Debug)]
-enum Stage<T: Transport> {
+enum LinkState<T: Transport> {
     /// The link is new, or was lost. A search begins at `search_at` if clients need the link.
     Closed,
     /// The dispatcher carries the request that opens the link.
@@ -150,12 +150,12 @@ impl<T: Transport> Links<T> {
 
     /// When [`Links::read`] or [`Links::write`] has something to do.
     pub(crate) fn deadline(&self, gate: &Gate) -> Option<Time> {
-        let deadline = |link: &Link<T>| match &link.stage {
+        let deadline = |link: &Link<T>| match &link.state {
             // A time in the past makes the event loop go on at once.
             _ if link.is_ready => Some(Time::ZERO),
-            Stage::Closed => gate.needs_link(link.user).then_some(link.search_at),
-            Stage::Searching => link.dispatcher.timer(),
-            Stage::Open(open) => Some(open.look_at.min(open.heard_at + open.silence_timeout)),
+            LinkState::Closed => gate.needs_link(link.user).then_some(link.search_at),
+            LinkState::Searching => link.dispatcher.timer(),
+            LinkState::Open(open) => Some(open.look_at.min(open.heard_at + open.silence_timeout)),
         };
         self.all.iter().filter_map(|(_, link)| deadline(link)).min()
     }
@@ -205,7 +205,7 @@ impl<T: Transport> Links<T> {
             self.all.insert(Link {
                 user,
                 dispatcher: self.dispatchers.make(greeting),
-                stage: Stage::Closed,
+                state: LinkState::Closed,
                 attempt: 0,
                 search_at: now,
                 last_needed: now,
@@ -219,7 +219,7 @@ impl<T: Transport> Link<T> {
     /// Reads an open link, and closes it if its leader is lost. Otherwise lets the search go on.
     fn read(&mut self, gate: &mut Gate, now: Time) {
         let is_ready = std::mem::take(&mut self.is_ready);
-        let Stage::Open(open) = &mut self.stage else {
+        let LinkState::Open(open) = &mut self.state else {
             if is_ready {
                 self.dispatcher.read();
             }
@@ -248,7 +248,7 @@ impl<T: Transport> Link<T> {
     }
 
     fn write(&mut self, gate: &mut Gate, now: Time) {
-        let Stage::Open(open) = &mut self.stage else { return };
+        let LinkState::Open(open) = &mut self.state else { return };
         let written = open.write(self.user, gate, now);
         if written.is_err() {
             self.lose(gate);
@@ -257,11 +257,11 @@ impl<T: Transport> Link<T> {
 
     /// Begins to look for the leader, if the link is closed and needed.
     fn begin_search(&mut self, gate: &Gate, now: Time, timeout: Duration) {
-        let is_due = matches!(self.stage, Stage::Closed) && self.search_at <= now;
+        let is_due = matches!(self.state, LinkState::Closed) && self.search_at <= now;
         if is_due && gate.needs_link(self.user) {
             let ask = Ask::link(gate.opening(self.user).encode());
             self.dispatcher.submit(ask, (), now, timeout);
-            self.stage = Stage::Searching;
+            self.state = LinkState::Searching;
             self.search_at = now + SEARCH_INTERVAL;
         }
     }
@@ -270,10 +270,10 @@ impl<T: Transport> Link<T> {
     /// closed.
     fn end_search(&mut self, gate: &mut Gate, now: Time) {
         let Some(((), result)) = self.dispatcher.take_ended() else { return };
-        self.stage = Stage::Closed;
+        self.state = LinkState::Closed;
         match (result, self.dispatcher.take_connection()) {
             (Ok(ReplyBody::Answer { answer, .. }), Some(connection)) => {
-                self.stage = Stage::Open(Box::new(Open::new(connection, &answer, now)));
+                self.state = LinkState::Open(Box::new(Open::new(connection, &answer, now)));
                 gate.link_opened(self.user);
             }
             // The connection has ended right after the answer. The next search follows.
@@ -284,7 +284,7 @@ impl<T: Transport> Link<T> {
 
     /// Closes an open link. The next `write` searches again, if clients still need it.
     fn lose(&mut self, gate: &mut Gate) {
-        self.stage = Stage::Closed;
+        self.state = LinkState::Closed;
         gate.link_lost(self.user);
     }
 }

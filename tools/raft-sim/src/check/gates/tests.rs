@@ -8,7 +8,7 @@ const PUSH: Operation = Operation::Push { queue: 0, job: 1 };
 const POP: Operation = Operation::Pop { queue: 0 };
 
 /// Runs operations one after the other, each on a connection of its own and for 10 ms.
-fn run(steps: &[(Operation, Outcome)]) -> Result<GateHistory, String> {
+fn run(steps: &[(Operation, OperationResult)]) -> Result<GateHistory, String> {
     let mut history = GateHistory::default();
     for (operation, outcome) in steps {
         let begun = history.begin(*operation, 0);
@@ -25,11 +25,14 @@ fn finds<T: std::fmt::Debug>(text: &str, result: Result<T, String>) {
 
 #[test]
 fn a_counter_follows_real_time_and_counts_each_increment_once() {
-    let first = (INCREMENT, Outcome::Count(1));
-    finds("at least 1", run(&[first, (READ, Outcome::Count(0))]));
+    let first = (INCREMENT, OperationResult::Count(1));
+    finds("at least 1", run(&[first, (READ, OperationResult::Count(0))]));
     finds("returned that, too", run(&[first, first]));
-    finds("only 0 increments", run(&[(INCREMENT, Outcome::NoEffect), (READ, Outcome::Count(1))]));
-    let history = run(&[first, (INCREMENT, Outcome::Unknown)]).unwrap();
+    finds(
+        "only 0 increments",
+        run(&[(INCREMENT, OperationResult::NoEffect), (READ, OperationResult::Count(1))]),
+    );
+    let history = run(&[first, (INCREMENT, OperationResult::Unknown)]).unwrap();
     let ending_at = |count| history.check(&Ending { counts: [count, 0, 0], ..Ending::default() });
     assert_eq!([0, 1, 2, 3].map(|count| ending_at(count).is_ok()), [false, true, true, false]);
 }
@@ -39,38 +42,39 @@ fn the_commands_of_a_pipeline_take_effect_in_their_order() {
     let mut history = GateHistory::default();
     let mut past = Past::default();
     let [first, second] = [INCREMENT; 2].map(|operation| history.begin(operation, 0));
-    history.end(first, Outcome::Count(2), 1, &mut past).unwrap();
-    finds("at least 3", history.end(second, Outcome::Count(1), 1, &mut past));
+    history.end(first, OperationResult::Count(2), 1, &mut past).unwrap();
+    finds("at least 3", history.end(second, OperationResult::Count(1), 1, &mut past));
 }
 
 #[test]
 fn a_transaction_does_not_run_after_its_watched_key_has_changed() {
-    let other = (Operation::Increment(Counter::Pair), Outcome::Count(1));
-    let watched = |seen| (Operation::IncrementWatched { seen }, Outcome::Count(2));
+    let other = (Operation::Increment(Counter::Pair), OperationResult::Count(1));
+    let watched = |seen| (Operation::IncrementWatched { seen }, OperationResult::Count(2));
     run(&[other, watched(1)]).unwrap();
     finds("had changed", run(&[other, watched(0)]));
 }
 
 #[test]
 fn a_job_is_popped_once_or_stays() {
-    let check = |steps: &[(Operation, Outcome)], left: &[u64]| {
+    let check = |steps: &[(Operation, OperationResult)], left: &[u64]| {
         run(steps)?.check(&Ending { jobs: [left.to_vec(), Vec::new()], ..Ending::default() })
     };
-    let pushed = (PUSH, Outcome::Done);
-    let popped = (POP, Outcome::Job(1));
+    let pushed = (PUSH, OperationResult::Done);
+    let popped = (POP, OperationResult::Job(1));
     check(&[pushed], &[1]).unwrap();
     check(&[pushed, popped], &[]).unwrap();
-    check(&[pushed, (POP, Outcome::Unknown)], &[]).unwrap();
-    finds("are lost", check(&[pushed, (POP, Outcome::NoEffect)], &[]));
+    check(&[pushed, (POP, OperationResult::Unknown)], &[]).unwrap();
+    finds("are lost", check(&[pushed, (POP, OperationResult::NoEffect)], &[]));
     finds("popped before", check(&[pushed, popped, popped], &[]));
     finds("pushed twice", check(&[pushed, popped], &[1]));
-    finds("was refused", check(&[(PUSH, Outcome::NoEffect)], &[1]));
+    finds("was refused", check(&[(PUSH, OperationResult::NoEffect)], &[1]));
 }
 
 #[test]
 fn a_pop_waits_for_its_whole_timeout() {
-    let pop =
-        |timeout_ms| run(&[(Operation::BlockingPop { queue: 0, timeout_ms }, Outcome::Empty)]);
+    let pop = |timeout_ms| {
+        run(&[(Operation::BlockingPop { queue: 0, timeout_ms }, OperationResult::Empty)])
+    };
     pop(Some(10)).unwrap();
     finds("only 10 ms", pop(Some(11)));
     finds("only 10 ms", pop(None));

@@ -1,6 +1,6 @@
 //! The answers of a correct store.
 
-use crate::check::history::{Change, Told};
+use crate::check::history::{Change, WriteResult};
 use crate::check::model::{self, Held, State};
 use crate::check::values::{Content, Shown, Sight};
 
@@ -17,17 +17,17 @@ pub(super) fn sight(state: State, written: u64) -> Sight {
 }
 
 /// The answer to a change after a state that this index wrote.
-pub(super) fn told(state: State, change: Change, written: u64) -> Told {
+pub(super) fn told(state: State, change: Change, written: u64) -> WriteResult {
     let next = model::next(state, change);
     let version = next.flatten().map_or(0, |held| held.version);
     match (change, next) {
-        (Change::Put(_), _) => Told::Put { version },
-        (Change::Delete, _) => Told::Deleted { existed: state.is_some() },
-        (Change::Swap { .. }, Some(_)) => Told::Swapped { version },
-        (Change::Swap { .. }, None) => Told::NotSwapped(sight(state, written)),
+        (Change::Put(_), _) => WriteResult::Put { version },
+        (Change::Delete, _) => WriteResult::Deleted { existed: state.is_some() },
+        (Change::Swap { .. }, Some(_)) => WriteResult::Swapped { version },
+        (Change::Swap { .. }, None) => WriteResult::NotSwapped(sight(state, written)),
         (Change::Increment(_), Some(Some(Held { content: Content::Number(value), .. }))) => {
-            Told::Incremented { value, version }
+            WriteResult::Incremented { value, version }
         }
-        (Change::Increment(_), _) => Told::NotANumber,
+        (Change::Increment(_), _) => WriteResult::NotANumber,
     }
 }

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::small::{self, Records};
-use crate::check::history::{Asked, Change, End, Operation, Outcome, Told};
+use crate::check::history::{Asked, Change, Completion, End, Operation, WriteResult};
 use crate::check::model;
 use crate::check::values::{Key, Sight};
 use crate::check::{Check, Freshness, History};
@@ -16,7 +16,7 @@ struct One {
     key: Key,
     change: Change,
     called_us: u64,
-    done: Option<(u64, Option<LogId>, Told)>,
+    done: Option<(u64, Option<LogId>, WriteResult)>,
 }
 
 /// The changes that may have had an effect, or `None` if one number has two answers.
@@ -25,8 +25,8 @@ fn ones(history: &History) -> Option<Vec<One>> {
     for operation in &history.operations {
         let Asked::Change { key, change, number } = operation.asked else { continue };
         let done = match operation.outcome {
-            Outcome::Done { at, told } => Some((operation.ended_us.unwrap(), at, told)),
-            Outcome::Unknown => None,
+            Completion::Done { at, told } => Some((operation.ended_us.unwrap(), at, told)),
+            Completion::Unknown => None,
             _ => continue,
         };
         let called_us = operation.called_us;
@@ -63,7 +63,7 @@ fn is_explained(history: &History) -> bool {
         return false;
     }
     let reads = history.operations.iter().filter_map(|operation| match operation.outcome {
-        Outcome::Seen { index, .. } => Some(index.0),
+        Completion::Seen { index, .. } => Some(index.0),
         _ => None,
     });
     let highest = reads.chain(ids.iter().map(|id| id.index.0)).max().unwrap_or(0);
@@ -104,8 +104,8 @@ fn are_right(history: &History, ones: &[One], entries: &[Option<u64>]) -> bool {
         last.map_or_else(Records::new, |(_, records)| records.clone())
     };
     let shows_all = history.operations.iter().all(|operation| match &operation.outcome {
-        Outcome::Seen { index, .. } => shows(history, operation, &state_at(index.0)),
-        Outcome::Absurd(_) => false,
+        Completion::Seen { index, .. } => shows(history, operation, &state_at(index.0)),
+        Completion::Absurd(_) => false,
         _ => true,
     });
     shows_all && agrees_with_time(history, ones, entries)
@@ -124,7 +124,7 @@ fn states(ones: &[One], entries: &[Option<u64>]) -> Option<Vec<(u64, Records)>> 
         let next = model::next(held, one.change);
         if let Some((_, _, told)) = one.done {
             model::after(held, one.change, told)?;
-            if let Told::NotSwapped(Sight::Present { written, .. }) = told
+            if let WriteResult::NotSwapped(Sight::Present { written, .. }) = told
                 && before.is_some_and(|(_, index)| index != written)
             {
                 return None;
@@ -141,7 +141,7 @@ fn states(ones: &[One], entries: &[Option<u64>]) -> Option<Vec<(u64, Records)>> 
 }
 
 fn shows(history: &History, operation: &Operation, records: &Records) -> bool {
-    let Outcome::Seen { sights, end, .. } = &operation.outcome else { return false };
+    let Completion::Seen { sights, end, .. } = &operation.outcome else { return false };
     let is_right = |(key, sight): &(Key, Sight)| match (records.get(key), sight) {
         (None, Sight::Absent) => true,
         (Some((held, index)), Sight::Present { written, .. }) => {
@@ -182,7 +182,7 @@ fn agrees_with_time(history: &History, ones: &[One], entries: &[Option<u64>]) ->
         entry.map(|index| Stands { called_us, ended_us, index, is_change, is_stale })
     });
     let reads = history.operations.iter().filter_map(|operation| {
-        let Outcome::Seen { index, .. } = operation.outcome else { return None };
+        let Completion::Seen { index, .. } = operation.outcome else { return None };
         let is_stale = matches!(
             operation.asked,
             Asked::Get { freshness: Freshness::Stale, .. }

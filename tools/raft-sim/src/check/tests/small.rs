@@ -8,7 +8,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::answers::{sight, told};
-use crate::check::history::{Asked, End, Outcome, Told};
+use crate::check::history::{Asked, Completion, End, WriteResult};
 use crate::check::model::{self, Held};
 use crate::check::values::{Content, Key, Shown, Sight};
 use crate::check::{Freshness, History, Number, Request};
@@ -20,7 +20,7 @@ const KEYS: [&[u8]; 2] = [b"a", b"b"];
 const VALUES: [&[u8]; 5] = [b"x", b"y", b"zz", b"0", b"1"];
 
 /// A change with a number, which can be sent again: its operation, number and outcome.
-type Numbered = (Operation<'static>, u64, Outcome);
+type Numbered = (Operation<'static>, u64, Completion);
 
 struct Store {
     history: History,
@@ -55,7 +55,7 @@ pub(super) fn legal(random: &mut StdRng, most: u64, doubtful: u64) -> History {
             3 if !store.numbered.is_empty() => store.sends_again(random, called_us),
             _ => store.changes(random, called_us),
         };
-        if !matches!(store.history.operations[place].outcome, Outcome::Unknown) {
+        if !matches!(store.history.operations[place].outcome, Completion::Unknown) {
             store.history.operations[place].ended_us = Some(ended_us);
         }
     }
@@ -65,7 +65,7 @@ pub(super) fn legal(random: &mut StdRng, most: u64, doubtful: u64) -> History {
         store.history.contents(10 * count + 50, index, []);
         let sights = all_of(store.states.last().unwrap());
         let contents = store.history.operations.last_mut().unwrap();
-        contents.outcome = Outcome::Seen { index, sights, end: End::Last };
+        contents.outcome = Completion::Seen { index, sights, end: End::Last };
     }
     store.history
 }
@@ -98,7 +98,7 @@ impl Store {
             }
             _ => (all_of(records), End::Last),
         };
-        let outcome = Outcome::Seen { index: Index(index as u64), sights, end };
+        let outcome = Completion::Seen { index: Index(index as u64), sights, end };
         self.history.operations[place].outcome = outcome;
         place
     }
@@ -112,10 +112,10 @@ impl Store {
         let place = self.calls(called_us, operation, is_numbered.then_some(number));
         let is_doubtful = random.random_range(0..100) < self.doubtful;
         if !is_doubtful && random.random_range(0..10) == 0 {
-            self.history.operations[place].outcome = Outcome::Refused;
+            self.history.operations[place].outcome = Completion::Refused;
             return place;
         }
-        let mut outcome = Outcome::Unknown;
+        let mut outcome = Completion::Unknown;
         if !is_doubtful || random.random() {
             outcome = self.carries_out(place);
         }
@@ -134,7 +134,7 @@ impl Store {
         let (operation, number, known) = self.numbered[which].clone();
         let place = self.calls(called_us, operation, Some(number));
         let outcome = match known {
-            Outcome::Unknown => self.carries_out(place),
+            Completion::Unknown => self.carries_out(place),
             known => known,
         };
         self.numbered[which].2 = outcome.clone();
@@ -148,7 +148,7 @@ impl Store {
         self.history.call(called_us, 1, Request::Change { operation, number }).place()
     }
 
-    fn carries_out(&mut self, place: usize) -> Outcome {
+    fn carries_out(&mut self, place: usize) -> Completion {
         let Asked::Change { key, change, .. } = self.history.operations[place].asked else {
             panic!("it is a change")
         };
@@ -164,9 +164,9 @@ impl Store {
         }
         self.states.push(records);
         let at = LogId::new(Term(self.term), Index(index));
-        let tells_entry =
-            !matches!(told, Told::NotANumber | Told::Overflow) || index.is_multiple_of(3);
-        Outcome::Done { at: tells_entry.then_some(at), told }
+        let tells_entry = !matches!(told, WriteResult::NotANumber | WriteResult::Overflow)
+            || index.is_multiple_of(3);
+        Completion::Done { at: tells_entry.then_some(at), told }
     }
 }
 
@@ -213,14 +213,14 @@ pub(super) fn spoil(random: &mut StdRng, history: &mut History) {
             operation.ended_us = length.map(|length| operation.called_us + length);
         }
         1 if matches!(operation.asked, Asked::Change { .. }) => {
-            operation.outcome = Outcome::Unknown
+            operation.outcome = Completion::Unknown
         }
         2 if matches!(operation.asked, Asked::Change { .. }) => {
-            operation.outcome = Outcome::Refused
+            operation.outcome = Completion::Refused
         }
         3 => {
-            if let Outcome::Done { at: other @ Some(_), .. } = operations[other].outcome
-                && let Outcome::Done { at, .. } = &mut operations[place].outcome
+            if let Completion::Done { at: other @ Some(_), .. } = operations[other].outcome
+                && let Completion::Done { at, .. } = &mut operations[place].outcome
             {
                 *at = other;
             }
@@ -235,19 +235,19 @@ fn moved(number: u64, step: u64, up: bool) -> u64 {
 
 fn spoil_outcome(
     random: &mut StdRng,
-    outcome: &mut Outcome,
+    outcome: &mut Completion,
     step: u64,
     up: bool,
     content: Content,
 ) {
     match outcome {
-        Outcome::Done { at, told } => match (random.random_range(0..5), at) {
+        Completion::Done { at, told } => match (random.random_range(0..5), at) {
             (0 | 1, Some(at)) => at.index.0 = moved(at.index.0, step, up),
             (2, Some(at)) => at.term.0 = moved(at.term.0, 1, up),
             (0..=2, None) => {}
             _ => spoil_told(random, told, step, up, content),
         },
-        Outcome::Seen { index, sights, .. } => {
+        Completion::Seen { index, sights, .. } => {
             let kind = random.random_range(0..3);
             if kind == 0 {
                 index.0 = moved(index.0, step, up);
@@ -258,21 +258,23 @@ fn spoil_outcome(
                 spoil_sight(random, sight, step, up, content);
             }
         }
-        Outcome::Unknown | Outcome::Refused | Outcome::Absurd(_) => {}
+        Completion::Unknown | Completion::Refused | Completion::Absurd(_) => {}
     }
 }
 
-fn spoil_told(random: &mut StdRng, told: &mut Told, step: u64, up: bool, content: Content) {
+fn spoil_told(random: &mut StdRng, told: &mut WriteResult, step: u64, up: bool, content: Content) {
     match told {
-        Told::Put { version } | Told::Swapped { version } => *version = moved(*version, step, up),
-        Told::Incremented { version, .. } if random.random() => {
+        WriteResult::Put { version } | WriteResult::Swapped { version } => {
             *version = moved(*version, step, up)
         }
-        Told::Incremented { value, .. } => *value += if up { 1 } else { -1 },
-        Told::Deleted { existed } => *existed = !*existed,
-        Told::NotSwapped(sight) => spoil_sight(random, sight, step, up, content),
-        Told::NotANumber => *told = Told::Overflow,
-        Told::Overflow => {}
+        WriteResult::Incremented { version, .. } if random.random() => {
+            *version = moved(*version, step, up)
+        }
+        WriteResult::Incremented { value, .. } => *value += if up { 1 } else { -1 },
+        WriteResult::Deleted { existed } => *existed = !*existed,
+        WriteResult::NotSwapped(sight) => spoil_sight(random, sight, step, up, content),
+        WriteResult::NotANumber => *told = WriteResult::Overflow,
+        WriteResult::Overflow => {}
     }
 }
 

@@ -22,7 +22,7 @@ use self::process::Process;
 use self::scheduler::Scheduler;
 use super::random::Random;
 use super::trace::Trace;
-use super::{Finding, Outcome, Scenario};
+use super::{Finding, RunReport, Scenario};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -46,7 +46,7 @@ struct World {
     lines: Option<Vec<String>>,
 }
 
-pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> Outcome {
+pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     let mut random = Random::stream(scenario.seed, "archiver");
     let settings = draw_settings(&mut random);
     let main = Process::first(World::new(scenario.seed, settings.keep, is_verbose));
@@ -154,8 +154,8 @@ impl World {
         }
     }
 
-    fn outcome(&mut self, seed: u64, simulated: Duration, steps: u64) -> Outcome {
-        Outcome {
+    fn outcome(&mut self, seed: u64, simulated: Duration, steps: u64) -> RunReport {
+        RunReport {
             seed,
             hash: self.trace.hash(),
             finding: self.finding.take(),

@@ -30,7 +30,7 @@ use raft_node::wire::{Consistency, ReplyBody};
 use self::watch_gate::WatchGate;
 use super::worker::{NumberedWrite, Protocol, Work};
 use super::{Client, Purpose};
-use crate::check::revisions::{MIXED, ONLY_ETCD, Revisions, Told};
+use crate::check::revisions::{EtcdObservation, MIXED, ONLY_ETCD, Revisions};
 use crate::world::journal;
 use crate::world::random::Random;
 use crate::world::scenario::Scenario;
@@ -395,7 +395,7 @@ impl Client {
                 let id = write.id.clone();
                 self.worker().maybe_retry_answered(write);
                 revisions.written = revisions.written.max(at.index);
-                (at.index, Told::Executed(id, decode(answer)?))
+                (at.index, EtcdObservation::Executed(id, decode(answer)?))
             }
             (
                 Work::Etcd(EtcdWork::Read(request)),
@@ -405,14 +405,14 @@ impl Client {
                 let answer = decode(answer)?;
                 etcd.log_time = log_time;
                 etcd.told_of_read(&request, &answer, read_index, revisions.written);
-                (read_index, Told::Read(request, answer))
+                (read_index, EtcdObservation::Read(request, answer))
             }
             (Work::Etcd(EtcdWork::Poll(poll)), ReplyBody::Answer { answer, .. }) => {
                 let changes = Changes::decode(answer).map_err(|error| error.to_string())?;
                 self.etcd().told_of_changes(&changes);
                 let applied =
                     changes.header.as_ref().ok_or("a poll's answer has no header")?.revision;
-                (Index(applied.cast_unsigned()), Told::Polled(poll, changes))
+                (Index(applied.cast_unsigned()), EtcdObservation::Polled(poll, changes))
             }
             (Work::Etcd(EtcdWork::ForGate(call)), body) => {
                 let gate = self.etcd().gate.as_mut().expect("its gate has asked");

@@ -7,7 +7,7 @@ use raft_node::model::Index;
 use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
 
 use super::{Client, Purpose};
-use crate::world::own::{Request, Told, Workload};
+use crate::world::own::{RecordedAnswer, Request, Workload};
 
 impl Client {
     /// Draws the next request. A client without a session first opens one. The returned purpose comes back to
@@ -63,6 +63,6 @@ impl Client {
                 Some(format!("a request is answered as of entry {index}, after one as of {since}"));
         }
         let workload = self.workload.as_ref().expect("it has made the request");
-        workload.borrow_mut().told.entry(index).or_default().push(Told { query, answer });
+        workload.borrow_mut().told.entry(index).or_default().push(RecordedAnswer { query, answer });
     }
 }

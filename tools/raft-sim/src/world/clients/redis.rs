@@ -16,14 +16,14 @@ use std::mem::take;
 use raft_node::client::Ask;
 use raft_node::kv::{Answer, Command, Operation};
 use raft_node::model::{Index, LogTime};
-use raft_node::redis::{Call, Outcome, Reply, Watched};
+use raft_node::redis::{Call, CallOutcome, Reply, Watched};
 use raft_node::wire::{Consistency, ReplyBody};
 
 use self::commands::Names;
 pub(in crate::world) use self::commands::read_all;
 use super::worker::{NumberedWrite, Protocol, Work, Worker};
 use super::{Client, Purpose};
-use crate::check::batches::{Batches, SHARED, Told};
+use crate::check::batches::{Batches, RedisObservation, SHARED};
 use crate::world::journal;
 use crate::world::random::Random;
 
@@ -137,22 +137,25 @@ impl Client {
         batches: &mut Batches,
     ) -> Result<Index, String> {
         let decode = |answer| {
-            Outcome::decode_all(answer).map_err(|error| format!("an answer is malformed: {error}"))
+            CallOutcome::decode_all(answer)
+                .map_err(|error| format!("an answer is malformed: {error}"))
         };
         let (index, told) = match (work, &body) {
             (Work::Write(write), ReplyBody::Done { at, answer }) => {
                 let outcomes = decode(answer)?;
                 let id = write.id.clone();
                 self.plan_after_write(now_nanos, write, at.index, &outcomes, batches);
-                (at.index, Told::Executed(id, outcomes))
+                (at.index, RedisObservation::Executed(id, outcomes))
             }
             (Work::Read(calls), ReplyBody::Answer { read_index, log_time, answer, .. }) => {
                 let outcomes = decode(answer)?;
                 self.plan_watched_transactions(&calls, &outcomes);
-                (*read_index, Told::Read(calls, *log_time, outcomes))
+                (*read_index, RedisObservation::Read(calls, *log_time, outcomes))
             }
             (Work::Increment, ReplyBody::Done { at, answer }) => match Answer::decode(answer) {
-                Ok(Answer::Incremented { value, .. }) => (at.index, Told::Incremented(value)),
+                Ok(Answer::Incremented { value, .. }) => {
+                    (at.index, RedisObservation::Incremented(value))
+                }
                 other => return Err(format!("an increment is answered with {other:?}")),
             },
             _ => unreachable!("the client's rules take only an answer of the right kind"),
@@ -167,7 +170,7 @@ impl Client {
         now_nanos: u64,
         write: NumberedWrite,
         executed_at: Index,
-        outcomes: &[Outcome],
+        outcomes: &[CallOutcome],
         batches: &mut Batches,
     ) {
         if write.is_retry {
@@ -187,10 +190,10 @@ impl Client {
 
     /// For each `RAFT.WATCH key` in an answered batch, plans a transaction that aborts if the key has changed
     /// since. A gate turns a client's `WATCH` and `EXEC` into the same two steps.
-    fn plan_watched_transactions(&mut self, calls: &[Call], outcomes: &[Outcome]) {
+    fn plan_watched_transactions(&mut self, calls: &[Call], outcomes: &[CallOutcome]) {
         for (call, outcome) in calls.iter().zip(outcomes) {
             // Of the commands that workers send, only `RAFT.WATCH` replies with an array of two integers.
-            if let Outcome::Reply(Reply::Array(numbers)) = outcome
+            if let CallOutcome::Reply(Reply::Array(numbers)) = outcome
                 && let [Reply::Integer(mod_index), Reply::Integer(expires_at)] = numbers[..]
             {
                 let words = &call.commands[0];

@@ -25,11 +25,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_node::model::Index;
 use raft_node::redis::link::{Awaited, Change, Notice, Ticket, Update, Waiter};
-use raft_node::redis::{Call, Database, Outcome, Wait};
+use raft_node::redis::{Call, CallOutcome, Database, Wait};
 use raft_node::wire::{Consistency, Reply, ReplyBody, RequestBody};
 
 use super::Client;
-use crate::check::batches::{Batches, Told};
+use crate::check::batches::{Batches, RedisObservation};
 use crate::world::journal;
 
 /// The bounds of the time after which a worker gives up waiting.
@@ -48,12 +48,12 @@ pub(super) struct Waiting {
     mailbox: Bytes,
     /// The id of the request that opens the link. Ids rise, so a reply with a lower one isn't about this link.
     opening_request_id: u64,
-    stage: Stage,
+    state: WaitState,
 }
 
 /// How far the exchange at the top of this file has got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum WaitState {
     /// The request that opens the link has no answer yet.
     Opening,
     /// The request that registers the waiter has no answer yet.
@@ -66,8 +66,8 @@ impl Waiting {
     /// Takes a heartbeat, which says that the leader has applied the entry `through`. If the leader knows the
     /// waiter and hasn't woken it, the mailbox must be empty after that entry. This records that claim.
     fn record_heartbeat(&self, through: Index, batches: &mut Batches) {
-        if self.stage == Stage::Registered {
-            batches.tell(through, Told::NotWoken(self.mailbox.clone()));
+        if self.state == WaitState::Registered {
+            batches.tell(through, RedisObservation::NotWoken(self.mailbox.clone()));
         }
     }
 }
@@ -79,7 +79,7 @@ impl Client {
         &mut self,
         now: u64,
         executed_at: Index,
-        outcomes: &[Outcome],
+        outcomes: &[CallOutcome],
         batches: &mut Batches,
     ) {
         let Some((position, wait)) = first_blocked(outcomes) else { return };
@@ -95,7 +95,8 @@ impl Client {
         batches.mailboxes.push(mailbox.clone());
 
         let opening_request_id = self.send_update(&Update::Open(FROM_NOW));
-        self.waiting = Some(Waiting { waiter, mailbox, opening_request_id, stage: Stage::Opening });
+        self.waiting =
+            Some(Waiting { waiter, mailbox, opening_request_id, state: WaitState::Opening });
 
         // This replaces the usual pause between two requests. It also ends a wait whose connection has broken.
         let wait_nanos = self.worker().random.spread(MIN_WAIT_NANOS, MAX_WAIT_NANOS);
@@ -122,12 +123,12 @@ impl Client {
         }
         match reply.body {
             ReplyBody::Answer { .. } if reply.id == waiting.opening_request_id => {
-                waiting.stage = Stage::Registering;
+                waiting.state = WaitState::Registering;
                 let registration = Update::Change(vec![Change::Wait(waiting.waiter.clone())]);
                 self.send_update(&registration);
             }
             // The only other request on the link is the registration.
-            ReplyBody::Answer { .. } => waiting.stage = Stage::Registered,
+            ReplyBody::Answer { .. } => waiting.state = WaitState::Registered,
             ReplyBody::Events { through, events } => match Notice::decode_all(&events).as_deref() {
                 Ok([]) => waiting.record_heartbeat(through, batches),
                 Ok([Notice::Wake(ticket)]) if *ticket == waiting.waiter.ticket => {
@@ -171,9 +172,9 @@ impl Client {
 }
 
 /// The first call of a batch that has blocked: its position in the batch, and what it waits for.
-fn first_blocked(outcomes: &[Outcome]) -> Option<(u32, &Wait)> {
+fn first_blocked(outcomes: &[CallOutcome]) -> Option<(u32, &Wait)> {
     outcomes.iter().zip(0..).find_map(|(outcome, position)| match outcome {
-        Outcome::Wait(wait) => Some((position, wait)),
-        Outcome::Reply(_) => None,
+        CallOutcome::Wait(wait) => Some((position, wait)),
+        CallOutcome::Reply(_) => None,
     })
 }

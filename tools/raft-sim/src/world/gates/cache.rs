@@ -12,7 +12,7 @@ use raft_gate::simulation::RedisGate;
 use super::client::Context;
 use super::resp::{self, Value};
 use super::workload;
-use crate::check::gates::{Begun, Counter, HASH, Operation, Outcome, Past, STRING};
+use crate::check::gates::{Begun, Counter, HASH, Operation, OperationResult, Past, STRING};
 use crate::world::invariants::Broken;
 use crate::world::journal;
 use crate::world::outside::Stream;
@@ -159,11 +159,11 @@ impl CachingClient {
         let outcome = workload::outcome(operation, &replies)
             .ok_or_else(|| format!("it answers {operation:?} with {replies:?}"))?;
         match (operation, outcome) {
-            (Operation::Read(counter), Outcome::Count(count)) => {
+            (Operation::Read(counter), OperationResult::Count(count)) => {
                 // The older value stays, as if it were another field of the key.
                 self.cache[counter as usize].get_or_insert(count);
             }
-            (_, Outcome::Count(_)) => self.has_written = true,
+            (_, OperationResult::Count(_)) => self.has_written = true,
             _ => {}
         }
         context.history.end(begun, outcome, context.now, &mut self.past)

@@ -18,7 +18,9 @@ use raft_gate::simulation::RedisGate;
 
 use super::resp::{self, Unreadable, Value};
 use super::workload;
-use crate::check::gates::{Begun, GateHistory, Operation, Outcome, Past, QUEUES, SubscriptionId};
+use crate::check::gates::{
+    Begun, GateHistory, Operation, OperationResult, Past, QUEUES, SubscriptionId,
+};
 use crate::world::invariants::Broken;
 use crate::world::journal;
 use crate::world::outside::Stream;
@@ -102,7 +104,7 @@ struct Pipeline {
     open: VecDeque<Sent>,
     /// The replies that the first open operation has got so far.
     replies: Vec<Value>,
-    ended: Vec<(Operation, Outcome)>,
+    ended: Vec<(Operation, OperationResult)>,
     /// The second piece of a split pipeline, until it is sent. Otherwise this is empty.
     unsent: Vec<u8>,
     /// Whether it is sent in two pieces.
@@ -331,7 +333,7 @@ impl RedisClient {
                     rest = after;
                     let outcome = connection.handle_value(value, context)?;
                     // These outcomes can't come from the gate alone, unlike an echo or an error.
-                    if let Some(Outcome::Count(_) | Outcome::Empty) = outcome {
+                    if let Some(OperationResult::Count(_) | OperationResult::Empty) = outcome {
                         self.served_at = context.now;
                     }
                 }
@@ -359,7 +361,9 @@ impl RedisClient {
         self.send_at = Some(now + pause);
         if let [(Operation::Watch, outcome)] = pipeline.ended[..] {
             match outcome {
-                Outcome::Count(seen) => self.planned.push(Operation::IncrementWatched { seen }),
+                OperationResult::Count(seen) => {
+                    self.planned.push(Operation::IncrementWatched { seen })
+                }
                 // `WATCH` may have taken effect despite the error, and would abort a later transaction.
                 // A new connection has no watch.
                 _ => self.leave_at = Some(now),
@@ -399,7 +403,7 @@ impl Connection {
         &mut self,
         value: Value,
         context: &mut Context<'_>,
-    ) -> Result<Option<Outcome>, Broken> {
+    ) -> Result<Option<OperationResult>, Broken> {
         if let Some(message) = workload::message_in(&value) {
             let subscription = self.subscription.ok_or("it sends a message to no subscriber")?;
             journal::mark("world", "a subscriber gets a message");
@@ -425,11 +429,11 @@ impl Connection {
         context.history.end(begun, outcome, context.now, &mut self.past)?;
         pipeline.ended.push((operation, outcome));
         match (operation, outcome) {
-            (Operation::Subscribe, Outcome::Done) => {
+            (Operation::Subscribe, OperationResult::Done) => {
                 self.subscription = Some(context.history.subscribe());
             }
-            (Operation::Unsubscribe, Outcome::Done) => self.subscription = None,
-            (Operation::BlockingPop { .. }, Outcome::Job(_)) => {
+            (Operation::Unsubscribe, OperationResult::Done) => self.subscription = None,
+            (Operation::BlockingPop { .. }, OperationResult::Job(_)) => {
                 journal::mark("world", "BLPOP gets a job");
             }
             _ => {}

@@ -1,10 +1,10 @@
 //! What the simulated clients of a gate ask for. An [`Operation`] is one Redis command or a few, such as a
 //! transaction. This file draws operations, turns each into its commands, and turns the replies into an
-//! [`Outcome`] for the checks in `check/gates.rs`. Each job, message and echo is a unique number, a *token*.
+//! [`OperationResult`] for the checks in `check/gates.rs`. Each job, message and echo is a unique number, a *token*.
 
 use super::resp::Value;
 use crate::check::gates::{
-    CHANNEL, Counter, GateHistory, HASH, Operation, Outcome, PAIR, QUEUES, STRING,
+    CHANNEL, Counter, GateHistory, HASH, Operation, OperationResult, PAIR, QUEUES, STRING,
 };
 use crate::world::random::Random;
 
@@ -69,11 +69,11 @@ pub(super) fn commands(operation: Operation) -> Vec<String> {
 }
 
 /// What the replies to the commands of an operation mean. `None` if no correct server could give them.
-pub(super) fn outcome(operation: Operation, replies: &[Value]) -> Option<Outcome> {
+pub(super) fn outcome(operation: Operation, replies: &[Value]) -> Option<OperationResult> {
     if let Some(code) = replies.iter().find_map(Value::error_code) {
         return match code {
-            "UNKNOWN" => Some(Outcome::Unknown),
-            _ => REFUSALS.contains(&code).then_some(Outcome::NoEffect),
+            "UNKNOWN" => Some(OperationResult::Unknown),
+            _ => REFUSALS.contains(&code).then_some(OperationResult::NoEffect),
         };
     }
     let (last, earlier) = replies.split_last()?;
@@ -83,14 +83,14 @@ pub(super) fn outcome(operation: Operation, replies: &[Value]) -> Option<Outcome
     }
     match (operation, last) {
         // `EXEC` has aborted, because the watched key has changed.
-        (Operation::IncrementWatched { .. }, Value::Nil) => Some(Outcome::NoEffect),
+        (Operation::IncrementWatched { .. }, Value::Nil) => Some(OperationResult::NoEffect),
         // The keys of the pair only change together, so a transaction must show them with equal values.
         (
             Operation::Increment(Counter::Pair) | Operation::IncrementWatched { .. },
             Value::Array(pair),
         ) => match pair[..] {
             [Value::Integer(first), Value::Integer(second)] if first == second => {
-                Some(Outcome::Count(first))
+                Some(OperationResult::Count(first))
             }
             _ => None,
         },
@@ -98,22 +98,28 @@ pub(super) fn outcome(operation: Operation, replies: &[Value]) -> Option<Outcome
             [first, second] if first == second => count_in(first),
             _ => None,
         },
-        (Operation::Increment(_), Value::Integer(count)) => Some(Outcome::Count(*count)),
+        (Operation::Increment(_), Value::Integer(count)) => Some(OperationResult::Count(*count)),
         (Operation::Read(_) | Operation::Watch, value) => count_in(value),
         (Operation::Push { .. } | Operation::Publish { .. }, Value::Integer(_)) => {
-            Some(Outcome::Done)
+            Some(OperationResult::Done)
         }
-        (Operation::Pop { .. } | Operation::BlockingPop { .. }, Value::Nil) => Some(Outcome::Empty),
-        (Operation::Pop { .. }, job) => job.digits().map(Outcome::Job),
+        (Operation::Pop { .. } | Operation::BlockingPop { .. }, Value::Nil) => {
+            Some(OperationResult::Empty)
+        }
+        (Operation::Pop { .. }, job) => job.digits().map(OperationResult::Job),
         (Operation::BlockingPop { queue, .. }, Value::Array(pair)) => match &pair[..] {
-            [key, job] if key.is(QUEUES[queue]) => job.digits().map(Outcome::Job),
+            [key, job] if key.is(QUEUES[queue]) => job.digits().map(OperationResult::Job),
             _ => None,
         },
-        (Operation::Subscribe, value) => about_channel(value, "subscribe").map(|_| Outcome::Done),
-        (Operation::Unsubscribe, value) => {
-            about_channel(value, "unsubscribe").map(|_| Outcome::Done)
+        (Operation::Subscribe, value) => {
+            about_channel(value, "subscribe").map(|_| OperationResult::Done)
         }
-        (Operation::Echo(token), echo) => (echo.digits() == Some(token)).then_some(Outcome::Done),
+        (Operation::Unsubscribe, value) => {
+            about_channel(value, "unsubscribe").map(|_| OperationResult::Done)
+        }
+        (Operation::Echo(token), echo) => {
+            (echo.digits() == Some(token)).then_some(OperationResult::Done)
+        }
         _ => None,
     }
 }
@@ -131,7 +137,7 @@ fn about_channel<'a>(value: &'a Value, expected_kind: &str) -> Option<&'a Value>
 }
 
 /// The count in the reply to a read. A counter that nobody has incremented is absent, which counts as 0.
-fn count_in(value: &Value) -> Option<Outcome> {
+fn count_in(value: &Value) -> Option<OperationResult> {
     let count = if *value == Value::Nil { 0 } else { value.digits()? };
-    Some(Outcome::Count(count))
+    Some(OperationResult::Count(count))
 }

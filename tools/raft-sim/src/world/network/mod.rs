@@ -64,7 +64,7 @@ struct Connection {
 
 /// A machine as the network sees it.
 #[derive(Debug, Default)]
-pub(crate) struct Machine {
+pub(crate) struct NetworkHost {
     /// Whether it has power.
     pub(crate) is_up: bool,
     /// Whether a process listens.
@@ -82,7 +82,7 @@ pub(crate) struct Machine {
 pub(crate) struct Network {
     pub(crate) now: u64,
     pub(crate) weather: Weather,
-    pub(crate) machines: Vec<Machine>,
+    pub(crate) machines: Vec<NetworkHost>,
     /// The machine at each address, if there is one.
     pub(crate) homes: Vec<Option<usize>>,
     connections: Vec<Option<Box<Connection>>>,
@@ -101,7 +101,9 @@ impl Network {
         Network {
             now: 0,
             weather,
-            machines: (0..machines).map(|node| Machine { node, ..Machine::default() }).collect(),
+            machines: (0..machines)
+                .map(|node| NetworkHost { node, ..NetworkHost::default() })
+                .collect(),
             homes: (0..machines).map(Some).collect(),
             connections: Vec::new(),
             cuts: vec![0; machines * machines],

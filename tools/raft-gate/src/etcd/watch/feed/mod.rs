@@ -46,7 +46,7 @@ use raft_node::etcd::problem::Problem;
 pub(super) use self::creation::EMPTY_RANGE;
 pub use self::jobs::{Job, Question, access_check};
 use self::notifications::Notifier;
-pub use self::outcomes::Outcome;
+pub use self::outcomes::JobResult;
 use self::progress::ProgressRequests;
 use super::coverage::Coverage;
 use super::keys::Keys;

@@ -21,7 +21,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::{Feed, Job, Outcome, Question, Serial};
+use super::{Feed, Job, JobResult, Question, Serial};
 use crate::etcd::messages::{
     Event, EventType, Filter, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
@@ -139,19 +139,19 @@ impl Cluster {
         }
     }
 
-    fn answer(&self, question: &Question, random: &mut StdRng, fails: bool) -> Outcome {
+    fn answer(&self, question: &Question, random: &mut StdRng, fails: bool) -> JobResult {
         let problem = if random.random() { TIMED_OUT } else { BUSY };
         let check = |span: &Span| {
             let revision = self.check(&span.key, &span.range_end)?.cast_signed();
             Ok(ResponseHeader { revision, ..ResponseHeader::default() })
         };
         match question {
-            Question::Poll(_) if fails => Outcome::Polled(Err(problem)),
+            Question::Poll(_) if fails => JobResult::Polled(Err(problem)),
             Question::Poll(poll) => {
-                Outcome::Polled(Ok(self.poll(poll, random.random_range(1..30))))
+                JobResult::Polled(Ok(self.poll(poll, random.random_range(1..30))))
             }
-            Question::Check(spans) if fails => Outcome::Checked(vec![Err(problem); spans.len()]),
-            Question::Check(spans) => Outcome::Checked(spans.iter().map(check).collect()),
+            Question::Check(spans) if fails => JobResult::Checked(vec![Err(problem); spans.len()]),
+            Question::Check(spans) => JobResult::Checked(spans.iter().map(check).collect()),
         }
     }
 }
@@ -313,7 +313,7 @@ struct World {
     quota: Arc<Quota>,
     worker: Arc<Woken>,
     /// The jobs under way, with their outcomes once the cluster has answered.
-    jobs: Vec<(Job, Option<Outcome>)>,
+    jobs: Vec<(Job, Option<JobResult>)>,
     clients: Vec<Client>,
     counts: Counts,
 }

@@ -21,20 +21,20 @@ use crate::etcd::messages::ResponseHeader;
 use crate::etcd::watch::outbox::Cancellation;
 
 /// The answer to the question of a [`Job`].
-pub enum Outcome {
+pub enum JobResult {
     /// The answer to a poll.
     Polled(Result<Changes, Problem>),
     /// For each span, the header of the answer if the user may read it, and otherwise the error.
     Checked(Vec<Result<ResponseHeader, Problem>>),
 }
 
-impl Outcome {
+impl JobResult {
     /// Whether the job has failed with a transient error. The feed then retries it at once, so the worker
     /// must pause to avoid a busy loop.
     pub(crate) fn needs_pause(&self) -> bool {
         match self {
-            Outcome::Polled(result) => result.as_ref().is_err_and(is_transient),
-            Outcome::Checked(results) => {
+            JobResult::Polled(result) => result.as_ref().is_err_and(is_transient),
+            JobResult::Checked(results) => {
                 results.iter().any(|result| result.as_ref().is_err_and(is_transient))
             }
         }
@@ -43,17 +43,17 @@ impl Outcome {
 
 impl Feed {
     /// Applies the outcome of a job. `now` is the time on any monotonic clock.
-    pub fn finish(&mut self, job: Job, outcome: Outcome, now: Time) {
+    pub fn finish(&mut self, job: Job, outcome: JobResult, now: Time) {
         match outcome {
-            Outcome::Polled(Ok(changes)) => {
+            JobResult::Polled(Ok(changes)) => {
                 self.apply_changes(&job.purpose, &changes);
                 // A progress notification carries the term, so it is sent only when an answer has just
                 // confirmed that. A node answers even an idle poll five times a second, so no timer is
                 // needed.
                 self.notify_if_due(now);
             }
-            Outcome::Polled(Err(problem)) => self.apply_poll_failure(&job.purpose, &problem),
-            Outcome::Checked(checks) => self.apply_checks(&job.purpose, checks),
+            JobResult::Polled(Err(problem)) => self.apply_poll_failure(&job.purpose, &problem),
+            JobResult::Checked(checks) => self.apply_checks(&job.purpose, checks),
         }
         // The job counts as in flight until here, so that its stream is queued again only if watches are
         // still behind after the whole outcome.

@@ -52,7 +52,7 @@ impl Bench {
     fn answer(&mut self, job: Job, events: &[Event]) {
         let through = events.last().map_or(REVISION, revision_of);
         let changes = Changes { events: events.to_vec(), through, ..Changes::default() };
-        self.feed.finish(job, Outcome::Polled(Ok(changes)), self.now);
+        self.feed.finish(job, JobResult::Polled(Ok(changes)), self.now);
     }
 
     /// Lets time pass, and answers the poll that follows the leader.
@@ -267,11 +267,11 @@ fn an_outage_ends_only_streams_that_require_a_leader_and_a_revoked_token_ends_al
     bench.read();
     for _ in 0..2 {
         let job = bench.job();
-        bench.feed.finish(job, Outcome::Polled(Err(TIMED_OUT)), bench.now);
+        bench.feed.finish(job, JobResult::Polled(Err(TIMED_OUT)), bench.now);
     }
     assert_eq!((bench.read(), bench.read_of(strict)), (vec![], vec![Err(NO_LEADER)]));
     let job = bench.job();
-    bench.feed.finish(job, Outcome::Polled(Err(BAD_TOKEN)), bench.now);
+    bench.feed.finish(job, JobResult::Polled(Err(BAD_TOKEN)), bench.now);
     let end = bench.read().remove(0);
     assert_eq!((end.canceled, &end.cancel_reason[..]), (true, &BAD_TOKEN.text[..]));
 }
@@ -285,7 +285,7 @@ fn a_watch_does_not_rely_on_a_poll_from_before_its_user_got_the_right() {
     let late = WatchCreateRequest { start_revision: 11, ..watch_of("ab") };
     bench.feed.create(bench.stream, &late, 12, bench.quota.take());
     let without = Changes { through: 11, ..Changes::default() };
-    bench.feed.finish(early, Outcome::Polled(Ok(without)), bench.now);
+    bench.feed.finish(early, JobResult::Polled(Ok(without)), bench.now);
     let _following = bench.job();
     let own = bench.job();
     assert!(matches!(own.question, Question::Poll(poll) if poll.from == 11));

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
 
 use crate::redis::gate::Gate;
-use crate::redis::gate::clients::{Client, ClientId, Stage};
+use crate::redis::gate::clients::{Activity, Client, ClientId};
 
 /// The most hosts in `Gate::sentinel_hosts`.
 pub(crate) const MAX_HOSTS: NonZeroUsize = NonZeroUsize::new(65_536).unwrap();
@@ -56,7 +56,7 @@ impl Gate {
         client.is_ending = true;
         client.must_reconnect = true;
         // redis-rb tries the next sentinel after a lost connection, but not after an error of `AUTH`.
-        client.is_killed |= matches!(client.stage, Stage::Login(_));
+        client.is_killed |= matches!(client.activity, Activity::Login(_));
         self.hang_up(id.place);
         self.wake(id);
     }

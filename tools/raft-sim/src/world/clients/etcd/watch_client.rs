@@ -21,7 +21,7 @@ use raft_gate::simulation::watch::{
 use raft_node::etcd::messages::ResponseHeader;
 use raft_node::model::Index;
 
-use crate::check::revisions::{Delivery, Revisions, Told};
+use crate::check::revisions::{Delivery, EtcdObservation, Revisions};
 use crate::world::journal;
 use crate::world::random::Random;
 
@@ -196,7 +196,7 @@ fn record(watch: &mut Watch, response: WatchResponse, revisions: &mut Revisions)
     let index = Index(revision_of(&response).cast_unsigned());
     let delivery = Delivery { watch: watch.clone(), response };
     watch.start_revision = delivery.through() + 1;
-    revisions.tell(index, Told::Watched(Box::new(delivery)));
+    revisions.tell(index, EtcdObservation::Watched(Box::new(delivery)));
 }
 
 fn revision_of(response: &WatchResponse) -> i64 {

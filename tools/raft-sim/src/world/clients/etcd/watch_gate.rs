@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use prost::Message;
 use raft_gate::simulation::watch::{
-    Backlog, Feed, Job, Outcome, Question, Quota, Serial, access_check,
+    Backlog, Feed, Job, JobResult, Question, Quota, Serial, access_check,
 };
 use raft_node::client::Ask;
 use raft_node::etcd::messages::ResponseHeader;
@@ -28,7 +28,7 @@ use raft_node::model::{Index, Time};
 use raft_node::wire::{Consistency, ReplyBody};
 
 use super::watch_client::WatchClient;
-use crate::check::revisions::{Revisions, Told};
+use crate::check::revisions::{EtcdObservation, Revisions};
 use crate::world::random::Random;
 use crate::world::scenario::Scenario;
 
@@ -158,7 +158,7 @@ impl WatchGate {
         };
         let reply = if let Errand::Job(Job { question: Question::Poll(poll), .. }) = &errand {
             let changes = Changes::decode(answer).map_err(|error| error.to_string())?;
-            revisions.tell(read_index, Told::Polled(poll.clone(), changes.clone()));
+            revisions.tell(read_index, EtcdObservation::Polled(poll.clone(), changes.clone()));
             Reply::Changes(changes)
         } else {
             let header = Answer::read(answer).and_then(|answer| answer.checked().ok()?.header);
@@ -281,14 +281,16 @@ impl Errand {
 }
 
 /// Puts the result of a job into the form that the feed takes. One access check counts for all its spans.
-fn outcome_of(question: &Question, reply: Result<Reply, Problem>) -> Outcome {
+fn outcome_of(question: &Question, reply: Result<Reply, Problem>) -> JobResult {
     match (question, reply) {
-        (Question::Poll(_), Ok(Reply::Changes(changes))) => Outcome::Polled(Ok(changes)),
-        (Question::Poll(_), Err(problem)) => Outcome::Polled(Err(problem)),
+        (Question::Poll(_), Ok(Reply::Changes(changes))) => JobResult::Polled(Ok(changes)),
+        (Question::Poll(_), Err(problem)) => JobResult::Polled(Err(problem)),
         (Question::Check(spans), Ok(Reply::Header(header))) => {
-            Outcome::Checked(vec![Ok(header); spans.len()])
+            JobResult::Checked(vec![Ok(header); spans.len()])
         }
-        (Question::Check(spans), Err(problem)) => Outcome::Checked(vec![Err(problem); spans.len()]),
+        (Question::Check(spans), Err(problem)) => {
+            JobResult::Checked(vec![Err(problem); spans.len()])
+        }
         (_, Ok(_)) => unreachable!("a reply is decoded by its question"),
     }
 }

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raft_node::kv::State;
-use raft_node::redis::{self, Batch, Call, Database, Environment, Outcome, Watched};
+use raft_node::redis::{self, Batch, Call, CallOutcome, Database, Environment, Watched};
 
-use crate::check::batches::{Batches, SHARED, Told};
+use crate::check::batches::{Batches, RedisObservation, SHARED};
 use crate::world::random::Random;
 
 /// The job queues that all workers share.
@@ -133,8 +133,9 @@ pub(in crate::world) fn read_all(state: &State, batches: &mut Batches) -> Result
         let time = state.log_time();
         let answer = redis::read(state, time, &batch(calls), &Environment::default(), None)
             .map_err(|why| format!("the last state doesn't answer {calls:?}: {why:?}"))?;
-        let outcomes = Outcome::decode_all(&answer.into()).map_err(|error| error.to_string())?;
-        batches.tell(state.applied().index, Told::Read(calls.into(), time, outcomes));
+        let outcomes =
+            CallOutcome::decode_all(&answer.into()).map_err(|error| error.to_string())?;
+        batches.tell(state.applied().index, RedisObservation::Read(calls.into(), time, outcomes));
     }
     Ok(())
 }

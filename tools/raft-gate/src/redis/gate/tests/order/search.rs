@@ -3,7 +3,7 @@
 use raft_node::kv::State;
 use raft_node::model::{Index, LogId, Term};
 use raft_node::redis::{
-    Call, Database, Environment, Outcome, Request, Script, Version, Watched, execute,
+    Call, CallOutcome, Database, Environment, Request, Script, Version, Watched, execute,
 };
 
 use super::*;
@@ -39,9 +39,9 @@ impl Model {
         let request = Request { session: None, sent: None, batch: &batch };
         let done =
             execute(&mut self.state, at, &request, &Environment::default(), Some(&mut Lists));
-        match Outcome::decode_all(&done.answer.unwrap().into()).unwrap().remove(0) {
-            Outcome::Reply(reply) => reply,
-            Outcome::Wait(wait) => panic!("no command waits for {wait:?}"),
+        match CallOutcome::decode_all(&done.answer.unwrap().into()).unwrap().remove(0) {
+            CallOutcome::Reply(reply) => reply,
+            CallOutcome::Wait(wait) => panic!("no command waits for {wait:?}"),
         }
     }
 
