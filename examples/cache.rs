@@ -43,9 +43,9 @@ impl Cache {
         Ok(Cache { options, watch, values })
     }
 
-    /// Applies the next changes. Waits for them no longer than `patience`.
-    fn follow(&mut self, patience: Duration) -> Result<(), Box<dyn Error>> {
-        match self.watch.next(patience) {
+    /// Applies the next changes. Waits for them no longer than `max_wait`.
+    fn follow(&mut self, max_wait: Duration) -> Result<(), Box<dyn Error>> {
+        match self.watch.next(max_wait) {
             Ok(told) => {
                 for KeyEvent { key, kind, .. } in told.into_iter().flat_map(|told| told.events) {
                     match kind {

@@ -19,7 +19,7 @@ use raft_node::wire::{
 use rustix::process::{Signal, getpid, kill_process};
 
 /// How long anything here may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const MAX_WAIT: Duration = Duration::from_secs(20);
 
 struct Client {
     stream: TcpStream,
@@ -30,8 +30,8 @@ struct Client {
 impl Client {
     fn connect(address: SocketAddr) -> (Client, HelloAnswer) {
         let stream = TcpStream::connect(address).expect("it works");
-        stream.set_read_timeout(Some(PATIENCE)).expect("it works");
-        stream.set_write_timeout(Some(PATIENCE)).expect("it works");
+        stream.set_read_timeout(Some(MAX_WAIT)).expect("it works");
+        stream.set_write_timeout(Some(MAX_WAIT)).expect("it works");
         let reader = FrameReader::calling(Purpose::Client);
         let mut client = Client { stream, reader, last_request: 0 };
         let mut bytes = BytesMut::new();
@@ -118,7 +118,7 @@ fn put_until_done(client: &mut Client, key: &str, value: &[u8]) {
         match client.receive().body {
             ReplyBody::Done { .. } => return,
             ReplyBody::Refused { code, .. } if code.retry_safe() => {
-                assert!(begun.elapsed() < PATIENCE, "still refused: {}", code.name());
+                assert!(begun.elapsed() < MAX_WAIT, "still refused: {}", code.name());
                 thread::sleep(Duration::from_millis(5)); // polls
             }
             other => panic!("{other:?}"),
@@ -153,9 +153,9 @@ fn a_node_serves_its_clients_bounds_them_and_stops_in_good_order() {
 
     // A silent connection is closed after a while, and one with another protocol at once.
     let mut silent = TcpStream::connect(address).expect("it works");
-    silent.set_read_timeout(Some(PATIENCE)).expect("it works");
+    silent.set_read_timeout(Some(MAX_WAIT)).expect("it works");
     let mut foreign = TcpStream::connect(address).expect("it works");
-    foreign.set_read_timeout(Some(PATIENCE)).expect("it works");
+    foreign.set_read_timeout(Some(MAX_WAIT)).expect("it works");
     foreign.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it works");
     wait_until_closed(&mut foreign);
     wait_until_closed(&mut silent);

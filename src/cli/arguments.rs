@@ -182,7 +182,7 @@ impl Arguments {
     }
 
     /// Whether people read the log, and haven't asked for every event.
-    pub(crate) fn is_calm(&self, config: &Config) -> bool {
+    pub(crate) fn is_terse(&self, config: &Config) -> bool {
         let wants_all = self.verbose || self.log.is_some() || config.cluster.debug;
         self.log_format == LogFormat::Text && !wants_all
     }
@@ -194,7 +194,7 @@ impl Arguments {
             format: self.log_format,
             filter: self.log.as_ref(),
             level: if config.cluster.debug { LevelFilter::Debug } else { LevelFilter::Info },
-            is_calm: self.is_calm(config),
+            is_terse: self.is_terse(config),
         }
     }
 

@@ -196,8 +196,8 @@ fn supervise(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
     let gate = arguments.gate.then(|| find_gate(arguments, lines)).transpose()?;
     let mut options = arguments.log_options(&loaded.config, Speaker::Process);
     // With --gate, a node logs as much as without.
-    options.is_calm &= arguments.runs_cluster();
-    let plan = Plan { arguments, loaded: &loaded, node, gate, is_calm: options.is_calm };
+    options.is_terse &= arguments.runs_cluster();
+    let plan = Plan { arguments, loaded: &loaded, node, gate, is_terse: options.is_terse };
     let log = Log::start(lines, options);
     Ok(supervisor::run(&plan, &log, events))
 }

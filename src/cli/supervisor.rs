@@ -39,7 +39,7 @@ const STOP_RESERVE: Duration = Duration::from_secs(5);
 
 /// Runs the processes of the plan until all of them have ended. Returns the exit code.
 pub(crate) fn run(plan: &Plan<'_>, log: &Log, events: Events) -> u8 {
-    if plan.is_calm {
+    if plan.is_terse {
         for warning in crate::node::warnings(&plan.loaded.config) {
             log.lines().report(Level::Warn, &format!("WARNING {warning}\n"));
         }
@@ -65,7 +65,7 @@ pub(crate) fn run(plan: &Plan<'_>, log: &Log, events: Events) -> u8 {
     };
     match &plan.node {
         Some(node) => supervisor.start(slice::from_ref(node)),
-        None => supervisor.look_for_nodes(),
+        None => supervisor.resolve_nodes(),
     }
     supervisor.watch(&events.receiver);
     supervisor.exit
@@ -101,7 +101,7 @@ struct Supervisor<'a> {
 
 impl Supervisor<'_> {
     /// Looks up the hosts on another thread, so that the supervisor can handle signals meanwhile.
-    fn look_for_nodes(&mut self) {
+    fn resolve_nodes(&mut self) {
         let config = self.plan.loaded.config.clone();
         let path = self.plan.arguments.config_path();
         let (to, lines) = (self.sender.clone(), self.log.lines());
@@ -147,7 +147,7 @@ impl Supervisor<'_> {
             }
         }
         match self.readiness {
-            Some(_) => self.look_whether_it_serves(),
+            Some(_) => self.probe_readiness(),
             // The gate can use the other nodes while this one reads its data.
             None => self.start_gate(),
         }
@@ -156,7 +156,7 @@ impl Supervisor<'_> {
     /// Handles events until all children have ended.
     fn watch(&mut self, events: &Receiver<Event>) {
         while self.is_looking_for_nodes || self.children().next().is_some() {
-            match events.recv_timeout(self.patience()) {
+            match events.recv_timeout(self.max_wait()) {
                 Ok(Event::Signal(SIGCHLD)) => self.reap(),
                 Ok(Event::Signal(SIGUSR2)) => self.upgrade_gate(),
                 Ok(Event::Signal(signal)) => self.signalled(signal),
@@ -168,7 +168,7 @@ impl Supervisor<'_> {
                         child.has_log_ended = true;
                     }
                 }
-                Ok(Event::Looked(number, found)) => self.looked(number, found),
+                Ok(Event::Probed(number, found)) => self.handle_probe(number, found),
                 // It can't be disconnected, since the supervisor itself holds a sender.
                 Err(_) => self.timed_out(),
             }
@@ -178,10 +178,10 @@ impl Supervisor<'_> {
     }
 
     /// How long to wait for the next event.
-    fn patience(&self) -> Duration {
+    fn max_wait(&self) -> Duration {
         let due = self.kill_at.or(self.gate.due);
         let left = due.map(|due| due.saturating_duration_since(Instant::now()));
-        left.into_iter().chain(self.manager.patience()).min().unwrap_or(Duration::MAX)
+        left.into_iter().chain(self.manager.max_wait()).min().unwrap_or(Duration::MAX)
     }
 
     fn timed_out(&mut self) {
@@ -322,7 +322,7 @@ impl Supervisor<'_> {
             // The others continue, so this node doesn't affect the exit code.
             self.last_ended = Some(node.id);
             self.report_if_ready();
-            self.look_whether_it_serves();
+            self.probe_readiness();
         }
     }
 

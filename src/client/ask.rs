@@ -468,7 +468,7 @@ impl Ask {
     }
 
     /// Adds the request to the output of the channel, with the number `id`.
-    pub(super) fn gather(&self, channel: &mut Channel, id: u64, timeout: Duration) {
+    pub(super) fn write_request(&self, channel: &mut Channel, id: u64, timeout: Duration) {
         let (timeout_ms, out) = (milliseconds(timeout), &mut channel.output);
         match &self.0 {
             Kind::Change { command, .. } => encode_write(id, timeout_ms, command, out),

@@ -391,7 +391,7 @@ impl Client {
             // This fails if the client has turned to another node meanwhile.
             let _ = sender.send(Paced::dial(&thread_address, deadline));
         };
-        let is_on_thread = self.dispatcher.may_look()
+        let is_on_thread = self.dispatcher.may_ask_lookout()
             && thread::Builder::new().name("connect".to_owned()).spawn(dial).is_ok();
         if !is_on_thread {
             return self.dispatcher.dialed(Paced::dial(&address, deadline));
@@ -426,7 +426,7 @@ impl Client {
         }
         self.receive(left);
         // Only now is it certain that no reply came in time, however late the client has looked.
-        self.dispatcher.time_passed(now);
+        self.dispatcher.handle_timeout(now);
         let has_succeeded = matches!(self.dispatcher.ended.back(), Some((_, Ok(_))));
         self.succeeded = has_succeeded.then(|| self.clock.now());
     }

@@ -59,7 +59,7 @@ pub enum Next {
         /// When to report [`Event::TimePassed`] instead.
         until: Time,
     },
-    /// Send the request, which [`Call::gather`] writes, on that connection. Then report
+    /// Send the request, which [`Call::write_request`] writes, on that connection. Then report
     /// [`Event::Replied`] or [`Event::Lost`].
     Send {
         /// When to report [`Event::TimePassed`] instead.
@@ -146,11 +146,11 @@ impl Call {
     /// # Panics
     ///
     /// If the last step wasn't [`Next::Send`].
-    pub fn gather(&self, channel: &mut Channel, id: u64) {
+    pub fn write_request(&self, channel: &mut Channel, id: u64) {
         let CallState::Answering { timeout, .. } = self.state else {
             panic!("nothing is to be sent by a call that is {:?}", self.state);
         };
-        self.run.gather(channel, id, timeout);
+        self.run.write_request(channel, id, timeout);
     }
 
     /// Asks the next node, pauses, or gives up.

@@ -1,6 +1,6 @@
 //! The names of earlier versions.
 
-use super::rules::Ask;
+use super::rules::{Ask, Call, Channel, Watching};
 use super::{Client, Failure};
 use crate::model::SnapshotId;
 
@@ -17,5 +17,21 @@ impl Client {
     #[deprecated = "use `snapshot_chunk`"]
     pub fn snapshot_piece(&mut self, id: SnapshotId, offset: u64) -> Result<bytes::Bytes, Failure> {
         self.snapshot_chunk(id, offset)
+    }
+}
+
+#[doc(hidden)]
+impl Call {
+    #[deprecated = "use `write_request`"]
+    pub fn gather(&self, channel: &mut Channel, id: u64) {
+        self.write_request(channel, id);
+    }
+}
+
+#[doc(hidden)]
+impl Watching {
+    #[deprecated = "use `write_request`"]
+    pub fn gather(&self, channel: &mut Channel, id: u64) {
+        self.write_request(channel, id);
     }
 }

@@ -44,7 +44,7 @@ use crate::wire::{Reply, ReplyBody};
 ///
 /// A loop calls [`send`](Self::send), and opens the socket that this may ask for. Then it waits for the
 /// socket until the [`timer`](Self::timer), calls [`read`](Self::read) or
-/// [`time_passed`](Self::time_passed), and [takes the outcomes](Self::take_ended).
+/// [`handle_timeout`](Self::handle_timeout), and [takes the outcomes](Self::take_ended).
 ///
 /// Requests are sent as they come, until an attempt fails. Then the dispatcher sends nothing until the
 /// node has answered the others, whose outcomes would be unknown if it left at once. After that it
@@ -72,7 +72,7 @@ pub struct Dispatcher<S, T> {
     retry: Option<Retry>,
     /// The requests that haven't ended, by rising id.
     requests: VecDeque<Request<T>>,
-    /// How many of them await a reply. While the stage is `Sending`, these are the first ones.
+    /// How many of them await a reply. While the state is `Sending`, these are the first ones.
     pub(super) in_flight: usize,
     /// The total length of the commands and queries in `requests`.
     pub(super) bytes: usize,
@@ -218,7 +218,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     /// Ends the unwanted requests that [`Dispatcher::send`] would send now. The search for a node goes
-    /// on, or callers with little patience would never get a connection.
+    /// on, or callers with short timeouts would never get a connection.
     #[cfg(feature = "tokio")]
     pub(super) fn abandon(&mut self, is_unwanted: impl Fn(&T) -> bool) {
         if matches!(self.state, DispatchState::Pausing { .. } | DispatchState::Connecting { .. }) {
@@ -238,14 +238,17 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Whether a request that hasn't ended may have taken effect.
     #[doc(hidden)]
-    pub fn has_doubt(&self) -> bool {
+    pub fn may_have_taken_effect(&self) -> bool {
         self.requests.iter().any(|request| request.is_in_flight() || request.run.doubt.is_some())
     }
 
-    /// Sends this in place of the only request, which has [certainly](Self::has_doubt) had no effect.
+    /// Sends this in place of the only request, which has [certainly](Self::may_have_taken_effect) had no effect.
     #[doc(hidden)]
     pub fn replace(&mut self, ask: Ask) {
-        assert!(self.requests.len() == 1 && !self.has_doubt(), "it can still be taken back");
+        assert!(
+            self.requests.len() == 1 && !self.may_have_taken_effect(),
+            "it can still be taken back"
+        );
         self.bytes = ask.bytes();
         self.requests[0].run.ask = ask;
     }
@@ -261,7 +264,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.ended.pop_front()
     }
 
-    /// When to call [`Dispatcher::time_passed`].
+    /// When to call [`Dispatcher::handle_timeout`].
     pub fn timer(&self) -> Option<Time> {
         let state = match self.state {
             DispatchState::Pausing { until } | DispatchState::Connecting { until } => Some(until),
@@ -371,7 +374,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     /// Ends the pauses, attempts and requests whose time is over.
-    pub fn time_passed(&mut self, now: Time) {
+    pub fn handle_timeout(&mut self, now: Time) {
         match self.state {
             DispatchState::Connecting { until } if until <= now => {
                 self.connecting_failed(&Unopened::timed_out())
@@ -446,7 +449,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Why no request has ended since the last report, or `None` if there is no request. The failure is
     /// a refusal only if none of them can have taken effect.
     pub(super) fn report(&mut self) -> Option<Failure> {
-        let doubt = self.has_doubt().then_some(Doubt::TimedOut(self.options.timeout));
+        let doubt = self.may_have_taken_effect().then_some(Doubt::TimedOut(self.options.timeout));
         Some(self.requests.front_mut()?.run.report(doubt))
     }
 
@@ -490,7 +493,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     fn write_waiting(&mut self, now: Time) {
         while let Some(request) = self.requests.get_mut(self.in_flight) {
             // `None` means that the request's deadline has passed.
-            let Some(patience) = request.run.connected(now) else {
+            let Some(attempt_timeout) = request.run.connected(now) else {
                 self.give_up(self.in_flight);
                 continue;
             };
@@ -500,10 +503,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 // that happen once for each connection.
                 self.options.check_name(&take(&mut node.cluster_name));
             }
-            request.run.gather(&mut connection.channel, request.id, patience);
-            request.sent = Some(Sent { at: now, patience });
+            request.run.write_request(&mut connection.channel, request.id, attempt_timeout);
+            request.sent = Some(Sent { at: now, attempt_timeout });
             self.in_flight += 1;
-            self.wake_by(now + patience);
+            self.wake_by(now + attempt_timeout);
         }
     }
 

@@ -127,16 +127,16 @@ impl Lock {
         Ok(Lock { client, queue, key, token, time_to_live, alive_until, waits })
     }
 
-    /// Waits for the lock, for at most `patience`, and keeps the place alive meanwhile. Returns
+    /// Waits for the lock, for at most `max_wait`, and keeps the place alive meanwhile. Returns
     /// whether the client holds the lock.
     ///
     /// # Errors
     ///
     /// Those of [`Lock::keep`].
-    pub fn acquire(&mut self, patience: Duration) -> Result<bool, Failure> {
-        let deadline = Instant::now().checked_add(patience);
+    pub fn acquire(&mut self, max_wait: Duration) -> Result<bool, Failure> {
+        let deadline = Instant::now().checked_add(max_wait);
         let left = || left_until(deadline);
-        if patience.is_zero() {
+        if max_wait.is_zero() {
             // The last report of a watch may be old.
             self.waits = None;
         }
@@ -303,14 +303,14 @@ pub struct Place {
 }
 
 impl Place {
-    /// Waits until the place is gone, for at most `patience`. Returns whether it is gone. A place
+    /// Waits until the place is gone, for at most `max_wait`. Returns whether it is gone. A place
     /// is gone when its session has ended, also by [`Lock::release`], or when somebody has deleted
     /// or overwritten its key. While no node can be reached, nobody can tell, and this may take
     /// longer, by twice [`Options::timeout`].
-    pub fn is_gone_within(&mut self, patience: Duration) -> bool {
-        let deadline = Instant::now().checked_add(patience);
+    pub fn is_gone_within(&mut self, max_wait: Duration) -> bool {
+        let deadline = Instant::now().checked_add(max_wait);
         loop {
-            let looked = if self.watch.is_none() { self.look() } else { Ok(false) };
+            let looked = if self.watch.is_none() { self.check_and_watch() } else { Ok(false) };
             let left = left_until(deadline);
             match looked {
                 Ok(true) => return true,
@@ -331,7 +331,7 @@ impl Place {
     }
 
     /// Returns whether the place is gone. If it isn't, its key is watched from now on.
-    fn look(&mut self) -> Result<bool, WatchEnd> {
+    fn check_and_watch(&mut self) -> Result<bool, WatchEnd> {
         let seen = Client::with(self.setup.clone()).get(&[&self.key])?;
         if seen.answer[0].as_ref().is_none_or(|value| value.mod_index != self.token) {
             return Ok(true);

@@ -26,7 +26,7 @@ const PAUSE_DIVISOR: u32 = 32;
 /// Programs use threads that ask the nodes. The simulator answers from its world.
 pub trait Lookout: Debug + Send + Sync + RefUnwindSafe {
     /// The present leader, if it is known. The client gets no answer from the node at `silent`.
-    fn look(self: Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader>;
+    fn find_leader(self: Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader>;
 
     /// The latest leader that was seen, however long ago. `None` if there is none, or if it is that of the
     /// term `known`, which the caller has seen already.

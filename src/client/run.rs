@@ -185,11 +185,11 @@ impl Run {
         self.met = true;
         self.is_suspect = false;
         let left = Some(self.deadline.since(now)).filter(|left| !left.is_zero())?;
-        Some(if self.may_go_elsewhere() { left.min(patience(self.timeout)) } else { left })
+        Some(if self.may_fail_over() { left.min(attempt_timeout(self.timeout)) } else { left })
     }
 
     /// Whether another node could answer, so that an attempt needn't wait until the deadline.
-    pub(super) fn may_go_elsewhere(&self) -> bool {
+    pub(super) fn may_fail_over(&self) -> bool {
         self.ask.is_repeatable() && !self.ask.takes_its_time() && !self.is_only
     }
 
@@ -200,9 +200,9 @@ impl Run {
     }
 
     /// Adds the request to the output of the channel.
-    pub(super) fn gather(&self, channel: &mut Channel, id: u64, timeout: Duration) {
+    pub(super) fn write_request(&self, channel: &mut Channel, id: u64, timeout: Duration) {
         // A change in a long queue may wait for longer than the node may be silent.
-        self.ask.gather(channel, id, if self.is_pipelined { self.timeout } else { timeout });
+        self.ask.write_request(channel, id, if self.is_pipelined { self.timeout } else { timeout });
     }
 
     /// Decides what a reply means for the request.
@@ -421,7 +421,7 @@ fn failure(reason: Reason, doubt: Option<Doubt>, tried: Vec<Attempt>) -> Failure
 }
 
 /// How long a node may be silent before another one is asked.
-pub(super) fn patience(timeout: Duration) -> Duration {
+pub(super) fn attempt_timeout(timeout: Duration) -> Duration {
     (timeout / 3).max(LEAST_ANSWER)
 }
 

@@ -169,15 +169,15 @@ impl Watch {
         self.ahead_of
     }
 
-    /// Waits for the next changes. Returns `None` if there are none within `patience`. While the
+    /// Waits for the next changes. Returns `None` if there are none within `max_wait`. While the
     /// watch looks for another node this may take longer, usually a second.
     ///
     /// # Errors
     ///
     /// After [`WatchEnd::Failed`] you can call this again, and miss nothing. After the others, read
     /// the state again and open a new watch.
-    pub fn next(&mut self, patience: Duration) -> Result<Option<Told>, WatchEnd> {
-        let deadline = self.clock.now() + patience;
+    pub fn next(&mut self, max_wait: Duration) -> Result<Option<Told>, WatchEnd> {
+        let deadline = self.clock.now() + max_wait;
         loop {
             if let Some(told) = self.told.take() {
                 return Ok(Some(told));
@@ -196,9 +196,9 @@ impl Watch {
     /// As for [`Watch::next`].
     pub fn next_with_details(
         &mut self,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Option<(Told, EventDetails)>, WatchEnd> {
-        let told = self.next(patience)?;
+        let told = self.next(max_wait)?;
         Ok(told.map(|told| (told, self.rules.take_details())))
     }
 
@@ -217,7 +217,7 @@ impl Watch {
         }
         let was_listening = self.rules.is_listening();
         let next = match self.doing.take() {
-            // The node gets its full time, however short the caller's patience is.
+            // The node gets its full time, however briefly the caller waits.
             Some(WatchNext::Connect { endpoint, until }) => self.connect(&endpoint, until),
             Some(WatchNext::Send { until }) => {
                 self.send(until);
@@ -301,7 +301,7 @@ impl Watch {
         if !self.rules.is_listening() {
             self.request = self.last_id;
         }
-        self.rules.gather(&mut connection.channel, self.last_id);
+        self.rules.write_request(&mut connection.channel, self.last_id);
         if connection.flush(self.clock.instant(until)).is_err() {
             self.connection = None;
         }

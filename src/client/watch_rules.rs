@@ -3,7 +3,7 @@
 
 use super::call::{Call, Event, Next};
 use super::finder::Finder;
-use super::run::patience;
+use super::run::attempt_timeout;
 use super::{Ask, Endpoint, EventDetails, Failure, KeyDetails, KeyEvent, Options, Reason, Told};
 use crate::kv::{self, DetailedEvent, KeyRange, WatchQuery};
 use crate::model::{ClusterId, Epoch, Index, Malformed, Time};
@@ -54,7 +54,7 @@ pub enum WatchNext {
         /// When to report [`Event::TimePassed`] instead.
         until: Time,
     },
-    /// Send what [`Watching::gather`] writes, then continue as for [`WatchNext::Wait`].
+    /// Send what [`Watching::write_request`] writes, then continue as for [`WatchNext::Wait`].
     Send {
         /// When to report [`Event::TimePassed`] instead.
         until: Time,
@@ -187,11 +187,11 @@ impl Watching {
             (
                 WatchState::Listening { .. },
                 Event::Replied(ReplyBody::Events { through, events }),
-            ) => self.hear(now, through, &events),
+            ) => self.handle_events(now, through, &events),
             (WatchState::Listening { .. }, Event::Replied(ReplyBody::Pong)) => self.listen(now),
             (WatchState::Listening { is_asked }, Event::TimePassed) if !*is_asked => {
                 *is_asked = true;
-                WatchNext::Send { until: now + patience(self.options.timeout) }
+                WatchNext::Send { until: now + attempt_timeout(self.options.timeout) }
             }
             (WatchState::Listening { .. }, _) => {
                 finder.lost();
@@ -209,10 +209,10 @@ impl Watching {
     /// # Panics
     ///
     /// If there is nothing to send.
-    pub fn gather(&self, channel: &mut super::Channel, id: u64) {
+    pub fn write_request(&self, channel: &mut super::Channel, id: u64) {
         match &self.state {
-            WatchState::Asking(call) => call.gather(channel, id),
-            _ => channel.request(id, patience(self.options.timeout), RequestBody::Ping),
+            WatchState::Asking(call) => call.write_request(channel, id),
+            _ => channel.request(id, attempt_timeout(self.options.timeout), RequestBody::Ping),
         }
     }
 
@@ -224,7 +224,7 @@ impl Watching {
             Next::Pause { until } => return WatchNext::Pause { until },
             Next::End(Ok(ReplyBody::Events { through, events })) => {
                 self.again = self.told;
-                return self.hear(now, through, &events);
+                return self.handle_events(now, through, &events);
             }
             Next::End(Ok(ReplyBody::Gone { first })) => {
                 WatchEnd::Gone { next: self.next.unwrap_or(first), first }
@@ -244,7 +244,7 @@ impl Watching {
         WatchNext::Wait { until: now + self.options.timeout }
     }
 
-    fn hear(&mut self, now: Time, through: Index, events: &[u8]) -> WatchNext {
+    fn handle_events(&mut self, now: Time, through: Index, events: &[u8]) -> WatchNext {
         match self.take(through, events) {
             Ok(told) if told.events.is_empty() => self.listen(now),
             Ok(told) => {

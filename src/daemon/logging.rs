@@ -30,7 +30,7 @@ pub struct LogOptions<'a> {
     pub level: LevelFilter,
     /// Whether people read the log, and haven't asked for every event. Then a node leaves out
     /// routine events, and the lines of another process have neither time nor level.
-    pub is_calm: bool,
+    pub is_terse: bool,
 }
 
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl Log {
     ///
     /// If this process has a log already.
     pub fn start(lines: &Lines, options: LogOptions<'_>) -> Log {
-        let LogOptions { speaker, format, filter, level, is_calm } = options;
+        let LogOptions { speaker, format, filter, level, is_terse } = options;
         let has_colour = format == LogFormat::Text && terminal::has_colour();
         let mut builder = Builder::new();
         // The levels, which can change, are decided before an event gets here.
@@ -60,7 +60,7 @@ impl Log {
         let recording = is_node.then(|| recorder.logger(speaker.clone()));
         let queue = lines.clone();
         builder.format(move |out, record| {
-            if is_calm && is_node && line::is_routine(record) {
+            if is_terse && is_node && line::is_routine(record) {
                 return Ok(());
             }
             let time = line::timestamp();
@@ -68,7 +68,7 @@ impl Log {
             match (format, &speaker) {
                 _ if record.target() == TO_TERMINAL => writeln!(out, "{}", record.args()),
                 (LogFormat::Json, _) => line::json(out, &time, &speaker, record),
-                (LogFormat::Text, Speaker::Process) if is_calm => line::brief(out, record),
+                (LogFormat::Text, Speaker::Process) if is_terse => line::brief(out, record),
                 (LogFormat::Text, _) => {
                     let style = out.default_level_style(record.level());
                     line::write_event(out, &time, style, &speaker, record)

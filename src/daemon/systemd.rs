@@ -76,24 +76,24 @@ impl ServiceManager {
 
     /// Reports that the program has started, or has finished a reload.
     pub fn ready(&mut self) {
-        self.tell("READY", "1");
+        self.notify("READY", "1");
     }
 
     /// Reports that the program reads its configuration again. [`ServiceManager::ready`] ends that.
     pub fn reloading(&mut self) {
         let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
         self.set("MONOTONIC_USEC", &now.as_micros().to_string());
-        self.tell("RELOADING", "1");
+        self.notify("RELOADING", "1");
     }
 
     /// Reports that the program shuts down.
     pub fn stopping(&mut self) {
-        self.tell("STOPPING", "1");
+        self.notify("STOPPING", "1");
     }
 
     /// Sets the line that `systemctl status` shows.
     pub fn status(&mut self, text: &str) {
-        self.tell("STATUS", text);
+        self.notify("STATUS", text);
     }
 
     /// Turns the watchdog off for work that may take any time, or on again.
@@ -103,7 +103,7 @@ impl ServiceManager {
         {
             (self.is_watching, self.fed) = (is_watching, Instant::now());
             let timeout = if is_watching { timeout } else { Duration::ZERO };
-            self.tell("WATCHDOG_USEC", &timeout.as_micros().to_string());
+            self.notify("WATCHDOG_USEC", &timeout.as_micros().to_string());
         }
     }
 
@@ -118,7 +118,7 @@ impl ServiceManager {
 
     /// How long the main loop may wait before it calls [`ServiceManager::feed`].
     #[must_use]
-    pub fn patience(&self) -> Option<Duration> {
+    pub fn max_wait(&self) -> Option<Duration> {
         let retry = (!self.unsent.is_empty()).then_some(RETRY);
         self.feeding_due().into_iter().chain(retry).min()
     }
@@ -129,7 +129,7 @@ impl ServiceManager {
         Some((timeout / 2).saturating_sub(self.fed.elapsed()))
     }
 
-    fn tell(&mut self, name: &'static str, value: &str) {
+    fn notify(&mut self, name: &'static str, value: &str) {
         self.set(name, value);
         self.send();
     }
@@ -211,7 +211,7 @@ mod tests {
         manager.stopping();
         assert_eq!(heard(&listener).unwrap(), "STOPPING=1\n");
         manager.feed();
-        assert_eq!((heard(&listener), manager.patience()), (None, None));
+        assert_eq!((heard(&listener), manager.max_wait()), (None, None));
     }
 
     #[test]
@@ -228,26 +228,26 @@ mod tests {
         let mut manager = ServiceManager::at(None, Some(Duration::from_micros(1)));
         manager.ready();
         manager.feed();
-        assert_eq!(manager.patience(), None);
+        assert_eq!(manager.max_wait(), None);
     }
 
     #[test]
     fn what_a_full_socket_refuses_is_sent_later_with_its_latest_value() {
         let (mut manager, listener) = managed("full", None);
         let mut sent = 0;
-        while manager.patience().is_none() {
+        while manager.max_wait().is_none() {
             sent += 1;
             manager.status(&sent.to_string());
         }
         manager.ready();
         manager.status("the latest");
-        assert_eq!(manager.patience(), Some(RETRY));
+        assert_eq!(manager.max_wait(), Some(RETRY));
         for number in 1..sent {
             assert_eq!(heard(&listener), Some(format!("STATUS={number}\n")));
         }
         manager.feed();
         assert_eq!(heard(&listener).unwrap(), "READY=1\nSTATUS=the latest\n");
-        assert_eq!((heard(&listener), manager.patience()), (None, None));
+        assert_eq!((heard(&listener), manager.max_wait()), (None, None));
     }
 
     #[test]
@@ -256,16 +256,16 @@ mod tests {
         let (mut manager, listener) = managed("patient", Some(hour));
         manager.feed();
         assert_eq!(heard(&listener), None);
-        assert!(manager.patience().unwrap() <= hour / 2);
+        assert!(manager.max_wait().unwrap() <= hour / 2);
 
         let (mut manager, listener) = managed("hungry", Some(Duration::from_micros(1)));
-        while manager.patience() != Some(Duration::ZERO) {}
+        while manager.max_wait() != Some(Duration::ZERO) {}
         manager.feed();
         assert_eq!(heard(&listener).unwrap(), "WATCHDOG=1\n");
         manager.watch(false);
         assert_eq!(heard(&listener).unwrap(), "WATCHDOG_USEC=0\n");
         manager.feed();
-        assert_eq!((heard(&listener), manager.patience()), (None, None));
+        assert_eq!((heard(&listener), manager.max_wait()), (None, None));
         manager.watch(true);
         assert_eq!(heard(&listener).unwrap(), "WATCHDOG_USEC=1\n");
     }

@@ -1,8 +1,8 @@
 //! Fields that several encodings of the store share, and how long they may be.
 
 pub(super) use crate::machine::fields::{
-    MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES, put_id, put_timeout,
-    put_told_timeout, read_id, read_session_name, read_timeout, read_up_to, reader_after,
+    MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES, put_capped_timeout, put_id,
+    put_timeout, read_id, read_session_name, read_timeout, read_up_to, reader_after,
 };
 use crate::model::{ByteReader, Malformed};
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::KeyRange;
 use super::fields::{
-    MAX_KEY_BYTES, MAX_KEYS, VALUE_BOUND, put_id, put_timeout, put_told_timeout, read_id, read_key,
-    read_session_name, read_timeout, read_up_to, reader_after,
+    MAX_KEY_BYTES, MAX_KEYS, VALUE_BOUND, put_capped_timeout, put_id, put_timeout, read_id,
+    read_key, read_session_name, read_timeout, read_up_to, reader_after,
 };
 use super::lifetime::KeyEnd;
 use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
@@ -259,7 +259,7 @@ impl<'a> InspectedPart<'a> {
                 out.put_u8(SESSION);
                 out.put_u64_le(session.opened_at.0);
                 out.put_u64_le(session.expires_at.0);
-                put_told_timeout(Some(session.timeout), out);
+                put_capped_timeout(Some(session.timeout), out);
             }
         }
     }

@@ -16,11 +16,11 @@ const MAX_COUNTED: usize = 16_384;
 pub struct InspectionPosition {
     /// How many ranges and sessions are finished.
     finished: usize,
-    /// All keys below this one were told or counted, of the range or session that is next.
+    /// All keys below this one were listed or counted, of the range or session that is next.
     next: Vec<u8>,
-    /// How many keys of a range were told and how many bytes they have, and how many were counted,
-    /// with those that were told.
-    told: u64,
+    /// How many keys of a range were listed and how many bytes they have, and how many were counted,
+    /// with those that were listed.
+    listed: u64,
     bytes: u64,
     counted: u64,
 }
@@ -109,8 +109,8 @@ impl State {
             };
             let value_bytes = if query.keys_only { 0 } else { stored.item.value.len() };
             let bytes = position.bytes + (key.len() + value_bytes) as u64;
-            let is_told = position.tells_another(query, bytes);
-            let has_room = match is_told {
+            let is_listed = position.lists_another(query, bytes);
+            let has_room = match is_listed {
                 true => page.put(&InspectedPart::Key(self.inspected_key(key, stored, query))),
                 false if query.is_counted => page.count(),
                 false => break page.put(&position.range_end(true)),
@@ -119,8 +119,8 @@ impl State {
                 break false;
             }
             position.counted += 1;
-            if is_told {
-                (position.told, position.bytes) = (position.told + 1, bytes);
+            if is_listed {
+                (position.listed, position.bytes) = (position.listed + 1, bytes);
             }
             last = Some(key);
         };
@@ -172,16 +172,16 @@ impl State {
 }
 
 impl InspectionPosition {
-    /// Whether another key is told. With it, the keys that were told have this many bytes.
-    fn tells_another(&self, query: &RangeQuery<'_>, bytes: u64) -> bool {
+    /// Whether another key is listed. With it, the keys that were listed have this many bytes.
+    fn lists_another(&self, query: &RangeQuery<'_>, bytes: u64) -> bool {
         let is_within = |number, most| most == u32::MAX || number <= u64::from(most);
-        self.told == self.counted
-            && is_within(self.told + 1, query.limit)
-            && (self.told == 0 || is_within(bytes, query.max_bytes))
+        self.listed == self.counted
+            && is_within(self.listed + 1, query.limit)
+            && (self.listed == 0 || is_within(bytes, query.max_bytes))
     }
 
     const fn range_end(&self, has_more: bool) -> InspectedPart<'static> {
-        let has_more = has_more || self.counted > self.told;
+        let has_more = has_more || self.counted > self.listed;
         InspectedPart::RangeEnd { has_more, keys: self.counted }
     }
 }
@@ -214,10 +214,10 @@ mod tests {
     fn a_range_without_limits_is_told_to_its_end() {
         let most = u64::from(u32::MAX);
         let position =
-            InspectionPosition { told: most, counted: most, ..InspectionPosition::default() };
+            InspectionPosition { listed: most, counted: most, ..InspectionPosition::default() };
         let all = RangeQuery::new(b"", b"");
-        assert!(position.tells_another(&all, most + 1));
-        assert!(!position.tells_another(&RangeQuery { limit: u32::MAX - 1, ..all }, 1));
-        assert!(!position.tells_another(&RangeQuery { max_bytes: u32::MAX - 1, ..all }, most));
+        assert!(position.lists_another(&all, most + 1));
+        assert!(!position.lists_another(&RangeQuery { limit: u32::MAX - 1, ..all }, 1));
+        assert!(!position.lists_another(&RangeQuery { max_bytes: u32::MAX - 1, ..all }, most));
     }
 }

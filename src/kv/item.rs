@@ -4,7 +4,7 @@ use super::fields::{MAX_KEYS, read_key};
 use crate::model::{ByteReader, Index, MAX_ENTRY_BYTES, Malformed, PutBytes};
 
 const FOUND_ABSENT: u8 = 0;
-const FOUND_TOLD: u8 = 1;
+const FOUND_WITH_VALUE: u8 = 1;
 const FOUND_LONGER: u8 = 2;
 
 /// How a command found a key.
@@ -62,7 +62,7 @@ impl<'a> Stored<'a> {
     }
 
     /// The creation index, if it is known and doesn't follow from the others.
-    pub(super) fn told_creation(&self) -> Option<Index> {
+    pub(super) fn explicit_creation(&self) -> Option<Index> {
         (self.item.version > 1 && self.created > UNKNOWN_CREATION).then_some(self.created)
     }
 }
@@ -184,7 +184,7 @@ impl<'a> Found<'a> {
         match self {
             Found::Absent => out.put_u8(FOUND_ABSENT),
             Found::Value(item) => {
-                out.put_u8(FOUND_TOLD);
+                out.put_u8(FOUND_WITH_VALUE);
                 item.encode(out);
             }
             Found::Longer { length, version, mod_index } => {
@@ -199,7 +199,7 @@ impl<'a> Found<'a> {
     pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Found<'a>, Malformed> {
         Ok(match reader.u8("found")? {
             FOUND_ABSENT => Found::Absent,
-            FOUND_TOLD => Found::Value(Item::decode(reader)?),
+            FOUND_WITH_VALUE => Found::Value(Item::decode(reader)?),
             FOUND_LONGER => {
                 let version = reader.u64("version")?;
                 let mod_index = Index(reader.u64("modification index")?);

@@ -50,7 +50,7 @@ impl<'a> Part<'a> {
             Part::Key(key, stored) => {
                 let item = stored.item;
                 // This is `None` if the creation index is unknown, or equals `mod_index` because the version is 1.
-                let creation = stored.told_creation();
+                let creation = stored.explicit_creation();
                 out.put_u8(if creation.is_some() { REWRITTEN_KEY } else { KEY });
                 out.put_u64_le(item.version);
                 out.put_u64_le(item.mod_index.0);
@@ -239,7 +239,7 @@ impl Restoring {
         let created = stored.created;
         let level = common.feature_level;
         require(mod_index <= common.applied.index, "modification index", mod_index.0)?;
-        if stored.told_creation().is_some() {
+        if stored.explicit_creation().is_some() {
             require(level >= CREATION_LEVEL, "feature level", level.into())?;
             require(created <= mod_index, "creation index", created.0)?;
         }

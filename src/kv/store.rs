@@ -395,7 +395,7 @@ fn element(key: &[u8], item: Item<'_>) -> u128 {
 /// The hash of the element with a key's creation index. If that isn't known or follows from the
 /// version, there is no such element, which counts as 0.
 pub(super) fn creation_element(key: &[u8], stored: Stored<'_>) -> u128 {
-    let told = stored.told_creation();
+    let told = stored.explicit_creation();
     told.map_or(0, |index| Hash128::element(CREATION_ELEMENT).u64(index.0).bytes(key).finish())
 }
 

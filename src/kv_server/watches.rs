@@ -52,9 +52,9 @@ pub(crate) struct Watches {
     held_up: BTreeSet<WatchId>,
     last_number: u64,
     /// When the next progress notification is due, which tells all watches the current index.
-    tell_at: Time,
+    progress_due_at: Time,
     /// The bytes of the entries that were applied since the last progress notification.
-    untold_bytes: usize,
+    bytes_since_progress: usize,
 }
 
 #[derive(Debug)]
@@ -134,7 +134,7 @@ impl Watches {
             self.interests.find(event.event.key, &mut |id| found.push((id, at)));
             if found.len() > MAX_FOUND {
                 // That is too much for one turn. Let all watches catch up from the history instead.
-                self.untold_bytes += batch.bytes();
+                self.bytes_since_progress += batch.bytes();
                 return self.fall_behind(batch.first().previous());
             }
         }
@@ -146,13 +146,13 @@ impl Watches {
                 continue;
             };
             let events = of_watch.iter().map(|(_, at)| &events[*at]);
-            let told = watch.tell(client, events, batch.last(), clients, bytes);
+            let told = watch.send_events(client, events, batch.last(), clients, bytes);
             if told != Delivery::All {
                 watch.has_caught_up = false;
                 self.note_behind(id, told);
             }
         }
-        self.untold_bytes += batch.bytes();
+        self.bytes_since_progress += batch.bytes();
     }
 
     /// Queues a watch that hasn't caught up: until its client has read some replies, or for the next batch.
@@ -201,7 +201,7 @@ impl Watches {
             let keys = Arc::clone(&watch.keys);
             let events = events.iter().filter(|detailed| keys.contains(detailed.event.key));
             let (client, _) = id;
-            let told = watch.tell(client, events, batch.last(), clients, bytes);
+            let told = watch.send_events(client, events, batch.last(), clients, bytes);
             self.note_behind(id, told);
             // Checked last, so that each call makes progress with at least one watch.
             if comparisons >= most {
@@ -227,7 +227,7 @@ impl Watches {
             return 1;
         }
         let reply = Reply { id: watch.request, body: ReplyBody::Gone { first: history.first() } };
-        clients.tell(id.0, |out| reply.encode(out));
+        clients.send_events(id.0, |out| reply.encode(out));
         // Ending a watch looks at all open ones.
         let comparisons = self.open.len();
         self.end(&[id].into());
@@ -253,24 +253,25 @@ impl Watches {
     /// half the history's limit, `most_bytes`, were applied. The latter keeps the index from which a client would
     /// resume within the history.
     pub(crate) fn are_due(&self, now: Time, most_bytes: usize) -> bool {
-        !self.is_empty() && (self.tell_at <= now || self.untold_bytes > most_bytes / 2)
+        !self.is_empty()
+            && (self.progress_due_at <= now || self.bytes_since_progress > most_bytes / 2)
     }
 
     /// When the next progress notification is due; `None` without watches.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        (!self.is_empty()).then_some(self.tell_at)
+        (!self.is_empty()).then_some(self.progress_due_at)
     }
 
     /// Tells the watches that have caught up that they have received all changes up to `last`.
     pub(crate) fn tell_progress(&mut self, now: Time, last: Index, clients: &mut Clients) {
-        self.tell_at = now + PROGRESS_INTERVAL;
-        self.untold_bytes = 0;
+        self.progress_due_at = now + PROGRESS_INTERVAL;
+        self.bytes_since_progress = 0;
         for ((client, _), watch) in &mut self.open {
             if watch.has_caught_up && watch.through < last && clients.takes_more(*client) {
                 watch.next = last.next();
                 watch.through = last;
                 let body = ReplyBody::Events { through: last, events: Bytes::new() };
-                clients.tell(*client, |out| Reply { id: watch.request, body }.encode(out));
+                clients.send_events(*client, |out| Reply { id: watch.request, body }.encode(out));
             }
         }
     }
@@ -323,7 +324,7 @@ impl Watches {
 impl Watch {
     /// Sends events, as many as the client accepts and `bytes` allows. `events` has all events for this
     /// watch up to the entry `last`, including those that were sent before.
-    fn tell<'e, 'a: 'e>(
+    fn send_events<'e, 'a: 'e>(
         &mut self,
         client: ClientId,
         events: impl Iterator<Item = &'e DetailedEvent<'a>>,
@@ -344,7 +345,7 @@ impl Watch {
             if *bytes == 0 {
                 return Delivery::UntilBudgetIsSpent;
             }
-            let length = clients.tell(client, |out| self.put_reply(&mut events, last, out));
+            let length = clients.send_events(client, |out| self.put_reply(&mut events, last, out));
             *bytes = bytes.saturating_sub(length + WRITING_BYTES);
         }
         let after_all = self.next.max(last.next());

@@ -239,7 +239,7 @@ impl<M: Native> Replicated<M> {
     fn change_settings(&mut self, settings: Settings) {
         self.common.settings = settings;
         self.expire_sessions();
-        self.tidy_sessions();
+        self.end_and_evict_sessions();
     }
 
     /// Changes users and roles, unless the change is invalid, and appends the answer.
@@ -319,7 +319,7 @@ impl<M: Native> Replicated<M> {
                 }
             }
         };
-        self.tidy_sessions();
+        self.end_and_evict_sessions();
         id
     }
 
@@ -432,7 +432,7 @@ impl<M: Native> Replicated<M> {
 
     /// Stage 4: tells the machine which sessions the entry has ended, and evicts sessions while there
     /// are too many. The work is bounded; later entries evict the rest.
-    fn tidy_sessions(&mut self) {
+    fn end_and_evict_sessions(&mut self) {
         self.report_ended_sessions();
         // This must precede the eviction, which prefers sessions without keys.
         self.update_session_keys();

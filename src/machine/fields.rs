@@ -77,7 +77,7 @@ pub(crate) fn put_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
 
 /// Like [`put_timeout`], for an answer to a client. The timeout is capped at [`MAX_SESSION_TIMEOUT`], because
 /// clients of earlier versions reject a longer one, which a lease may have.
-pub(crate) fn put_told_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
+pub(crate) fn put_capped_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     put_timeout(timeout.min(Some(MAX_SESSION_TIMEOUT)), out);
 }
 

@@ -240,7 +240,7 @@ proptest::proptest! {
         state.common.settings.max_sessions = 25;
         let mut earlier = empty();
         let mut stored = BTreeMap::new();
-        for (name_length, number, chance) in steps {
+        for (name_length, number, roll) in steps {
             let id = SessionId { name: &[0; 50][..name_length], ..SESSION };
             let part = SessionPart { id, number, lowest: number.div_ceil(2) };
             let mut command = Vec::new();
@@ -249,7 +249,7 @@ proptest::proptest! {
                 _ => own::encode_command(Some(&part), Notes::NAME, b"note", &mut command),
             }
             apply(&mut state, &command).unwrap();
-            if chance == 0 {
+            if roll == 0 {
                 commit(&state, &earlier, &mut stored);
                 earlier = state.clone();
                 let resumed = resume(&state, Vec::from_iter(stored.clone())).unwrap();

@@ -26,23 +26,23 @@ pub(super) fn limit(given: Option<u64>, nodes: u64) -> Option<u64> {
 }
 
 /// How often the node looks at the memory of its process, if it has anything to do.
-const LOOK: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Looks at the memory of the process.
 #[derive(Debug, Default)]
 pub(super) struct MemoryWatch {
-    look_at: Time,
+    next_sample_at: Time,
 }
 
 impl MemoryWatch {
     /// How much memory the process takes, unless the last look was moments ago.
     ///
     /// Pages of files don't count, since the kernel can drop them. Memory that was moved to swap does.
-    pub(super) fn look(&mut self, now: Time) -> Option<u64> {
-        if now < self.look_at {
+    pub(super) fn sample(&mut self, now: Time) -> Option<u64> {
+        if now < self.next_sample_at {
             return None;
         }
-        self.look_at = now + LOOK;
+        self.next_sample_at = now + SAMPLE_INTERVAL;
         let status = fs::read_to_string("/proc/self/status").ok()?;
         Some(size_in_proc(&status, "RssAnon:")? + size_in_proc(&status, "VmSwap:").unwrap_or(0))
     }
@@ -82,7 +82,7 @@ impl MemoryLimit {
     }
 
     /// What the other nodes are told: 0 if this one can take no more data.
-    pub(super) fn told(&self) -> Option<u64> {
+    pub(super) fn advertised_limit(&self) -> Option<u64> {
         self.limit.map(|limit| if self.excess.is_some() { 0 } else { limit })
     }
 }
@@ -165,17 +165,18 @@ mod tests {
         assert!(!memory.note(1 << 40), "there is no limit");
         let limit = 1600 << 20;
         assert!(memory.set(Some(limit)) && !memory.set(Some(limit)));
-        let mut told = |mebibytes: u64| (memory.note(mebibytes << 20), memory.told());
-        assert_eq!(told(1700), (false, Some(limit)));
-        assert_eq!(told(1701), (true, Some(0)));
-        assert_eq!(told(1651), (false, Some(0)));
-        assert_eq!(told(1650), (true, Some(limit)));
-        assert_eq!(told(1701), (true, Some(0)));
+        let mut advertised_limit =
+            |mebibytes: u64| (memory.note(mebibytes << 20), memory.advertised_limit());
+        assert_eq!(advertised_limit(1700), (false, Some(limit)));
+        assert_eq!(advertised_limit(1701), (true, Some(0)));
+        assert_eq!(advertised_limit(1651), (false, Some(0)));
+        assert_eq!(advertised_limit(1650), (true, Some(limit)));
+        assert_eq!(advertised_limit(1701), (true, Some(0)));
         assert!(!memory.set(Some(limit)), "a reload with the same limit");
         assert!(memory.note(limit), "the others have heard 0, and must hear that it is over");
         memory.set(Some(64 << 20));
         assert!(!memory.note(88 << 20) && memory.note(89 << 20), "a small limit leaves some, too");
-        let taken = MemoryWatch::default().look(Time::ZERO).expect("Linux has it");
+        let taken = MemoryWatch::default().sample(Time::ZERO).expect("Linux has it");
         assert!((100 << 10..1 << 40).contains(&taken), "{taken}");
     }
 

@@ -58,8 +58,8 @@ pub trait Outside {
     /// follows.
     fn look_up(&mut self, callee: Callee, address: &Address) -> Option<SocketAddr>;
 
-    /// Starts to connect. The connection ends if sent data stays unacknowledged for `patience`.
-    fn connect(&mut self, address: SocketAddr, patience: Duration) -> io::Result<Self::Stream>;
+    /// Starts to connect. The connection ends if sent data stays unacknowledged for `ack_timeout`.
+    fn connect(&mut self, address: SocketAddr, ack_timeout: Duration) -> io::Result<Self::Stream>;
 
     /// Whether a started connection is established.
     fn has_connected(&mut self, stream: &Self::Stream) -> io::Result<bool>;
@@ -68,7 +68,7 @@ pub trait Outside {
     fn accept(&mut self) -> io::Result<(Self::Stream, SocketAddr)>;
 
     /// Sets how long sent data may stay unacknowledged on an accepted connection.
-    fn prepare(&mut self, stream: &Self::Stream, patience: Duration) -> io::Result<()>;
+    fn prepare(&mut self, stream: &Self::Stream, ack_timeout: Duration) -> io::Result<()>;
 
     /// Reports events of the stream under this id from now on.
     fn register(&mut self, stream: &mut Self::Stream, id: ConnectionId) -> io::Result<()>;

@@ -69,8 +69,9 @@ impl Sender<'_> {
     fn pump(&mut self, progress: &mut Progress) {
         // Over a connection that keeps the order of messages, this only happens if something is
         // stalled.
-        let patience = self.config.election_timeout;
-        if progress.window.waiting_since().is_some_and(|since| self.now >= since + patience) {
+        let election_timeout = self.config.election_timeout;
+        if progress.window.waiting_since().is_some_and(|since| self.now >= since + election_timeout)
+        {
             progress.reset(self.log.base().index, None);
         }
         if progress.snapshot_sending().is_none() && self.prev(progress).is_none() {

@@ -43,8 +43,10 @@ impl Raft {
     /// Whether the log thread has been waiting for the disk for an election timeout. A report older
     /// than that is ignored.
     pub(super) fn disk_is_stalled(&self) -> bool {
-        let patience = self.config.election_timeout;
-        self.disk.is_some_and(|disk| disk.age >= patience && self.now < disk.at + patience)
+        let election_timeout = self.config.election_timeout;
+        self.disk.is_some_and(|disk| {
+            disk.age >= election_timeout && self.now < disk.at + election_timeout
+        })
     }
 
     /// Whether a quorum of the others has more durable entries than this leader, so that one of

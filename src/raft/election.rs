@@ -218,7 +218,7 @@ impl Raft {
         let granted = candidate_term > self.gates.term()
             && self.is_up_to_date(last)
             && !self.has_heard_leader()
-            && !self.goes_before(from, last);
+            && !self.outranks(from, last);
         self.send(from, Body::PreVoteReply { candidate_term, granted });
         if !granted {
             self.report_refusal(from, candidate_term, last, true);
@@ -235,7 +235,7 @@ impl Raft {
             "the candidate's log is older"
         } else if self.leader() == Some(self.config.me) {
             "this node leads"
-        } else if is_pre_vote && self.goes_before(candidate, last) {
+        } else if is_pre_vote && self.outranks(candidate, last) {
             "this node stands too, and has the lower number"
         } else if is_pre_vote || self.leader().is_some() {
             "this node hears a leader"

@@ -161,14 +161,14 @@ impl Raft {
     /// Whether a majority of the future voters is live. New members count as live, because the
     /// change waits for them.
     fn check_live(&self, leading: &Leading, goal: &[MemberInfo]) -> Result<(), ChangeRefusal> {
-        let patience = self.config.election_timeout;
+        let election_timeout = self.config.election_timeout;
         let (mut live, mut unheard, mut voters) = (0, 0, 0);
         for info in goal.iter().filter(|info| info.standing == MemberRole::Voter) {
             voters += 1;
             let Some(member) = info.identity() else { continue };
             match leading.peer(member) {
-                Some(progress) if progress.is_live(self.now, patience) => live += 1,
-                Some(progress) if progress.is_unheard(self.now, patience) => unheard += 1,
+                Some(progress) if progress.is_live(self.now, election_timeout) => live += 1,
+                Some(progress) if progress.is_unheard(self.now, election_timeout) => unheard += 1,
                 Some(_) => {}
                 None => live += 1,
             }
@@ -185,14 +185,16 @@ impl Raft {
 
     /// Whether all joining members have caught up and a majority of the future voters is live.
     fn have_caught_up(&self, leading: &Leading, members: &[MemberInfo]) -> bool {
-        let patience = self.config.election_timeout;
+        let election_timeout = self.config.election_timeout;
         let mut joining = members.iter().filter(|info| info.standing == MemberRole::Joining);
         let joining = joining.all(|info| {
             // A leader can be a joining member itself, if the last configuration took its vote away
             // and this change gives it back.
             let leads = info.identity() == Some(self.config.me);
             let progress = info.identity().and_then(|member| leading.peer(member));
-            leads || progress.is_some_and(|progress| progress.has_caught_up(self.now, patience))
+            leads
+                || progress
+                    .is_some_and(|progress| progress.has_caught_up(self.now, election_timeout))
         });
         let goal: Vec<MemberInfo> = members.iter().filter_map(MemberInfo::at_its_goal).collect();
         joining && self.check_live(leading, &goal).is_ok()

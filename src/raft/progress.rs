@@ -96,16 +96,16 @@ impl Progress {
         }
     }
 
-    /// Whether the member was heard less than `patience` ago, and its connection hasn't ended
+    /// Whether the member was heard less than `timeout` ago, and its connection hasn't ended
     /// since.
-    pub(super) fn is_live(&self, now: Time, patience: Duration) -> bool {
-        self.was_heard && !self.is_gone && now < self.heard + patience
+    pub(super) fn is_live(&self, now: Time, timeout: Duration) -> bool {
+        self.was_heard && !self.is_gone && now < self.heard + timeout
     }
 
-    /// Whether leadership began less than `patience` ago, and the member hasn't had the time to
+    /// Whether leadership began less than `timeout` ago, and the member hasn't had the time to
     /// answer yet.
-    pub(super) fn is_unheard(&self, now: Time, patience: Duration) -> bool {
-        !self.was_heard && now < self.heard + patience
+    pub(super) fn is_unheard(&self, now: Time, timeout: Duration) -> bool {
+        !self.was_heard && now < self.heard + timeout
     }
 
     /// The member was heard while the log ended at `last`. If it has finished its lap, the next one
@@ -118,11 +118,11 @@ impl Progress {
     }
 
     /// Whether the member is live and catches up fast enough to get a vote: its last lap took less
-    /// than `patience`, and the present one hasn't taken longer yet.
-    pub(super) fn has_caught_up(&self, now: Time, patience: Duration) -> bool {
+    /// than `timeout`, and the present one hasn't taken longer yet.
+    pub(super) fn has_caught_up(&self, now: Time, timeout: Duration) -> bool {
         let Lap { began, took, .. } = self.lap;
-        let was_fast = took.is_some_and(|took| took < patience);
-        was_fast && now < began + patience && self.is_live(now, patience)
+        let was_fast = took.is_some_and(|took| took < timeout);
+        was_fast && now < began + timeout && self.is_live(now, timeout)
     }
 
     pub(super) const fn hear(&mut self, now: Time) {
@@ -304,14 +304,14 @@ mod tests {
 
     #[test]
     fn a_member_has_caught_up_when_its_laps_are_shorter_than_the_patience() {
-        let patience = Duration::from_millis(100);
+        let timeout = Duration::from_millis(100);
         let at = |millis| NOW + Duration::from_millis(millis);
         let mut progress = progress(9);
         let mut hear = |matched, last, millis| {
             progress.hear(at(millis));
             progress.acknowledge(Index(matched), Index(matched), at(millis));
             progress.count_laps(Index(last), at(millis));
-            progress.has_caught_up(at(millis), patience)
+            progress.has_caught_up(at(millis), timeout)
         };
         assert!(!hear(7, 20, 50), "it isn't where the log ended at first");
         assert!(!hear(8, 30, 120), "that took too long");
@@ -321,7 +321,7 @@ mod tests {
         assert!(!hear(49, 60, 310), "which takes too long");
         assert!(!hear(70, 70, 395));
         assert!(hear(70, 70, 400));
-        assert!(!progress.has_caught_up(at(600), patience), "it isn't heard any more");
+        assert!(!progress.has_caught_up(at(600), timeout), "it isn't heard any more");
     }
 
     #[test]

@@ -47,11 +47,11 @@ pub(super) struct FollowerReads {
 
 impl FollowerReads {
     /// The question to ask now, if there is one: for reads that arrived since the last question, or
-    /// the last question again if nothing was answered for `patience`.
-    fn next(&mut self, now: Time, patience: Duration) -> Option<u64> {
+    /// the last question again if nothing was answered for `timeout`.
+    fn next(&mut self, now: Time, timeout: Duration) -> Option<u64> {
         let (_, wanted) = self.reads.back()?;
         let is_new = *wanted > self.asked && self.asked - self.answered < MAX_QUESTIONS;
-        let is_lost = self.waits_since.is_none_or(|since| now >= since + patience);
+        let is_lost = self.waits_since.is_none_or(|since| now >= since + timeout);
         if !is_new && !is_lost {
             return None;
         }
@@ -248,11 +248,11 @@ mod tests {
 
     #[test]
     fn the_next_leader_is_asked_at_once_even_if_the_last_one_left_questions_open() {
-        let (now, patience) = (Time::from_nanos(1), Duration::from_secs(1));
+        let (now, timeout) = (Time::from_nanos(1), Duration::from_secs(1));
         let mut follower_reads = FollowerReads::default();
         let ask = |follower_reads: &mut FollowerReads, token| {
             follower_reads.reads.push_back((Token(token), follower_reads.asked + 1));
-            follower_reads.next(now, patience)
+            follower_reads.next(now, timeout)
         };
         for number in 1..=MAX_QUESTIONS {
             assert_eq!(ask(&mut follower_reads, number), Some(number));

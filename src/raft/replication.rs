@@ -94,10 +94,10 @@ impl Raft {
 
     /// Reports each member once that hasn't answered for an election timeout.
     fn report_silent_peers(&mut self) {
-        let (now, patience) = (self.now, self.config.election_timeout);
+        let (now, election_timeout) = (self.now, self.config.election_timeout);
         let Role::Leader(leading) = &mut self.role else { return };
         let is_silent = |progress: &&mut Progress| {
-            !progress.is_silence_reported && progress.heard + patience <= now
+            !progress.is_silence_reported && progress.heard + election_timeout <= now
         };
         let mut silent = Vec::new();
         for progress in leading.peers.iter_mut().filter(is_silent) {
@@ -308,8 +308,9 @@ impl Raft {
 
     fn report_lost_quorum(&mut self, heard_ago: Duration) {
         let Role::Leader(leading) = &self.role else { return };
-        let (now, patience) = (self.now, self.config.election_timeout);
-        let silent = leading.peers.iter().filter(|progress| !progress.is_live(now, patience));
+        let (now, election_timeout) = (self.now, self.config.election_timeout);
+        let silent =
+            leading.peers.iter().filter(|progress| !progress.is_live(now, election_timeout));
         let voters = self.configurations.current();
         let votes = |member: &Member| voters.member(*member).is_some_and(|it| it.standing.votes());
         let silent = silent.map(|progress| progress.member).filter(votes).collect();

@@ -29,7 +29,7 @@ pub(super) struct SnapshotReceiving {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OfferedSnapshot {
     snapshot: SnapshotId,
-    told: Option<(SnapshotId, u64)>,
+    reported: Option<(SnapshotId, u64)>,
     /// Whether the leader must get an answer even if nothing has changed.
     owed: bool,
 }
@@ -119,8 +119,9 @@ impl Raft {
     fn snapshot_offered(&mut self, snapshot: SnapshotId, asks: bool) {
         let Role::Follower(following) = &mut self.role else { return };
         let before = following.offered.take();
-        let (told, owed) = before.map_or((None, false), |it| (it.told, it.owed));
-        following.offered = Some(Box::new(OfferedSnapshot { snapshot, told, owed: owed || asks }));
+        let (reported, owed) = before.map_or((None, false), |it| (it.reported, it.owed));
+        following.offered =
+            Some(Box::new(OfferedSnapshot { snapshot, reported, owed: owed || asks }));
     }
 
     fn begin_receiving(&mut self, snapshot: SnapshotId, before: Option<SnapshotReceiving>) {
@@ -281,10 +282,10 @@ impl Raft {
         } else {
             let Some(receiving) = &self.receiving else { return };
             let state = Some(receiving.progress());
-            if offered.told == state && !offered.owed {
+            if offered.reported == state && !offered.owed {
                 return;
             }
-            (offered.told, offered.owed) = (state, false);
+            (offered.reported, offered.owed) = (state, false);
             ChunkReply { snapshot: receiving.snapshot, receipt: Receipt::Has(receiving.has) }
         };
         self.send(leader, Body::PieceReply(reply));

@@ -95,16 +95,16 @@ impl SnapshotSending {
         );
     }
 
-    /// Whether the member hasn't answered for `patience`, although it owes an answer.
-    fn has_waited(&self, now: Time, patience: Duration) -> bool {
+    /// Whether the member hasn't answered for `election_timeout`, although it owes an answer.
+    fn has_waited(&self, now: Time, election_timeout: Duration) -> bool {
         let owes = self.has < self.sent || self.sent == self.snapshot.bytes;
-        matches!(self.state, TransferState::Sending { moved } if owes && now >= moved + patience)
+        matches!(self.state, TransferState::Sending { moved } if owes && now >= moved + election_timeout)
     }
 
     /// Whether the leader may switch to another snapshot, because the member has made no progress
     /// for long or has never answered.
-    fn may_change(&self, now: Time, patience: Duration) -> bool {
-        self.progressed.is_none_or(|at| now >= at + patience * HELD_TIMEOUTS)
+    fn may_change(&self, now: Time, election_timeout: Duration) -> bool {
+        self.progressed.is_none_or(|at| now >= at + election_timeout * HELD_TIMEOUTS)
     }
 
     /// How many bytes to read next, if the window has room for them.
@@ -215,15 +215,15 @@ impl Sender<'_> {
 
     /// Asks how much the member has, or has the next chunk read from disk.
     pub(super) fn pump_chunks(&mut self, progress: &mut Progress, sending: SnapshotSending) {
-        let patience = self.config.election_timeout;
-        let may_change = sending.may_change(self.now, patience);
+        let election_timeout = self.config.election_timeout;
+        let may_change = sending.may_change(self.now, election_timeout);
         let mut sending = match self.snapshots.newest() {
             _ if self.snapshots.holds(&sending.snapshot) && !may_change => sending,
             Some(newest) if newest == sending.snapshot => sending,
             Some(newest) => self.begin_again(progress, sending, newest),
             None => return progress.give_up_snapshot(self.now),
         };
-        if sending.has_waited(self.now, patience) {
+        if sending.has_waited(self.now, election_timeout) {
             sending.ask_again(None);
             progress.reading = None;
         }

@@ -135,9 +135,10 @@ impl Raft {
             return;
         }
         let wanted = self.wanted().min(through);
-        let patience = self.config.election_timeout;
+        let election_timeout = self.config.election_timeout;
         let is_due = self.snapshots.asked.is_none_or(|asked| {
-            through > asked.through || wanted > asked.wanted && self.now >= asked.at + patience
+            through > asked.through
+                || wanted > asked.wanted && self.now >= asked.at + election_timeout
         });
         if is_due {
             self.snapshots.asked = Some(Compaction { through, wanted, at: self.now });

@@ -32,15 +32,15 @@ pub(super) struct LogClock {
     until: Time,
     now: Time,
     /// How long the log time advances after the leader was last active: an election timeout.
-    patience: Duration,
+    election_timeout: Duration,
     /// The latest time of the latest leader, even if the log has none of its entries yet.
     announced: Stamp,
 }
 
 impl LogClock {
     /// A clock that stands still at the last entry of the log until there is an active leader.
-    pub(super) const fn new(last: Stamp, now: Time, patience: Duration) -> LogClock {
-        LogClock { reached: last, at: now, until: now, now, patience, announced: last }
+    pub(super) const fn new(last: Stamp, now: Time, election_timeout: Duration) -> LogClock {
+        LogClock { reached: last, at: now, until: now, now, election_timeout, announced: last }
     }
 
     pub(super) fn advance_to(&mut self, now: Time) {
@@ -65,7 +65,7 @@ impl LogClock {
         if told.term == last_term && !is_overtaken {
             self.reached = told;
             self.at = self.now;
-            self.until = self.now + self.patience;
+            self.until = self.now + self.election_timeout;
         }
     }
 
@@ -74,7 +74,7 @@ impl LogClock {
         self.reached = Stamp { term, time: self.read() };
         self.announced = self.reached;
         self.at = self.now;
-        self.until = self.until.max(heard + self.patience);
+        self.until = self.until.max(heard + self.election_timeout);
     }
 }
 

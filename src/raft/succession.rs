@@ -92,7 +92,7 @@ impl Raft {
 
     /// Whether this node is in a succession and is a better candidate than `other`, whose log ends with
     /// `last`. It then refuses its pre-vote.
-    pub(super) fn goes_before(&self, other: Member, last: LogId) -> bool {
+    pub(super) fn outranks(&self, other: Member, last: LogId) -> bool {
         self.succession().is_some()
             && (self.log.last(), Reverse(self.config.me)) > (last, Reverse(other))
     }

@@ -13,18 +13,18 @@ const NUMBERS: &[u64] =
 
 /// An endless sequence of inputs.
 pub(super) struct Changes<'a> {
-    chance: SmallRng,
+    random: SmallRng,
     inputs: &'a [Vec<u8>],
 }
 
 impl<'a> Changes<'a> {
     pub(super) fn new(seed: u64, inputs: &'a [Vec<u8>]) -> Changes<'a> {
-        Changes { chance: SmallRng::seed_from_u64(seed), inputs }
+        Changes { random: SmallRng::seed_from_u64(seed), inputs }
     }
 
     pub(super) fn next(&mut self) -> Vec<u8> {
         let mut input = self.any().to_vec();
-        for _ in 0..self.chance.random_range(1..=4) {
+        for _ in 0..self.random.random_range(1..=4) {
             self.change(&mut input);
         }
         input.truncate(MAX_BYTES);
@@ -32,45 +32,45 @@ impl<'a> Changes<'a> {
     }
 
     fn any(&mut self) -> &'a [u8] {
-        &self.inputs[self.chance.random_range(0..self.inputs.len())]
+        &self.inputs[self.random.random_range(0..self.inputs.len())]
     }
 
     fn change(&mut self, input: &mut Vec<u8>) {
-        let at = self.chance.random_range(0..=input.len());
+        let at = self.random.random_range(0..=input.len());
         let left = input.len() - at;
-        match self.chance.random_range(0..8) {
-            0 if left > 0 => input[at] ^= 1 << self.chance.random_range(0..8),
-            1 if left > 0 => input[at] = self.chance.random(),
+        match self.random.random_range(0..8) {
+            0 if left > 0 => input[at] ^= 1 << self.random.random_range(0..8),
+            1 if left > 0 => input[at] = self.random.random(),
             2 => self.store_number(&mut input[at..]),
             3 => {
-                let length = self.chance.random_range(0..=left.min(64));
+                let length = self.random.random_range(0..=left.min(64));
                 input.drain(at..at + length);
             }
             4 => {
-                let length = self.chance.random_range(1..=8);
-                let bytes: Vec<u8> = (0..length).map(|_| self.chance.random()).collect();
+                let length = self.random.random_range(1..=8);
+                let bytes: Vec<u8> = (0..length).map(|_| self.random.random()).collect();
                 input.splice(at..at, bytes);
             }
             5 => {
-                let length = self.chance.random_range(0..=left.min(256));
+                let length = self.random.random_range(0..=left.min(256));
                 let copy = input[at..at + length].to_vec();
-                let to = self.chance.random_range(0..=input.len());
+                let to = self.random.random_range(0..=input.len());
                 input.splice(to..to, copy);
             }
             6 => input.truncate(at),
             _ => {
                 let other = self.any();
-                let from = self.chance.random_range(0..=other.len());
-                let length = self.chance.random_range(0..=other.len() - from);
-                let removed = if self.chance.random() { left } else { 0 };
+                let from = self.random.random_range(0..=other.len());
+                let length = self.random.random_range(0..=other.len() - from);
+                let removed = if self.random.random() { left } else { 0 };
                 input.splice(at..at + removed, other[from..from + length].iter().copied());
             }
         }
     }
 
     fn store_number(&mut self, bytes: &mut [u8]) {
-        let number = NUMBERS[self.chance.random_range(0..NUMBERS.len())].to_le_bytes();
-        let width = [1, 2, 4, 8][self.chance.random_range(0..4)].min(bytes.len());
+        let number = NUMBERS[self.random.random_range(0..NUMBERS.len())].to_le_bytes();
+        let width = [1, 2, 4, 8][self.random.random_range(0..4)].min(bytes.len());
         bytes[..width].copy_from_slice(&number[..width]);
     }
 }

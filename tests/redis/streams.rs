@@ -206,7 +206,7 @@ fn a_reader_waits_for_what_follows_the_last_id_that_it_saw() {
 }
 
 #[test]
-fn a_consumer_that_is_woken_in_vain_changes_nothing() {
+fn a_consumer_that_is_woken_spuriously_changes_nothing() {
     let mut store = local();
     let written = |store: &Local| store.machine.state_hash();
     let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";

@@ -9,17 +9,17 @@ use crate::daemon::LogFormat;
 
 impl Supervisor<'_> {
     /// Starts to ask the running nodes whether the cluster serves. The result arrives as
-    /// [`Event::Looked`].
-    pub(super) fn look_whether_it_serves(&self) {
+    /// [`Event::Probed`].
+    pub(super) fn probe_readiness(&self) {
         let Some(watch) = &self.readiness else { return };
         let nodes = self.nodes.iter().map(|(node, _)| node.clone()).collect();
         let to = self.sender.clone();
         watch.begin(&self.plan.loaded.config, nodes, move |number, found| {
-            to.send(Event::Looked(number, found)).is_ok()
+            to.send(Event::Probed(number, found)).is_ok()
         });
     }
 
-    pub(super) fn looked(&mut self, number: u64, found: Readiness) {
+    pub(super) fn handle_probe(&mut self, number: u64, found: Readiness) {
         if self.readiness.as_ref().is_some_and(|watch| watch.is_latest(number)) {
             self.unannounced = Some(found);
             // The gate starts only now, so that a script can wait for its port.

@@ -71,10 +71,10 @@ impl Child {
             let _ = sender.send(Event::LogEnded(pid));
         };
         let sender = events.clone();
-        let hear_reports = move || forward_reports(reports, pid, &sender);
+        let read_reports = move || forward_reports(reports, pid, &sender);
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         let followed = named("child's log").spawn(copy_log);
-        let followed = followed.and_then(|_| named("child's reports").spawn(hear_reports));
+        let followed = followed.and_then(|_| named("child's reports").spawn(read_reports));
         followed.inspect_err(|_| child.signal(Signal::KILL))?;
         Ok(child)
     }

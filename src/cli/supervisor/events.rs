@@ -24,7 +24,7 @@ pub(super) enum Event {
     /// All output of a child is written to the log.
     LogEnded(Pid),
     /// The watch with this number has found out whether the cluster serves.
-    Looked(u64, Readiness),
+    Probed(u64, Readiness),
 }
 
 /// The supervisor's events. Signals are kept from the moment when this is created.

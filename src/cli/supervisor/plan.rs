@@ -22,7 +22,7 @@ pub(crate) struct Plan<'a> {
     /// The program of the gate, if one is wanted.
     pub(crate) gate: Option<PathBuf>,
     /// Whether the nodes log only errors, and the supervisor reports the rest once for all.
-    pub(crate) is_calm: bool,
+    pub(crate) is_terse: bool,
 }
 
 impl Plan<'_> {
@@ -32,7 +32,7 @@ impl Plan<'_> {
         command.arg("--node").arg(node.id.to_string());
         command.args(arguments.all.then_some("--one-of-all"));
         command.args(arguments.verbose.then_some("--verbose"));
-        if self.is_calm {
+        if self.is_terse {
             command.args(["--log", "error"]);
         }
         command.args(arguments.form.then_some("--form"));

@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When to report that there is no leader yet.
-const PATIENCE: Duration = Duration::from_secs(5);
+const NO_LEADER_REPORT_DELAY: Duration = Duration::from_secs(5);
 
 /// What a watch reports.
 pub(super) enum Readiness {
@@ -55,19 +55,19 @@ impl Watch {
         Watch { latest: Arc::default(), access }
     }
 
-    /// Starts to ask `nodes` until all of them follow one leader that answers reads. `tell` gets
+    /// Starts to ask `nodes` until all of them follow one leader that answers reads. `report` gets
     /// the number of this watch and what it has found, and returns whether to continue.
     pub(super) fn begin(
         &self,
         config: &Config,
         nodes: Vec<Node>,
-        tell: impl Fn(u64, Readiness) -> bool + Send + 'static,
+        report: impl Fn(u64, Readiness) -> bool + Send + 'static,
     ) {
         let (latest, config) = (Arc::clone(&self.latest), config.clone());
         let access = self.access.clone();
         let number = latest.fetch_add(1, Ordering::Relaxed) + 1;
         let is_latest = move || latest.load(Ordering::Relaxed) == number;
-        let ask = move || ask((&config, &access), &nodes, is_latest, |found| tell(number, found));
+        let ask = move || ask((&config, &access), &nodes, is_latest, |found| report(number, found));
         // Without a thread nothing is reported, but the nodes run all the same.
         let _ = thread::Builder::new().name("readiness".to_owned()).spawn(ask);
     }
@@ -81,7 +81,7 @@ fn ask(
     (config, access): (&Config, &Access),
     nodes: &[Node],
     is_wanted: impl Fn() -> bool,
-    tell: impl Fn(Readiness) -> bool,
+    report: impl Fn(Readiness) -> bool,
 ) {
     let all = Options { timeout: TIMEOUT, ..Options::from_config(config) };
     let is_here = |endpoint: &&Endpoint| nodes.iter().any(|node| endpoint.node == Some(node.id));
@@ -102,12 +102,12 @@ fn ask(
         {
             let label = config.node_by_id(leader).map(|node| node.label.clone());
             let leader = label.unwrap_or_else(|| format!("node {leader}"));
-            tell(Readiness::Serves { nodes: nodes.len(), leader });
+            report(Readiness::Serves { nodes: nodes.len(), leader });
             return;
         }
-        if !has_complained && begun.elapsed() >= PATIENCE {
+        if !has_complained && begun.elapsed() >= NO_LEADER_REPORT_DELAY {
             has_complained = true;
-            if !tell(Readiness::Waits(reason(config, &replies))) {
+            if !report(Readiness::Waits(reason(config, &replies))) {
                 return;
             }
         }

@@ -19,7 +19,7 @@ pub struct RemainingParts {
     /// `None` after the last part.
     pub(super) detached: Option<Box<Detached<Socket>>>,
     /// How long the node may be silent.
-    pub(super) patience: Duration,
+    pub(super) idle_timeout: Duration,
 }
 
 impl RemainingParts {
@@ -51,7 +51,7 @@ impl RemainingParts {
                 Ok(Some(_)) => {}
                 Ok(None) => {
                     let readable = detached.connection.socket().readable();
-                    timeout(self.patience, readable).await??;
+                    timeout(self.idle_timeout, readable).await??;
                 }
                 Err(_) => return Err(ErrorKind::ConnectionReset.into()),
             }

@@ -97,7 +97,7 @@ pub(super) async fn serve(
             () = or_never(timer) => {
                 // A reply that has arrived counts, however late this task runs.
                 dispatcher.read();
-                dispatcher.time_passed(clock.now());
+                dispatcher.handle_timeout(clock.now());
             }
         }
     }
@@ -108,7 +108,7 @@ fn deliver_outcomes(dispatcher: &mut Dispatcher<Socket, Caller>) {
         // A read stops at the first request that ends with a part, so the connection belongs to this one.
         let is_part = matches!(result, Ok(ReplyBody::Part { .. }));
         let detached = dispatcher.detached.take_if(|_| is_part);
-        let remaining = RemainingParts { detached, patience: dispatcher.options.timeout };
+        let remaining = RemainingParts { detached, idle_timeout: dispatcher.options.timeout };
         // This fails only if the caller has dropped its future.
         let _ = caller.outcome.send(result.map(|body| (body, remaining)));
     }

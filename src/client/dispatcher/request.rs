@@ -38,7 +38,7 @@ pub(in crate::client) struct LeftOut<T> {
 pub(super) struct Sent {
     pub(super) at: Time,
     /// How long the node may be silent before the attempt times out.
-    pub(super) patience: Duration,
+    pub(super) attempt_timeout: Duration,
 }
 
 impl<T> Request<T> {
@@ -51,7 +51,7 @@ impl<T> Request<T> {
         let Some(sent) = self.sent else { return self.run.deadline };
         // A node that answers other requests isn't silent. But an attempt has a last moment even then.
         let silent_since = sent.at.max(last_reply_at);
-        (silent_since + sent.patience).min(self.run.last_moment())
+        (silent_since + sent.attempt_timeout).min(self.run.last_moment())
     }
 
     /// Whether this reply is a part that makes the answer too long to be joined.

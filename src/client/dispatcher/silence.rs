@@ -5,7 +5,7 @@
 //! calls [`Dispatcher::break_silence`]:
 //!
 //! 1. After [`PING_AFTER`] it pings a node that may be working on a long request.
-//! 2. From [`LOOK_AFTER`] on it *looks*: it asks the lookout who leads, with growing pauses.
+//! 2. From [`LOOKOUT_DELAY`] on it *looks*: it asks the lookout who leads, with growing pauses.
 //! 3. If another node leads now, it ends the attempts in flight as timed out, and goes there.
 
 use std::io::{Read, Write};
@@ -23,7 +23,7 @@ use crate::wire::{LISTENING_PING, RequestBody};
 const PING_AFTER: Duration = Duration::from_millis(50);
 
 /// After this time without an answer, the other nodes are asked who leads.
-const LOOK_AFTER: Duration = Duration::from_millis(100);
+const LOOKOUT_DELAY: Duration = Duration::from_millis(100);
 
 /// After a pong, the next silence begins this much later. An idle watch then costs few pings, and the
 /// other nodes are still asked before the usual election timeout is over.
@@ -120,20 +120,20 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         };
         self.ping();
         let waited = now.since(since);
-        if waited < LOOK_AFTER {
-            self.silence.wait = Some(Wait { since, act_at: since + LOOK_AFTER });
+        if waited < LOOKOUT_DELAY {
+            self.silence.wait = Some(Wait { since, act_at: since + LOOKOUT_DELAY });
             return;
         }
         // The dispatcher looks twice as often as the lookout asks the nodes, so it learns of a leader soon.
         self.silence.wait = Some(Wait { since, act_at: now + pause_after(waited) / 2 });
-        if !self.may_look() {
+        if !self.may_ask_lookout() {
             return;
         }
-        let Some(leader) = self.look() else { return };
+        let Some(leader) = self.find_leader() else { return };
         if self.should_leave_for(&leader) && self.silence.followed != Some(leader.term) {
             self.silence.followed = Some(leader.term);
             self.leave();
-            self.go_to(&leader);
+            self.prefer_leader(&leader);
         }
     }
 
@@ -148,30 +148,34 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         let Some(leader) = lookout.last_seen(self.silence.considered) else { return };
         self.silence.considered = leader.term;
         if self.is_superseded_by(&leader) {
-            self.go_to(&leader);
+            self.prefer_leader(&leader);
         }
     }
 
     /// For a [taken](Self::take_connection) connection that has been silent for too long: returns the pause
     /// before the next call, or `None` if another node leads now. The next request goes there.
-    pub fn look_beyond(&mut self, taken: &Connection<S>, silent: Duration) -> Option<Duration> {
-        let Some(leader) = self.look().filter(|leader| is_superseded(taken, leader)) else {
+    pub fn check_for_new_leader(
+        &mut self,
+        taken: &Connection<S>,
+        silent: Duration,
+    ) -> Option<Duration> {
+        let Some(leader) = self.find_leader().filter(|leader| is_superseded(taken, leader)) else {
             return Some(pause_after(silent) / 2);
         };
-        self.go_to(&leader);
+        self.prefer_leader(&leader);
         None
     }
 
     /// Whether there is another node to ask, and a request that a new leader could answer as well.
-    pub(in crate::client) fn may_look(&self) -> bool {
+    pub(in crate::client) fn may_ask_lookout(&self) -> bool {
         self.silence.lookout.is_some()
             && self.options.endpoints.iter().any(|other| other.address != self.endpoint.address)
             && !self.requests.iter().all(|request| request.run.ask.is_local())
     }
 
     /// The present leader, as far as the lookout knows. The call also makes it keep asking the other nodes.
-    fn look(&self) -> Option<Leader> {
-        self.silence.lookout.clone()?.look(&self.endpoint, &self.greeting)
+    fn find_leader(&self) -> Option<Leader> {
+        self.silence.lookout.clone()?.find_leader(&self.endpoint, &self.greeting)
     }
 
     fn is_superseded_by(&self, leader: &Leader) -> bool {
@@ -179,7 +183,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     /// Makes the next search choose this leader, whatever a failed attempt has suggested.
-    fn go_to(&mut self, leader: &Leader) {
+    fn prefer_leader(&mut self, leader: &Leader) {
         self.retry = None;
         self.finder.found(&leader.endpoint);
     }
@@ -207,9 +211,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             }
             DispatchState::Searching | DispatchState::Sending => {
                 // Only the old leader can still tell the outcome of a request that isn't sent twice.
-                let must_stay = |request: &Request<T>| {
-                    request.is_in_flight() && !request.run.may_go_elsewhere()
-                };
+                let must_stay =
+                    |request: &Request<T>| request.is_in_flight() && !request.run.may_fail_over();
                 self.is_superseded_by(leader) && !self.requests.iter().any(must_stay)
             }
         }

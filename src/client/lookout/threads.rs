@@ -1,7 +1,7 @@
 //! The lookout of real programs: threads ask the other nodes for their status. They run only while a
 //! client waits, and all clients of a process share them.
 //!
-//! 1. A client whose node is silent calls [`Lookout::look`]. That starts a thread for each other endpoint, or
+//! 1. A client whose node is silent calls [`Lookout::find_leader`]. That starts a thread for each other endpoint, or
 //!    keeps it running, and returns what is known so far.
 //! 2. Each thread asks its node again and again. A node that has just heard its leader *vouches* for it.
 //! 3. A thread ends when no client has looked for [`LINGER`].
@@ -63,14 +63,14 @@ struct Sighting {
 /// The latest look that needed a node to be asked.
 #[derive(Clone, Debug)]
 struct Demand {
-    looked_at: Instant,
+    last_used_at: Instant,
     /// The greeting of the client that has looked. The thread connects with it.
     greeting: Greeting,
 }
 
 impl Lookout for ThreadLookout {
     /// Keeps a thread asking each node but the `silent` one, and returns the leader if one is present.
-    fn look(self: Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader> {
+    fn find_leader(self: Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader> {
         let mut state = lock(&self.state);
         for (at, demand) in state.demands.iter_mut().enumerate() {
             // The silent node may only be overloaded, or have no place for another client.
@@ -82,7 +82,7 @@ impl Lookout for ThreadLookout {
                 None => self.spawn(at),
             };
             if has_thread {
-                *demand = Some(Demand { looked_at: Instant::now(), greeting: greeting.clone() });
+                *demand = Some(Demand { last_used_at: Instant::now(), greeting: greeting.clone() });
             }
         }
         state.present().cloned()
@@ -168,7 +168,7 @@ impl ThreadLookout {
     /// demand and returns `None`, and the thread must end. The next look then starts a new one.
     fn greeting_for(&self, at: usize) -> Option<Greeting> {
         let demand = &mut lock(&self.state).demands[at];
-        demand.take_if(|demand| demand.looked_at.elapsed() >= LINGER);
+        demand.take_if(|demand| demand.last_used_at.elapsed() >= LINGER);
         demand.as_ref().map(|demand| demand.greeting.clone())
     }
 

@@ -25,7 +25,7 @@ const SHARE: Duration = Duration::from_secs(2);
 /// The request that the call sends, as a node decodes it.
 fn request(call: &Call) -> Request {
     let mut channel = Channel::new(&Greeting::new(None, StartNumber(1)), None);
-    call.gather(&mut channel, 9);
+    call.write_request(&mut channel, 9);
     let mut bytes = Vec::new();
     channel.write_to(&mut bytes).unwrap();
     let mut reader = FrameReader::accepting();

@@ -34,7 +34,7 @@ fn a_request_that_is_about_to_time_out_does_not_cut_the_handshake_short() {
     let (_node, mut dispatcher) = two_requests(at(8999));
     assert_eq!(dispatcher.send(at(8999)).unwrap().until, at(9999));
     assert_eq!(dispatcher.timer(), Some(at(9000)));
-    dispatcher.time_passed(at(9000));
+    dispatcher.handle_timeout(at(9000));
     assert!(matches!(dispatcher.take_ended(), Some(("status", Err(_)))));
     assert!(dispatcher.send(at(9000)).is_none() && dispatcher.take_ended().is_none());
     assert!(dispatcher.is_connecting());
@@ -48,10 +48,10 @@ fn a_dial_that_the_deadline_cuts_short_does_not_hide_that_the_port_is_closed() {
         dispatcher.send(Time::ZERO).unwrap();
         dispatcher.dialed(Err(ErrorKind::ConnectionRefused.into()));
         assert!(dispatcher.send(Time::ZERO).is_none(), "it pauses");
-        dispatcher.time_passed(at(dialed_at));
+        dispatcher.handle_timeout(at(dialed_at));
         dispatcher.send(at(dialed_at)).unwrap();
         dispatcher.dialed(Err(ErrorKind::TimedOut.into()));
-        dispatcher.time_passed(at(9000));
+        dispatcher.handle_timeout(at(9000));
         let failure = dispatcher.take_ended().unwrap().1.unwrap_err();
         let result = &failure.tried()[0].result;
         assert!(matches!(result, AttemptResult::Unreachable { kind, .. } if *kind == expected));
@@ -72,9 +72,9 @@ fn a_node_is_silent_only_from_its_last_reply_on() {
     }
     // The pong is noticed after 2 seconds, and the node may be silent for 3.
     dispatcher.send(at(2000));
-    dispatcher.time_passed(at(4999));
+    dispatcher.handle_timeout(at(4999));
     assert!(dispatcher.connection.is_some());
-    dispatcher.time_passed(at(5000));
+    dispatcher.handle_timeout(at(5000));
     assert!(dispatcher.connection.is_none() && dispatcher.take_ended().is_none());
 }
 
@@ -94,17 +94,17 @@ fn a_call_of_etcd_outlasts_its_deadline_while_the_node_answers_pings() {
             thread::sleep(Duration::from_millis(1)); // polls
             dispatcher.read();
         }
-        dispatcher.time_passed(now);
+        dispatcher.handle_timeout(now);
         dispatcher.send(now);
         if now < at(8000) {
             dispatcher.submit(Ask::ping(), "ping", now, TIMEOUT);
         }
     }
-    dispatcher.time_passed(at(10_999));
+    dispatcher.handle_timeout(at(10_999));
     assert!(matches!(dispatcher.take_ended(), Some(("status", Err(_)))));
     assert!(dispatcher.take_ended().is_none());
     // The node has been silent for 3 seconds.
-    dispatcher.time_passed(at(11_000));
+    dispatcher.handle_timeout(at(11_000));
     assert!(matches!(dispatcher.take_ended(), Some(("call", Err(_)))));
 }
 
@@ -148,7 +148,7 @@ fn failure_after_cuts(ask: Ask, suspect: u64) -> Option<Failure> {
             dispatcher.read();
             if !dispatcher.is_connecting() {
                 now = now + Duration::from_millis(10);
-                dispatcher.time_passed(now);
+                dispatcher.handle_timeout(now);
             }
         }
         if let Some(((), outcome)) = dispatcher.take_ended() {

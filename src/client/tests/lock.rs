@@ -72,7 +72,7 @@ fn a_place_is_kept_alive_before_the_one_before_it_is_checked() {
 }
 
 #[test]
-fn a_client_that_waited_in_vain_learns_that_the_lock_is_free() {
+fn a_client_whose_wait_timed_out_learns_that_the_lock_is_free() {
     let others = Arc::new(AtomicBool::new(true));
     let seen = Arc::clone(&others);
     let node = FakeNode::start(move |request| react(request, seen.load(Ordering::Relaxed)));

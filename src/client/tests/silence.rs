@@ -130,14 +130,14 @@ fn a_reader_stays_with_its_node_after_an_election_until_it_needs_the_leader() {
 #[test]
 fn other_nodes_are_not_asked_for_a_request_about_the_node_or_if_there_are_none() {
     let (witness, first) = (Witness::start(2), endpoint(1));
-    let may_look = |mut client: Client, asks: Vec<Ask>| {
+    let may_ask_lookout = |mut client: Client, asks: Vec<Ask>| {
         asks.into_iter().for_each(|ask| client.dispatcher.submit(ask, 0, Time::ZERO, FOREVER));
-        client.dispatcher.may_look()
+        client.dispatcher.may_ask_lookout()
     };
     let (read, client) = (Ask::permissions(Consistency::Stale), || witness.client(first.clone()));
-    assert!(!may_look(client(), vec![Ask::status(), Ask::snapshots(), Ask::ping()]));
-    assert!(may_look(client(), vec![Ask::status(), read.clone()]));
-    assert!(!may_look(witness.node.client(FOREVER), vec![read]));
+    assert!(!may_ask_lookout(client(), vec![Ask::status(), Ask::snapshots(), Ask::ping()]));
+    assert!(may_ask_lookout(client(), vec![Ask::status(), read.clone()]));
+    assert!(!may_ask_lookout(witness.node.client(FOREVER), vec![read]));
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl EventFiles {
             if is_flood && thinned.len() as u64 <= FILE_BYTES {
                 return self.replace_newer(&thinned);
             }
-            self.begin_anew()?;
+            self.rotate()?;
         }
         if let Err(error) = self.file.write_all(lines) {
             // If this fails as well, the readers skip the torn line.
@@ -78,7 +78,7 @@ impl EventFiles {
         Ok(())
     }
 
-    fn begin_anew(&mut self) -> io::Result<()> {
+    fn rotate(&mut self) -> io::Result<()> {
         self.file.sync_data()?;
         match fs::rename(&self.newer, &self.older) {
             // An earlier attempt has got this far.

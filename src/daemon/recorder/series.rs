@@ -1,4 +1,4 @@
-//! Events that repeat for as long as a node is down or unreachable, or asks for votes in vain. Only the
+//! Events that repeat for as long as a node is down or unreachable, or gets no votes. Only the
 //! first one of a series is recorded, because the others would push out what happened before.
 
 use std::collections::HashMap;
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_asks_for_votes_in_vain_is_recorded_once_in_each_term() {
+    fn a_node_that_gets_no_votes_is_recorded_once_in_each_term() {
         let (ongoing, now) = (Ongoing::default(), Instant::now());
         let continues = |term: u64, role: &str| {
             let pairs = [("term", Value::from(term)), ("role", Value::from(role))];

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::table::CLOSED;
-use crate::machine::fields::{MAX_COMMAND_BYTES, put_id, put_told_timeout, read_id, read_timeout};
+use crate::machine::fields::{
+    MAX_COMMAND_BYTES, put_capped_timeout, put_id, read_id, read_timeout,
+};
 use crate::model::{ByteReader, LogId, LogTime, Malformed, PutBytes};
 
 /// What is remembered of a session.
@@ -79,7 +81,7 @@ impl SessionState {
         out.put_u64_le(self.active_at.0);
         out.put_u64_le(self.lowest);
         out.put_u32_le(self.answers);
-        put_told_timeout(self.timeout, out);
+        put_capped_timeout(self.timeout, out);
     }
 
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<SessionState, Malformed> {

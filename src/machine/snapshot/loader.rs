@@ -50,7 +50,7 @@ enum ExpectedPart {
     #[default]
     Name,
     Head,
-    /// The permissions, the sessions with their answers, or a part of a later stage.
+    /// The permissions, the sessions with their answers, or any part that follows those.
     Sessions,
     /// Further parts of the machine, or the end.
     Machine,

@@ -216,7 +216,7 @@ impl Calls {
     }
 
     /// Calls a node at once where it was last reached, to learn whether its process has ended.
-    pub(crate) fn hurry(&mut self, callee: Callee, now: Time) {
+    pub(crate) fn call_urgently(&mut self, callee: Callee, now: Time) {
         if let Some(call) = self.calls.get_mut(&callee)
             && let (State::Due(_), Some(address)) = (call.state, call.reached_at)
             && now >= call.urgent_from
@@ -333,7 +333,7 @@ mod tests {
             calls.called(callee, ConnectionId(1));
             calls.accepted(callee, address);
             calls.ended(ConnectionId(1), now);
-            calls.hurry(callee, now);
+            calls.call_urgently(callee, now);
             assert_eq!(calls.due(now), is_urgent.then_some(callee));
             assert_eq!(calls.next_address(callee), is_urgent.then_some(address));
         }

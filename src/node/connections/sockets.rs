@@ -25,7 +25,7 @@ const GLANCE: Duration = Duration::from_millis(50);
 /// own queues, where urgent frames can overtake.
 const UNSENT_BYTES: u32 = 64 << 10;
 
-/// An idle connection is probed this many times within its patience.
+/// An idle connection is probed this many times within its `ack_timeout`.
 ///
 /// The count of lost probes that ends a connection, `TCP_KEEPCNT`, has no effect beside
 /// `TCP_USER_TIMEOUT`: the kernel ends an idle connection when a probe is due, the one before had no
@@ -35,8 +35,8 @@ const PROBES: u32 = 3;
 /// The shortest interval between probes: the kernel counts whole seconds.
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest patience, which leaves time for a second probe where the first one is lost.
-const SHORTEST_PATIENCE: Duration = Duration::from_millis(2500);
+/// The shortest timeout, which leaves time for a second probe where the first one is lost.
+const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Binds `addresses`, which all belong to one host name. No client can connect before [`listen`].
 ///
@@ -101,16 +101,16 @@ pub(crate) fn listen(bound: Vec<Socket>) -> Result<Vec<(TcpListener, SocketAddr)
 
 /// Looks up the addresses of this node's own host. The network of a machine that is booting may not
 /// be up yet, so the first failure is reported to `tell`, and the look-up is repeated for
-/// [`LOOK_UP_FOR`]. Returns `None` if `is_told_to_stop` ends the wait.
+/// [`LOOK_UP_FOR`]. Returns `None` if `is_stop_requested` ends the wait.
 pub(crate) fn look_up(
     address: &Address,
-    mut is_told_to_stop: impl FnMut() -> bool,
+    mut is_stop_requested: impl FnMut() -> bool,
     mut tell: impl FnMut(&io::Error),
 ) -> Result<Option<Vec<SocketAddr>>, io::Error> {
     if let Ok(ip) = address.host.parse::<IpAddr>() {
         return Ok(Some(vec![SocketAddr::new(ip, address.port)]));
     }
-    let (deadline, found) = (Instant::now() + LOOK_UP_FOR, looked_up(address.clone())?);
+    let (deadline, found) = (Instant::now() + LOOK_UP_FOR, spawn_lookup(address.clone())?);
     let mut last_error = None;
     loop {
         match found.recv_timeout(GLANCE) {
@@ -123,7 +123,7 @@ pub(crate) fn look_up(
             }
             Err(_) => {}
         }
-        if is_told_to_stop() {
+        if is_stop_requested() {
             return Ok(None);
         }
         if Instant::now() >= deadline {
@@ -134,7 +134,7 @@ pub(crate) fn look_up(
 
 /// Looks up a host on a thread of its own, since one look-up may block for long. Repeats it until
 /// it succeeds or the receiver is dropped.
-fn looked_up(address: Address) -> io::Result<Receiver<io::Result<Vec<SocketAddr>>>> {
+fn spawn_lookup(address: Address) -> io::Result<Receiver<io::Result<Vec<SocketAddr>>>> {
     let (sender, found) = channel();
     let look = move || loop {
         let result = resolve(&address);
@@ -163,22 +163,22 @@ fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Starts to connect. The socket becomes writable when it is connected or has failed.
-pub(crate) fn connect(address: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
+pub(crate) fn connect(address: SocketAddr, ack_timeout: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address)?;
-    prepare(&stream, patience)?;
+    prepare(&stream, ack_timeout)?;
     Ok(stream)
 }
 
-/// Sets the options of a connection. It ends if sent data stays unacknowledged for `patience`. An idle
+/// Sets the options of a connection. It ends if sent data stays unacknowledged for `ack_timeout`. An idle
 /// connection whose other side answers no probe ends about as soon.
-pub(crate) fn prepare(stream: &TcpStream, patience: Duration) -> io::Result<()> {
+pub(crate) fn prepare(stream: &TcpStream, ack_timeout: Duration) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
-    let patience = patience.max(SHORTEST_PATIENCE);
-    let interval = (patience / PROBES).max(SHORTEST_INTERVAL);
+    let ack_timeout = ack_timeout.max(MIN_ACK_TIMEOUT);
+    let interval = (ack_timeout / PROBES).max(SHORTEST_INTERVAL);
     let keepalive = TcpKeepalive::new().with_time(interval).with_interval(interval);
     socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(patience))?;
+    socket.set_tcp_user_timeout(Some(ack_timeout))?;
     socket.set_tcp_notsent_lowat(UNSENT_BYTES)
 }
 
@@ -239,11 +239,11 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let stream = super::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         for seconds in [2, 3, 5, 10, 30] {
-            let patience = Duration::from_secs(seconds);
-            prepare(&stream, patience).unwrap();
+            let ack_timeout = Duration::from_secs(seconds);
+            prepare(&stream, ack_timeout).unwrap();
             let (lost, silence) = until_given_up(&SockRef::from(&stream));
-            assert!(lost >= 2, "{lost} lost probes end it with a patience of {seconds} s");
-            assert!(silence <= patience * 3 / 2, "{silence:?} with a patience of {seconds} s");
+            assert!(lost >= 2, "{lost} lost probes end it with a timeout of {seconds} s");
+            assert!(silence <= ack_timeout * 3 / 2, "{silence:?} with a timeout of {seconds} s");
         }
     }
 }

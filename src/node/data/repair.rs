@@ -40,7 +40,7 @@ pub(crate) struct Repairing<'a> {
     pub(crate) machine: MachineType,
     pub(crate) directory: PathBuf,
     pub(crate) options: OpenOptions,
-    pub(crate) is_told_to_stop: &'a mut dyn FnMut() -> bool,
+    pub(crate) is_stop_requested: &'a mut dyn FnMut() -> bool,
 }
 
 impl Repairing<'_> {
@@ -96,7 +96,7 @@ impl Repairing<'_> {
                 journal.info("repair_waits", &reason);
                 told = reason;
             }
-            if (self.is_told_to_stop)() {
+            if (self.is_stop_requested)() {
                 return Err(Exit::Clean);
             }
             thread::sleep(PAUSE);

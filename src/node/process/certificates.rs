@@ -12,7 +12,7 @@ use crate::node::exit::Exit;
 use crate::tls::{CertificateName, Credentials, Files, Holder, Stamp};
 
 /// How often the node checks whether the files have changed.
-pub(super) const LOOK: Duration = Duration::from_secs(5);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Loads the files of node `me` of the cluster `name`. `None` if it doesn't use TLS.
 ///
@@ -51,7 +51,7 @@ pub(super) fn access(settings: &config::Tls, me: NodeId) -> Result<Access, Exit>
 type Loaded = Result<Option<Credentials>, String>;
 
 /// What a look at the files has found, if that is new.
-pub(super) type Look = Receiver<(Watched, Option<Loaded>)>;
+pub(super) type FileCheck = Receiver<(Watched, Option<Loaded>)>;
 
 /// Notices when the files change.
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ pub(super) struct Watched {
     seen: Stamp,
     /// Why the files with that stamp couldn't be loaded.
     pub(super) problem: Option<String>,
-    next_look: Time,
+    next_check: Time,
 }
 
 impl Watched {
@@ -72,25 +72,26 @@ impl Watched {
     pub(super) fn new(settings: config::Tls, me: NodeId, now: Time) -> Watched {
         let files = Files::of_node(&settings, me);
         let stamp = files.stamp();
-        let (loaded, seen, problem, next_look) = (stamp.clone(), stamp, None, now + LOOK);
-        Watched { settings, files, loaded, seen, problem, next_look }
+        let (loaded, seen, problem, next_check) =
+            (stamp.clone(), stamp, None, now + CHECK_INTERVAL);
+        Watched { settings, files, loaded, seen, problem, next_check }
     }
 
     /// Whether it is time for the next look.
     pub(super) fn is_due(&mut self, now: Time) -> bool {
-        let is_due = self.settings.mode != TlsMode::Off && now >= self.next_look;
+        let is_due = self.settings.mode != TlsMode::Off && now >= self.next_check;
         if is_due {
-            self.next_look = now + LOOK;
+            self.next_check = now + CHECK_INTERVAL;
         }
         is_due
     }
 
     /// Looks at the files on a thread of its own, and loads them if they have changed. If no thread
     /// can be started, the next look follows later.
-    pub(super) fn look(&self, name: String, me: NodeId) -> Option<Look> {
+    pub(super) fn spawn_check(&self, name: String, me: NodeId) -> Option<FileCheck> {
         let (sender, found) = channel();
         let mut watched = self.clone();
-        let look = move || {
+        let check = move || {
             let is_changed = watched.has_changed();
             let loaded = is_changed.then(|| {
                 load(&watched.settings, &name, me)
@@ -100,7 +101,7 @@ impl Watched {
             // After a reload, nobody waits for this any more.
             let _ = sender.send((watched, news));
         };
-        let thread = thread::Builder::new().name("certificates".to_owned()).spawn(look);
+        let thread = thread::Builder::new().name("certificates".to_owned()).spawn(check);
         thread.is_ok().then_some(found)
     }
 
@@ -142,7 +143,7 @@ mod tests {
         let mut settings = config::Tls::default();
         (settings.mode, settings.directory) = (TlsMode::Allow, directory.path().to_owned());
         let mut watched = Watched::new(settings, NodeId::new(1).unwrap(), Time::ZERO);
-        assert!(!watched.is_due(Time::ZERO) && watched.is_due(Time::ZERO + LOOK));
+        assert!(!watched.is_due(Time::ZERO) && watched.is_due(Time::ZERO + CHECK_INTERVAL));
         assert!(!watched.has_changed());
         fs::write(directory.path().join("node-1.pem"), "new").unwrap();
         assert!(!watched.has_changed(), "the key may follow");

@@ -36,7 +36,7 @@ impl DirectoryWatch {
         let (report, findings) = channel();
         let (keep_running, stop) = channel();
         let directory = directory.to_owned();
-        let mut look = move || {
+        let mut check = move || {
             let finding = match presence.find_missing() {
                 Some(path) => Ok(Finding::Missing { path, is_replaced: holds_data(&directory) }),
                 None => SetAside::list(&RealDisk, &directory).map(Finding::SetAside),
@@ -44,10 +44,10 @@ impl DirectoryWatch {
             // The next write reports a disk that has failed, and sending fails only if the node has stopped.
             let _ = finding.map(|finding| report.send(finding));
         };
-        look();
+        check();
         let watch = move || {
             while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                look();
+                check();
             }
         };
         let started = thread::Builder::new().name("raft-directory".to_owned()).spawn(watch);

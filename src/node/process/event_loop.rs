@@ -17,7 +17,7 @@ use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::certificates::{self, LOOK, Look, Watched};
+use super::certificates::{self, CHECK_INTERVAL, FileCheck, Watched};
 use super::descriptors::bound_clients;
 use super::directory_watch::DirectoryWatch;
 use super::signals::Signals;
@@ -58,7 +58,7 @@ pub(super) struct Reload {
     pub(super) nodes_here: u64,
     pub(super) tls: Watched,
     /// The thread that is looking at the files of `tls`, if there is one.
-    pub(super) look: Option<Look>,
+    pub(super) file_check: Option<FileCheck>,
 }
 
 pub(super) struct EventLoop {
@@ -78,9 +78,9 @@ pub(super) struct Parts {
     memory: MemoryWatch,
     manager: ServiceManager,
     /// The role and the term that the service manager knows.
-    told: Option<(&'static str, Term)>,
+    notified_role: Option<(&'static str, Term)>,
     /// The last applied entry that an embedding program knows.
-    told_applied: Index,
+    notified_applied: Index,
     /// Whether standard error is a terminal.
     is_terminal: bool,
 }
@@ -133,8 +133,8 @@ pub(super) fn parts(
         reload,
         memory,
         manager,
-        told: None,
-        told_applied: Index::ZERO,
+        notified_role: None,
+        notified_applied: Index::ZERO,
         is_terminal,
     };
     Ok((parts, system))
@@ -145,7 +145,7 @@ impl EventLoop {
     pub(super) fn run(mut self) -> Exit {
         let mut events = Events::with_capacity(EVENTS);
         self.parts.manager.ready();
-        self.tell_manager();
+        self.notify_manager();
         // Signals that came during the start may have been read already, and then cause no event.
         let mut result = self.take_signals();
         let exit = loop {
@@ -158,7 +158,7 @@ impl EventLoop {
         };
         let (_, term) = self.server.journal.role_and_term();
         let leads = false;
-        self.parts.signals.tell_role(leads, term);
+        self.parts.signals.notify_role(leads, term);
         self.server.say_goodbye(&exit);
         if self.parts.signals.owns_process() {
             match exit {
@@ -190,11 +190,13 @@ impl EventLoop {
 
     /// Waits until an event arrives or a deadline is due, and lets the server handle it.
     fn turn(&mut self, events: &mut Events) -> Result<(), Exit> {
-        let look = (self.parts.reload.tls.settings.mode != TlsMode::Off).then_some(LOOK);
+        let file_check =
+            (self.parts.reload.tls.settings.mode != TlsMode::Off).then_some(CHECK_INTERVAL);
         let http = self.parts.http.timeout(self.server.now);
         // A pause is noticed only if it lasts beyond the wait. One that can cost a leader must be.
         let awake = Some(self.server.config.cluster.election_timeout / 4);
-        let timeouts = [self.server.timeout(), look, http, awake, self.parts.manager.patience()];
+        let timeouts =
+            [self.server.timeout(), file_check, http, awake, self.parts.manager.max_wait()];
         let timeout = timeouts.into_iter().flatten().min();
         if let Err(error) = self.parts.poll.poll(events, timeout)
             && error.kind() != io::ErrorKind::Interrupted
@@ -224,11 +226,11 @@ impl EventLoop {
         while let Ok(report) = self.parts.reports.try_recv() {
             self.server.take_report(report)?;
         }
-        if let Some(taken) = self.parts.memory.look(self.server.now) {
+        if let Some(taken) = self.parts.memory.sample(self.server.now) {
             self.server.note_memory(taken);
         }
         self.server.end_turn()?;
-        self.tell_applied();
+        self.notify_applied();
         let server = &self.server;
         let view = || server.view(self.parts.signals.own_metrics());
         self.parts.http.turn(server.now, |question| {
@@ -236,27 +238,27 @@ impl EventLoop {
                 server.driver().and_then(Driver::replay).map(|replay| replay.to_string());
             http::answer(question, progress.as_deref(), || server.unready(), view)
         });
-        self.parts.signals.tell_metrics(|| http::metrics_page(&view()));
+        self.parts.signals.provide_metrics(|| http::metrics_page(&view()));
         self.watch_certificates();
-        self.tell_manager();
+        self.notify_manager();
         Ok(())
     }
 
-    fn tell_applied(&mut self) {
+    fn notify_applied(&mut self) {
         let Some(driver) = self.server.driver() else { return };
         let applied = driver.state().applied().index;
-        if self.parts.told_applied < applied {
-            self.parts.told_applied = applied;
-            self.parts.signals.tell_applied(applied);
+        if self.parts.notified_applied < applied {
+            self.parts.notified_applied = applied;
+            self.parts.signals.notify_applied(applied);
         }
     }
 
     /// Tells the service manager that the event loop runs, and the node's role when it changes.
-    fn tell_manager(&mut self) {
+    fn notify_manager(&mut self) {
         let manager = &mut self.parts.manager;
         let (role, term) = self.server.journal.role_and_term();
-        if self.parts.told.replace((role, term)) != Some((role, term)) {
-            self.parts.signals.tell_role(role == "leader", term);
+        if self.parts.notified_role.replace((role, term)) != Some((role, term)) {
+            self.parts.signals.notify_role(role == "leader", term);
             // A node that restores a backup stores all of it on the event loop when its cluster
             // forms. The watchdog must not interrupt that.
             manager.watch(self.server.driver().is_some());
@@ -336,18 +338,18 @@ impl EventLoop {
             self.server.set_priority(priority);
             self.server.set_tls(watched.settings.mode, credentials);
             self.server.note_unloaded_certificates(None);
-            (self.parts.reload.tls, self.parts.reload.look) = (watched, None);
+            (self.parts.reload.tls, self.parts.reload.file_check) = (watched, None);
         }
     }
 
     /// Warns if the node's certificate ends soon, and loads the files of TLS again if they have
     /// changed. A thread does the reading, since the event loop never waits for a disk.
     fn watch_certificates(&mut self) {
-        let Reload { me, tls, look, .. } = &mut self.parts.reload;
-        if let Some(found) = look.as_ref().map(Receiver::try_recv)
+        let Reload { me, tls, file_check, .. } = &mut self.parts.reload;
+        if let Some(found) = file_check.as_ref().map(Receiver::try_recv)
             && !matches!(found, Err(TryRecvError::Empty))
         {
-            *look = None;
+            *file_check = None;
             // The thread may have failed; then the next look follows.
             let Ok((watched, loaded)) = found else { return };
             *tls = watched;
@@ -362,8 +364,8 @@ impl EventLoop {
                 }
             }
             self.server.note_unloaded_certificates(tls.problem.clone());
-        } else if look.is_none() && tls.is_due(self.server.now) {
-            *look = tls.look(self.server.config.cluster.name.clone(), *me);
+        } else if file_check.is_none() && tls.is_due(self.server.now) {
+            *file_check = tls.spawn_check(self.server.config.cluster.name.clone(), *me);
             self.server.watch_certificate();
         }
     }
@@ -434,8 +436,8 @@ impl Outside for System {
         look_up(callee, address, &self.mailbox)
     }
 
-    fn connect(&mut self, address: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
-        sockets::connect(address, patience)
+    fn connect(&mut self, address: SocketAddr, ack_timeout: Duration) -> io::Result<TcpStream> {
+        sockets::connect(address, ack_timeout)
     }
 
     fn has_connected(&mut self, stream: &TcpStream) -> io::Result<bool> {
@@ -458,8 +460,8 @@ impl Outside for System {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
-    fn prepare(&mut self, stream: &TcpStream, patience: Duration) -> io::Result<()> {
-        sockets::prepare(stream, patience)
+    fn prepare(&mut self, stream: &TcpStream, ack_timeout: Duration) -> io::Result<()> {
+        sockets::prepare(stream, ack_timeout)
     }
 
     fn register(&mut self, stream: &mut TcpStream, id: ConnectionId) -> io::Result<()> {

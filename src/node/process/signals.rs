@@ -68,14 +68,14 @@ impl Signals {
     }
 
     /// Tells the program around an embedded node whether it leads.
-    pub(super) fn tell_role(&mut self, leads: bool, term: Term) {
+    pub(super) fn notify_role(&mut self, leads: bool, term: Term) {
         if let Source::Embedded { hooks, .. } = &mut self.source {
             (hooks.on_leadership)(leads, term);
         }
     }
 
     /// Tells that program that further entries are applied.
-    pub(super) fn tell_applied(&mut self, index: Index) {
+    pub(super) fn notify_applied(&mut self, index: Index) {
         if let Source::Embedded { hooks, .. } = &mut self.source {
             (hooks.on_applied)(index);
         }
@@ -90,7 +90,7 @@ impl Signals {
     }
 
     /// Gives the program around an embedded node the metrics, if it has asked for them.
-    pub(super) fn tell_metrics(&self, make_page: impl FnOnce() -> String) {
+    pub(super) fn provide_metrics(&self, make_page: impl FnOnce() -> String) {
         let Source::Embedded { metrics_requests, .. } = &self.source else { return };
         // Collected first, so that a caller who asks again at once can't hold up the turn.
         let requests: Vec<Sender<String>> = metrics_requests.try_iter().collect();

@@ -271,7 +271,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
         http: start.http,
         nodes_here: start.nodes_here,
         tls: watched,
-        look: None,
+        file_check: None,
     };
     let listeners = (listeners, http);
     let (parts, system) =
@@ -406,7 +406,7 @@ fn open_or_repair(
             machine: start.machine.clone(),
             directory: whole_directory(&start.config, node),
             options: options(&start.config, node, (rand::random(), rand::random())),
-            is_told_to_stop: &mut || {
+            is_stop_requested: &mut || {
                 // Sends again what the service manager had no room for.
                 manager.feed();
                 signals.has_stop_signal()

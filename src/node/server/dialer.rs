@@ -108,7 +108,7 @@ impl<O: Outside> Server<O> {
     /// its port is closed.
     pub(super) fn call_lost_leader(&mut self, member: Member) {
         if self.driver().is_some_and(|driver| driver.raft().term_and_leader().1 == Some(member)) {
-            self.calls.hurry(Callee::Node(member.id), self.now);
+            self.calls.call_urgently(Callee::Node(member.id), self.now);
         }
     }
 

@@ -109,7 +109,7 @@ impl Client {
     fn exchange(&mut self, call: &Call) -> Event {
         let mut open = self.open.take().expect("it is connected");
         self.last_id += 1;
-        call.gather(&mut open.channel, self.last_id);
+        call.write_request(&mut open.channel, self.last_id);
         loop {
             match open.next_event() {
                 Ok(ChannelEvent::Reply(reply)) if reply.id == self.last_id => {

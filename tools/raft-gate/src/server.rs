@@ -1,6 +1,6 @@
 //! The event loop: sockets of clients, connections to the cluster, signals and the clock.
 
-mod farewell;
+mod drain;
 mod listener;
 mod polls;
 mod stopping;
@@ -105,7 +105,7 @@ pub(crate) struct Server {
     restarting: Option<Time>,
     /// Since when the gate ends its connections, for a shutdown or a restart.
     stopping: Option<Time>,
-    /// The connections that have ended during shutdown. [`farewell`] closes them.
+    /// The connections that have ended during shutdown. [`drain`] closes them.
     finished: Vec<socket2::Socket>,
 }
 
@@ -167,7 +167,7 @@ impl Server {
         while !self.has_stopped() {
             self.manager.feed();
             // The loop must wake up in time to feed the watchdog of systemd.
-            let timeout = self.manager.patience().into_iter().fold(self.timeout(), Duration::min);
+            let timeout = self.manager.max_wait().into_iter().fold(self.timeout(), Duration::min);
             let waited = self.polls.wait(&mut events, timeout, self.upstreams.carry_many());
             waited.map_err(|error| Exit::System { what: "to wait for events", error })?;
             let now = now();
@@ -451,14 +451,14 @@ impl Server {
         for number in 0..UPSTREAMS {
             let deadline = self.upstreams.get_mut(number).deadline();
             if deadline.is_some_and(|deadline| deadline <= now.time) {
-                self.with_upstream(number, now, Upstream::time_passed);
+                self.with_upstream(number, now, Upstream::handle_timeout);
             }
         }
     }
 
     fn check_clients(&mut self, now: Time) {
-        let patience = self.gate.timeout() * STUCK_TIMEOUTS;
-        let is_stuck = |since| now.since(since) >= patience;
+        let stuck_after = self.gate.timeout() * STUCK_TIMEOUTS;
+        let is_stuck = |since| now.since(since) >= stuck_after;
         for place in 0..self.sockets.len() {
             let Some(socket) = &self.sockets[place] else { continue };
             if socket.blocked_since.is_some_and(is_stuck) {

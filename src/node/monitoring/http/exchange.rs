@@ -10,7 +10,7 @@ use super::request::{HEAD_BYTES, Page, Response, is_head, parse};
 use crate::model::Time;
 
 /// How long a connection may take from its beginning to its end.
-const PATIENCE: Duration = Duration::from_secs(5);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most bytes that are read and discarded after the response.
 const DROPPED_BYTES: usize = 64 << 10;
@@ -41,12 +41,12 @@ impl Exchange {
     /// A connection that was accepted at `now`. Its request may have arrived already.
     pub(super) fn new(stream: TcpStream, now: Time) -> Exchange {
         let state = ExchangeState::Reading(Vec::new());
-        Exchange { stream, until: now + PATIENCE, is_ready: true, state }
+        Exchange { stream, until: now + EXCHANGE_TIMEOUT, is_ready: true, state }
     }
 
     /// The same connection, whose time begins again at `now`.
     pub(super) fn renewed(self, now: Time) -> Exchange {
-        Exchange { until: now + PATIENCE, is_ready: true, ..self }
+        Exchange { until: now + EXCHANGE_TIMEOUT, is_ready: true, ..self }
     }
 
     /// Reads and writes until the socket would block or the connection ends. `answer` is called once at most.

@@ -10,7 +10,7 @@ use super::request::StatusCode;
 use super::*;
 
 /// How long anything here may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Port {
     poll: Poll,
@@ -57,7 +57,7 @@ impl Port {
     fn response(&mut self, client: &mut TcpStream) -> String {
         let (mut received, begun) = (Vec::new(), Instant::now());
         loop {
-            assert!(begun.elapsed() < PATIENCE, "{:?}", String::from_utf8_lossy(&received));
+            assert!(begun.elapsed() < EXCHANGE_TIMEOUT, "{:?}", String::from_utf8_lossy(&received));
             self.turn();
             self.now = self.now + PAUSE;
             match client.read_to_end(&mut received) {
@@ -122,7 +122,7 @@ fn requests_take_turns_however_many_there_are() {
     let mut clients: Vec<TcpStream> = (0..4).map(|_| port.ask(REQUEST)).collect();
     let begun = Instant::now();
     while port.answers == 0 {
-        assert!(begun.elapsed() < PATIENCE);
+        assert!(begun.elapsed() < EXCHANGE_TIMEOUT);
         port.turn();
         port.now = port.now + PAUSE;
     }

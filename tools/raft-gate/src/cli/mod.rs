@@ -96,7 +96,7 @@ fn carry_out(arguments: &Arguments, inherited: Inherited, lines: &Lines) -> Resu
             format: arguments.log_format,
             filter: arguments.log.as_ref(),
             level: LevelFilter::Info,
-            is_calm: false,
+            is_terse: false,
         },
     );
     let why = match serve(arguments, (loaded.as_ref(), file), inherited, signals) {

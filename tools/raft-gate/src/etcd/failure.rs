@@ -10,7 +10,7 @@ use raft_node::kv::CommandRefusal;
 use raft_node::wire::{HelloRefusal, RefusalCode};
 
 use super::api::{Call, User};
-use super::seldom::Seldom;
+use super::log_rate_limit::LogRateLimit;
 
 /// The pause before a request is repeated. Most have already waited for their timeout by then.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -67,7 +67,7 @@ impl Call {
         let reason = failure.to_string();
         if failure.is_by_unknown_user() {
             // The client learns no reason, and the operator needs one.
-            static CERTIFICATE_DENIED: Seldom = Seldom::new();
+            static CERTIFICATE_DENIED: LogRateLimit = LogRateLimit::new();
             if CERTIFICATE_DENIED.take_turn() {
                 log::warn!(user = &**user, reason; "certificate_denied");
             }

@@ -22,7 +22,7 @@ pub(super) const NO_TERM: u64 = 0;
 #[derive(Default)]
 pub(super) struct Terms {
     /// The highest term that was told, and of which cluster.
-    told: AtomicU64,
+    highest: AtomicU64,
     cluster_id: AtomicU64,
     /// When the gate last began to ask for the term, and the result.
     confirmed: Mutex<Option<(Instant, Option<u64>)>>,
@@ -31,18 +31,18 @@ pub(super) struct Terms {
 impl Terms {
     /// The term to tell. A repeated change is answered with the entry that made it, perhaps in an earlier
     /// term than other answers have had.
-    fn tell(&self, cluster_id: u64, term: u64) -> u64 {
+    fn monotonic(&self, cluster_id: u64, term: u64) -> u64 {
         // A cluster that was restored or begun anew counts its terms from the start.
         if self.cluster_id.load(Ordering::Acquire) != cluster_id {
-            self.told.store(NO_TERM, Ordering::Release);
+            self.highest.store(NO_TERM, Ordering::Release);
             self.cluster_id.store(cluster_id, Ordering::Release);
         }
         // The term rarely rises, and a load doesn't contend with the other threads.
-        let told = self.told.load(Ordering::Acquire);
-        if told >= term {
-            return told;
+        let highest = self.highest.load(Ordering::Acquire);
+        if highest >= term {
+            return highest;
         }
-        let before = self.told.fetch_max(term, Ordering::AcqRel);
+        let before = self.highest.fetch_max(term, Ordering::AcqRel);
         before.max(term)
     }
 }
@@ -54,7 +54,8 @@ impl Call {
     pub(super) fn header(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
         let api = &self.api;
         let cluster_id = api.cluster.id();
-        let raft_term = if term == NO_TERM { NO_TERM } else { api.terms.tell(cluster_id, term) };
+        let raft_term =
+            if term == NO_TERM { NO_TERM } else { api.terms.monotonic(cluster_id, term) };
         let member_id = api.members.own_id(&self.reached);
         Some(ResponseHeader { cluster_id, member_id, revision, raft_term })
     }

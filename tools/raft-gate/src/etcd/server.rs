@@ -31,9 +31,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::api::{Api, Protocol};
+use super::log_rate_limit::LogRateLimit;
 use super::metrics::Metrics;
 use super::quota::{Permit, Quota};
-use super::seldom::Seldom;
 use crate::cluster::Cluster;
 use crate::exit::Exit;
 
@@ -68,7 +68,7 @@ const MAX_RANGES_IN_PARTS: usize = 64;
 const MAX_READ_AHEAD_BYTES: usize = 128 << 20;
 
 /// The time for a client to send a request or to read an answer, unless ten timeouts are shorter.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the head of a watch in JSON waits for the cluster, unless the timeout is shorter.
 const HEAD_TIME: Duration = Duration::from_millis(2400);
@@ -91,7 +91,7 @@ struct Shared {
     certificate: Option<ServerCertificate>,
     api: Arc<Api>,
     metrics: Arc<Metrics>,
-    patience: Duration,
+    client_timeout: Duration,
     head_time: Duration,
     /// The connections beyond the limit that are being told so.
     refusals: Arc<Quota>,
@@ -101,8 +101,8 @@ struct Shared {
     ranges_in_parts: Arc<Quota>,
     read_ahead_bytes: Arc<Quota>,
     is_stopping: watch::Sender<bool>,
-    handshake_failed: Seldom,
-    connection_failed: Seldom,
+    handshake_failed: LogRateLimit,
+    connection_failed: LogRateLimit,
 }
 
 impl Etcd {
@@ -127,7 +127,7 @@ impl Etcd {
             certificate,
             metrics: Arc::new(Metrics::new(Quota::new(connections as usize), Arc::clone(&api))),
             api,
-            patience: PATIENCE.min(settings.timeout * 10),
+            client_timeout: CLIENT_TIMEOUT.min(settings.timeout * 10),
             head_time: HEAD_TIME.min(settings.timeout),
             refusals: Quota::new(MAX_REFUSED),
             call_bytes: Quota::new(MAX_CALL_BYTES),
@@ -136,8 +136,8 @@ impl Etcd {
             ranges_in_parts: Quota::new(MAX_RANGES_IN_PARTS),
             read_ahead_bytes: Quota::new(MAX_READ_AHEAD_BYTES),
             is_stopping: watch::Sender::new(false),
-            handshake_failed: Seldom::new(),
-            connection_failed: Seldom::new(),
+            handshake_failed: LogRateLimit::new(),
+            connection_failed: LogRateLimit::new(),
         });
         let acceptor = tokio::spawn(Arc::clone(&shared).accept(listener, threads.clone()));
         Ok(Etcd { shared, acceptor })

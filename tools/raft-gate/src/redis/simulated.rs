@@ -242,7 +242,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         for number in 0..UPSTREAMS {
             let deadline = self.upstreams.get_mut(number).deadline();
             if deadline.is_some_and(|deadline| deadline <= now.time) {
-                self.with_upstream(number, now, Upstream::time_passed);
+                self.with_upstream(number, now, Upstream::handle_timeout);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_node::daemon::ONE_REQUEST;
 use raft_node::model::Time;
 
-use super::{Listener, Server, farewell, now};
+use super::{Listener, Server, drain, now};
 use crate::cluster;
 use crate::etcd::Etcd;
 use crate::exit::Exit;
@@ -107,7 +107,7 @@ impl Server {
 
     /// Cleans up after the event loop. Returns the restart, if that has ended it.
     pub(super) fn finish(mut self) -> Result<Option<Restart>, Exit> {
-        farewell::hear_out(std::mem::take(&mut self.finished));
+        drain::discard_input(std::mem::take(&mut self.finished));
         self.close_sessions()?;
         // After a shutdown none is left.
         self.listeners.iter_mut().for_each(Listener::keep_file);

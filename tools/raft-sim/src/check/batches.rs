@@ -52,7 +52,7 @@ pub(crate) struct Batches {
     /// The same record for the workers that send etcd's calls.
     pub(crate) revisions: Revisions,
     /// The answers, by the entry that each is about.
-    told: BTreeMap<Index, Vec<RedisObservation>>,
+    observations: BTreeMap<Index, Vec<RedisObservation>>,
 }
 
 /// The state of a replay.
@@ -64,13 +64,13 @@ struct Replay {
 }
 
 impl Batches {
-    pub(crate) fn tell(&mut self, index: Index, told: RedisObservation) {
-        self.told.entry(index).or_default().push(told);
+    pub(crate) fn record(&mut self, index: Index, observation: RedisObservation) {
+        self.observations.entry(index).or_default().push(observation);
     }
 
     /// The last entry that a worker was told of.
     pub(crate) fn latest(&self) -> Index {
-        self.told.keys().next_back().copied().unwrap_or_default()
+        self.observations.keys().next_back().copied().unwrap_or_default()
     }
 
     /// Replays the committed entries, which are given in order, and describes the first difference.
@@ -100,28 +100,30 @@ impl Batches {
             Some(batch) => self.execute(replay, &batch)?,
             None => None,
         };
-        self.told.get(&index).into_iter().flatten().try_for_each(|told| match told {
-            RedisObservation::Executed(id, outcomes) => match &executed {
-                Some((executed_id, expected)) if executed_id == id => {
-                    same("the reply", outcomes, expected)
+        self.observations.get(&index).into_iter().flatten().try_for_each(|observation| {
+            match observation {
+                RedisObservation::Executed(id, outcomes) => match &executed {
+                    Some((executed_id, expected)) if executed_id == id => {
+                        same("the reply", outcomes, expected)
+                    }
+                    _ => Err(format!("it is said to have executed {}, and hasn't", name(id))),
+                },
+                RedisObservation::Incremented(value) if Some(*value) == count => Ok(()),
+                RedisObservation::Incremented(value) => {
+                    Err(format!("an increment gives {value}, and the model {count:?}"))
                 }
-                _ => Err(format!("it is said to have executed {}, and hasn't", name(id))),
-            },
-            RedisObservation::Incremented(value) if Some(*value) == count => Ok(()),
-            RedisObservation::Incremented(value) => {
-                Err(format!("an increment gives {value}, and the model {count:?}"))
+                RedisObservation::Read(calls, time, outcomes) => {
+                    // A read has a log time of its own, by which more keys may have expired. That must not affect
+                    // the replay of later entries, so the read runs on a copy.
+                    let mut keys = replay.keys.clone();
+                    keys.advance(index, *time);
+                    same("a read", outcomes, &first_outcomes(&mut keys, calls, outcomes.len()))
+                }
+                RedisObservation::NotWoken(key) if replay.keys.has(key) => {
+                    Err(format!("{key:?} has a job, and the client that waits for it isn't woken"))
+                }
+                RedisObservation::NotWoken(_) => Ok(()),
             }
-            RedisObservation::Read(calls, time, outcomes) => {
-                // A read has a log time of its own, by which more keys may have expired. That must not affect
-                // the replay of later entries, so the read runs on a copy.
-                let mut keys = replay.keys.clone();
-                keys.advance(index, *time);
-                same("a read", outcomes, &first_outcomes(&mut keys, calls, outcomes.len()))
-            }
-            RedisObservation::NotWoken(key) if replay.keys.has(key) => {
-                Err(format!("{key:?} has a job, and the client that waits for it isn't woken"))
-            }
-            RedisObservation::NotWoken(_) => Ok(()),
         })
     }
 

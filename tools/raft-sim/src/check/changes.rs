@@ -26,7 +26,7 @@ pub(super) struct Done {
     pub(super) ended_us: u64,
     /// Absent if the state machine refused the change: then no answer names an entry.
     pub(super) at: Option<LogId>,
-    pub(super) told: WriteResult,
+    pub(super) result: WriteResult,
 }
 
 /// The state of some keys that a client has read.
@@ -52,9 +52,9 @@ pub(super) fn changes(history: &History, report: &mut CheckReport) -> Vec<Change
         let Asked::Change { key, change, number } = operation.asked else { continue };
         let done = match operation.outcome {
             Completion::Unknown => None,
-            Completion::Done { at, told } => {
+            Completion::Done { at, result } => {
                 let ended_us = operation.ended_us.expect("what is done has returned");
-                Some(Done { ended_us, at, told })
+                Some(Done { ended_us, at, result })
             }
             Completion::Refused | Completion::Seen { .. } | Completion::Absurd(_) => continue,
         };
@@ -75,7 +75,7 @@ pub(super) fn changes(history: &History, report: &mut CheckReport) -> Vec<Change
             continue;
         }
         match (first.done, done) {
-            (Some(one), Some(other)) if (one.at, one.told) != (other.at, other.told) => {
+            (Some(one), Some(other)) if (one.at, one.result) != (other.at, other.result) => {
                 let text = "one number was answered in two ways";
                 report.found(history, Check::Numbers, Some(key), text, &[first.place, place]);
             }

@@ -64,7 +64,7 @@ pub(super) struct Doubt {
 pub(super) struct Refused {
     pub(super) place: usize,
     pub(super) change: Change,
-    pub(super) told: WriteResult,
+    pub(super) result: WriteResult,
     pub(super) called_us: u64,
     pub(super) ended_us: u64,
     /// The index of its entry is higher than this.
@@ -150,9 +150,9 @@ impl Event {
     /// The state after this event, or `None` if the event is impossible after `state`.
     pub(super) fn after(&self, state: Option<Stood>) -> Option<Option<Stood>> {
         match &self.what {
-            What::Change(change, told) => {
-                model::after(state.map(|stood| stood.held), *change, *told)?;
-                match told {
+            What::Change(change, result) => {
+                model::after(state.map(|stood| stood.held), *change, *result)?;
+                match result {
                     WriteResult::NotSwapped(sight) if !shows(*sight, state) => None,
                     _ => Some(next(state, *change, self.index).unwrap_or(state)),
                 }
@@ -173,7 +173,7 @@ impl Event {
     /// What changes with unknown outcome must achieve to make this event possible.
     pub(super) const fn needs(&self) -> Needs {
         match &self.what {
-            What::Change(_, told) => match told {
+            What::Change(_, result) => match result {
                 WriteResult::Put { version }
                 | WriteResult::Swapped { version }
                 | WriteResult::Incremented { version, .. } => Needs::version_before(*version),
@@ -214,12 +214,12 @@ impl Event {
     /// Why this event is impossible after this state.
     pub(super) fn fault(&self, state: Option<Stood>) -> &'static str {
         let had = state.map_or(0, |stood| stood.held.version);
-        let told = match &self.what {
-            What::Change(_, told) => told,
+        let result = match &self.what {
+            What::Change(_, result) => result,
             What::Wrote { .. } => return "no change wrote the value that was read",
             What::Seen(sight) => return sight_fault(*sight, state, self.index),
         };
-        match *told {
+        match *result {
             WriteResult::Put { version }
             | WriteResult::Swapped { version }
             | WriteResult::Incremented { version, .. }

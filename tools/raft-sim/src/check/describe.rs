@@ -72,15 +72,15 @@ impl History {
             Completion::Unknown => "outcome unknown".to_owned(),
             Completion::Refused => "refused".to_owned(),
             Completion::Absurd(answer) => answer.clone(),
-            Completion::Done { at, told } => {
+            Completion::Done { at, result } => {
                 let at = at.map_or_else(String::new, |at| format!(", entry {at}"));
-                let told = match told {
+                let result = match result {
                     WriteResult::NotSwapped(sight) => {
                         format!("not swapped, {}", self.sight(*sight))
                     }
-                    told => format!("{told:?}"),
+                    result => format!("{result:?}"),
                 };
-                format!("{told}{at}")
+                format!("{result}{at}")
             }
             Completion::Seen { index, sights, .. } => {
                 let sights: Vec<String> = sights

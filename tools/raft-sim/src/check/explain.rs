@@ -348,7 +348,7 @@ impl Search<'_> {
         for (number, refused) in self.courses[at.course].refused.iter().enumerate() {
             let which = Which::Refused(number);
             let is_left = !self.is_placed(at.course, which);
-            if is_left && model::after(held, refused.change, refused.told).is_some() {
+            if is_left && model::after(held, refused.change, refused.result).is_some() {
                 let indexes = self.free(at, which, limit.min(refused.ceiling));
                 choices.extend(indexes.into_iter().map(|index| Choice::Refuses { number, index }));
             }

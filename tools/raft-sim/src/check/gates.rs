@@ -180,8 +180,8 @@ impl GateHistory {
     }
 
     /// The highest value of a counter that any client was told.
-    pub(crate) const fn highest_told(&self, counter: Counter) -> u64 {
-        self.counters[counter as usize].highest_told
+    pub(crate) const fn highest_observed(&self, counter: Counter) -> u64 {
+        self.counters[counter as usize].highest_observed
     }
 
     /// Records that a client sends an operation. The client keeps the result for [`GateHistory::end`].
@@ -193,7 +193,7 @@ impl GateHistory {
             self.queues[queue].waiting += 1;
         }
         self.note_write(operation, Write::Possible);
-        let known = |counter| self.highest_told(counter);
+        let known = |counter| self.highest_observed(counter);
         Begun { operation, at: now, known_count: operation.counter().map_or(0, known) }
     }
 
@@ -312,7 +312,7 @@ impl GateHistory {
         for counter in Counter::ALL {
             let count = ending.counts[counter as usize];
             let counts = &self.counters[counter as usize];
-            let checked = counts.check_bounds(count, counts.highest_told);
+            let checked = counts.check_bounds(count, counts.highest_observed);
             checked.map_err(|why| format!("the counter {counter:?} ends at {count}, but {why}"))?;
         }
         for (queue, key) in QUEUES.iter().enumerate() {

@@ -148,7 +148,7 @@ pub(super) enum Completion {
     Refused,
     /// The result of a change. `at` is absent if the state machine refused the change: then no
     /// answer names an entry.
-    Done { at: Option<LogId>, told: WriteResult },
+    Done { at: Option<LogId>, result: WriteResult },
     /// A read showed the state at this index.
     Seen { index: Index, sights: Vec<(Key, Sight)>, end: End },
     /// The answer doesn't belong to the request.
@@ -232,8 +232,8 @@ impl History {
     /// A change was applied by the entry `at`.
     pub fn done(&mut self, call: Call, time_us: u64, at: LogId, answer: &Answer<'_>) {
         let asked = &self.operations[call.place()].asked;
-        let outcome = match self.told(asked.clone(), answer) {
-            Some(told) => Completion::Done { at: Some(at), told },
+        let outcome = match self.result(asked.clone(), answer) {
+            Some(result) => Completion::Done { at: Some(at), result },
             None => Completion::Absurd(format!("{answer:?}")),
         };
         self.end(call, time_us, outcome);
@@ -273,9 +273,9 @@ impl History {
     pub fn refused(&mut self, call: Call, time_us: u64, why: Option<Refusal>) {
         let outcome = match why {
             Some(Refusal::NotANumber) => {
-                Completion::Done { at: None, told: WriteResult::NotANumber }
+                Completion::Done { at: None, result: WriteResult::NotANumber }
             }
-            Some(Refusal::Overflow) => Completion::Done { at: None, told: WriteResult::Overflow },
+            Some(Refusal::Overflow) => Completion::Done { at: None, result: WriteResult::Overflow },
             _ => Completion::Refused,
         };
         self.end(call, time_us, outcome);
@@ -367,7 +367,7 @@ impl History {
         }
     }
 
-    fn told(&mut self, asked: Asked, answer: &Answer<'_>) -> Option<WriteResult> {
+    fn result(&mut self, asked: Asked, answer: &Answer<'_>) -> Option<WriteResult> {
         let Asked::Change { change, .. } = asked else { return None };
         Some(match (change, answer) {
             (Change::Put(_), Answer::Put { version }) => WriteResult::Put { version: *version },

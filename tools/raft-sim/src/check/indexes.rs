@@ -41,7 +41,7 @@ pub(super) fn check(
     let mut entries = Entries::new(history);
     entries.take_changes(changes, report);
     for changed in changes {
-        if let Some(WriteResult::NotSwapped(sight)) = changed.done.map(|done| done.told) {
+        if let Some(WriteResult::NotSwapped(sight)) = changed.done.map(|done| done.result) {
             entries.take_sight(changed.key, sight, changed.place, report);
         }
     }
@@ -91,10 +91,10 @@ impl<'a> Entries<'a> {
     fn take_changes(&mut self, changes: &[Changed], report: &mut CheckReport) {
         let mut ids: Vec<(LogId, usize)> = Vec::new();
         for changed in changes {
-            let Some(Done { at: Some(at), told, .. }) = changed.done else { continue };
+            let Some(Done { at: Some(at), result, .. }) = changed.done else { continue };
             let (key, place) = (changed.key, changed.place);
             ids.push((at, place));
-            let left = match (told, changed.change) {
+            let left = match (result, changed.change) {
                 (WriteResult::Put { version }, Change::Put(content)) => Some((version, content)),
                 (WriteResult::Swapped { version }, Change::Swap { value, .. }) => {
                     Some((version, value))
@@ -190,22 +190,22 @@ fn courses(
     let mut events: Vec<Vec<Event>> = vec![Vec::new(); history.keys.len()];
     let mut refused: Vec<Vec<Refused>> = vec![Vec::new(); history.keys.len()];
     let mut doubts: Vec<BTreeMap<Change, Vec<Doubt>>> = vec![BTreeMap::new(); history.keys.len()];
-    let told_of = MentionedTexts::new(changes, reads);
+    let mentioned = MentionedTexts::new(changes, reads);
     for changed in changes {
         let Changed { key, change, called_us, done, place } = *changed;
         let (key, floor) = (key.0 as usize, stands.floor(called_us));
         match done {
-            Some(Done { at: Some(at), told, .. }) => {
-                let what = What::Change(change, told);
+            Some(Done { at: Some(at), result, .. }) => {
+                let what = What::Change(change, result);
                 events[key].push(Event { index: at.index.0, place, what });
             }
-            Some(Done { at: None, told, ended_us }) => {
+            Some(Done { at: None, result, ended_us }) => {
                 let ceiling = stands.ceiling(ended_us);
-                let one = Refused { place, change, told, called_us, ended_us, floor, ceiling };
+                let one = Refused { place, change, result, called_us, ended_us, floor, ceiling };
                 refused[key].push(one);
             }
             None => {
-                let same = doubts[key].entry(told_of.plain(change)).or_default();
+                let same = doubts[key].entry(mentioned.plain(change)).or_default();
                 same.push(Doubt { place, called_us, floor });
             }
         }

@@ -9,7 +9,7 @@ use raft_node::model::{Index, LogTime};
 #[derive(Clone, Debug, Default)]
 pub struct Leaders {
     reigns: BTreeMap<Leader, Reign>,
-    looks: Vec<Look>,
+    observations: Vec<Observation>,
 }
 
 /// Who leads: the entry that created the key, and the name in it.
@@ -27,7 +27,7 @@ struct Reign {
 
 /// What the state was after one entry.
 #[derive(Clone, Debug)]
-struct Look {
+struct Observation {
     index: Index,
     log_time: LogTime,
     leader: Option<Leader>,
@@ -35,8 +35,8 @@ struct Look {
 
 impl Leaders {
     /// After the entry `index`, which had this log time, this client led, or none.
-    pub fn looked(&mut self, index: Index, log_time: LogTime, leader: Option<Leader>) {
-        self.looks.push(Look { index, log_time, leader });
+    pub fn observe(&mut self, index: Index, log_time: LogTime, leader: Option<Leader>) {
+        self.observations.push(Observation { index, log_time, leader });
     }
 
     /// After the entry `index`, a client knew that it led, with a lease until this log time.
@@ -66,7 +66,7 @@ impl Leaders {
     #[must_use]
     pub fn check(&self) -> Option<String> {
         self.reigns.iter().find_map(|(leader, reign)| {
-            let others = self.looks.iter().filter(|look| look.leader.as_ref() != Some(leader));
+            let others = self.observations.iter().filter(|look| look.leader.as_ref() != Some(leader));
             let mut later = others.filter(|look| look.index >= leader.0);
             let wrong = later.find(|look| {
                 let is_lasting = !reign.has_given_up && look.log_time < reign.until;
@@ -102,7 +102,7 @@ mod tests {
         if gives_up {
             leaders.gives_up(&leader((5, "a")));
         }
-        leaders.looked(Index(index), LogTime(log_time), now.map(leader));
+        leaders.observe(Index(index), LogTime(log_time), now.map(leader));
         leaders.check().is_some()
     }
 

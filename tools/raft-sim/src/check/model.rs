@@ -12,10 +12,10 @@ pub(super) struct Held {
 
 pub(super) type State = Option<Held>;
 
-/// The state after a change with the answer `told`, or `None` if that answer is impossible.
-pub(super) fn after(state: State, change: Change, told: WriteResult) -> Option<State> {
+/// The state after a change with the answer `result`, or `None` if that answer is impossible.
+pub(super) fn after(state: State, change: Change, result: WriteResult) -> Option<State> {
     let next = next(state, change);
-    let is_right = match told {
+    let is_right = match result {
         WriteResult::Put { version } | WriteResult::Swapped { version } => {
             next.is_some_and(|held| held.is_some_and(|held| held.version == version))
         }

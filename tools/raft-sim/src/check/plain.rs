@@ -19,7 +19,7 @@ impl MentionedTexts {
             if let Change::Swap { expected: Expected::Value(content), .. } = changed.change {
                 known.content(content);
             }
-            if let Some(WriteResult::NotSwapped(sight)) = changed.done.map(|done| done.told) {
+            if let Some(WriteResult::NotSwapped(sight)) = changed.done.map(|done| done.result) {
                 known.sight(sight);
             }
         }

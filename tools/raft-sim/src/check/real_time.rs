@@ -27,16 +27,16 @@ pub(super) fn check(
     report: &mut CheckReport,
 ) {
     let mut keys: Vec<Vec<Placed>> = vec![Vec::new(); history.keys.len()];
-    let told_of = MentionedTexts::new(changes, reads);
+    let mentioned = MentionedTexts::new(changes, reads);
     for changed in changes {
         let what = match changed.done {
-            Some(done) => What::Change(changed.change, done.told),
-            None => What::Perhaps(told_of.plain(changed.change)),
+            Some(done) => What::Change(changed.change, done.result),
+            None => What::Perhaps(mentioned.plain(changed.change)),
         };
         let ended_us = changed.done.map(|done| done.ended_us);
         let step = Step { called_us: changed.called_us, ended_us, what };
-        let told = changed.done.and_then(|done| done.at).map(|at| at.index.0);
-        let index = told.or_else(|| order.indexes.get(&changed.place).copied());
+        let result = changed.done.and_then(|done| done.at).map(|at| at.index.0);
+        let index = result.or_else(|| order.indexes.get(&changed.place).copied());
         let stands = index.map(|index| (index, false));
         keys[changed.key.0 as usize].push((changed.place, stands, step));
     }

@@ -57,7 +57,7 @@ pub(crate) struct Revisions {
     /// The last entry with a write that a client was told of.
     pub(crate) written: Index,
     /// The answers, by the entry that each is about.
-    pub(crate) told: BTreeMap<Index, Vec<EtcdObservation>>,
+    pub(crate) observations: BTreeMap<Index, Vec<EtcdObservation>>,
 }
 
 /// The state of a replay. Its lists have an element for each index, from 0 on.
@@ -70,13 +70,13 @@ struct Replay {
 }
 
 impl Revisions {
-    pub(crate) fn tell(&mut self, index: Index, told: EtcdObservation) {
-        self.told.entry(index).or_default().push(told);
+    pub(crate) fn record(&mut self, index: Index, observation: EtcdObservation) {
+        self.observations.entry(index).or_default().push(observation);
     }
 
     /// The last entry that a client was told of.
     pub(crate) fn latest(&self) -> Index {
-        self.told.keys().next_back().copied().unwrap_or_default()
+        self.observations.keys().next_back().copied().unwrap_or_default()
     }
 
     /// Replays all committed entries, which are given in order, and describes the first difference.
@@ -123,14 +123,18 @@ impl Revisions {
             model.check(&self.sent[id], answer)?;
             same("the state after a write", after, &model.keys)?;
         }
-        self.told.get(&index).into_iter().flatten().try_for_each(|told| match told {
-            EtcdObservation::Executed(id, answer) => {
-                let in_log = executed.as_ref().map(|(id, answer)| (id, answer));
-                same("the reply", &Some((id, answer)), &in_log)
+        self.observations.get(&index).into_iter().flatten().try_for_each(|observation| {
+            match observation {
+                EtcdObservation::Executed(id, answer) => {
+                    let in_log = executed.as_ref().map(|(id, answer)| (id, answer));
+                    same("the reply", &Some((id, answer)), &in_log)
+                }
+                EtcdObservation::Read(request, answer) => {
+                    model(after.clone()).check(request, answer)
+                }
+                EtcdObservation::Polled(poll, changes) => replay.check_poll(poll, changes),
+                EtcdObservation::Watched(delivery) => delivery.check(&replay.events),
             }
-            EtcdObservation::Read(request, answer) => model(after.clone()).check(request, answer),
-            EtcdObservation::Polled(poll, changes) => replay.check_poll(poll, changes),
-            EtcdObservation::Watched(delivery) => delivery.check(&replay.events),
         })
     }
 

@@ -74,7 +74,7 @@ struct Search<'a> {
 }
 
 /// How many steps of the longest order are reported.
-const TOLD: usize = 5;
+const REPORTED_STEPS: usize = 5;
 
 /// Searches for an order and looks at operations at most `budget` times.
 pub(super) fn search(steps: &[Step], budget: u64) -> Searched {
@@ -102,7 +102,7 @@ impl What {
     /// The state after this step, if the step is possible now.
     fn after(self, state: State) -> Option<State> {
         match self {
-            What::Change(change, told) => model::after(state, change, told),
+            What::Change(change, result) => model::after(state, change, result),
             What::Perhaps(change) => model::next(state, change),
             What::Read(sight) => model::shows(sight, state).then_some(state),
         }
@@ -231,7 +231,7 @@ impl<'a> Search<'a> {
     fn note_stuck(&mut self, number: usize) {
         let depth = self.choices.len();
         if self.deepest.as_ref().is_none_or(|(deepest, ..)| depth > *deepest) {
-            let last = self.choices[depth.saturating_sub(TOLD)..].iter();
+            let last = self.choices[depth.saturating_sub(REPORTED_STEPS)..].iter();
             self.deepest = Some((depth, last.map(|(number, _)| *number).collect(), number));
         }
     }

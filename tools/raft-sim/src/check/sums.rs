@@ -27,7 +27,7 @@ pub(super) fn check(
     let mut counters: BTreeMap<Key, Counter> = BTreeMap::new();
     for changed in changes {
         let counter = counters.entry(changed.key).or_default();
-        match (changed.change, changed.done.map(|done| done.told)) {
+        match (changed.change, changed.done.map(|done| done.result)) {
             (Change::Increment(by), Some(WriteResult::Incremented { .. })) => {
                 counter.done += i128::from(by);
                 counter.times += 1;

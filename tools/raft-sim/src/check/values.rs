@@ -99,9 +99,11 @@ impl Shown {
     pub(super) fn fits(self, content: Content) -> bool {
         match self {
             Shown::Value(value) => value == content,
-            Shown::Length(told) => match content {
-                Content::Text { length, .. } => length == told,
-                Content::Number(number) => number.to_string().len() as u64 == u64::from(told),
+            Shown::Length(shown_length) => match content {
+                Content::Text { length, .. } => length == shown_length,
+                Content::Number(number) => {
+                    number.to_string().len() as u64 == u64::from(shown_length)
+                }
                 Content::Unseen => false,
             },
             Shown::Nothing => true,

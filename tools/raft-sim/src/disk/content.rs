@@ -146,7 +146,7 @@ impl State {
             healed |= page.bad & page.dirty != 0;
             page.write_back(page.dirty);
         }
-        state.tidy_dirty();
+        state.prune_dirty();
         if healed {
             self.marks.hit(DiskMark::DamageHealed);
         }
@@ -171,7 +171,7 @@ impl State {
                 revert(page);
             }
         }
-        self.files[file as usize].tidy_dirty();
+        self.files[file as usize].prune_dirty();
         let mark = if keeps { DiskMark::SyncKeptCache } else { DiskMark::SyncRevertedCache };
         self.marks.hit(mark);
         self.perhaps_read_only();
@@ -232,7 +232,7 @@ impl State {
                     let page = state.page(number as usize);
                     page.write_back(page.dirty);
                 }
-                state.tidy_dirty();
+                state.prune_dirty();
             }
         }
         self.meet_damage(file, offset, end, device);

@@ -18,7 +18,7 @@ impl State {
     /// The process ends at `now`. Operations that would end later never happen.
     pub(super) fn process_crash(&mut self, now: u64) {
         self.undo_after(now);
-        self.life += 1;
+        self.process_generation += 1;
         self.locked.clear();
         self.now = now;
         self.frozen_until = self.frozen_until.min(now);

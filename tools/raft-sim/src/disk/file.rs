@@ -220,7 +220,7 @@ impl FileState {
     }
 
     /// Removes the numbers of pages that are now clean.
-    pub(super) fn tidy_dirty(&mut self) {
+    pub(super) fn prune_dirty(&mut self) {
         let pages = &self.pages;
         self.dirty.retain(|number| pages[*number as usize].dirty != 0);
     }

@@ -17,7 +17,7 @@ use super::state::{Kind, State, failed, full};
 pub(crate) struct SimulatedFile {
     disk: SimulatedDisk,
     file: u32,
-    life: u64,
+    process_generation: u64,
     past_cache: bool,
 }
 
@@ -39,7 +39,8 @@ pub(crate) struct SimulatedLock {
 impl SimulatedFile {
     /// Locks the disk's state, if the process that opened the file still runs.
     fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = Some(self.disk.state()).filter(|state| state.life == self.life);
+        let state = Some(self.disk.state())
+            .filter(|state| state.process_generation == self.process_generation);
         state.ok_or_else(|| io::Error::other("the process that opened the file has ended"))
     }
 }
@@ -100,7 +101,12 @@ impl Disk for SimulatedDisk {
         };
         state.files[file as usize].handles += 1;
         let past_cache = access == Access::ReadDevice;
-        Ok(SimulatedFile { disk: self.clone(), file, life: state.life, past_cache })
+        Ok(SimulatedFile {
+            disk: self.clone(),
+            file,
+            process_generation: state.process_generation,
+            past_cache,
+        })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

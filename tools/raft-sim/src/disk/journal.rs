@@ -112,5 +112,5 @@ fn restore(file: &mut FileState, offset: u64, old: &[u8], masks: &[(u8, u8)], ke
             (page.dirty, page.stale) = (*dirty, *stale);
         }
     }
-    file.tidy_dirty();
+    file.prune_dirty();
 }

@@ -116,7 +116,7 @@ impl SimulatedDisk {
     pub(crate) fn wipe(&self) {
         let mut state = self.state();
         let fresh = State::new(0, state.faults.clone());
-        state.life += 1;
+        state.process_generation += 1;
         state.files = fresh.files;
         state.free_files = fresh.free_files;
         state.directories = fresh.directories;

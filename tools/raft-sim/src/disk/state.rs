@@ -44,7 +44,7 @@ pub(super) struct State {
     pub(super) locked: BTreeMap<PathBuf, u64>,
     pub(super) journal: VecDeque<Entry>,
     /// Counts the processes. Handles of earlier ones are invalid.
-    pub(super) life: u64,
+    pub(super) process_generation: u64,
     pub(super) next_lock: u64,
     /// The time up to which the present work has come.
     pub(super) now: u64,
@@ -81,7 +81,7 @@ impl State {
             directories: vec![Directory::new(PathBuf::from("/"))],
             locked: BTreeMap::new(),
             journal: VecDeque::new(),
-            life: 0,
+            process_generation: 0,
             next_lock: 0,
             now: 0,
             used: false,

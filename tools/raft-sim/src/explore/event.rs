@@ -8,21 +8,21 @@ use raft_node::raft::{Input, Token};
 use crate::script::{Host, member_info};
 
 /// Messages from one node to another that arrive together, in one turn of the receiver.
-pub(super) type Letter = Rc<[Message]>;
+pub(super) type Packet = Rc<[Message]>;
 
 /// Something that can happen to a node in one step.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Event {
-    /// A letter arrives.
+    /// A packet arrives.
     Deliver {
-        /// Its number among all letters.
-        letter: u32,
+        /// Its number among all packets.
+        packet: u32,
         /// Whether the node has heard no leader for an election timeout by then.
         waits: bool,
-        /// How the letter arrives.
+        /// How the packet arrives.
         how: Arrival,
     },
-    /// A letter is lost.
+    /// A packet is lost.
     Lose(u32),
     /// The next deadline of the node has come.
     TimeOut,
@@ -123,11 +123,11 @@ impl Event {
         })
     }
 
-    /// The event as far as the node can tell, which knows nothing of other letters in flight.
+    /// The event as far as the node can tell, which knows nothing of other packets in flight.
     pub(super) const fn to_the_node(self) -> Event {
         match self {
-            Event::Deliver { letter, waits, .. } => {
-                Event::Deliver { letter, waits, how: Arrival::InOrder }
+            Event::Deliver { packet, waits, .. } => {
+                Event::Deliver { packet, waits, how: Arrival::InOrder }
             }
             Event::Lose(_) => Event::Lose(0),
             other => other,
@@ -135,14 +135,14 @@ impl Event {
     }
 
     /// Gives the event to the node. Its outputs must still be carried out.
-    pub(super) fn happen(self, host: &mut Host, letters: &[Letter]) {
+    pub(super) fn apply(self, host: &mut Host, packets: &[Packet]) {
         let token = Token(0);
         match self {
-            Event::Deliver { letter, waits, .. } => {
+            Event::Deliver { packet, waits, .. } => {
                 if waits {
                     host.wait();
                 }
-                for message in letters[letter as usize].iter() {
+                for message in packets[packet as usize].iter() {
                     host.handle(Input::Message(message.clone()));
                 }
             }
@@ -192,7 +192,7 @@ pub(super) fn voters(set: u8) -> impl Iterator<Item = u16> {
 }
 
 /// Whether a message may be answered differently once the node has heard no leader for a while.
-pub(super) fn depends_on_patience(host: &Host, message: &Message) -> bool {
+pub(super) fn depends_on_leader_timeout(host: &Host, message: &Message) -> bool {
     let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { transfer: false, .. });
     let heard = host.raft().leader_heard_ago();
     asks && host.raft().leads().is_none()

@@ -58,7 +58,7 @@ pub(super) fn ignored(scope: &Scope) -> Vec<&'static str> {
 
 /// The fingerprint of a node, whose outputs were all carried out.
 pub(super) fn of_host(host: &Host, ignored: &[&str]) -> u128 {
-    let Host { disk, writes, files, machine, entries, base, released, at_hand, .. } = host;
+    let Host { disk, writes, files, machine, entries, base, released, last_read, .. } = host;
     let Disk { hard_state, base: disk_base, entries: disk_entries, snapshots, part, boot } = disk;
     let mut text = String::with_capacity(4096);
     let mut add = |part: std::fmt::Arguments<'_>| {
@@ -74,12 +74,12 @@ pub(super) fn of_host(host: &Host, ignored: &[&str]) -> u128 {
     }
     add(format_args!("{:?} ", part.as_ref().map(|part| (part.snapshot, part.bytes.len()))));
     add(format_args!("{:?} {base:?} {:?} ", machine.last, contents(entries)));
-    add(format_args!("{released:?} {at_hand:?}"));
+    add(format_args!("{released:?} {last_read:?}"));
     fingerprint(&text, ignored, host.now, host.config.election_timeout)
 }
 
-pub(super) fn of_letter(letter: &[Message], ignored: &[&str]) -> u128 {
-    let prints = letter.iter().map(|message| of_message(message, ignored));
+pub(super) fn of_packet(packet: &[Message], ignored: &[&str]) -> u128 {
+    let prints = packet.iter().map(|message| of_message(message, ignored));
     let add = |hash: Hash128, print: u128| hash.bytes(&print.to_le_bytes());
     prints.fold(Hash128::new(), add).finish()
 }
@@ -102,7 +102,7 @@ fn contents(entries: &[Stored]) -> Vec<(LogId, u128)> {
     entries.iter().map(|entry| (entry.header.id, hash(&entry.payload))).collect()
 }
 
-fn fingerprint(text: &str, ignored: &[&str], now: Time, patience: Duration) -> u128 {
+fn fingerprint(text: &str, ignored: &[&str], now: Time, election_timeout: Duration) -> u128 {
     let mut kept = Vec::with_capacity(text.len());
     let mut rest = text.bytes().peekable();
     let mut word = String::new();
@@ -124,7 +124,7 @@ fn fingerprint(text: &str, ignored: &[&str], now: Time, patience: Duration) -> u
         if rest.peek() == Some(&b':') && ignored.contains(&word.as_str()) {
             skip_value(&mut rest);
         } else if let Some(time) = time(&word) {
-            kept.extend(distance(time, now, patience).to_le_bytes());
+            kept.extend(distance(time, now, election_timeout).to_le_bytes());
         } else if !is_log_time(&word) {
             kept.extend(word.as_bytes());
         }
@@ -160,8 +160,8 @@ fn time(word: &str) -> Option<u64> {
 
 /// The time from or until now. All times more than an election timeout away are alike, because no
 /// rule of the core distinguishes them, and because later deadlines are drawn at random.
-fn distance(time: u64, now: Time, patience: Duration) -> i64 {
-    let most = i64::try_from(patience.as_nanos()).unwrap_or(i64::MAX - 1) + 1;
+fn distance(time: u64, now: Time, election_timeout: Duration) -> i64 {
+    let most = i64::try_from(election_timeout.as_nanos()).unwrap_or(i64::MAX - 1) + 1;
     (time as i64 - now.as_nanos() as i64).clamp(-most + 1, most)
 }
 

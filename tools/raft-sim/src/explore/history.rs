@@ -4,7 +4,7 @@ use raft_node::model::Index;
 
 use super::entries::Entries;
 use super::event::{LIMITED, Limited};
-use super::nodes::{Answer, Sight};
+use super::nodes::{Answer, NodeView};
 
 /// The highest term that an exploration can reach.
 pub(super) const MAX_TERMS: usize = 7;
@@ -37,7 +37,7 @@ enum Read {
 
 impl History {
     /// What these nodes know of the time before the exploration.
-    pub(super) fn of(nodes: &[&Sight]) -> History {
+    pub(super) fn of(nodes: &[&NodeView]) -> History {
         let mut history = History::default();
         for node in nodes {
             let committed = node.log.up_to(node.commit);
@@ -86,9 +86,9 @@ impl History {
     /// the nodes after the step.
     pub(super) fn check(
         &mut self,
-        before: &Sight,
-        now: &Sight,
-        all: &[&Sight],
+        before: &NodeView,
+        now: &NodeView,
+        all: &[&NodeView],
     ) -> Result<(), String> {
         let me = now.at + 1;
         if now.log != before.log
@@ -117,7 +117,12 @@ impl History {
     }
 
     /// The node has learned that more entries are committed.
-    fn commit(&mut self, before: &Sight, now: &Sight, all: &[&Sight]) -> Result<(), String> {
+    fn commit(
+        &mut self,
+        before: &NodeView,
+        now: &NodeView,
+        all: &[&NodeView],
+    ) -> Result<(), String> {
         let (me, commit) = (now.at + 1, now.commit);
         let own = now.log.up_to(commit);
         if self.committed.begins_with(own) {
@@ -154,14 +159,14 @@ mod tests {
 
     use super::*;
 
-    fn node(at: u8, term: u64, leads: bool, log: &[u64], commit: u64) -> Sight {
+    fn node(at: u8, term: u64, leads: bool, log: &[u64], commit: u64) -> NodeView {
         let ids = log.iter().zip(1..).map(|(term, index)| LogId::new(Term(*term), Index(index)));
         let log = Entries::new(ids);
         let (term, commit, voters) = (Term(term), Index(commit), [0b111; 2]);
-        Sight { at, term, leads, log, disk: log, commit, voters }
+        NodeView { at, term, leads, log, disk: log, commit, voters }
     }
 
-    fn check(history: &mut History, before: &Sight, all: &[Sight]) -> Result<(), String> {
+    fn check(history: &mut History, before: &NodeView, all: &[NodeView]) -> Result<(), String> {
         history.check(before, &all[usize::from(before.at)], &all.iter().collect::<Vec<_>>())
     }
 

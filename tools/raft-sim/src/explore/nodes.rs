@@ -14,7 +14,7 @@ use raft_node::model::{
 use raft_node::raft::{Output, RoleKind};
 
 use super::entries::Entries;
-use super::event::{Arrival, Event, Letter, Limited, depends_on_patience, followed};
+use super::event::{Arrival, Event, Limited, Packet, depends_on_leader_timeout, followed};
 use super::fingerprint;
 use super::panics::attempt;
 use super::scope::Scope;
@@ -25,7 +25,7 @@ pub(super) type NodeNumber = u32;
 
 /// What the checks need to know of a node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sight {
+pub(super) struct NodeView {
     /// The number of the node, from 0.
     pub(super) at: u8,
     pub(super) term: Term,
@@ -42,7 +42,7 @@ pub(super) struct Sight {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Step {
     pub(super) next: NodeNumber,
-    /// The letters that were sent, as a number for [`Nodes::mail`].
+    /// The packets that were sent, as a number for [`Nodes::mail`].
     pub(super) mail: u32,
     /// The reads that were answered, as a number for [`Nodes::answers`].
     pub(super) answers: u32,
@@ -53,10 +53,10 @@ pub(super) type Answer = (u8, Option<Index>);
 
 struct State {
     host: Box<Host>,
-    sight: Sight,
+    view: NodeView,
 }
 
-/// All states of nodes and all letters that were reached so far.
+/// All states of nodes and all packets that were reached so far.
 pub(super) struct Nodes {
     scope: Scope,
     /// Links that lose all messages.
@@ -65,8 +65,8 @@ pub(super) struct Nodes {
     ignored: Vec<&'static str>,
     states: Vec<State>,
     by_fingerprint: HashMap<u128, NodeNumber>,
-    letters: Vec<Letter>,
-    letter_numbers: HashMap<u128, u32>,
+    packets: Vec<Packet>,
+    packet_numbers: HashMap<u128, u32>,
     steps: HashMap<(NodeNumber, Event), Result<Step, Rc<str>>>,
     mails: Numbered<Vec<u32>>,
     answers: Numbered<Vec<Answer>>,
@@ -110,8 +110,8 @@ impl Nodes {
             cut,
             states: Vec::new(),
             by_fingerprint: HashMap::new(),
-            letters: Vec::new(),
-            letter_numbers: HashMap::new(),
+            packets: Vec::new(),
+            packet_numbers: HashMap::new(),
             steps: HashMap::new(),
             mails: Numbered::default(),
             answers: Numbered::default(),
@@ -131,12 +131,12 @@ impl Nodes {
         &self.states[node as usize].host
     }
 
-    pub(super) fn sight(&self, node: NodeNumber) -> &Sight {
-        &self.states[node as usize].sight
+    pub(super) fn view(&self, node: NodeNumber) -> &NodeView {
+        &self.states[node as usize].view
     }
 
-    pub(super) fn letter(&self, number: u32) -> &Letter {
-        &self.letters[number as usize]
+    pub(super) fn packet(&self, number: u32) -> &Packet {
+        &self.packets[number as usize]
     }
 
     pub(super) fn mail(&self, number: u32) -> &[u32] {
@@ -153,32 +153,32 @@ impl Nodes {
         let next = self.states.len() as NodeNumber;
         let number = *self.by_fingerprint.entry(print).or_insert(next);
         if number == next {
-            self.states.push(State { sight: sight(&host), host: Box::new(host) });
+            self.states.push(State { view: view(&host), host: Box::new(host) });
         }
         number
     }
 
-    /// The number of these messages of one node, as letters. Zero if there are none.
+    /// The number of these messages of one node, as packets. Zero if there are none.
     pub(super) fn add_mail(&mut self, sent: Vec<Message>) -> u32 {
-        let mut letters: Vec<Vec<Message>> = Vec::new();
+        let mut packets: Vec<Vec<Message>> = Vec::new();
         let is_cut = |it: &Message| self.cut.contains(&(it.from.id.number(), it.to.id.number()));
         for message in sent.into_iter().filter(|message| !is_cut(message)) {
-            let mut same = letters.iter_mut().filter(|letter| letter[0].to == message.to);
+            let mut same = packets.iter_mut().filter(|packet| packet[0].to == message.to);
             match same.next().filter(|_| self.scope.together) {
-                Some(letter) => letter.push(message),
-                None => letters.push(vec![message]),
+                Some(packet) => packet.push(message),
+                None => packets.push(vec![message]),
             }
         }
-        let mail = letters.into_iter().map(|letter| self.add_letter(letter)).collect();
+        let mail = packets.into_iter().map(|packet| self.add_packet(packet)).collect();
         self.mails.number(mail)
     }
 
-    fn add_letter(&mut self, letter: Vec<Message>) -> u32 {
-        let print = fingerprint::of_letter(&letter, &self.ignored);
-        let next = self.letters.len() as u32;
-        let number = *self.letter_numbers.entry(print).or_insert(next);
+    fn add_packet(&mut self, packet: Vec<Message>) -> u32 {
+        let print = fingerprint::of_packet(&packet, &self.ignored);
+        let next = self.packets.len() as u32;
+        let number = *self.packet_numbers.entry(print).or_insert(next);
         if number == next {
-            self.letters.push(letter.into());
+            self.packets.push(packet.into());
         }
         number
     }
@@ -189,7 +189,7 @@ impl Nodes {
         if let Some(known) = self.steps.get(&(node, event)) {
             return known.clone();
         }
-        let outcome = happen(self.host(node), event, &self.letters);
+        let outcome = apply(self.host(node), event, &self.packets);
         let step = match outcome {
             Ok((host, sent, answers)) => {
                 let (mail, answers) = (self.add_mail(sent), self.answers.number(answers));
@@ -201,35 +201,35 @@ impl Nodes {
         step
     }
 
-    /// Whether a letter can be forgotten, because it changes nothing at this node and never will: it
+    /// Whether a packet can be forgotten, because it changes nothing at this node and never will: it
     /// belongs to an earlier term, or to an election that is over.
-    pub(super) fn is_spent(&mut self, node: NodeNumber, letter: u32) -> bool {
-        let term = self.sight(node).term;
+    pub(super) fn is_spent(&mut self, node: NodeNumber, packet: u32) -> bool {
+        let term = self.view(node).term;
         let is_vote = |message: &Message| matches!(message.body, Body::VoteReply { .. });
-        if self.letter(letter).iter().any(|it| it.term >= term && !is_vote(it)) {
+        if self.packet(packet).iter().any(|it| it.term >= term && !is_vote(it)) {
             return false;
         }
-        let step = self.step(node, Event::Deliver { letter, waits: false, how: Arrival::InOrder });
+        let step = self.step(node, Event::Deliver { packet, waits: false, how: Arrival::InOrder });
         step.is_ok_and(|step| step == Step { next: node, mail: 0, answers: 0 })
     }
 
-    /// The events that are possible at a node with these letters in flight to it.
+    /// The events that are possible at a node with these packets in flight to it.
     pub(super) fn events(&self, node: NodeNumber, inbox: &[u32]) -> Vec<Event> {
         let host = self.host(node);
         let mut events = Vec::new();
-        for (at, &letter) in inbox.iter().enumerate() {
-            let from = |letter: u32| self.letter(letter)[0].from;
-            let is_next = at == 0 || from(inbox[at - 1]) != from(letter);
+        for (at, &packet) in inbox.iter().enumerate() {
+            let from = |packet: u32| self.packet(packet)[0].from;
+            let is_next = at == 0 || from(inbox[at - 1]) != from(packet);
             let ways = match is_next {
                 true => &[Arrival::InOrder, Arrival::Doubled][..],
                 false => &[Arrival::Early],
             };
-            let may_wait = self.letter(letter).iter().any(|it| depends_on_patience(host, it));
+            let may_wait = self.packet(packet).iter().any(|it| depends_on_leader_timeout(host, it));
             for &how in ways {
-                events.push(Event::Deliver { letter, waits: false, how });
-                events.extend(may_wait.then_some(Event::Deliver { letter, waits: true, how }));
+                events.push(Event::Deliver { packet, waits: false, how });
+                events.extend(may_wait.then_some(Event::Deliver { packet, waits: true, how }));
             }
-            events.extend(is_next.then_some(Event::Lose(letter)));
+            events.extend(is_next.then_some(Event::Lose(packet)));
         }
         events.push(Event::TimeOut);
         events.extend(followed(host).map(|_| Event::PortClosed));
@@ -265,12 +265,12 @@ impl Nodes {
 type EventEffects = (Host, Vec<Message>, Vec<Answer>);
 
 /// Gives an event to a copy of the node, and carries out all outputs.
-fn happen(before: &Host, event: Event, letters: &[Letter]) -> Result<EventEffects, String> {
+fn apply(before: &Host, event: Event, packets: &[Packet]) -> Result<EventEffects, String> {
     attempt(|| {
         let mut host = before.clone();
-        event.happen(&mut host, letters);
-        if let Event::Deliver { letter, waits: false, .. } = event {
-            check_heard_leader(before, &host, &letters[letter as usize]);
+        event.apply(&mut host, packets);
+        if let Event::Deliver { packet, waits: false, .. } = event {
+            check_heard_leader(before, &host, &packets[packet as usize]);
         }
         if event == Event::PortClosed {
             check_closed_port(before, &host);
@@ -316,12 +316,12 @@ fn check_configuration(host: &Host) {
 }
 
 /// A node that hears a leader doesn't let a candidate change its term.
-fn check_heard_leader(before: &Host, now: &Host, letter: &Letter) {
-    let [message] = &letter[..] else { return };
+fn check_heard_leader(before: &Host, now: &Host, packet: &Packet) {
+    let [message] = &packet[..] else { return };
     let (old, new) = (before.raft().hard_state().term, now.raft().hard_state().term);
     let follows = before.raft().term_and_leader().1.is_some();
     let is_vote = matches!(message.body, Body::Vote { .. });
-    if follows && is_vote && depends_on_patience(before, message) {
+    if follows && is_vote && depends_on_leader_timeout(before, message) {
         assert!(old == new, "node {} gives up a leader that it hears", now.me());
     }
 }
@@ -354,13 +354,13 @@ fn should_yield(host: &Host) -> bool {
         && ahead > status.peers.len() / 2
 }
 
-fn sight(host: &Host) -> Sight {
+fn view(host: &Host) -> NodeView {
     let raft = host.raft();
     let applied = host.machine.applied.iter().map(|(id, _)| *id);
     let covered = |base: Index| applied.clone().take_while(move |id| id.index <= base);
     let log = host.entries.iter().map(|entry| entry.header.id);
     let disk = host.disk.entries.iter().map(|entry| entry.header.id);
-    Sight {
+    NodeView {
         at: host.me().id.number() as u8 - 1,
         term: raft.hard_state().term,
         leads: raft.leads().is_some(),

@@ -1,6 +1,6 @@
-//! The states of nodes together with the letters in flight to them.
+//! The states of nodes together with the packets in flight to them.
 //!
-//! The letters of one sender are in the order in which they were sent. Letters that can't change
+//! The packets of one sender are in the order in which they were sent. Packets that can't change
 //! anything any more are forgotten.
 
 use std::collections::BTreeSet;
@@ -41,15 +41,15 @@ pub(super) struct Places {
     received: HashMap<(PlaceNumber, u32), PlaceNumber>,
 }
 
-/// The letters that are still in flight after an event.
+/// The packets that are still in flight after an event.
 fn after(inbox: &[u32], event: Event) -> Vec<u32> {
     let gone = match event {
-        Event::Deliver { letter, how: Arrival::InOrder | Arrival::Early, .. }
-        | Event::Lose(letter) => letter,
+        Event::Deliver { packet, how: Arrival::InOrder | Arrival::Early, .. }
+        | Event::Lose(packet) => packet,
         _ => return inbox.to_vec(),
     };
     let mut left = inbox.to_vec();
-    left.remove(inbox.iter().position(|letter| *letter == gone).expect("it was in flight"));
+    left.remove(inbox.iter().position(|packet| *packet == gone).expect("it was in flight"));
     left
 }
 
@@ -69,9 +69,9 @@ impl Places {
         self.places[place as usize].0
     }
 
-    /// The number of a node with these letters in flight to it, without those that are spent.
+    /// The number of a node with these packets in flight to it, without those that are spent.
     pub(super) fn add(&mut self, node: NodeNumber, mut inbox: Vec<u32>) -> PlaceNumber {
-        inbox.retain(|letter| !self.nodes.is_spent(node, *letter));
+        inbox.retain(|packet| !self.nodes.is_spent(node, *packet));
         let key = (node, self.inboxes.number(inbox));
         let next = self.places.len() as PlaceNumber;
         let number = *self.numbers.entry(key).or_insert(next);
@@ -82,7 +82,7 @@ impl Places {
         number
     }
 
-    /// The place once this mail is in flight. Only letters to this node count.
+    /// The place once this mail is in flight. Only packets to this node count.
     pub(super) fn receive(&mut self, place: PlaceNumber, mail: u32) -> PlaceNumber {
         if let Some(known) = self.received.get(&(place, mail)) {
             return *known;
@@ -90,9 +90,9 @@ impl Places {
         let (node, inbox) = self.places[place as usize];
         let me = self.nodes.host(node).me();
         let mut all = self.inboxes.get(inbox).to_vec();
-        let to_me = |letter: &&u32| self.nodes.letter(**letter)[0].to == me;
+        let to_me = |packet: &&u32| self.nodes.packet(**packet)[0].to == me;
         all.extend(self.nodes.mail(mail).iter().filter(to_me));
-        all.sort_by_key(|letter| self.nodes.letter(*letter)[0].from);
+        all.sort_by_key(|packet| self.nodes.packet(*packet)[0].from);
         let next = self.add(node, all);
         self.received.insert((place, mail), next);
         next
@@ -101,8 +101,8 @@ impl Places {
     /// All messages in flight to these places.
     pub(super) fn in_flight(&self, places: &[PlaceNumber]) -> Vec<Message> {
         let inboxes = places.iter().map(|place| self.inboxes.get(self.places[*place as usize].1));
-        let letters = inboxes.flat_map(|inbox| inbox.iter());
-        letters.flat_map(|letter| self.nodes.letter(*letter).iter().cloned()).collect()
+        let packets = inboxes.flat_map(|inbox| inbox.iter());
+        packets.flat_map(|packet| self.nodes.packet(*packet).iter().cloned()).collect()
     }
 
     /// Everything that can happen at a place and changes anything. Of several events with the same

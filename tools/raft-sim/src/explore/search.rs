@@ -100,8 +100,8 @@ impl<const N: usize> Search<N> {
                 self.places.receive(place, mail)
             })
             .collect();
-        let sight = |place: &PlaceNumber| self.places.nodes.sight(self.places.node(*place));
-        let history = History::of(&places.iter().map(sight).collect::<Vec<_>>());
+        let view = |place: &PlaceNumber| self.places.nodes.view(self.places.node(*place));
+        let history = History::of(&places.iter().map(view).collect::<Vec<_>>());
         let history = self.histories.number(history);
         let places = places.try_into().expect("there are N nodes");
         self.add(Cluster { places, history }, 0);
@@ -168,9 +168,9 @@ impl<const N: usize> Search<N> {
                 }
             }
         }
-        let sight = |place| self.places.nodes.sight(self.places.node(place));
+        let view = |place| self.places.nodes.view(self.places.node(place));
         history.answered(self.places.nodes.answers(answers))?;
-        history.check(sight(cluster.places[node]), sight(next), &places.map(sight))?;
+        history.check(view(cluster.places[node]), view(next), &places.map(view))?;
         let is_same = history == *before;
         let history = if is_same { cluster.history } else { self.histories.number(history) };
         Ok(Some(Cluster { places, history }))
@@ -245,13 +245,13 @@ impl<const N: usize> Search<N> {
     }
 
     fn occurrence(&self, node: usize, event: Event) -> Occurrence {
-        let letter = match event {
-            Event::Deliver { letter, .. } | Event::Lose(letter) => {
-                Some(Rc::clone(self.places.nodes.letter(letter)))
+        let packet = match event {
+            Event::Deliver { packet, .. } | Event::Lose(packet) => {
+                Some(Rc::clone(self.places.nodes.packet(packet)))
             }
             _ => None,
         };
-        Occurrence { node: node as u16 + 1, event, letter }
+        Occurrence { node: node as u16 + 1, event, packet }
     }
 
     fn report(&self, visited: usize) -> Report {

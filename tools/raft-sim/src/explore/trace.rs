@@ -2,7 +2,7 @@
 
 use raft_node::model::Message;
 
-use super::event::{Event, Letter, followed, voters};
+use super::event::{Event, Packet, followed, voters};
 use super::fingerprint;
 use super::panics::attempt;
 use super::scope::Scope;
@@ -13,8 +13,8 @@ use crate::script::{World, run};
 pub(super) struct Occurrence {
     pub(super) node: u16,
     pub(super) event: Event,
-    /// The letter that arrives or is lost, if one does.
-    pub(super) letter: Option<Letter>,
+    /// The packet that arrives or is lost, if one does.
+    pub(super) packet: Option<Packet>,
 }
 
 /// The script in which this happens, and then the command `last`, with the output of its commands. If
@@ -51,22 +51,22 @@ impl Writer {
 
     /// Writes an event. `later` are those after it.
     fn write(&mut self, occurrence: &Occurrence, later: &[Occurrence]) {
-        let Occurrence { node, event, letter } = occurrence;
+        let Occurrence { node, event, packet } = occurrence;
         let command = match event {
             Event::Deliver { waits, .. } => {
                 if *waits {
                     self.carry_out(format!("wait {node}"));
                 }
-                let letter = letter.as_ref().expect("a letter arrives");
-                let mut later = later.iter().filter_map(|it| it.letter.as_ref());
-                if later.any(|other| self.print(other) == self.print(letter)) {
-                    self.carry_out(format!("double {}", self.place(letter)));
+                let packet = packet.as_ref().expect("a packet arrives");
+                let mut later = later.iter().filter_map(|it| it.packet.as_ref());
+                if later.any(|other| self.print(other) == self.print(packet)) {
+                    self.carry_out(format!("double {}", self.place(packet)));
                 }
-                let turn = if letter.len() > 1 { " turn=one" } else { "" };
-                format!("deliver {}{turn}", self.place(letter))
+                let turn = if packet.len() > 1 { " turn=one" } else { "" };
+                format!("deliver {}{turn}", self.place(packet))
             }
             Event::Lose(_) => {
-                format!("drop {}", self.place(letter.as_ref().expect("a letter is lost")))
+                format!("drop {}", self.place(packet.as_ref().expect("a packet is lost")))
             }
             Event::TimeOut => format!("timeout {node}"),
             Event::PortClosed => {
@@ -89,8 +89,8 @@ impl Writer {
                 format!("members {node} voters={}", set.join(","))
             }
             Event::DiskWaits => {
-                let patience = self.world.hosts[node].config.election_timeout;
-                format!("disk-waiting {node} {}ms", patience.as_millis())
+                let election_timeout = self.world.hosts[node].config.election_timeout;
+                format!("disk-waiting {node} {}ms", election_timeout.as_millis())
             }
             Event::TakeSnapshot => format!("snapshot {node}"),
             Event::Compact => format!("compact {node}"),
@@ -101,17 +101,17 @@ impl Writer {
         self.carry_out(command);
     }
 
-    /// The arguments that name a letter in flight.
-    fn place(&self, letter: &Letter) -> String {
-        let (link, count) = ((letter[0].from, letter[0].to), letter.len());
+    /// The arguments that name a packet in flight.
+    fn place(&self, packet: &Packet) -> String {
+        let (link, count) = ((packet[0].from, packet[0].to), packet.len());
         let on_link = self.world.network.iter().filter(|it| (it.from, it.to) == link);
         let on_link: Vec<Message> = on_link.cloned().collect();
-        let place = on_link.windows(count).position(|it| self.print(it) == self.print(letter));
-        let place = place.expect("the letter was sent") + 1;
+        let place = on_link.windows(count).position(|it| self.print(it) == self.print(packet));
+        let place = place.expect("the packet was sent") + 1;
         format!("{}->{} at={place} count={count}", link.0, link.1)
     }
 
-    fn print(&self, letter: &[Message]) -> u128 {
-        fingerprint::of_letter(letter, &self.ignored)
+    fn print(&self, packet: &[Message]) -> u128 {
+        fingerprint::of_packet(packet, &self.ignored)
     }
 }

@@ -184,7 +184,7 @@ pub struct Host {
     /// Entries up to this index aren't in memory.
     pub(crate) released: Index,
     /// The entries that were last read for each peer.
-    pub(crate) at_hand: BTreeMap<Member, Span>,
+    pub(crate) last_read: BTreeMap<Member, Span>,
     /// The configuration that was in force when the outputs were last carried out. The node commits
     /// under it what the next outputs report as committed.
     pub in_force: Configuration,
@@ -207,7 +207,7 @@ impl Host {
             base: LogId::ORIGIN,
             proposals: BTreeMap::new(),
             released: Index::ZERO,
-            at_hand: BTreeMap::new(),
+            last_read: BTreeMap::new(),
             in_force: Configuration::default(),
         }
     }
@@ -253,7 +253,7 @@ impl Host {
         self.files = Files::default();
         self.outbox.clear();
         self.proposals.clear();
-        self.at_hand.clear();
+        self.last_read.clear();
     }
 
     /// The core.
@@ -288,13 +288,13 @@ impl Host {
     }
 
     /// The time until the next deadline of the core.
-    fn patience(&self) -> Duration {
+    fn until_deadline(&self) -> Duration {
         self.raft().deadline().expect("a node always waits for something").since(self.now)
     }
 
     /// Advances the node's clock to its next deadline, and tells the core.
     pub(crate) fn time_out(&mut self) {
-        self.advance(self.patience());
+        self.advance(self.until_deadline());
     }
 
     /// The connection to this node ends, and its port refuses the next one.
@@ -306,7 +306,7 @@ impl Host {
     /// Advances the node's clock to its next deadline, without a tick. The core learns of it with
     /// the next input.
     pub(crate) fn wait(&mut self) {
-        self.now = self.now + self.patience();
+        self.now = self.now + self.until_deadline();
     }
 
     /// Completes the first `count` writes and reports the last of them.
@@ -354,7 +354,7 @@ impl Host {
         }
         if !bytes.is_empty() {
             let last = Index(read.first.0 + bytes.len() as u64 - 1);
-            self.at_hand.insert(read.peer, Span { first: read.first, last });
+            self.last_read.insert(read.peer, Span { first: read.first, last });
         }
         let (peer, ticket, first) = (read.peer, read.ticket, read.first);
         self.handle(Input::LogRead { peer, ticket, first, bytes });
@@ -403,7 +403,7 @@ impl Host {
             }
             Output::Send(message) => self.outbox.push_back(message),
             Output::Replicate { to, term, prev, commit, span } => {
-                let read = self.at_hand.get(&to);
+                let read = self.last_read.get(&to);
                 let is_read =
                     read.is_some_and(|read| read.first <= span.first && span.last <= read.last);
                 assert!(span.first > self.released || is_read, "{span:?} isn't at hand");

@@ -6,7 +6,7 @@ use raft_node::raft::{Input, Token};
 use super::host::Host;
 
 /// How many election timeouts a cluster gets.
-const PATIENCE: u32 = 40;
+const MAX_ELECTION_TIMEOUTS: u32 = 40;
 
 /// How often the clocks are advanced in an election timeout.
 const STEPS: u32 = 14;
@@ -17,7 +17,7 @@ const STEPS: u32 = 14;
 pub(crate) fn recovers(hosts: &mut [Host], network: &mut Vec<Message>) -> bool {
     let highest = hosts.iter().filter_map(|host| host.raft.as_ref()).map(|raft| raft.last().index);
     let goal = highest.max().unwrap_or(Index::ZERO).next();
-    for _ in 0..PATIENCE * STEPS {
+    for _ in 0..MAX_ELECTION_TIMEOUTS * STEPS {
         for message in std::mem::take(network) {
             if let Some(to) = running(hosts).find(|host| host.me() == message.to) {
                 to.handle(Input::Message(message));

@@ -127,7 +127,7 @@ pub struct Files {
     pub(crate) compactions: VecDeque<(Index, Index)>,
     /// The last snapshot that was loaded, until it is installed.
     pub loaded: Option<Snapshot>,
-    at_hand: BTreeMap<Member, Chunk>,
+    last_read: BTreeMap<Member, Chunk>,
 }
 
 impl Files {
@@ -145,7 +145,7 @@ impl Host {
                 self.files.reads.push_back(ChunkRead { peer, ticket, snapshot, offset, max_bytes });
             }
             Output::SendChunk { to, term, snapshot, offset, bytes } => {
-                let chunk = self.files.at_hand.remove(&to).expect("it was read for this member");
+                let chunk = self.files.last_read.remove(&to).expect("it was read for this member");
                 assert_eq!(
                     (chunk.snapshot, chunk.offset),
                     (snapshot, offset),
@@ -203,7 +203,7 @@ impl Host {
         };
         let chunk = file.chunk(offset, max_bytes);
         let length = chunk.bytes.len() as u64;
-        self.files.at_hand.insert(peer, chunk);
+        self.files.last_read.insert(peer, chunk);
         self.handle(Input::ChunkRead { peer, ticket, bytes: length });
     }
 
@@ -291,7 +291,7 @@ impl Host {
             self.base = base;
             self.released = self.released.max(base.index);
         }
-        self.at_hand.retain(|_, span: &mut Span| span.first > base.index);
+        self.last_read.retain(|_, span: &mut Span| span.first > base.index);
         self.handle(Input::Compacted { base });
     }
 }

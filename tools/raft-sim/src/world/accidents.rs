@@ -17,7 +17,7 @@ use crate::disk::SimulatedDisk;
 const SECOND: u64 = 1_000_000_000;
 
 /// How long each step may take. Clients of quiet worlds seldom write.
-const PATIENCE: u64 = 600 * SECOND;
+const STEP_TIMEOUT_NANOS: u64 = 600 * SECOND;
 
 /// How long it is watched that nothing happens. That exceeds an election, and the silence before a replacement.
 const VIGIL: u64 = 10 * SECOND;
@@ -281,7 +281,9 @@ impl World {
     }
 
     fn wait_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Broken> {
-        self.run_until(PATIENCE, holds).then_some(()).ok_or_else(|| format!("expected that {what}"))
+        self.run_until(STEP_TIMEOUT_NANOS, holds)
+            .then_some(())
+            .ok_or_else(|| format!("expected that {what}"))
     }
 
     fn watch_that(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Broken> {

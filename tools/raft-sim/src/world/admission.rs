@@ -39,25 +39,25 @@ impl Admission {
     /// process knows, may be forgotten.
     pub(crate) fn forget_others(
         &mut self,
-        told: &MatchReport<'_>,
+        report: &MatchReport<'_>,
         configuration: Option<&Configuration>,
     ) {
-        if told.commit <= Index(1) || told.matches.is_empty() {
+        if report.commit <= Index(1) || report.matches.is_empty() {
             return;
         }
-        let is_told = |one: &Member| told.matches.iter().any(|peer| peer.member == *one);
+        let is_told = |one: &Member| report.matches.iter().any(|peer| peer.member == *one);
         let is_listed =
             |one| configuration.is_some_and(|configuration| configuration.member(one).is_some());
         self.matches.retain(|one, _| is_told(one) || is_listed(*one));
     }
 
     /// A leader sends the match indexes of the members.
-    pub(crate) fn learn(&mut self, told: &MatchReport<'_>, members: Option<&Configuration>) {
-        let MatchReport { term, commit, matches } = *told;
+    pub(crate) fn learn(&mut self, report: &MatchReport<'_>, members: Option<&Configuration>) {
+        let MatchReport { term, commit, matches } = *report;
         if commit <= Index(1) {
             return;
         }
-        self.forget_others(told, members);
+        self.forget_others(report, members);
         for PeerMatch { member, matched, boot } in matches.iter().copied() {
             let known = self.matches.entry(member).or_default();
             known.boot = known.boot.max(boot);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     /// The process was told that start 4 had entry 20 in term 5, with entry 10 committed.
-    fn told() -> Admission {
+    fn informed() -> Admission {
         let mut admission = Admission::default();
         let peer = PeerMatch { member: member(), matched: Index(20), boot: Boot(4) };
         admission.learn(&MatchReport { term: Term(5), commit: Index(10), matches: &[peer] }, None);
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_node_that_has_less_than_was_told_must_not_be_admitted() {
-        let is_told = |boot, term, last| told().admits(&party(boot, 1, term, last)).is_some();
+        let is_told = |boot, term, last| informed().admits(&party(boot, 1, term, last)).is_some();
         assert!(is_told(3, 5, 20), "an earlier start");
         assert!(is_told(5, 4, 20), "an earlier term");
         assert!(is_told(5, 5, 19), "a shorter log in that term");

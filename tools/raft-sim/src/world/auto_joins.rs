@@ -5,12 +5,12 @@ use std::mem;
 
 use raft_node::model::{Configuration, Member, MemberInfo, MemberRole, NodeId};
 
-use super::ear::Heard;
 use super::host::State;
 use super::invariants::Broken;
 use super::process::Death;
 use super::queue::Event;
 use super::random::Random;
+use super::tap::Heard;
 use super::{Fault, Phase, Scenario, World, journal};
 
 /// How long an empty majority is watched at the end, in nanoseconds. `--form` takes a second.

@@ -236,7 +236,7 @@ impl Client {
     }
 
     /// Its time has come: it begins a call, or tells the waiting one that time has passed.
-    pub(crate) fn time_passes(&mut self, network: &SharedNetwork, history: &mut History) {
+    pub(crate) fn handle_timeout(&mut self, network: &SharedNetwork, history: &mut History) {
         let now = network.borrow().now;
         #[cfg(feature = "store")]
         self.end_waiting(&mut history.batches);
@@ -245,7 +245,7 @@ impl Client {
                 // Nobody will read what arrives for it.
                 self.line = None;
             }
-            self.tell(network, history, Event::TimePassed);
+            self.handle_event(network, history, Event::TimePassed);
         } else if !self.is_done {
             let (ask, purpose) = self.draw(now, history);
             let is_new = !ask.is_repeatable() || matches!(purpose, Purpose::Leading);
@@ -296,15 +296,15 @@ impl Client {
         while let Some(news) = self.line.as_mut().and_then(|line| line.poll(number)) {
             match (news, self.waits()) {
                 (News::Accepted, Some(Waits::Connecting)) => {
-                    self.tell(network, history, Event::Connected)
+                    self.handle_event(network, history, Event::Connected)
                 }
                 (News::Reply(reply), Some(Waits::Answering)) if reply.id == self.request => {
-                    self.tell(network, history, Event::Replied(reply.body));
+                    self.handle_event(network, history, Event::Replied(reply.body));
                 }
                 #[cfg(feature = "store")]
                 (News::Reply(reply), None) => {
                     let now = network.borrow().now;
-                    self.told_on_link(now, reply, &mut history.batches);
+                    self.handle_link_reply(now, reply, &mut history.batches);
                 }
                 (News::Ended(event), _) => self.lost(network, history, event),
                 _ => {}
@@ -321,11 +321,11 @@ impl Client {
         self.line = None;
         let waits = if let Event::Lost(_) = event { Waits::Answering } else { Waits::Connecting };
         if self.waits() == Some(waits) {
-            self.tell(network, history, event);
+            self.handle_event(network, history, event);
         }
     }
 
-    fn tell(&mut self, network: &SharedNetwork, history: &mut History, event: Event) {
+    fn handle_event(&mut self, network: &SharedNetwork, history: &mut History, event: Event) {
         let now = Time::from_nanos(network.borrow().now);
         let Some((call, _, _)) = &mut self.call else { return };
         let next = call.handle(&mut self.finder, now, event);
@@ -342,7 +342,7 @@ impl Client {
                 self.wait(Waits::Answering, until);
                 self.request += 1;
                 let (Some((call, _, _)), Some(line)) = (&self.call, &mut self.line) else { return };
-                call.gather(&mut line.channel, self.request);
+                call.write_request(&mut line.channel, self.request);
                 if let Some(event) = line.flush() {
                     self.lost(network, history, event);
                 }
@@ -366,7 +366,7 @@ impl Client {
     fn connect(&mut self, network: &SharedNetwork, history: &mut History, endpoint: Endpoint) {
         let open = self.line.as_ref().filter(|line| line.accepted_by.is_some());
         if open.is_some_and(|line| line.address == endpoint.address) {
-            return self.tell(network, history, Event::Connected);
+            return self.handle_event(network, history, Event::Connected);
         }
         // The old connection is closed first.
         self.line = None;
@@ -404,7 +404,9 @@ impl Client {
                 }
                 self.begin(log_time);
             }
-            (Purpose::Own { query, since }, result) => self.told_own(now, query, since, result),
+            (Purpose::Own { query, since }, result) => {
+                self.handle_own_result(now, query, since, result)
+            }
             #[cfg(feature = "store")]
             (Purpose::Work { work, min_index }, result) => {
                 self.handle_work_result(now, work, min_index, result, &mut history.batches);
@@ -415,16 +417,16 @@ impl Client {
             }
             (Purpose::Expiring, Ok(body)) => {
                 self.count_answer(now / 1000);
-                self.told_of_expiring(now, &body);
+                self.handle_expiry_answer(now, &body);
             }
             (Purpose::Leading, result) => {
-                self.told_of_leading(now, &result, &mut history.leaders);
+                self.handle_election_result(now, &result, &mut history.leaders);
             }
-            (Purpose::Outcome, result) => self.told_outcome(&result),
+            (Purpose::Outcome, result) => self.handle_outcome_answer(&result),
             (Purpose::Members, Ok(body)) => {
                 self.answered_at = now;
                 if let Some(operator) = &mut self.operator {
-                    operator.told(&body);
+                    operator.handle_answer(&body);
                 }
             }
             _ => {}

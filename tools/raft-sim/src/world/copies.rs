@@ -10,12 +10,12 @@ use raft_node::model::Configuration;
 use raft_node::wire::Party;
 
 use super::admission::{Admission, MatchReport};
-use super::ear::Heard;
 use super::host::{Host, State};
 use super::invariants::{Broken, Seen};
 use super::journal;
 use super::process::Death;
 use super::queue::Event;
+use super::tap::Heard;
 use super::{Fault, World};
 use crate::disk::SimulatedDisk;
 
@@ -252,7 +252,7 @@ impl World {
         for machine in [Some(machine), other].into_iter().flatten() {
             self.kill_if_alive(machine, Death::Killed);
             self.note(Some(machine), || "is removed for good".to_owned());
-            if self.comes_in_anew(machine) {
+            if self.will_be_replaced(machine) {
                 self.throw_away(machine);
             } else {
                 self.gone(machine, "it can't be told from its copy".to_owned());

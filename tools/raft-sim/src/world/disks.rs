@@ -170,7 +170,7 @@ fn proven_by_blocks(blocks: &[u64]) -> u64 {
 
 /// Reads a little-endian number.
 fn number(file: &[u8], at: usize, bytes: usize) -> Option<u64> {
-    file.get(at..at + bytes).map(super::ear::number)
+    file.get(at..at + bytes).map(super::tap::number)
 }
 
 /// Whether the disk of a machine has a limited capacity until it is healed.

@@ -94,7 +94,7 @@ impl SharedDispatcher {
     fn turn(&mut self, network: &SharedNetwork, now: Time) {
         self.finish_dialing();
         self.dispatcher.read();
-        self.dispatcher.time_passed(now);
+        self.dispatcher.handle_timeout(now);
         while let Some(asked) = self.dispatcher.send(now) {
             // The dispatcher asks for a new connection, so it has given up the one being dialed.
             self.dialing = None;

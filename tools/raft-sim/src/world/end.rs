@@ -122,11 +122,11 @@ impl World {
                     // A leader replaces a member only after it has itself missed it for seconds.
                     self.clients.iter_mut().for_each(|client| client.transfers_leadership = false);
                 }
-                let is_mended =
-                    has_leader && !self.is_to_be_mended() && !self.has_waiting_applicant();
+                let is_repaired =
+                    has_leader && !self.needs_repair() && !self.has_waiting_applicant();
                 let are_served = self.clients.iter().all(|it| it.answered_at > self.healed_at)
                     && self.gates.are_served_after(self.healed_at);
-                if is_mended && are_served {
+                if is_repaired && are_served {
                     self.note(None, || format!("serves again after {since:?}"));
                     self.phase = Phase::Quiet;
                     self.clients.iter_mut().for_each(|client| client.is_done = true);
@@ -145,7 +145,7 @@ impl World {
                 let unfinished = self.gates.unfinished();
                 let are_idle = self.clients.iter().all(Client::is_idle) && unfinished.is_none();
                 if self.are_alike() && are_idle {
-                    return self.last_look();
+                    return self.final_checks();
                 }
                 if since > 2 * FOR_THE_REST * election + 6 * AFTERMATH + 2 * pauses {
                     let what =
@@ -200,7 +200,7 @@ impl World {
     }
 
     /// The checks at the end.
-    fn last_look(&mut self) {
+    fn final_checks(&mut self) {
         self.phase = Phase::Over;
         let hashes: Vec<u128> = self.needed_drivers().map(Driver::state_hash).collect();
         if hashes.iter().any(|hash| *hash != hashes[0]) {

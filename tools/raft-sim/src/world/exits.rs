@@ -21,8 +21,8 @@ impl World {
         self.note(Some(machine), || format!("ends with code {}: {exit}", exit.code()));
         let is_read_only = self.hosts[machine].disk.is_read_only();
         // After the faults, somebody repairs such machines.
-        let is_mended = is_read_only && self.phase != Phase::Faulty;
-        self.drop_process(machine, if is_mended { Death::PowerCut } else { Death::Killed }, at);
+        let is_repaired = is_read_only && self.phase != Phase::Faulty;
+        self.drop_process(machine, if is_repaired { Death::PowerCut } else { Death::Killed }, at);
         if !self.is_expected(machine, exit) {
             let text = format!("node {} ends with code {}: {exit}", machine + 1, exit.code());
             return self.found(text);

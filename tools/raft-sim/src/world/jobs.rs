@@ -185,16 +185,17 @@ mod tests {
             batches.check(world.committed_entries()).unwrap_err()
         };
         let last = world.cluster.committed();
-        let early = finding(&|batches| batches.tell(last.next(), RedisObservation::Incremented(1)));
+        let early =
+            finding(&|batches| batches.record(last.next(), RedisObservation::Incremented(1)));
         assert!(early.contains("isn't committed"), "{early}");
         let refused = finding(&|batches| batches.refused.extend(batches.sent.keys().cloned()));
         assert!(refused.contains("although it was refused"), "{refused}");
         let reordered =
             finding(&|batches| batches.sent.values_mut().for_each(|calls| calls.reverse()));
         assert!(reordered.contains("and the model"), "{reordered}");
-        let told =
+        let observation =
             RedisObservation::Executed((b"nobody".into(), 1), vec![CallOutcome::Reply(Reply::OK)]);
-        let invented = finding(&|batches| batches.tell(last, told.clone()));
+        let invented = finding(&|batches| batches.record(last, observation.clone()));
         assert!(invented.contains("and hasn't"), "{invented}");
     }
 
@@ -209,18 +210,18 @@ mod tests {
         assert_eq!(world.finding, None);
         let finds = |text: &str, change: fn(&mut revisions::EtcdObservation)| {
             let mut revisions = world.history.batches.revisions.clone();
-            revisions.told.values_mut().flatten().for_each(change);
+            revisions.observations.values_mut().flatten().for_each(change);
             let finding = world.check_revisions(&revisions).unwrap_err();
             assert!(finding.contains(text), "{finding}");
         };
-        finds("the change after the last one", |told| {
-            if let revisions::EtcdObservation::Polled(_, changes) = told {
+        finds("the change after the last one", |observation| {
+            if let revisions::EtcdObservation::Polled(_, changes) = observation {
                 changes.events.clear();
             }
         });
         // Pretends that each read has asked for the present. Then the answers from the past are wrong.
-        finds("an answer is Ok", |told| {
-            if let revisions::EtcdObservation::Read(request, Answer { code: 0, .. }) = told {
+        finds("an answer is Ok", |observation| {
+            if let revisions::EtcdObservation::Read(request, Answer { code: 0, .. }) = observation {
                 for operation in request.txn.iter_mut().flat_map(|txn| &mut txn.success) {
                     if let Some(range) = &mut operation.request_range {
                         range.revision = 0;

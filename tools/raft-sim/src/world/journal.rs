@@ -9,7 +9,7 @@ use std::fmt::Write;
 use log::kv::{Key, Value, VisitSource};
 use log::{LevelFilter, Log, Metadata, Record};
 
-use super::ear::Heard;
+use super::tap::Heard;
 
 thread_local! {
     static PAGE: RefCell<Page> = RefCell::default();

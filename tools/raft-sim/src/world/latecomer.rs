@@ -36,7 +36,7 @@ impl World {
     }
 
     /// Once a node has stored a bootstrap entry, the late node crashes.
-    pub(super) fn look_for_latecomer(&mut self) {
+    pub(super) fn crash_latecomer_if_due(&mut self) {
         let Some(Latecomer { machine, share, until: None }) = self.latecomer else { return };
         let is_member = |machine: usize| self.hosts[machine].driver().is_some();
         if is_member(machine) || self.phase != Phase::Faulty {

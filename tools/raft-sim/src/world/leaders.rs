@@ -14,7 +14,7 @@ use super::{Phase, World, journal};
 
 /// How many checks in a row may find a leader in a state that must end within two election
 /// timeouts.
-const LOOKS: u32 = 8;
+const CHECKS: u32 = 8;
 
 /// For how many of its own election timeouts a leader must keep a snapshot transfer that makes no
 /// progress. It keeps one for ten, by a clock that may be fast.
@@ -28,7 +28,7 @@ struct SnapshotTransfer {
     snapshot: SnapshotId,
     has: u64,
     /// How many checks in a row have found no progress.
-    looks: u32,
+    checks: u32,
 }
 
 /// What the last check of a machine found.
@@ -40,41 +40,41 @@ pub(super) struct Duties {
     /// The term in which it leads, and the target of its leadership transfer.
     successor: Option<(Term, Member)>,
     /// How many checks in a row have found the same transfer.
-    successor_looks: u32,
+    successor_checks: u32,
     /// How many checks in a row have found its disk stalled while a quorum of the others had more
     /// entries and could store others.
-    still_looks: u32,
+    stalled_checks: u32,
 }
 
 impl World {
-    pub(super) fn plan_look_at_leaders(&mut self) {
+    pub(super) fn schedule_leader_check(&mut self) {
         let pause = self.faults.election / 2;
         self.queue.push(self.now + pause, Event::LookAtLeaders);
     }
 
-    pub(super) fn look_at_leaders(&mut self) {
+    pub(super) fn check_leaders(&mut self) {
         if self.phase == Phase::Over {
             return;
         }
         self.watch();
         self.mark_cases();
-        self.look_at_service();
+        self.check_service();
         self.check_leases();
         for machine in 0..self.hosts.len() {
             let last = std::mem::take(&mut self.duties[machine]);
-            let transfers = self.look_at_transfers(machine, &last);
-            let duties = self.look_at_leader(machine, &last).unwrap_or_default();
-            let Duties { successor, successor_looks, still_looks, .. } = duties;
+            let transfers = self.check_transfers(machine, &last);
+            let duties = self.check_leader(machine, &last).unwrap_or_default();
+            let Duties { successor, successor_checks, stalled_checks, .. } = duties;
             self.duties[machine] = Duties { transfers, ..duties };
-            if successor_looks > LOOKS {
+            if successor_checks > CHECKS {
                 let what = "doesn't finish its leadership transfer";
                 self.found(format!("node {} {what}: {successor:?}", machine + 1));
             }
-            if still_looks > LOOKS {
+            if stalled_checks > CHECKS {
                 self.found(format!("node {} stays leader while its disk stalls", machine + 1));
             }
         }
-        self.plan_look_at_leaders();
+        self.schedule_leader_check();
     }
 
     /// A node is about to remove what it no longer needs.
@@ -85,7 +85,7 @@ impl World {
     }
 
     /// What a leader is doing, if this node is one and has had time to do anything.
-    fn look_at_leader(&mut self, machine: usize, last: &Duties) -> Option<Duties> {
+    fn check_leader(&mut self, machine: usize, last: &Duties) -> Option<Duties> {
         let election = self.scenario.election_timeout;
         let host = &self.hosts[machine];
         let server = host.server.as_ref()?;
@@ -119,8 +119,8 @@ impl World {
             transfers: Vec::new(),
             log_bytes: 0,
             successor,
-            successor_looks: if is_same { last.successor_looks + 1 } else { 0 },
-            still_looks: if is_still { last.still_looks + 1 } else { 0 },
+            successor_checks: if is_same { last.successor_checks + 1 } else { 0 },
+            stalled_checks: if is_still { last.stalled_checks + 1 } else { 0 },
         })
     }
 
@@ -152,7 +152,7 @@ impl World {
     /// the transfer, the member can't continue with that snapshot: it needs the next one at once,
     /// and perhaps forever. How far a member may lag is limited, so this only counts if the log
     /// stayed far below the limit. It doesn't count either if the snapshot was damaged.
-    fn look_at_transfers(&mut self, machine: usize, last: &Duties) -> Vec<SnapshotTransfer> {
+    fn check_transfers(&mut self, machine: usize, last: &Duties) -> Vec<SnapshotTransfer> {
         let host = &self.hosts[machine];
         let Some((raft, term)) = host.raft().and_then(|raft| Some((raft, raft.leads()?))) else {
             return Vec::new();
@@ -160,20 +160,20 @@ impl World {
         let status = raft.status();
         let mut transfers = Vec::new();
         let mut given_up = None;
-        let look_interval = self.scenario.election_timeout / 2;
-        let patience = STILL_TIMEOUTS * self.scenario.election_timeout_of(machine);
+        let check_interval = self.scenario.election_timeout / 2;
+        let stall_timeout = STILL_TIMEOUTS * self.scenario.election_timeout_of(machine);
         for peer in &status.peers {
             let Some((snapshot, has)) = peer.snapshot else { continue };
             let mut before = last.transfers.iter();
             let before = before.find(|last| (last.term, last.to) == (term, peer.member));
-            let looks = before.filter(|it| (it.snapshot, it.has) == (snapshot, has));
-            let looks = looks.map_or(0, |it| it.looks + 1);
-            transfers.push(SnapshotTransfer { term, to: peer.member, snapshot, has, looks });
-            if looks * look_interval >= patience {
+            let checks = before.filter(|it| (it.snapshot, it.has) == (snapshot, has));
+            let checks = checks.map_or(0, |it| it.checks + 1);
+            transfers.push(SnapshotTransfer { term, to: peer.member, snapshot, has, checks });
+            if checks * check_interval >= stall_timeout {
                 journal::mark_case("has a stalled snapshot transfer");
             }
             given_up = given_up.or(before.copied().filter(|before| {
-                let was_moving = before.has > 0 && before.looks * look_interval < patience;
+                let was_moving = before.has > 0 && before.checks * check_interval < stall_timeout;
                 snapshot.last.index > before.snapshot.last.index
                     && was_moving
                     && before.has < before.snapshot.bytes

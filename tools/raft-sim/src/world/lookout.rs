@@ -16,14 +16,14 @@ pub(super) struct FedLookout(Mutex<Leaders>);
 
 #[derive(Debug, Default)]
 struct Leaders {
-    /// The leader that the world has fed last. The dispatcher learns of it only by calling `look`.
+    /// The leader that the world has fed last. The dispatcher learns of it only by calling `find_leader`.
     present: Option<Leader>,
-    /// The last leader that `look` has returned. It may have been replaced long ago.
+    /// The last leader that `find_leader` has returned. It may have been replaced long ago.
     seen: Option<Leader>,
 }
 
 impl FedLookout {
-    /// Sets what the next calls of `look` return.
+    /// Sets what the next calls of `find_leader` return.
     pub(super) fn feed(&self, leader: Option<Leader>) {
         self.leaders().present = leader;
     }
@@ -34,7 +34,7 @@ impl FedLookout {
 }
 
 impl Lookout for FedLookout {
-    fn look(self: Arc<Self>, silent: &Endpoint, _: &Greeting) -> Option<Leader> {
+    fn find_leader(self: Arc<Self>, silent: &Endpoint, _: &Greeting) -> Option<Leader> {
         let mut leaders = self.leaders();
         let leader = leaders.present.clone()?;
         if leader.endpoint().address != silent.address {

@@ -97,14 +97,14 @@ impl World {
 
     /// Whether operators replace a node whose directory is unusable: they do as long as they are
     /// there.
-    pub(super) fn comes_in_anew(&self, machine: usize) -> bool {
+    pub(super) fn will_be_replaced(&self, machine: usize) -> bool {
         let are_there = matches!(self.phase, Phase::Faulty | Phase::Healed);
         self.scenario.loses_members() && are_there && machine < self.machines()
     }
 
     /// A node has ended because its directory is unusable. Its operators repair that if they can.
     pub(super) fn is_given_up(&mut self, machine: usize) -> bool {
-        let anew = self.comes_in_anew(machine);
+        let anew = self.will_be_replaced(machine);
         let Some(member) = self.ledgers.member(machine).filter(|_| anew) else { return false };
         if self.phase == Phase::Faulty {
             let at = self.now + self.length();
@@ -137,7 +137,7 @@ impl World {
     /// The machine begins with an empty directory and waits to be added.
     fn begin_as_joiner(&mut self, machine: usize) {
         self.empty(machine);
-        self.tell_places(machine);
+        self.update_addresses(machine);
         (self.hosts[machine].begin, self.hosts[machine].is_thrown) = (Begin::Join(None), false);
     }
 
@@ -212,7 +212,7 @@ impl World {
     /// Whether operators have something to repair: the leader has a member whose directory is lost,
     /// or an outdated address of one. A node that was away may not know the nodes that could tell
     /// the leader.
-    pub(super) fn is_to_be_mended(&self) -> bool {
+    pub(super) fn needs_repair(&self) -> bool {
         if !self.scenario.has(Fault::Changes) {
             return false;
         }

@@ -16,7 +16,6 @@ mod damage;
 mod disks;
 mod dispatchers;
 mod drills;
-mod ear;
 mod end;
 mod exits;
 mod faults;
@@ -53,6 +52,7 @@ pub(crate) mod random;
 mod replays;
 mod scenario;
 mod snapshot_transfers;
+mod tap;
 mod trace;
 mod upgrades;
 mod visitors;
@@ -273,7 +273,7 @@ impl World {
         self.plan_upgrades();
         self.plan_fault();
         self.plan_drill(2 * self.all_started_by() + 4 * self.faults.election);
-        self.plan_look_at_leaders();
+        self.schedule_leader_check();
     }
 
     /// Plans the first run of each client, watcher and visitor.
@@ -357,7 +357,7 @@ impl World {
                 self.network.borrow_mut().cut(from, to, false);
             }
             Event::Client { .. } | Event::CutEnds { .. } => {}
-            Event::LookAtLeaders => self.look_at_leaders(),
+            Event::LookAtLeaders => self.check_leaders(),
             Event::Heal => self.heal(),
             Event::CheckUp => self.check_up(),
         }
@@ -394,11 +394,11 @@ impl World {
         let visitor = watcher.and_then(|watcher| watcher.checked_sub(self.watchers.len()));
         match (visitor, watcher, connection) {
             (Some(at), _, Some(number)) => self.visitors[at].wakes(network, number, visits),
-            (Some(at), _, None) => self.visitors[at].time_passes(network, visits),
+            (Some(at), _, None) => self.visitors[at].handle_timeout(network, visits),
             (_, Some(at), Some(number)) => self.watchers[at].wakes(network, number),
-            (_, Some(at), None) => self.watchers[at].time_passes(network),
+            (_, Some(at), None) => self.watchers[at].handle_timeout(network),
             (_, _, Some(number)) => self.clients[client].wakes(network, history, number),
-            (_, _, None) => self.clients[client].time_passes(network, history),
+            (_, _, None) => self.clients[client].handle_timeout(network, history),
         }
         self.plan_alarm(client);
         self.dispatch_request(client);

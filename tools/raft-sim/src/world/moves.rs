@@ -32,7 +32,7 @@ impl World {
             journal::mark("world", "addresses exchanged");
             self.settle_at(machine, two);
             self.settle_at(other, one);
-            self.tell_places(other);
+            self.update_addresses(other);
         } else {
             let places = self.network.borrow().homes.clone();
             let free: Vec<usize> = (0..places.len()).filter(|at| places[*at].is_none()).collect();
@@ -42,7 +42,7 @@ impl World {
             self.network.borrow_mut().homes[self.hosts[machine].place] = None;
             self.settle_at(machine, place);
         }
-        self.tell_places(machine);
+        self.update_addresses(machine);
     }
 
     /// Whether the machine runs a node, at the node's own address.
@@ -61,7 +61,7 @@ impl World {
     }
 
     /// The raft.ini of a machine now names all nodes, at their present addresses.
-    pub(super) fn tell_places(&mut self, machine: usize) {
+    pub(super) fn update_addresses(&mut self, machine: usize) {
         let places: Vec<usize> = self.hosts[..self.machines()].iter().map(|it| it.place).collect();
         let host = &mut self.hosts[machine];
         host.config = configuration(&self.scenario, host.number(), &places);
@@ -75,7 +75,7 @@ impl World {
             if is_empty && !self.knows_a_member(machine) {
                 journal::mark_case("has an applicant that knows no address");
                 self.note(Some(machine), || "gets the present addresses".to_owned());
-                self.tell_places(machine);
+                self.update_addresses(machine);
                 self.kill(machine, Death::Killed);
                 self.queue.push(self.now, Event::Start { machine });
             }

@@ -58,8 +58,8 @@ impl Operator {
             self.seen = Some((expected, configuration.clone()));
         }
         let mut members = configuration.goal();
-        let is_mended = (self.is_careful || random.permille(500)) && self.mend(&mut members);
-        if !is_mended {
+        let is_repaired = (self.is_careful || random.permille(500)) && self.repair(&mut members);
+        if !is_repaired {
             members = configuration.goal();
             self.others(&mut members, &configuration, random);
         }
@@ -70,7 +70,7 @@ impl Operator {
     }
 
     /// The operator receives the members.
-    pub(super) fn told(&mut self, body: &ReplyBody) {
+    pub(super) fn handle_answer(&mut self, body: &ReplyBody) {
         if let ReplyBody::Status(status) = body {
             let StatusReply { configuration_index, configuration, .. } = status.as_ref();
             let has_formed = !configuration.members().is_empty();
@@ -81,8 +81,8 @@ impl Operator {
     /// Replaces members by the present incarnations of their nodes, and updates all addresses. That
     /// happens in one step: two nodes that have exchanged their addresses can't be changed one by
     /// one, and a leader may not know whom to call. Returns whether there was anything to repair.
-    fn mend(&self, members: &mut Vec<MemberInfo>) -> bool {
-        let mut is_mended = false;
+    fn repair(&self, members: &mut Vec<MemberInfo>) -> bool {
+        let mut is_repaired = false;
         for (member, address) in self.nodes.values() {
             let is_listed = members.iter().any(|info| info.identity() == Some(*member));
             let Some(place) = members.iter().position(|info| match is_listed {
@@ -95,10 +95,10 @@ impl Operator {
             let info = MemberInfo { id, incarnation, address: address.clone(), ..members[place] };
             let (count, is_elsewhere) = (members.len(), members[place].address != *address);
             members.retain(|other| other.id != id);
-            is_mended |= !is_listed || members.len() + 1 < count || is_elsewhere;
+            is_repaired |= !is_listed || members.len() + 1 < count || is_elsewhere;
             members.push(info);
         }
-        is_mended
+        is_repaired
     }
 
     /// Changes who votes, by one voter or at random. Some nodes are added, and some removed.

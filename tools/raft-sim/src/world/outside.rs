@@ -12,10 +12,10 @@ use raft_node::node::{Callee, ConnectionId, Job, Outside, Workers};
 use raft_node::storage::{FileWork, LogWork};
 
 use super::clock::Clock;
-use super::ear::{Ear, Heard, Other};
 use super::journal;
 use super::network::{Network, Party, address, place_of};
 use super::random::Random;
+use super::tap::{Heard, Other, Tap};
 
 /// The network, shared by all that have a connection.
 pub(crate) type SharedNetwork = Rc<RefCell<Network>>;
@@ -27,9 +27,9 @@ pub(crate) struct Stream {
     pub(crate) connection: usize,
     end: usize,
     /// Listens to what a node sends at this end.
-    says: Option<Ear>,
+    outbound_tap: Option<Tap>,
     /// Listens to what a node receives from another.
-    is_told: Option<Ear>,
+    inbound_tap: Option<Tap>,
 }
 
 impl Stream {
@@ -38,17 +38,17 @@ impl Stream {
         network: &SharedNetwork,
         party: Party,
         place: usize,
-        patience: u64,
+        ack_timeout: u64,
     ) -> Option<Stream> {
-        let connection = network.borrow_mut().call(party, place, patience)?;
-        let (says, is_told) = match party {
+        let connection = network.borrow_mut().call(party, place, ack_timeout)?;
+        let (outbound_tap, inbound_tap) = match party {
             Party::Host(_) => {
                 // It is known who answers when the call has arrived.
-                (Some(Ear::new(Other::Node(place))), Some(Ear::new(Other::Machine(place))))
+                (Some(Tap::new(Other::Node(place))), Some(Tap::new(Other::Machine(place))))
             }
             Party::Client(_) | Party::Dispatcher(_) | Party::Gate(_) => (None, None),
         };
-        Some(Stream { network: Rc::clone(network), connection, end: 0, says, is_told })
+        Some(Stream { network: Rc::clone(network), connection, end: 0, outbound_tap, inbound_tap })
     }
 
     pub(crate) fn has_connected(&self) -> io::Result<bool> {
@@ -70,17 +70,17 @@ impl Read for Stream {
         let read = self.network.borrow_mut().read(self.connection, self.end, buffer);
         let has_failed =
             read.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock);
-        if has_failed && self.is_told.is_some() {
+        if has_failed && self.inbound_tap.is_some() {
             journal::heard(Heard::ReadFailed);
         }
         let count = read?;
-        if let Some(ear) = &mut self.is_told {
+        if let Some(tap) = &mut self.inbound_tap {
             if let Some(machine) =
                 self.network.borrow().machine_at_other_end(self.connection, self.end)
             {
-                ear.correct(Other::Machine(machine));
+                tap.correct(Other::Machine(machine));
             }
-            ear.hear(&buffer[..count]);
+            tap.hear(&buffer[..count]);
         }
         Ok(count)
     }
@@ -93,15 +93,15 @@ impl Write for Stream {
 
     fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let count = self.network.borrow_mut().write(self.connection, self.end, pieces)?;
-        if let Some(ear) = &mut self.says {
+        if let Some(tap) = &mut self.outbound_tap {
             let network = self.network.borrow();
             if let Some(machine) = network.machine_at_other_end(self.connection, self.end) {
-                ear.correct(Other::Node(network.machines[machine].node));
+                tap.correct(Other::Node(network.machines[machine].node));
             }
             let mut rest = count;
             for piece in pieces {
                 let taken = piece.len().min(rest);
-                ear.hear(&piece[..taken]);
+                tap.hear(&piece[..taken]);
                 rest -= taken;
             }
         }
@@ -161,10 +161,10 @@ impl Outside for Surroundings {
         Some(SocketAddr::new(host, address.port))
     }
 
-    fn connect(&mut self, address: SocketAddr, patience: Duration) -> io::Result<Stream> {
+    fn connect(&mut self, address: SocketAddr, ack_timeout: Duration) -> io::Result<Stream> {
         let party = Party::Host(self.machine);
-        let patience = patience.as_nanos() as u64;
-        let stream = Stream::call(&self.network, party, place_of(address), patience);
+        let ack_timeout = ack_timeout.as_nanos() as u64;
+        let stream = Stream::call(&self.network, party, place_of(address), ack_timeout);
         stream.ok_or_else(|| ErrorKind::HostUnreachable.into())
     }
 
@@ -181,21 +181,21 @@ impl Outside for Surroundings {
             Party::Dispatcher(number) => SocketAddr::from(([10, 0, 2, number as u8 + 1], 40_000)),
             Party::Gate(number) => SocketAddr::from(([10, 0, 3, number as u8 + 1], 40_000)),
         };
-        let (other, is_told) = match caller {
+        let (other, inbound_tap) = match caller {
             Party::Host(machine) => {
                 let node = self.network.borrow().machines[machine].node;
-                (Other::Node(node), Some(Ear::new(Other::Machine(machine))))
+                (Other::Node(node), Some(Tap::new(Other::Machine(machine))))
             }
             Party::Client(_) | Party::Dispatcher(_) | Party::Gate(_) => (Other::Client, None),
         };
-        let says = Some(Ear::new(other));
+        let outbound_tap = Some(Tap::new(other));
         let network = Rc::clone(&self.network);
-        Ok((Stream { network, connection, end: 1, says, is_told }, remote))
+        Ok((Stream { network, connection, end: 1, outbound_tap, inbound_tap }, remote))
     }
 
-    fn prepare(&mut self, stream: &Stream, patience: Duration) -> io::Result<()> {
-        let patience = patience.as_nanos() as u64;
-        self.network.borrow_mut().set_patience(stream.connection, stream.end, patience);
+    fn prepare(&mut self, stream: &Stream, ack_timeout: Duration) -> io::Result<()> {
+        let ack_timeout = ack_timeout.as_nanos() as u64;
+        self.network.borrow_mut().set_ack_timeout(stream.connection, stream.end, ack_timeout);
         Ok(())
     }
 

@@ -53,7 +53,8 @@ pub fn simulate_with<M: Machine>(
     journal::begin(is_verbose);
     let scenario = Scenario::for_own(M::NAME, seed);
     let mut world = World::new(&scenario, is_verbose);
-    let workload = Workload { machine: M::NAME, draw: Box::new(workload), told: BTreeMap::new() };
+    let workload =
+        Workload { machine: M::NAME, draw: Box::new(workload), answers: BTreeMap::new() };
     let workload = Rc::new(RefCell::new(workload));
     for client in &mut world.clients {
         client.workload = Some(Rc::clone(&workload));
@@ -97,7 +98,8 @@ pub fn simulate<M: StateMachine>(
 
 /// The result of a world that has ended: its finding, or else what happened in it.
 fn conclude(seed: u64, world: World, workload: &Workload) -> Result<Summary, Failure> {
-    let queries = workload.told.values().flatten().filter(|told| told.query.is_some()).count();
+    let queries =
+        workload.answers.values().flatten().filter(|recorded| recorded.query.is_some()).count();
     // The journal counts the nodes' log events by name and reason. The counts must be taken first, because
     // `outcome` would clear them.
     let marks = journal::take_markers();
@@ -172,7 +174,7 @@ pub(super) struct Workload {
     /// The program's function that makes the next request.
     pub(super) draw: Box<dyn FnMut(&mut Random) -> Request>,
     /// The answers that the clients got, by the index of the command's entry or of the state that was read.
-    pub(super) told: BTreeMap<Index, Vec<RecordedAnswer>>,
+    pub(super) answers: BTreeMap<Index, Vec<RecordedAnswer>>,
 }
 
 /// The answer to a query, or the reply to a command.
@@ -216,7 +218,7 @@ impl World {
     fn replay<M: Machine>(&self, mut model: Model<M>, workload: &Workload) -> Result<(), Broken> {
         // Any running node has the bootstrap entry, with which the replay begins.
         let driver = self.hosts.iter().find_map(|host| host.driver()).expect("it has recovered");
-        let latest = workload.told.keys().next_back();
+        let latest = workload.answers.keys().next_back();
         if let Some(index) = latest.filter(|index| **index > self.cluster.committed()) {
             return Err(format!(
                 "a request is answered as of entry {index}, which isn't committed"
@@ -226,7 +228,8 @@ impl World {
             let index = entry.id().index;
             let failed = |error| format!("the replay of the log fails at entry {index}: {error}");
             let reply = model.apply(entry).map_err(failed)?;
-            for RecordedAnswer { query, answer } in workload.told.get(&index).into_iter().flatten()
+            for RecordedAnswer { query, answer } in
+                workload.answers.get(&index).into_iter().flatten()
             {
                 let (what, expected) = match query {
                     Some(query) => ("answer to a query after", model.query(query).map_err(failed)?),

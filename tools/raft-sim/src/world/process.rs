@@ -12,7 +12,6 @@ use raft_node::storage::{
 
 use super::auto_joins::Attendance;
 use super::clock::Clock;
-use super::ear::Heard;
 use super::host::{Host, State};
 use super::invariants::Broken;
 use super::ledger::Done;
@@ -20,6 +19,7 @@ use super::network::Wake;
 use super::outside::Surroundings;
 use super::queue::Event;
 use super::random::Random;
+use super::tap::Heard;
 use super::{Fault, World, journal};
 
 /// The shortest and the longest duration of a turn, in nanoseconds.
@@ -441,7 +441,7 @@ impl World {
         let result = result.and_then(|()| self.check_voters(machine));
         let result = result.and_then(|()| self.check_auto_join(machine, &heard));
         self.report(machine, result);
-        self.look_for_latecomer();
+        self.crash_latecomer_if_due();
         self.find_removed_members();
         self.end_for_level(machine);
     }

@@ -3,15 +3,17 @@
 use raft_node::model::{Index, LogId, Term};
 
 use super::World;
-use super::ear::{Answered, Heard, Said};
 use super::invariants::{Broken, Vote};
+use super::tap::{Answered, Heard, Promise};
 
 impl World {
     /// Checks what a node has sent in a turn, after all changes of that turn.
     pub(super) fn check_heard(&mut self, machine: usize, heard: &[Heard]) -> Result<(), Broken> {
         for one in heard {
             match one {
-                Heard::Said { to, term, what } => self.check_said(machine, *to, *term, *what)?,
+                Heard::Promise { to, term, what } => {
+                    self.check_promise(machine, *to, *term, *what)?
+                }
                 Heard::Answered(answered) => self.check_answered(*answered)?,
                 _ => {}
             }
@@ -19,12 +21,12 @@ impl World {
         Ok(())
     }
 
-    fn check_said(
+    fn check_promise(
         &mut self,
         machine: usize,
         to: usize,
         term: Term,
-        what: Said,
+        what: Promise,
     ) -> Result<(), Broken> {
         let ledger = &self.ledgers[machine];
         if term > ledger.term() {
@@ -37,8 +39,8 @@ impl World {
             return Err("it speaks and has no directory".to_owned());
         };
         match what {
-            Said::Candidate => self.cluster.voted(Vote { voter: me, term, candidate: me }),
-            Said::Vote => {
+            Promise::Candidate => self.cluster.voted(Vote { voter: me, term, candidate: me }),
+            Promise::Vote => {
                 let durable = ledger.vote(term);
                 let meant = durable.filter(|member| usize::from(member.id.number()) == to + 1);
                 let Some(candidate) = meant else {
@@ -55,8 +57,8 @@ impl World {
                 }
                 self.cluster.voted(vote)
             }
-            Said::Durable(index) => self.check_durable(machine, to, term, index),
-            Said::Nothing => Ok(()),
+            Promise::Durable(index) => self.check_durable(machine, to, term, index),
+            Promise::Nothing => Ok(()),
         }
     }
 
@@ -148,11 +150,11 @@ mod tests {
         let mut world = world();
         let (_, term, follower) = places(&world);
         let to = (follower + 1) % 3;
-        let other = Heard::Said { to: follower, term, what: Said::Vote };
+        let other = Heard::Promise { to: follower, term, what: Promise::Vote };
         assert!(says(&mut world, follower, other).contains("it votes for node"));
-        let later = Heard::Said { to, term: Term(term.0 + 1), what: Said::Nothing };
+        let later = Heard::Promise { to, term: Term(term.0 + 1), what: Promise::Nothing };
         assert!(says(&mut world, follower, later).contains("it speaks in term"));
-        let same = Heard::Said { to, term, what: Said::Nothing };
+        let same = Heard::Promise { to, term, what: Promise::Nothing };
         assert_eq!(says(&mut world, follower, same), "");
     }
 
@@ -160,7 +162,7 @@ mod tests {
     fn an_acknowledged_index_that_is_not_on_the_disk_is_found() {
         let mut world = world();
         let (leader, term, follower) = places(&world);
-        let durable = |index| Heard::Said { to: leader, term, what: Said::Durable(index) };
+        let durable = |index| Heard::Promise { to: leader, term, what: Promise::Durable(index) };
         let last = world.ledgers[follower].last().index;
         assert_eq!(says(&mut world, follower, durable(last)), "");
         // This node has the term but no entries.

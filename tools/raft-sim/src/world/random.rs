@@ -8,9 +8,9 @@ pub struct Random(SplitMix64);
 
 impl Random {
     /// The stream of `seed` for one purpose.
-    pub(crate) fn stream(seed: u64, concern: &str) -> Random {
+    pub(crate) fn stream(seed: u64, purpose: &str) -> Random {
         let mut state = seed ^ SplitMix64::GAMMA;
-        for byte in concern.bytes() {
+        for byte in purpose.bytes() {
             state = (state ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }
         let mut random = Random(SplitMix64::new(state));
@@ -47,8 +47,8 @@ impl Random {
     }
 
     /// Whether an event happens that has this probability, in thousandths.
-    pub const fn permille(&mut self, often: u64) -> bool {
-        self.below(1000) < often
+    pub const fn permille(&mut self, probability: u64) -> bool {
+        self.below(1000) < probability
     }
 
     /// The same in millionths. An event that never happens uses no random number.
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_stream_and_concerns_differ() {
-        let first = |seed, concern| Random::stream(seed, concern).next();
+        let first = |seed, purpose| Random::stream(seed, purpose).next();
         assert_eq!(first(5, "network"), first(5, "network"));
         assert_ne!(first(5, "network"), first(5, "clocks"));
         assert_ne!(first(5, "network"), first(6, "network"));

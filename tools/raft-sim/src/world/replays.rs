@@ -20,10 +20,10 @@ const REPLAY_TIMEOUTS: (u64, u64) = (4, 20);
 const SLOW_PERMILLE: u64 = 700;
 
 /// How many checks in a row may find no node that serves. That allows for a lease and several split votes.
-const UNSERVED_LOOKS: u32 = 14;
+const UNSERVED_CHECKS: u32 = 14;
 
 /// How many of these may find the same leader, which still replays its log.
-const REPLAYING_LEADER_LOOKS: u32 = 3;
+const REPLAYING_LEADER_CHECKS: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Replays {
@@ -37,11 +37,11 @@ pub(super) struct Replays {
 struct Wait {
     /// How many processes had ended when it began. The next end is a new fault, and begins a new wait.
     ended_processes: u64,
-    looks: u32,
+    checks: u32,
     /// The term of the leader at the last check, if that replayed its log.
     replaying_leader: Option<Term>,
     /// How many checks in a row have found that leader.
-    leader_looks: u32,
+    leader_checks: u32,
 }
 
 impl Replays {
@@ -72,7 +72,7 @@ impl World {
     }
 
     /// In a calm world, checks that clients don't wait for long while a node could serve them.
-    pub(super) fn look_at_service(&mut self) {
+    pub(super) fn check_service(&mut self) {
         let earlier = self.replays.wait.take();
         if !self.scenario.is_calm || !self.has_formed() || self.leader_serves() {
             return;
@@ -85,12 +85,12 @@ impl World {
             leader.filter(|host| replays(host)).and_then(|host| host.raft()?.leads());
         let with_same_leader = earlier
             .filter(|wait| replaying_leader.is_some() && wait.replaying_leader == replaying_leader);
-        let looks = earlier.map_or(0, |wait| wait.looks + 1);
-        let leader_looks = with_same_leader.map_or(0, |wait| wait.leader_looks + 1);
-        self.replays.wait = Some(Wait { ended_processes, looks, replaying_leader, leader_looks });
-        let what = if leader_looks > REPLAYING_LEADER_LOOKS {
+        let checks = earlier.map_or(0, |wait| wait.checks + 1);
+        let leader_checks = with_same_leader.map_or(0, |wait| wait.leader_checks + 1);
+        self.replays.wait = Some(Wait { ended_processes, checks, replaying_leader, leader_checks });
+        let what = if leader_checks > REPLAYING_LEADER_CHECKS {
             "for a leader that replays its log"
-        } else if looks > UNSERVED_LOOKS {
+        } else if checks > UNSERVED_CHECKS {
             "too long for a leader"
         } else {
             return;

@@ -79,7 +79,7 @@ pub(super) struct Visits {
     last: Index,
     /// The last change whose answer has arrived.
     acknowledged: Index,
-    told: Vec<GuestAnswer>,
+    answers: Vec<GuestAnswer>,
 }
 
 /// An answer to the guest.
@@ -125,7 +125,7 @@ impl Visits {
             states.push((*index, may(Right::Read), may(Right::Write)));
         }
         let at = |index: Index| states.partition_point(|(since, ..)| *since <= index) - 1;
-        self.told.iter().find_map(|told| match *told {
+        self.answers.iter().find_map(|recorded| match *recorded {
             GuestAnswer::Read(index) if !states[at(index)].1 => {
                 Some(format!("permissions: the guest read the state at {index}, where it may not"))
             }
@@ -203,7 +203,7 @@ impl Visitor {
     }
 
     /// Its time has come: sends a request, or gives up the present one.
-    pub(super) fn time_passes(&mut self, network: &SharedNetwork, visits: &Visits) {
+    pub(super) fn handle_timeout(&mut self, network: &SharedNetwork, visits: &Visits) {
         if self.visit.take().is_some() {
             self.leader = None;
             return self.pause(network);
@@ -256,7 +256,7 @@ impl Visitor {
         match line.poll(number) {
             None => return,
             Some(News::Accepted) => return self.wakes(network, number, visits),
-            Some(News::Reply(reply)) => self.told(asked, since, &reply.body, visits),
+            Some(News::Reply(reply)) => self.handle_answer(asked, since, &reply.body, visits),
             // The outcome is unknown.
             Some(News::Ended(_)) => self.leader = None,
         }
@@ -264,7 +264,13 @@ impl Visitor {
         self.pause(network);
     }
 
-    fn told(&mut self, asked: Asked, since: Index, reply: &ReplyBody, visits: &mut Visits) {
+    fn handle_answer(
+        &mut self,
+        asked: Asked,
+        since: Index,
+        reply: &ReplyBody,
+        visits: &mut Visits,
+    ) {
         if let ReplyBody::Refused { leader, .. } = reply {
             self.leader = leader.as_ref().map(|leader| leader.id.number()).or(self.leader);
         }
@@ -274,18 +280,18 @@ impl Visitor {
                 self.done += 1;
             }
             (Asked::Write, ReplyBody::Done { at, .. }) => {
-                visits.told.push(GuestAnswer::Written(at.index))
+                visits.answers.push(GuestAnswer::Written(at.index))
             }
             (Asked::Read(_), ReplyBody::Answer { read_index, .. }) => {
                 journal::mark("world", "a guest is served");
-                visits.told.push(GuestAnswer::Read(*read_index));
+                visits.answers.push(GuestAnswer::Read(*read_index));
             }
             (Asked::Read(consistency), ReplyBody::Refused { text, .. })
                 if text.starts_with(PERMISSION_DENIED) =>
             {
                 journal::mark("world", "a guest is refused");
                 if consistency != Consistency::Stale {
-                    visits.told.push(GuestAnswer::Refused { since, until: visits.last });
+                    visits.answers.push(GuestAnswer::Refused { since, until: visits.last });
                 }
             }
             _ => {}

@@ -84,14 +84,14 @@ impl Watcher {
     }
 
     /// Its time has come: begins a watch, or handles a timeout of the present one.
-    pub(crate) fn time_passes(&mut self, network: &SharedNetwork) {
+    pub(crate) fn handle_timeout(&mut self, network: &SharedNetwork) {
         if self.is_over {
             self.is_over = false;
             let now = Time::from_nanos(network.borrow().now);
             let next = self.rules.begin(&mut self.finder, now);
             self.follow(network, next);
         } else {
-            self.tell(network, Event::TimePassed);
+            self.handle_event(network, Event::TimePassed);
         }
     }
 
@@ -109,7 +109,7 @@ impl Watcher {
                     self.follow(network, next);
                 }
                 News::Reply(reply) if [self.request, self.last_id].contains(&reply.id) => {
-                    self.tell(network, Event::Replied(reply.body));
+                    self.handle_event(network, Event::Replied(reply.body));
                 }
                 News::Reply(_) => {}
                 News::Ended(event) => self.lost(network, event),
@@ -122,10 +122,10 @@ impl Watcher {
         if let Event::Lost(_) = event {
             self.goes_on = !self.keys.is_empty();
         }
-        self.tell(network, event);
+        self.handle_event(network, event);
     }
 
-    fn tell(&mut self, network: &SharedNetwork, event: Event) {
+    fn handle_event(&mut self, network: &SharedNetwork, event: Event) {
         let now = Time::from_nanos(network.borrow().now);
         let next = self.rules.handle(&mut self.finder, now, event);
         self.follow(network, next);
@@ -159,7 +159,7 @@ impl Watcher {
                     journal::mark("world", "a watch goes on");
                 }
                 for (event, details) in told.events.iter().zip(self.rules.take_details()) {
-                    self.look_at_change(event, details.as_ref());
+                    self.check_change(event, details.as_ref());
                 }
                 until
             }
@@ -183,14 +183,14 @@ impl Watcher {
             self.request = self.last_id;
         }
         let Some(line) = &mut self.line else { return };
-        self.rules.gather(&mut line.channel, self.last_id);
+        self.rules.write_request(&mut line.channel, self.last_id);
         if let Some(event) = line.flush() {
             self.lost(network, event);
         }
     }
 
     /// Checks that a change can follow the last one of its key.
-    fn look_at_change(&mut self, event: &KeyEvent, details: Option<&KeyDetails>) {
+    fn check_change(&mut self, event: &KeyEvent, details: Option<&KeyDetails>) {
         let KeyEvent { index, key, kind } = event;
         let version = match kind {
             KeyEventKind::Put { version, .. } => *version,

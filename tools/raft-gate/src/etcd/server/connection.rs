@@ -3,7 +3,7 @@
 //!
 //! A client must not hold the gate's memory by sending half a request, or by not reading an answer. So
 //! such a message has a [`TimeLimit`]. A timer for each would be expensive. Instead, time is cut into
-//! *periods* of the gate's `patience`, and messages are counted by the period in which they began. If a
+//! *periods* of the gate's `client_timeout`, and messages are counted by the period in which they began. If a
 //! message is still unfinished at the end of the following period, the connection is closed.
 
 use std::convert::Infallible;
@@ -116,7 +116,7 @@ impl Peer {
     /// Advances the periods, and returns when the client has exceeded a time limit.
     async fn too_slow(&self) {
         for next in 1.. {
-            sleep(self.shared.patience).await;
+            sleep(self.shared.client_timeout).await;
             // Period `next` is about to begin, and reuses the counter of period `next - 2`. A message that
             // is still counted there has had at least a whole period.
             let has_late = |messages: &PendingMessages| messages.of(next).taken() > 0;

@@ -252,17 +252,17 @@ fn fragments(empty: WatchResponse, events: impl Iterator<Item = Event>) -> Vec<W
     let marked = WatchResponse { fragment: true, ..empty.clone() };
     let room_bytes = MAX_FRAGMENT_BYTES - marked.encoded_len();
     let mut responses = Vec::new();
-    let mut gathered = Vec::new();
-    let mut gathered_bytes = 0;
+    let mut fragment_events = Vec::new();
+    let mut fragment_bytes = 0;
     for event in events {
         let event_bytes = event.encoded_len() + EVENT_PREFIX_BYTES;
-        if !gathered.is_empty() && gathered_bytes + event_bytes >= room_bytes {
-            responses.push(WatchResponse { events: take(&mut gathered), ..marked.clone() });
-            gathered_bytes = 0;
+        if !fragment_events.is_empty() && fragment_bytes + event_bytes >= room_bytes {
+            responses.push(WatchResponse { events: take(&mut fragment_events), ..marked.clone() });
+            fragment_bytes = 0;
         }
-        gathered.push(event);
-        gathered_bytes += event_bytes;
+        fragment_events.push(event);
+        fragment_bytes += event_bytes;
     }
-    responses.push(WatchResponse { events: gathered, ..empty });
+    responses.push(WatchResponse { events: fragment_events, ..empty });
     responses
 }

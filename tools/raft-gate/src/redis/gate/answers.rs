@@ -93,7 +93,7 @@ impl Gate {
             Kind::Direct => self.reply_to_direct_batch(batch, answer, self.now),
             _ => self.reply_to_calls(batch, answer, index, self.now),
         }
-        self.hurry_invalidations(user, index);
+        self.flush_invalidations(user, index);
     }
 
     fn fail_work(&mut self, work: Work, error: &Reply, now: Now) {

@@ -56,7 +56,7 @@ pub(crate) struct Batch {
     /// When its oldest command times out.
     pub(super) deadline: Time,
     /// Until when it waits for more commands, if another batch is in flight.
-    pub(super) gathers_until: Time,
+    pub(super) lingers_until: Time,
     pub(crate) kind: Kind,
     /// The session's name and the sequence number, if a client has chosen them with `RAFT.ONCE`. Such a
     /// batch has only that command.

@@ -189,7 +189,7 @@ impl Gate {
             let written_at = (cause == Cause::Command).then_some(index);
             let invalidation = Invalidation { name, written_at };
             fan_out += readers.len();
-            self.tell_readers(user, readers, &invalidation);
+            self.invalidate_readers(user, readers, &invalidation);
             fan_out += self.broadcast(user, &invalidation);
             if fan_out > MAX_FAN_OUT {
                 return self.flush_caches(user);
@@ -197,7 +197,12 @@ impl Gate {
         }
     }
 
-    fn tell_readers(&mut self, user: UserId, readers: Vec<ClientId>, invalidation: &Invalidation) {
+    fn invalidate_readers(
+        &mut self,
+        user: UserId,
+        readers: Vec<ClientId>,
+        invalidation: &Invalidation,
+    ) {
         for id in readers {
             let Some(client) = self.client(id) else { continue };
             // Since its read, it may have logged in again, or changed its kind of tracking.
@@ -254,7 +259,7 @@ impl Gate {
         for Repetition { name, reader, .. } in Vec::from_iter(repetitions.drain(..due)) {
             let invalidation = Invalidation::of(name);
             if let Some(reader) = reader {
-                self.tell_readers(user, vec![reader], &invalidation);
+                self.invalidate_readers(user, vec![reader], &invalidation);
             } else {
                 self.broadcast(user, &invalidation);
             }
@@ -277,7 +282,7 @@ impl Gate {
         for _ in 0..most {
             let Some(user) = self.user_to_evict_from() else { return };
             let Some((name, readers)) = self.users[user].caches.table.evict() else { return };
-            self.tell_readers(user, readers, &Invalidation::of(name));
+            self.invalidate_readers(user, readers, &Invalidation::of(name));
         }
     }
 

@@ -169,7 +169,7 @@ pub(super) enum Activity {
 }
 
 impl Activity {
-    /// Takes the login and frees the connection. Other stages stay.
+    /// Takes the login and frees the connection. Any other activity continues.
     pub(super) fn login(&mut self) -> Option<Box<Login>> {
         match std::mem::take(self) {
             Activity::Login(taken) => return Some(taken),

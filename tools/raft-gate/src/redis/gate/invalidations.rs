@@ -88,12 +88,12 @@ impl Gate {
 
     /// Sends the invalidations that needn't wait.
     pub(super) fn send_invalidations(&mut self) {
-        self.send_invalidations_if(Client::may_be_told);
+        self.send_invalidations_if(Client::accepts_invalidations);
     }
 
     /// Sends also those that wait, since a client of this user has got the reply to the write of this entry. The same
     /// program may use any of the caches next.
-    pub(super) fn hurry_invalidations(&mut self, user: UserId, index: Index) {
+    pub(super) fn flush_invalidations(&mut self, user: UserId, index: Index) {
         self.send_invalidations_if(|client| {
             let Some(tracker) = client.tracker.as_ref().filter(|_| client.user == user) else {
                 return false;
@@ -159,7 +159,7 @@ impl Gate {
 
 impl Client {
     /// Whether it has nothing under way for which its invalidations should wait.
-    pub(super) fn may_be_told(&self) -> bool {
+    pub(super) fn accepts_invalidations(&self) -> bool {
         self.is_free() || self.is_asleep()
     }
 

@@ -368,9 +368,9 @@ impl Gate {
         let login = self.logins.front().map(|(_, deadline)| *deadline);
         let caches = self.users.iter().filter_map(User::deadline_of_caches);
         let eviction = self.user_to_evict_from().map(|_| Time::ZERO);
-        let gathering =
-            self.users.iter().filter_map(|user| user.outbox.end_of_gathering(self.now.time)).min();
-        let others = [login, timer, gathering, eviction, self.deadline_of_waits()];
+        let linger =
+            self.users.iter().filter_map(|user| user.outbox.linger_deadline(self.now.time)).min();
+        let others = [login, timer, linger, eviction, self.deadline_of_waits()];
         users.chain(caches).chain(others.into_iter().flatten()).min()
     }
 

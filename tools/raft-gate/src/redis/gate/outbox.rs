@@ -27,7 +27,7 @@ const SCRIPT_BATCHES_UNDER_WAY: usize = 2;
 
 /// It waits no longer than this, unless [`MAX_SMALL_BATCHES`] are in flight. Otherwise, with slow links or disks, each
 /// command would wait for two commits: that of the batch before it, and its own.
-const GATHERING_TIME: Duration = Duration::from_millis(2);
+const LINGER_TIME: Duration = Duration::from_millis(2);
 const MAX_SMALL_BATCHES: usize = 8;
 
 /// A batch of [`Kind::Info`] gets `timeout / INFO_TIMEOUT_DIVISOR`, since its commands can do without it.
@@ -76,7 +76,7 @@ impl Outbox {
             let is_worth_sending =
                 batch.is_closed || batch.is_private || batch.is_half_full() || is_followed;
             let has_scripts = !batch.calls.scripts.is_empty();
-            let max_under_way = if batch.gathers_until <= now {
+            let max_under_way = if batch.lingers_until <= now {
                 MAX_SMALL_BATCHES
             } else if has_scripts {
                 SCRIPT_BATCHES_UNDER_WAY
@@ -127,8 +127,8 @@ impl Outbox {
     }
 
     /// When the next batch stops waiting for more commands.
-    pub(super) fn end_of_gathering(&self, now: Time) -> Option<Time> {
-        self.changes.iter().map(|batch| batch.gathers_until).filter(|end| *end > now).min()
+    pub(super) fn linger_deadline(&self, now: Time) -> Option<Time> {
+        self.changes.iter().map(|batch| batch.lingers_until).filter(|end| *end > now).min()
     }
 
     /// Takes a batch whose deadline has come.
@@ -213,7 +213,7 @@ impl Gate {
         client.activity = Activity::InBatch(number);
         let queue = self.users[client.user].outbox.queue(kind);
         let mut batch = Batch::new(number, client.user, kind, now.time + timeout);
-        batch.gathers_until = now.time + GATHERING_TIME;
+        batch.lingers_until = now.time + LINGER_TIME;
         queue.push_back(batch);
         queue.back_mut().expect("it was just added")
     }

@@ -72,7 +72,7 @@ impl Gate {
         // The client may have read replies, or got some, since its last turn. So what has waited for that
         // goes on first: its calls that were set aside, and the invalidations and messages that were held back.
         self.send_unread(place, now);
-        if self.clients[place].may_be_told() {
+        if self.clients[place].accepts_invalidations() {
             self.send_invalidations_of(place);
         }
         let client = &mut self.clients[place];

@@ -2,7 +2,7 @@
 //! or a check of logins.
 //!
 //! The event loop passes work to [`Upstream::begin`], and then reports what happens with `dialed`, `ready`
-//! and `time_passed`. Each of these four methods returns the work with its result once that has ended, and
+//! and `handle_timeout`. Each of these four methods returns the work with its result once that has ended, and
 //! `None` until then. The client library's [`Dispatcher`] finds the leader, and retries each request.
 //!
 //! A batch of changes (commands that need a log entry) is sent with a session and a sequence number, so that
@@ -208,7 +208,7 @@ impl<T: Transport> Upstream<T> {
         is_open.then(|| (self.dispatcher.access().clone(), self.own_session.name()))
     }
 
-    /// When [`Upstream::time_passed`] has something to do.
+    /// When [`Upstream::handle_timeout`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
         match self.phase {
             Phase::AwaitingLevel { until } => Some(until),
@@ -225,7 +225,7 @@ impl<T: Transport> Upstream<T> {
         let Some(Work::Batch(batch)) = &mut self.work else { return };
         let never_blocks = self.traffic == Traffic::Reads || batch.once.is_some();
         let is_submitted = self.phase == Phase::Submitted;
-        if never_blocks || (is_submitted && self.dispatcher.has_doubt()) {
+        if never_blocks || (is_submitted && self.dispatcher.may_have_taken_effect()) {
             return;
         }
         let has_shrunk = withdraw(batch);
@@ -294,12 +294,12 @@ impl<T: Transport> Upstream<T> {
     }
 
     /// Continues after the [deadline](Upstream::deadline) has come.
-    pub(crate) fn time_passed(&mut self, io: &Io<'_, T>) -> Option<Ended> {
+    pub(crate) fn handle_timeout(&mut self, io: &Io<'_, T>) -> Option<Ended> {
         if let Phase::AwaitingLevel { .. } = self.phase {
             self.phase = Phase::Preparing;
             return self.prepare_level(io);
         }
-        self.dispatcher.time_passed(io.now);
+        self.dispatcher.handle_timeout(io.now);
         self.advance(io)
     }
 

@@ -101,9 +101,9 @@ struct Open<T: Transport> {
     /// After this silence the link counts as lost.
     silence_timeout: Duration,
     /// After this shorter silence the dispatcher's lookout asks the other nodes who leads.
-    look_after: Duration,
+    lookout_delay: Duration,
     /// When the lookout is consulted next. Each reply of the leader puts this off.
-    look_at: Time,
+    next_lookout_at: Time,
     /// When the update in flight was sent; `None` if the last one is answered.
     update_sent_at: Option<Time>,
 }
@@ -155,7 +155,9 @@ impl<T: Transport> Links<T> {
             _ if link.is_ready => Some(Time::ZERO),
             LinkState::Closed => gate.needs_link(link.user).then_some(link.search_at),
             LinkState::Searching => link.dispatcher.timer(),
-            LinkState::Open(open) => Some(open.look_at.min(open.heard_at + open.silence_timeout)),
+            LinkState::Open(open) => {
+                Some(open.next_lookout_at.min(open.heard_at + open.silence_timeout))
+            }
         };
         self.all.iter().filter_map(|(_, link)| deadline(link)).min()
     }
@@ -223,7 +225,7 @@ impl<T: Transport> Link<T> {
             if is_ready {
                 self.dispatcher.read();
             }
-            return self.dispatcher.time_passed(now);
+            return self.dispatcher.handle_timeout(now);
         };
         // If the gate itself was paused, the leader only seems silent. So the socket is read before the
         // link is given up.
@@ -232,9 +234,9 @@ impl<T: Transport> Link<T> {
         } else {
             ReadEnd::Drained
         };
-        if open.look_at <= now {
-            match self.dispatcher.look_beyond(&open.connection, now.since(open.heard_at)) {
-                Some(pause) => open.look_at = now + pause,
+        if open.next_lookout_at <= now {
+            match self.dispatcher.check_for_new_leader(&open.connection, now.since(open.heard_at)) {
+                Some(pause) => open.next_lookout_at = now + pause,
                 // Another node leads.
                 None => return self.lose(gate),
             }
@@ -294,13 +296,13 @@ impl<T: Transport> Open<T> {
     fn new(connection: Connection<T::Socket>, answer: &[u8], now: Time) -> Open<T> {
         let milliseconds = answer.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
         let allowed = Duration::from_millis(milliseconds.into());
-        let look_after = allowed / LOOKOUT_DIVISOR;
+        let lookout_delay = allowed / LOOKOUT_DIVISOR;
         Open {
             connection,
             heard_at: now,
             silence_timeout: allowed.max(MIN_SILENCE_TIMEOUT),
-            look_after,
-            look_at: now + look_after,
+            lookout_delay,
+            next_lookout_at: now + lookout_delay,
             update_sent_at: None,
         }
     }
@@ -323,7 +325,7 @@ impl<T: Transport> Open<T> {
                 Err(_) => return ReadEnd::Lost,
             };
             self.heard_at = now;
-            self.look_at = now + self.look_after;
+            self.next_lookout_at = now + self.lookout_delay;
             match reply.body {
                 // The leader has now sent all messages up to the entry `through`.
                 ReplyBody::Events { through, events } => {

@@ -10,7 +10,7 @@ pub(super) struct Counts {
     /// How many increments were sent and not refused. The counter can't be higher.
     pub(super) possible: u64,
     /// The highest value that a client was told.
-    pub(super) highest_told: u64,
+    pub(super) highest_observed: u64,
     /// The values that increments have returned.
     returned: BTreeSet<u64>,
 }
@@ -18,7 +18,7 @@ pub(super) struct Counts {
 impl Counts {
     /// Checks and records that a read has returned `count`. An earlier operation had returned `known`.
     pub(super) fn take_read(&mut self, count: u64, known: u64) -> Result<(), String> {
-        self.highest_told = self.highest_told.max(count);
+        self.highest_observed = self.highest_observed.max(count);
         self.check_bounds(count, known)
     }
 

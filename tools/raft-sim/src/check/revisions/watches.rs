@@ -43,12 +43,12 @@ impl Delivery {
 
         let through = self.through();
         let what = if self.response.events.is_empty() { "progress" } else { "events" };
-        let told = format!("{watch} is told {what} through {through}");
+        let description = format!("{watch} is told {what} through {through}");
         let Some(entries) = changes.get(*from as usize..(through + 1) as usize) else {
-            return Err(format!("{told}, which is before its position or after the header"));
+            return Err(format!("{description}, which is before its position or after the header"));
         };
         if !self.response.events.is_sorted_by_key(revision_of) {
-            return Err(format!("{told}, out of order"));
+            return Err(format!("{description}, out of order"));
         }
         // The events of one revision may come in any order.
         let mut events = self.response.events.clone();
@@ -62,9 +62,9 @@ impl Delivery {
                 .next()
                 .cloned()
                 .map(|change| Event { prev_kv: change.prev_kv.filter(|_| has_previous), ..change });
-            same(&format!("{told}: an event"), &Some(event), &change)?;
+            same(&format!("{description}: an event"), &Some(event), &change)?;
         }
-        same(&format!("{told}: the next event"), &None, &expected.next())
+        same(&format!("{description}: the next event"), &None, &expected.next())
     }
 
     /// Whether the watch must report this change: its key is watched, and no filter hides its type.

@@ -17,7 +17,7 @@ pub(super) fn sight(state: State, written: u64) -> Sight {
 }
 
 /// The answer to a change after a state that this index wrote.
-pub(super) fn told(state: State, change: Change, written: u64) -> WriteResult {
+pub(super) fn result(state: State, change: Change, written: u64) -> WriteResult {
     let next = model::next(state, change);
     let version = next.flatten().map_or(0, |held| held.version);
     match (change, next) {

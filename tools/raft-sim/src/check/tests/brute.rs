@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::answers::{sight, told};
+use super::answers::{result, sight};
 use crate::check::history::{Change, Expected};
 use crate::check::model::{self, State};
 use crate::check::search::{Searched, Step, What, search};
@@ -18,7 +18,7 @@ fn any_order(steps: &[Step], rest: &[usize], state: State) -> bool {
     rest.iter().any(|number| {
         let step = steps[*number];
         let next = match step.what {
-            What::Change(change, told) => model::after(state, change, told),
+            What::Change(change, result) => model::after(state, change, result),
             What::Perhaps(change) => Some(model::next(state, change).unwrap_or(state)),
             What::Read(sight) => model::shows(sight, state).then_some(state),
         };
@@ -77,7 +77,7 @@ fn steps(random: &mut StdRng, count: usize, wrong: u32) -> Vec<Step> {
             }
             _ => {
                 states.push(model::next(state, change).unwrap_or(state));
-                Step { called_us, ended_us, what: What::Change(change, told(shown, change, 0)) }
+                Step { called_us, ended_us, what: What::Change(change, result(shown, change, 0)) }
             }
         };
         steps.push(step);

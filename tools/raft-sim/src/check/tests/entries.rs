@@ -25,7 +25,7 @@ fn ones(history: &History) -> Option<Vec<One>> {
     for operation in &history.operations {
         let Asked::Change { key, change, number } = operation.asked else { continue };
         let done = match operation.outcome {
-            Completion::Done { at, told } => Some((operation.ended_us.unwrap(), at, told)),
+            Completion::Done { at, result } => Some((operation.ended_us.unwrap(), at, result)),
             Completion::Unknown => None,
             _ => continue,
         };
@@ -37,11 +37,11 @@ fn ones(history: &History) -> Option<Vec<One>> {
         };
         same.called_us = same.called_us.min(called_us);
         match (same.done, done) {
-            (Some((first, at, told)), Some((ended_us, other_at, other_told))) => {
-                if (at, told) != (other_at, other_told) {
+            (Some((first, at, result)), Some((ended_us, other_at, other_told))) => {
+                if (at, result) != (other_at, other_told) {
                     return None;
                 }
-                same.done = Some((first.min(ended_us), at, told));
+                same.done = Some((first.min(ended_us), at, result));
             }
             (None, done) => same.done = done,
             (_, None) => {}
@@ -122,9 +122,9 @@ fn states(ones: &[One], entries: &[Option<u64>]) -> Option<Vec<(u64, Records)>> 
         let before = records.get(&one.key).copied();
         let held = before.map(|(held, _)| held);
         let next = model::next(held, one.change);
-        if let Some((_, _, told)) = one.done {
-            model::after(held, one.change, told)?;
-            if let WriteResult::NotSwapped(Sight::Present { written, .. }) = told
+        if let Some((_, _, result)) = one.done {
+            model::after(held, one.change, result)?;
+            if let WriteResult::NotSwapped(Sight::Present { written, .. }) = result
                 && before.is_some_and(|(_, index)| index != written)
             {
                 return None;

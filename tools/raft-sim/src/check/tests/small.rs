@@ -7,7 +7,7 @@ use raft_node::model::{Index, LogId, LogTime, Term};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::answers::{sight, told};
+use super::answers::{result, sight};
 use crate::check::history::{Asked, Completion, End, WriteResult};
 use crate::check::model::{self, Held};
 use crate::check::values::{Content, Key, Shown, Sight};
@@ -156,7 +156,7 @@ impl Store {
         let index = self.states.len() as u64;
         let state = records.get(&key).map(|(held, _)| *held);
         let written = records.get(&key).map_or(0, |(_, written)| *written);
-        let told = told(state, change, written);
+        let result = result(state, change, written);
         match model::next(state, change) {
             Some(Some(held)) => drop(records.insert(key, (held, index))),
             Some(None) => drop(records.remove(&key)),
@@ -164,9 +164,9 @@ impl Store {
         }
         self.states.push(records);
         let at = LogId::new(Term(self.term), Index(index));
-        let tells_entry = !matches!(told, WriteResult::NotANumber | WriteResult::Overflow)
+        let tells_entry = !matches!(result, WriteResult::NotANumber | WriteResult::Overflow)
             || index.is_multiple_of(3);
-        Completion::Done { at: tells_entry.then_some(at), told }
+        Completion::Done { at: tells_entry.then_some(at), result }
     }
 }
 
@@ -241,11 +241,11 @@ fn spoil_outcome(
     content: Content,
 ) {
     match outcome {
-        Completion::Done { at, told } => match (random.random_range(0..5), at) {
+        Completion::Done { at, result } => match (random.random_range(0..5), at) {
             (0 | 1, Some(at)) => at.index.0 = moved(at.index.0, step, up),
             (2, Some(at)) => at.term.0 = moved(at.term.0, 1, up),
             (0..=2, None) => {}
-            _ => spoil_told(random, told, step, up, content),
+            _ => spoil_told(random, result, step, up, content),
         },
         Completion::Seen { index, sights, .. } => {
             let kind = random.random_range(0..3);
@@ -262,8 +262,14 @@ fn spoil_outcome(
     }
 }
 
-fn spoil_told(random: &mut StdRng, told: &mut WriteResult, step: u64, up: bool, content: Content) {
-    match told {
+fn spoil_told(
+    random: &mut StdRng,
+    result: &mut WriteResult,
+    step: u64,
+    up: bool,
+    content: Content,
+) {
+    match result {
         WriteResult::Put { version } | WriteResult::Swapped { version } => {
             *version = moved(*version, step, up)
         }
@@ -273,7 +279,7 @@ fn spoil_told(random: &mut StdRng, told: &mut WriteResult, step: u64, up: bool, 
         WriteResult::Incremented { value, .. } => *value += if up { 1 } else { -1 },
         WriteResult::Deleted { existed } => *existed = !*existed,
         WriteResult::NotSwapped(sight) => spoil_sight(random, sight, step, up, content),
-        WriteResult::NotANumber => *told = WriteResult::Overflow,
+        WriteResult::NotANumber => *result = WriteResult::Overflow,
         WriteResult::Overflow => {}
     }
 }

@@ -46,9 +46,9 @@ fn nothing_that_a_finished_report_covered_is_lost_by_any_crash() {
         let disk = SimulatedDisk::new(seed, faults);
         let mut acknowledged = Index(0);
         let mut now = 0;
-        for life in 0..8 {
+        for process_generation in 0..8 {
             disk.begin(now);
-            let mut node = start(&disk, seed * 100 + life);
+            let mut node = start(&disk, seed * 100 + process_generation);
             let restored = node.restored.last;
             assert!(restored >= acknowledged, "seed {seed}: {restored} of {acknowledged}");
             acknowledged = restored;

@@ -29,7 +29,7 @@ const MAX_MS: u64 = 3000;
 #[derive(Debug)]
 pub(super) struct Leading {
     /// How many of a thousand calls are about that.
-    often: u64,
+    rate_permille: u64,
     /// What it writes into the leader key.
     name: Vec<u8>,
     leases: u64,
@@ -68,19 +68,19 @@ impl Leading {
     pub(super) fn new(scenario: &Scenario, index: usize, is_older: bool) -> Leading {
         let mut random = Random::stream(scenario.seed, &format!("leader key of {index}"));
         let wants = random.permille(500) && !is_older;
-        let often = if wants { random.between(50, 500) } else { 0 };
+        let rate_permille = if wants { random.between(50, 500) } else { 0 };
         let name = format!("server {index}").into_bytes();
-        Leading { often, name, leases: 0, lease: None, next: Step::Look, random }
+        Leading { rate_permille, name, leases: 0, lease: None, next: Step::Look, random }
     }
 
     /// The longest time for which it does nothing.
     pub(super) const fn longest_pause(&self) -> Duration {
-        Duration::from_millis(if self.often > 0 { 2 * MAX_MS } else { 0 })
+        Duration::from_millis(if self.rate_permille > 0 { 2 * MAX_MS } else { 0 })
     }
 
     /// Whether the client's next call is about the leader key.
     pub(super) const fn is_next(&mut self) -> bool {
-        self.random.permille(self.often)
+        self.random.permille(self.rate_permille)
     }
 
     pub(super) fn draw(&mut self) -> Ask {
@@ -106,11 +106,15 @@ impl Leading {
     }
 
     /// Takes the result of a call. Returns how long the client does nothing then.
-    fn told(&mut self, result: &Result<ReplyBody, Failure>, leaders: &mut Leaders) -> Duration {
+    fn handle_answer(
+        &mut self,
+        result: &Result<ReplyBody, Failure>,
+        leaders: &mut Leaders,
+    ) -> Duration {
         let asked = std::mem::replace(&mut self.next, Step::Look);
         match result {
             Ok(ReplyBody::Answer { log_time, answer, .. }) => {
-                return self.looked(*log_time, answer, leaders);
+                return self.observe(*log_time, answer, leaders);
             }
             Err(Failure::Unknown(_)) if matches!(asked, Step::Take(_)) => {
                 self.lease.iter_mut().for_each(|lease| lease.is_doubtful = true);
@@ -121,7 +125,7 @@ impl Leading {
     }
 
     /// Takes the answer to a look.
-    fn looked(&mut self, log_time: LogTime, page: &[u8], leaders: &mut Leaders) -> Duration {
+    fn observe(&mut self, log_time: LogTime, page: &[u8], leaders: &mut Leaders) -> Duration {
         let page = InspectedPage::decode(page).expect("nodes answer inspections");
         let (mut key, mut open) = (None, None);
         for part in &page.parts {
@@ -132,8 +136,8 @@ impl Leading {
             }
         }
         let leader = key.map(|key| (key.created, key.value.unwrap_or_default().to_vec()));
-        leaders.looked(page.id.index, page.log_time, leader.clone());
-        let chance = self.random.below(12);
+        leaders.observe(page.id.index, page.log_time, leader.clone());
+        let roll = self.random.below(12);
         let open = open.filter(|open| {
             self.lease.as_ref().is_some_and(|lease| lease.opened_at == open.opened_at)
         });
@@ -144,19 +148,19 @@ impl Leading {
         let timeout = lease.timeout;
         let own = key.filter(|key| key.end == KeyEnd::WithSession(&lease.name));
         let is_free = key.is_none_or(|key| key.value == Some(&self.name[..]));
-        lease.is_closing |= chance == 0;
+        lease.is_closing |= roll == 0;
         // Like a server that starts again while its last lease is still open.
-        let starts_again = chance == 2 && !lease.is_closing && !lease.is_doubtful;
+        let starts_again = roll == 2 && !lease.is_closing && !lease.is_doubtful;
         if let (Some(_), Some(leader)) = (own, leader) {
             journal::mark("world", "the leader key is held");
             leaders.leads(leader.clone(), page.id.index, open.expires_at);
-            if lease.is_closing || chance == 1 {
+            if lease.is_closing || roll == 1 {
                 leaders.gives_up(&leader);
             } else if starts_again {
                 leaders.starts_again(&leader);
             }
         }
-        self.next = match (chance, own) {
+        self.next = match (roll, own) {
             _ if lease.is_closing => Step::Close,
             (1, Some(own)) => Step::Delete(own.mod_index),
             (_, None) if is_free => Step::Take(key.map_or(Index::ZERO, |key| key.mod_index)),
@@ -232,7 +236,7 @@ fn transact(builder: &TransactionBuilder) -> Result<Ask, Failure> {
 }
 
 impl Client {
-    pub(super) fn told_of_leading(
+    pub(super) fn handle_election_result(
         &mut self,
         now: u64,
         result: &Result<ReplyBody, Failure>,
@@ -241,7 +245,7 @@ impl Client {
         if result.is_ok() {
             self.count_answer(now / 1000);
         }
-        let pause = self.leading.told(result, leaders);
+        let pause = self.leading.handle_answer(result, leaders);
         if !pause.is_zero() {
             self.alarm.set(now + pause.as_nanos() as u64);
         }

@@ -284,7 +284,7 @@ impl EtcdWorker {
 
     /// Takes the answer to a read as of entry `index`, and plans the next page and the next comparison.
     /// `written` is the entry of the last acknowledged write.
-    fn told_of_read(&mut self, request: &Request, answer: &Answer, index: Index, written: Index) {
+    fn handle_read(&mut self, request: &Request, answer: &Answer, index: Index, written: Index) {
         let asked = request.txn.as_ref().and_then(|txn| txn.success[0].request_range.as_ref());
         let asked = asked.expect("a read has one range");
         if answer.text == COMPACTED.text {
@@ -311,7 +311,7 @@ impl EtcdWorker {
     }
 
     /// Takes the answer to a poll, notes where the next one continues, and marks the rare cases that it shows.
-    fn told_of_changes(&mut self, changes: &Changes) {
+    fn handle_changes(&mut self, changes: &Changes) {
         let applied = changes.header.as_ref().map_or(0, |header| header.revision.cast_unsigned());
         if changes.compact_revision == 0 && changes.through < applied {
             journal::mark("world", "a poll is cut short");
@@ -387,7 +387,7 @@ impl Client {
         revisions: &mut Revisions,
     ) -> Result<Index, String> {
         let decode = |answer| Answer::read(answer).ok_or("an answer of etcd's API is malformed");
-        let (index, told) = match (work, body) {
+        let (index, observation) = match (work, body) {
             (Work::Write(write), ReplyBody::Done { at, answer }) => {
                 if write.is_retry {
                     journal::mark("world", "a transaction is repeated");
@@ -404,24 +404,24 @@ impl Client {
                 let etcd = self.etcd();
                 let answer = decode(answer)?;
                 etcd.log_time = log_time;
-                etcd.told_of_read(&request, &answer, read_index, revisions.written);
+                etcd.handle_read(&request, &answer, read_index, revisions.written);
                 (read_index, EtcdObservation::Read(request, answer))
             }
             (Work::Etcd(EtcdWork::Poll(poll)), ReplyBody::Answer { answer, .. }) => {
                 let changes = Changes::decode(answer).map_err(|error| error.to_string())?;
-                self.etcd().told_of_changes(&changes);
+                self.etcd().handle_changes(&changes);
                 let applied =
                     changes.header.as_ref().ok_or("a poll's answer has no header")?.revision;
                 (Index(applied.cast_unsigned()), EtcdObservation::Polled(poll, changes))
             }
             (Work::Etcd(EtcdWork::ForGate(call)), body) => {
                 let gate = self.etcd().gate.as_mut().expect("its gate has asked");
-                return gate.told(call, body, revisions);
+                return gate.handle_answer(call, body, revisions);
             }
             (Work::Etcd(EtcdWork::Plain), ReplyBody::Done { at, .. }) => return Ok(at.index),
             (work, body) => return Err(format!("{work:?} is answered with {body:?}")),
         };
-        revisions.tell(index, told);
+        revisions.record(index, observation);
         Ok(index)
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct Expiring {
     key: Vec<u8>,
     known: Known,
     /// How many of a thousand calls put the key.
-    often: u64,
+    rate_permille: u64,
     random: Random,
 }
 
@@ -41,14 +41,14 @@ impl Expiring {
         Expiring {
             key: format!("x{index}").into_bytes(),
             known: Known::Nothing,
-            often: if random.permille(500) { random.between(20, 200) } else { 0 },
+            rate_permille: if random.permille(500) { random.between(20, 200) } else { 0 },
             random,
         }
     }
 
     /// Whether the client's next call is about this key.
     pub(super) const fn is_next(&mut self) -> bool {
-        !matches!(self.known, Known::Nothing) || self.random.permille(self.often)
+        !matches!(self.known, Known::Nothing) || self.random.permille(self.rate_permille)
     }
 }
 
@@ -76,7 +76,7 @@ impl Client {
 
     /// Takes the answer to a call about the key. While the key exists, the next call comes when it is
     /// about to expire.
-    pub(super) fn told_of_expiring(&mut self, now: u64, body: &ReplyBody) {
+    pub(super) fn handle_expiry_answer(&mut self, now: u64, body: &ReplyBody) {
         let known = mem::take(&mut self.expiring.known);
         if let (Known::Nothing, ReplyBody::Done { at, .. }) = (known, body) {
             self.expiring.known = Known::Put(at.index);
@@ -128,7 +128,7 @@ mod tests {
             Answer::Values(vec![Some(item)]).encode(&mut answer);
             let (read_index, log_time, answer) = (Index(9), LogTime(log_time), answer.freeze());
             let body = ReplyBody::Answer { read_index, log_time, heard_ago: None, answer };
-            client.told_of_expiring(0, &body);
+            client.handle_expiry_answer(0, &body);
             client.finding.take().is_some()
         };
         assert!(!is_found(5, 99));

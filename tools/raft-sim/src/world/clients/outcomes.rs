@@ -56,7 +56,7 @@ impl Outcomes {
 }
 
 impl Client {
-    pub(super) fn told_outcome(&mut self, result: &Result<ReplyBody, Failure>) {
+    pub(super) fn handle_outcome_answer(&mut self, result: &Result<ReplyBody, Failure>) {
         match result {
             Ok(ReplyBody::Answer { answer, .. }) if is_newer_answer(answer) => {
                 let text = "a client of an earlier version is told an outcome that it can't read";

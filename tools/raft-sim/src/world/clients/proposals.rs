@@ -11,7 +11,7 @@ use crate::world::own::{RecordedAnswer, Request, Workload};
 
 impl Client {
     /// Draws the next request. A client without a session first opens one. The returned purpose comes back to
-    /// [`Client::told_own`] with the result.
+    /// [`Client::handle_own_result`] with the result.
     pub(super) fn draw_own(&mut self, workload: &mut Workload) -> (Ask, Purpose) {
         if self.session.is_none() {
             return self.draw_opening();
@@ -24,7 +24,7 @@ impl Client {
             }
         };
         // Some client has already seen this entry, so a linearizable answer must not be older.
-        let since = workload.told.keys().next_back().copied().unwrap_or_default();
+        let since = workload.answers.keys().next_back().copied().unwrap_or_default();
         (ask.expect("the workload's request isn't too long"), Purpose::Own { query, since })
     }
 
@@ -32,7 +32,7 @@ impl Client {
     ///
     /// An invalid request, or an answer from before the entry `since`, is a finding: it goes to `self.finding`,
     /// and the world ends with that text.
-    pub(super) fn told_own(
+    pub(super) fn handle_own_result(
         &mut self,
         now: u64,
         query: Option<Vec<u8>>,
@@ -63,6 +63,11 @@ impl Client {
                 Some(format!("a request is answered as of entry {index}, after one as of {since}"));
         }
         let workload = self.workload.as_ref().expect("it has made the request");
-        workload.borrow_mut().told.entry(index).or_default().push(RecordedAnswer { query, answer });
+        workload
+            .borrow_mut()
+            .answers
+            .entry(index)
+            .or_default()
+            .push(RecordedAnswer { query, answer });
     }
 }

@@ -140,7 +140,7 @@ impl Client {
             CallOutcome::decode_all(answer)
                 .map_err(|error| format!("an answer is malformed: {error}"))
         };
-        let (index, told) = match (work, &body) {
+        let (index, observation) = match (work, &body) {
             (Work::Write(write), ReplyBody::Done { at, answer }) => {
                 let outcomes = decode(answer)?;
                 let id = write.id.clone();
@@ -160,7 +160,7 @@ impl Client {
             },
             _ => unreachable!("the client's rules take only an answer of the right kind"),
         };
-        batches.tell(index, told);
+        batches.record(index, observation);
         Ok(index)
     }
 

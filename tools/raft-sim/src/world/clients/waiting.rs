@@ -3,7 +3,7 @@
 //! leader sends notices, and registers there as a waiter:
 //!
 //! ```text
-//! worker                               leader          the worker's stage afterwards
+//! worker                               leader          the worker's state afterwards
 //!   |--- Update::Open ------------------>|             Opening
 //!   |<-- Answer -------------------------|
 //!   |--- Update::Change, with a waiter ->|             Registering
@@ -67,7 +67,7 @@ impl Waiting {
     /// waiter and hasn't woken it, the mailbox must be empty after that entry. This records that claim.
     fn record_heartbeat(&self, through: Index, batches: &mut Batches) {
         if self.state == WaitState::Registered {
-            batches.tell(through, RedisObservation::NotWoken(self.mailbox.clone()));
+            batches.record(through, RedisObservation::NotWoken(self.mailbox.clone()));
         }
     }
 }
@@ -116,7 +116,7 @@ impl Client {
 
     /// Takes a reply that arrives while the client has no ordinary request in flight. Unless the reply is about
     /// the link of the present wait, it is ignored.
-    pub(super) fn told_on_link(&mut self, now: u64, reply: Reply, batches: &mut Batches) {
+    pub(super) fn handle_link_reply(&mut self, now: u64, reply: Reply, batches: &mut Batches) {
         let Some(waiting) = &mut self.waiting else { return };
         if reply.id < waiting.opening_request_id {
             return;

@@ -87,7 +87,7 @@ impl CachingClient {
             self.awaited.extend([Awaited::Hello, Awaited::Tracking]);
             return gate.receive(self.connection, &bytes);
         }
-        self.known_counts = CACHED.map(|(counter, _)| context.history.highest_told(counter));
+        self.known_counts = CACHED.map(|(counter, _)| context.history.highest_observed(counter));
         for _ in 0..self.random.between(1, MAX_DEPTH) {
             let (counter, _) = *self.random.pick(&CACHED).expect("there are counters");
             let writes = self.random.permille(INCREMENT_PERMILLE);

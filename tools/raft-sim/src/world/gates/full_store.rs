@@ -25,7 +25,7 @@ const MAX_ROUNDS: u32 = 100;
 const CHEAP_BATCHES: u64 = 2;
 
 /// How long a round may take, in nanoseconds.
-const PATIENCE: u64 = 120_000_000_000;
+const ROUND_TIMEOUT_NANOS: u64 = 120_000_000_000;
 
 /// A command, and how its reply must begin.
 type Exchange = (String, &'static str);
@@ -106,7 +106,7 @@ impl World {
             let inboxes = world.gates.all[number].inboxes.values();
             inboxes.flat_map(|inbox| inbox.lines()).count() == commands
         };
-        if !self.run_until(PATIENCE, are_answered) {
+        if !self.run_until(ROUND_TIMEOUT_NANOS, are_answered) {
             return Err("a command gets no reply".to_owned());
         }
         let gate = &mut self.gates.all[number];

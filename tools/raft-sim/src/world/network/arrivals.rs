@@ -135,7 +135,7 @@ impl Network {
             pipe.unacknowledged_since = None;
             return;
         }
-        if now >= since + connection.ends[direction].patience {
+        if now >= since + connection.ends[direction].ack_timeout {
             self.give_up(number, direction);
             return;
         }

@@ -7,7 +7,7 @@ use super::{Connection, End, KEEPALIVE, Network, Party, Transit, Wake};
 
 impl Network {
     /// Begins to connect to the machine with the address `place`; `None` if there is none.
-    pub(crate) fn call(&mut self, party: Party, place: usize, patience: u64) -> Option<usize> {
+    pub(crate) fn call(&mut self, party: Party, place: usize, ack_timeout: u64) -> Option<usize> {
         let machine = self.homes.get(place).copied().flatten()?;
         let end = |party, epoch, is_open| End {
             party,
@@ -16,7 +16,7 @@ impl Network {
             is_open,
             is_connected: false,
             error: None,
-            patience,
+            ack_timeout,
         };
         let ends = [end(party, self.epoch(party), true), end(Party::Host(machine), 0, false)];
         let pipes = Default::default();
@@ -49,9 +49,9 @@ impl Network {
         }
     }
 
-    pub(crate) fn set_patience(&mut self, number: usize, end: usize, patience: u64) {
+    pub(crate) fn set_ack_timeout(&mut self, number: usize, end: usize, ack_timeout: u64) {
         if let Some(connection) = &mut self.connections[number] {
-            connection.ends[end].patience = patience;
+            connection.ends[end].ack_timeout = ack_timeout;
         }
     }
 

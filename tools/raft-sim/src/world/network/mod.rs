@@ -32,7 +32,7 @@ struct End {
     is_connected: bool,
     error: Option<ErrorKind>,
     /// How long bytes may stay unacknowledged.
-    patience: u64,
+    ack_timeout: u64,
 }
 
 #[derive(Debug, Default)]
@@ -281,13 +281,13 @@ mod tests {
 
     #[test]
     fn the_end_of_a_process_is_noticed_in_spite_of_a_cut_link() {
-        let (second, patience) = (1_000_000_000, 3_000_000_000);
+        let (second, ack_timeout) = (1_000_000_000, 3_000_000_000);
         for heals in [false, true] {
             let mut network = calm();
-            let number = network.call(Party::Host(0), 1, patience).unwrap();
+            let number = network.call(Party::Host(0), 1, ack_timeout).unwrap();
             pass(&mut network, second);
             network.accept(1);
-            network.set_patience(number, 1, patience);
+            network.set_ack_timeout(number, 1, ack_timeout);
             network.cut(1, 0, true);
             network.close(number, 1);
             pass(&mut network, 10 * second);

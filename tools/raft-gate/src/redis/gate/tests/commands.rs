@@ -330,9 +330,9 @@ fn changes_wait_for_company_only_behind_those_of_their_kind() {
 fn a_change_does_not_wait_for_the_end_of_a_slow_commit() {
     let (mut store, client) = Store::with_client();
     store.give(client, &requests("INCR n"));
-    let gathering = store.gate.deadline().unwrap().since(store.now.time);
-    assert!(gathering < Duration::from_millis(5));
-    store.wait(gathering);
+    let linger = store.gate.deadline().unwrap().since(store.now.time);
+    assert!(linger < Duration::from_millis(5));
+    store.wait(linger);
     assert!(store.gate.next_change(UserId::GATE, |_| 8).is_none());
     assert!(store.gate.deadline() > Some(store.now.time), "the event loop would spin");
     assert!(store.gate.next_change(UserId::GATE, |_| 7).is_some());

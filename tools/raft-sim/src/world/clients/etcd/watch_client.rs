@@ -196,7 +196,7 @@ fn record(watch: &mut Watch, response: WatchResponse, revisions: &mut Revisions)
     let index = Index(revision_of(&response).cast_unsigned());
     let delivery = Delivery { watch: watch.clone(), response };
     watch.start_revision = delivery.through() + 1;
-    revisions.tell(index, EtcdObservation::Watched(Box::new(delivery)));
+    revisions.record(index, EtcdObservation::Watched(Box::new(delivery)));
 }
 
 fn revision_of(response: &WatchResponse) -> i64 {

@@ -2,11 +2,11 @@
 //! `raft-gate`, which has the rules for watches, but no sockets or clocks.
 //!
 //! The gate has no connection either. It belongs to a *worker*, a simulated client that carries its questions
-//! to the nodes, one per call. Each question is an [`Errand`], and moves through three fields:
+//! to the nodes, one per call. Each question is an [`Task`], and moves through three fields:
 //!
 //! 1. `unasked`: the feed or a client needs an answer from the cluster.
-//! 2. `in_flight`: [`WatchGate::next_call`] has chosen the errand at random, and given it to the worker.
-//! 3. `answered`: [`WatchGate::told`] has got the answer, or the call has failed.
+//! 2. `in_flight`: [`WatchGate::next_call`] has chosen the task at random, and given it to the worker.
+//! 3. `answered`: [`WatchGate::handle_answer`] has got the answer, or the call has failed.
 //!
 //! Some later random step hands the result to the feed. So the feed sees its jobs overlap and overtake each
 //! other, as they do on a real gate's connections, although the worker makes only one call at a time.
@@ -52,7 +52,7 @@ const OUTBOX_BYTES: (u64, u64) = (128, 16 << 10);
 const STEP_MS: (u64, u64) = (5, 5_000);
 
 /// Something for which the gate must ask the cluster.
-enum Errand {
+enum Task {
     /// A job of the feed: a poll for changes, or a new check of the access to watched keys.
     Job(Job),
     /// The client of this stream wants to watch these keys. The gate must check its access first.
@@ -61,11 +61,11 @@ enum Errand {
     Progress(Serial),
 }
 
-/// What the cluster has answered to an errand.
+/// What the cluster has answered to a task.
 enum Reply {
     /// The answer to a poll.
     Changes(Changes),
-    /// The answer to any other errand. These are all access checks, whose header tells the revision.
+    /// The answer to any other task. These are all access checks, whose header tells the revision.
     Header(ResponseHeader),
 }
 
@@ -80,13 +80,13 @@ pub(super) struct WatchGate {
     /// Counts and limits the bytes in all outboxes.
     backlog: Arc<Backlog>,
     clients: Vec<WatchClient>,
-    unasked: Vec<Errand>,
-    /// The errand of the last call, until its answer arrives or the next call begins.
-    in_flight: Option<Errand>,
+    unasked: Vec<Task>,
+    /// The task of the last call, until its answer arrives or the next call begins.
+    in_flight: Option<Task>,
     /// How many calls the worker has made for the gate. That is also the number of the last one.
     calls: u64,
-    /// The errands whose result the feed hasn't got yet.
-    answered: Vec<(Errand, Result<Reply, Problem>)>,
+    /// The tasks whose result the feed hasn't got yet.
+    answered: Vec<(Task, Result<Reply, Problem>)>,
 }
 
 impl WatchGate {
@@ -123,27 +123,27 @@ impl WatchGate {
     /// Lets the gate and its clients act. Returns the worker's next call with its number, unless the worker
     /// is free for one of its own.
     pub(super) fn next_call(&mut self, revisions: &mut Revisions) -> Option<(Ask, u64)> {
-        // The worker reports no failures. If an errand is still in flight, its call has failed.
-        if let Some(errand) = self.in_flight.take() {
-            self.answered.push((errand, Err(TIMED_OUT)));
+        // The worker reports no failures. If a task is still in flight, its call has failed.
+        if let Some(task) = self.in_flight.take() {
+            self.answered.push((task, Err(TIMED_OUT)));
         }
         self.now = self.now + Duration::from_millis(self.random.spread(STEP_MS.0, STEP_MS.1));
         for _ in 0..self.random.between(1, MAX_STEPS) {
             self.step(revisions);
-            self.gather_errands();
+            self.collect_tasks();
         }
         if !self.random.permille(CALL_PERMILLE) {
             return None;
         }
-        let errand = take_any(&mut self.unasked, &mut self.random)?;
-        let ask = errand.ask();
-        self.in_flight = Some(errand);
+        let task = take_any(&mut self.unasked, &mut self.random)?;
+        let ask = task.ask();
+        self.in_flight = Some(task);
         self.calls += 1;
         Some((ask, self.calls))
     }
 
     /// Takes the answer to the call with this number. Returns the index of the entry whose state it shows.
-    pub(super) fn told(
+    pub(super) fn handle_answer(
         &mut self,
         call: u64,
         body: ReplyBody,
@@ -152,25 +152,25 @@ impl WatchGate {
         let ReplyBody::Answer { read_index, answer, .. } = body else {
             return Err(format!("a question of a gate is answered with {body:?}"));
         };
-        // An answer to an earlier call is ignored: its errand has already counted as timed out.
-        let Some(errand) = self.in_flight.take_if(|_| call == self.calls) else {
+        // An answer to an earlier call is ignored: its task has already counted as timed out.
+        let Some(task) = self.in_flight.take_if(|_| call == self.calls) else {
             return Ok(read_index);
         };
-        let reply = if let Errand::Job(Job { question: Question::Poll(poll), .. }) = &errand {
+        let reply = if let Task::Job(Job { question: Question::Poll(poll), .. }) = &task {
             let changes = Changes::decode(answer).map_err(|error| error.to_string())?;
-            revisions.tell(read_index, EtcdObservation::Polled(poll.clone(), changes.clone()));
+            revisions.record(read_index, EtcdObservation::Polled(poll.clone(), changes.clone()));
             Reply::Changes(changes)
         } else {
             let header = Answer::read(answer).and_then(|answer| answer.checked().ok()?.header);
             Reply::Header(header.ok_or("an access check of a gate fails")?)
         };
         let is_lost = self.random.permille(LOSS_PERMILLE);
-        self.answered.push((errand, if is_lost { Err(TIMED_OUT) } else { Ok(reply) }));
+        self.answered.push((task, if is_lost { Err(TIMED_OUT) } else { Ok(reply) }));
         Ok(read_index)
     }
 
-    /// Makes one random thing happen. Actions that cause errands are rare, because each call of the worker
-    /// carries only one errand, and they would pile up.
+    /// Makes one random thing happen. Actions that cause tasks are rare, because each call of the worker
+    /// carries only one task, and they would pile up.
     fn step(&mut self, revisions: &mut Revisions) {
         let WatchGate { feed, random, clients, .. } = self;
         let chosen = random.below(clients.len() as u64) as usize;
@@ -178,7 +178,7 @@ impl WatchGate {
         match random.below(1000) {
             0..20 => client.add_watch(random, revisions.latest()),
             20..26 => client.cancel_any(feed, random),
-            26..36 => self.unasked.push(Errand::Progress(client.stream)),
+            26..36 => self.unasked.push(Task::Progress(client.stream)),
             // The client's connection breaks.
             36..39 => {
                 feed.close(client.stream);
@@ -190,7 +190,7 @@ impl WatchGate {
                 *client = WatchClient::connect(feed, random);
             }
             40 => self.restart(revisions),
-            41..500 => self.finish_any_errand(),
+            41..500 => self.finish_any_task(),
             _ => {
                 if client.wants_to_read(random) {
                     client.read(feed, revisions);
@@ -219,27 +219,27 @@ impl WatchGate {
     }
 
     /// Adds the new questions of the feed and of the clients to `unasked`.
-    fn gather_errands(&mut self) {
+    fn collect_tasks(&mut self) {
         while let Some(job) = self.feed.next_job(Waker::noop()) {
-            self.unasked.push(Errand::Job(job));
+            self.unasked.push(Task::Job(job));
         }
         for client in &mut self.clients {
             if let Some(watch) = client.begin_check() {
                 let span = Span { key: watch.key.clone(), range_end: watch.range_end.clone() };
-                self.unasked.push(Errand::Create(client.stream, span));
+                self.unasked.push(Task::Create(client.stream, span));
             }
         }
     }
 
-    /// Hands the result of a random answered errand to the feed.
-    fn finish_any_errand(&mut self) {
+    /// Hands the result of a random answered task to the feed.
+    fn finish_any_task(&mut self) {
         let Some(answered) = take_any(&mut self.answered, &mut self.random) else { return };
         match answered {
-            (Errand::Job(job), reply) => {
+            (Task::Job(job), reply) => {
                 let outcome = outcome_of(&job.question, reply);
                 self.feed.finish(job, outcome, self.now);
             }
-            (Errand::Create(stream, _), Ok(Reply::Header(header))) => {
+            (Task::Create(stream, _), Ok(Reply::Header(header))) => {
                 self.feed.note_header(&header);
                 // The stream may have ended meanwhile.
                 let client = self.clients.iter_mut().find(|client| client.stream == stream);
@@ -248,12 +248,12 @@ impl WatchGate {
                     client.create(&mut self.feed, revision, self.quota.take());
                 }
             }
-            (Errand::Progress(stream), Ok(Reply::Header(header))) => {
+            (Task::Progress(stream), Ok(Reply::Header(header))) => {
                 self.feed.note_header(&header);
                 self.feed.request_progress(stream, header.revision.cast_unsigned());
             }
             // The check for a client's request has failed. The gate repeats it until it succeeds.
-            (errand, _) => self.unasked.push(errand),
+            (task, _) => self.unasked.push(task),
         }
     }
 }
@@ -264,17 +264,17 @@ impl fmt::Debug for WatchGate {
     }
 }
 
-impl Errand {
+impl Task {
     /// The request to the cluster: a poll, or else an access check.
     fn ask(&self) -> Ask {
         let span = match self {
-            Errand::Job(job) => match &job.question {
+            Task::Job(job) => match &job.question {
                 Question::Poll(poll) => return Ask::poll(poll),
                 // The worker may read all keys, so one check stands for all.
                 Question::Check(spans) => spans.first().cloned(),
             },
-            Errand::Create(_, span) => Some(span.clone()),
-            Errand::Progress(_) => None,
+            Task::Create(_, span) => Some(span.clone()),
+            Task::Progress(_) => None,
         };
         Ask::etcd_read(&access_check(span), Consistency::Linearizable).expect("it is short")
     }

@@ -135,7 +135,7 @@ pub(in crate::world) fn read_all(state: &State, batches: &mut Batches) -> Result
             .map_err(|why| format!("the last state doesn't answer {calls:?}: {why:?}"))?;
         let outcomes =
             CallOutcome::decode_all(&answer.into()).map_err(|error| error.to_string())?;
-        batches.tell(state.applied().index, RedisObservation::Read(calls.into(), time, outcomes));
+        batches.record(state.applied().index, RedisObservation::Read(calls.into(), time, outcomes));
     }
     Ok(())
 }

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 const REPEAT: Duration = Duration::from_secs(10);
 
 /// A rate limit for one kind of log event. It holds when the event was last logged.
-pub(super) struct Seldom(Mutex<Option<Instant>>);
+pub(super) struct LogRateLimit(Mutex<Option<Instant>>);
 
-impl Seldom {
-    pub(super) const fn new() -> Seldom {
-        Seldom(Mutex::new(None))
+impl LogRateLimit {
+    pub(super) const fn new() -> LogRateLimit {
+        LogRateLimit(Mutex::new(None))
     }
 
     /// Returns whether the event may be logged now. If so, the next one has to wait.

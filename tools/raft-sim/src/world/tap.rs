@@ -21,7 +21,7 @@ pub(crate) enum Heard {
     /// The node admits the sender of the last handshake.
     Admitted,
     /// The node sends a message of this term to the node `to`, counted from 0.
-    Said { to: usize, term: Term, what: Said },
+    Promise { to: usize, term: Term, what: Promise },
     /// The node answers a client.
     Answered(Answered),
     /// The node begins to receive a snapshot.
@@ -46,7 +46,7 @@ pub(crate) enum Heard {
 
 /// The promise that a message between nodes contains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Said {
+pub(crate) enum Promise {
     /// The sender stands for election, and so has voted for itself.
     Candidate,
     /// The sender grants its vote.
@@ -79,7 +79,7 @@ pub(crate) enum Other {
 
 /// Listens to one direction of a connection.
 #[derive(Debug)]
-pub(crate) struct Ear {
+pub(crate) struct Tap {
     other: Other,
     is_greeted: bool,
     head: Vec<u8>,
@@ -88,11 +88,11 @@ pub(crate) struct Ear {
     skip: usize,
 }
 
-impl Ear {
+impl Tap {
     /// Listens to what a node sends to another node or a client, or to what it receives from a
     /// machine.
-    pub(crate) fn new(other: Other) -> Ear {
-        Ear { other, is_greeted: false, head: Vec::new(), wanted: GREETING_BYTES, skip: 0 }
+    pub(crate) fn new(other: Other) -> Tap {
+        Tap { other, is_greeted: false, head: Vec::new(), wanted: GREETING_BYTES, skip: 0 }
     }
 
     /// The other end may turn out not to be the one that was called.
@@ -211,17 +211,17 @@ impl Ear {
             }
             Other::Node(to) => {
                 let what = match self.kind() {
-                    Some(Kind::Vote) => Said::Candidate,
-                    Some(Kind::VoteReply) if body[8] != 0 => Said::Vote,
+                    Some(Kind::Vote) => Promise::Candidate,
+                    Some(Kind::VoteReply) if body[8] != 0 => Promise::Vote,
                     // A reply other than a conflict says how much is durable.
-                    Some(Kind::AppendReply) if body[8] != 2 => Said::Durable(Index(at(17))),
-                    Some(Kind::HeartbeatReply) => Said::Durable(Index(at(24))),
+                    Some(Kind::AppendReply) if body[8] != 2 => Promise::Durable(Index(at(17))),
+                    Some(Kind::HeartbeatReply) => Promise::Durable(Index(at(24))),
                     // The node has everything that the snapshot contains.
-                    Some(Kind::PieceReply) if body[48] == 2 => Said::Durable(Index(at(16))),
-                    _ if body.len() >= 8 => Said::Nothing,
+                    Some(Kind::PieceReply) if body[48] == 2 => Promise::Durable(Index(at(16))),
+                    _ if body.len() >= 8 => Promise::Nothing,
                     _ => return,
                 };
-                journal::heard(Heard::Said { to, term: Term(at(0)), what });
+                journal::heard(Heard::Promise { to, term: Term(at(0)), what });
             }
             Other::Client | Other::Machine(_) => {}
         }
@@ -252,7 +252,7 @@ mod tests {
 
     use super::*;
 
-    /// A handshake that the ear can't decode. It only has to skip the bytes.
+    /// A handshake that the tap can't decode. It only has to skip the bytes.
     fn greeting() -> BytesMut {
         let mut stream = BytesMut::from(&b"\xf7RAFT\r\nH"[..]);
         stream.extend_from_slice(&20_u32.to_le_bytes());
@@ -262,8 +262,8 @@ mod tests {
 
     fn heard_in_any_pieces(stream: &Bytes, other: Other, expected: &[Heard]) {
         for piece in 1..stream.len() {
-            let mut ear = Ear::new(other);
-            stream.chunks(piece).for_each(|bytes| ear.hear(bytes));
+            let mut tap = Tap::new(other);
+            stream.chunks(piece).for_each(|bytes| tap.hear(bytes));
             assert_eq!(journal::take_heard(), expected, "in pieces of {piece}");
         }
     }
@@ -284,15 +284,15 @@ mod tests {
         let (round, matched, durable) = (Round(2), Index(9), Index(9));
         let body = Body::HeartbeatReply { round, matched, durable, pledge: Duration::ZERO };
         encode_message(Term(7), &body, &mut stream);
-        let said = |term, what| Heard::Said { to: 1, term: Term(term), what };
+        let said = |term, what| Heard::Promise { to: 1, term: Term(term), what };
         let expected = [
-            said(3, Said::Vote),
-            said(4, Said::Nothing),
-            said(5, Said::Vote),
-            said(6, Said::Candidate),
-            said(7, Said::Durable(Index(8))),
-            said(7, Said::Nothing),
-            said(7, Said::Durable(Index(9))),
+            said(3, Promise::Vote),
+            said(4, Promise::Nothing),
+            said(5, Promise::Vote),
+            said(6, Promise::Candidate),
+            said(7, Promise::Durable(Index(8))),
+            said(7, Promise::Nothing),
+            said(7, Promise::Durable(Index(9))),
         ];
         heard_in_any_pieces(&stream.freeze(), Other::Node(1), &expected);
     }
@@ -306,11 +306,11 @@ mod tests {
         let (round, commit, log_time) = (Round(1), Index(6), LogTime(8));
         let body = Body::Heartbeat { round, commit, log_time, levels: matches.clone() };
         encode_message(Term(4), &body, &mut stream);
-        let mut ear = Ear::new(Other::Machine(1));
-        ear.hear(&stream);
+        let mut tap = Tap::new(Other::Machine(1));
+        tap.hear(&stream);
         let told = Heard::Matches { term: Term(4), commit: Index(6), matches };
         assert_eq!(journal::take_heard(), slice::from_ref(&told));
-        let said = Heard::Said { to: 1, term: Term(4), what: Said::Nothing };
+        let said = Heard::Promise { to: 1, term: Term(4), what: Promise::Nothing };
         heard_in_any_pieces(&stream.freeze(), Other::Node(1), &[told, said]);
     }
 

@@ -12,14 +12,14 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 const SILENCE: Duration = Duration::from_millis(200);
 
 /// How long clients that go on sending are waited for.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Drops what clients still send after their last reply, until they have closed their connections or are
 /// silent.
-pub(crate) fn hear_out(mut streams: Vec<socket2::Socket>) {
+pub(crate) fn discard_input(mut streams: Vec<socket2::Socket>) {
     let began = Instant::now();
     let mut scratch = vec![0; 64 << 10];
-    while !streams.is_empty() && began.elapsed() < PATIENCE {
+    while !streams.is_empty() && began.elapsed() < DRAIN_TIMEOUT {
         let mut fds: Vec<_> =
             streams.iter().map(|stream| PollFd::new(stream, PollFlags::IN)).collect();
         let silence = Timespec::try_from(SILENCE).expect("it is short");
