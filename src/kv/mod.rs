@@ -61,6 +61,7 @@ pub use lifetime::{KeyEnd, Lifetime, MAX_TIME_TO_LIVE};
 pub use lookup::{KeyState, Lookup};
 pub use operation::{Expected, Operation};
 pub use query::{MAX_ANSWER_BYTES, Query, Scan};
+pub(crate) use read::EmptyPage;
 pub use read::PageEnd;
 pub use snapshot::Loader;
 pub use state::{Machine, State};

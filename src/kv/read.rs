@@ -23,6 +23,13 @@ pub struct PageEnd<'a> {
     pub cursor: Option<&'a [u8]>,
 }
 
+/// Whether a scan may end a page early although it has met only hidden keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum EmptyPage {
+    Allowed,
+    Forbidden,
+}
+
 impl<'a> Living<'a> {
     /// Appends the answer to a [`Lookup`] or to a [`Query`] that isn't about sessions.
     pub(super) fn answer(self, query: &[u8], out: &mut BytesMut) -> Result<(), Malformed> {
@@ -33,8 +40,7 @@ impl<'a> Living<'a> {
         match Query::decode(query)? {
             Query::Get { keys } => self.answer_get(&keys, out),
             Query::Scan(scan) => {
-                let may_be_empty = false;
-                self.scan(&scan, may_be_empty, out);
+                self.scan(&scan, EmptyPage::Forbidden, out);
             }
             Query::Lifetime { key } => Answer::KeyEnd(self.key_end(key)).encode(out),
             other => unreachable!("{other:?} isn't for the machine"),
@@ -88,17 +94,16 @@ impl<'a> Living<'a> {
         KeyState::encode_all(&states, out);
     }
 
-    /// Appends one page of a scan. To bound the work, the page ends early after [`FEW_HIDDEN`] hidden keys. If
-    /// the page has no key by then, it ends only if `may_be_empty`.
+    /// Appends one page of a scan. To bound the work, the page ends early after [`FEW_HIDDEN`] hidden keys.
     pub(crate) fn scan(
         self,
         scan: &Scan<'_>,
-        may_be_empty: bool,
+        empty_page: EmptyPage,
         out: &mut BytesMut,
     ) -> PageEnd<'a> {
         match scan.backward {
-            false => put_page(scan, self.from(scan.prefix.max(scan.from)), may_be_empty, out),
-            true => put_page(scan, self.before(scan.end().as_deref()), may_be_empty, out),
+            false => put_page(scan, self.from(scan.prefix.max(scan.from)), empty_page, out),
+            true => put_page(scan, self.before(scan.end().as_deref()), empty_page, out),
         }
     }
 
@@ -120,7 +125,7 @@ impl<'a> Living<'a> {
 fn put_page<'a>(
     scan: &Scan<'_>,
     all: impl Iterator<Item = (&'a [u8], Option<Item<'a>>)>,
-    may_be_empty: bool,
+    empty_page: EmptyPage,
     out: &mut BytesMut,
 ) -> PageEnd<'a> {
     out.put_u8(PAGE);
@@ -142,7 +147,7 @@ fn put_page<'a>(
         // client makes progress.
         let is_full = match item {
             Some(_) => keys == scan.limit || (keys > 0 && bytes > budget),
-            None => hidden >= FEW_HIDDEN && (keys > 0 || may_be_empty),
+            None => hidden >= FEW_HIDDEN && (keys > 0 || empty_page == EmptyPage::Allowed),
         };
         if is_full {
             // A forward scan continues at its cursor, and a backward scan before it.

@@ -10,6 +10,7 @@ use super::item::Item;
 use super::lifetime::KeyEnd;
 use super::living::Living;
 use super::query::Scan;
+use super::read::EmptyPage;
 use super::read::PageEnd;
 use super::store::Store;
 use super::{EventKind, Image, Permissions, SessionState, Settings};
@@ -115,8 +116,7 @@ impl State {
 
     /// Appends the answer to a scan to `out`, and returns where the page ends.
     pub fn scan(&self, scan: &Scan<'_>, out: &mut BytesMut) -> PageEnd<'_> {
-        let may_be_empty = false;
-        self.living().scan(scan, may_be_empty, out)
+        self.living().scan(scan, EmptyPage::Forbidden, out)
     }
 
     /// The keys that queries show. [`State::get`] and the like also have those that have expired and

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use crate::kv::living::FEW_HIDDEN;
-use crate::kv::{Inspection, InspectionPage, InspectionPosition, Query, Scan, State};
+use crate::kv::{EmptyPage, Inspection, InspectionPage, InspectionPosition, Query, Scan, State};
 use crate::model::{LogTime, Time};
 use crate::node::driver::{ClientId, ClientRead, Clients, Host, RequestRefusal};
 use crate::redis::typed_scan::TypedScan;
@@ -139,8 +139,7 @@ impl OpenScan {
                 let max_bytes = asked.max_bytes.min(PAGE_BYTES);
                 let scan = Scan { limit: *left, max_bytes, ..asked.behind(next) };
                 // The client waits for further pages anyway, so a page without keys does no harm.
-                let may_be_empty = true;
-                let end = self.state.living().scan(&scan, may_be_empty, out);
+                let end = self.state.living().scan(&scan, EmptyPage::Allowed, out);
                 *left -= end.keys;
                 *next = end.cursor.unwrap_or_default().to_vec();
                 InspectionPage { is_last: end.cursor.is_none() || *left == 0, counted }

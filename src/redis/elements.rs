@@ -16,7 +16,9 @@
 use bytes::Bytes;
 
 use super::batch::MAX_WALL;
-use super::commands::{double, scored_members, stream_elements, stream_length, unhashed};
+use super::commands::{
+    double, scored_members, stream_elements, stream_entries, stream_length, unhashed,
+};
 use super::{Batch, Call, Database, integer};
 use crate::kv::{Map, MapKind};
 
@@ -54,20 +56,14 @@ pub(super) fn all<'a>(map: Map<'a>, skipped: usize) -> Box<dyn Iterator<Item = E
         MapKind::List => Box::new(fields.map(move |(_, element)| vec![copy(element)])),
         MapKind::Set => Box::new(fields.map(move |(field, _)| vec![copy(unhashed(&[], field))])),
         MapKind::SortedSet => Box::new(scored_members(map, skipped)),
-        MapKind::Stream => {
-            let only_entries = false;
-            Box::new(stream_elements(map, skipped, only_entries))
-        }
+        MapKind::Stream => Box::new(stream_elements(map, skipped)),
     }
 }
 
 /// The elements that [`length`] counts: of a stream only the entries, and of other collections all.
 pub(super) fn data<'a>(map: Map<'a>) -> Box<dyn Iterator<Item = Element> + 'a> {
     match map.kind() {
-        MapKind::Stream => {
-            let only_entries = true;
-            Box::new(stream_elements(map, 0, only_entries))
-        }
+        MapKind::Stream => Box::new(stream_entries(map)),
         _ => all(map, 0),
     }
 }

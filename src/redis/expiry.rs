@@ -13,6 +13,13 @@ pub enum Unit {
     Milliseconds,
 }
 
+/// What the times in a request or reply count from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Since {
+    Now,
+    UnixEpoch,
+}
+
 /// When a key is to expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Expiry {
@@ -40,12 +47,11 @@ pub enum Left {
 const APPROXIMATE_NOW: i64 = 1 << 41;
 
 impl Expiry {
-    /// Converts a command's argument. It counts from 1970 if `is_date`, and otherwise from now. An error
-    /// names the `command`.
+    /// Converts a command's argument. An error names the `command`.
     pub fn read(
         number: i64,
         unit: Unit,
-        is_date: bool,
+        since: Since,
         command: &'static str,
     ) -> Result<Expiry, Mistake> {
         let factor = match unit {
@@ -53,10 +59,16 @@ impl Expiry {
             Unit::Milliseconds => 1,
         };
         // Redis adds a relative time to its clock, and returns an error if the sum overflows.
-        let latest = if is_date { i64::MAX } else { i64::MAX - APPROXIMATE_NOW };
+        let latest = match since {
+            Since::Now => i64::MAX - APPROXIMATE_NOW,
+            Since::UnixEpoch => i64::MAX,
+        };
         let milliseconds = number.checked_mul(factor).filter(|time| *time <= latest);
         let milliseconds = milliseconds.ok_or(Mistake::ExpireTime(command))?;
-        Ok(if is_date { Expiry::At(milliseconds) } else { Expiry::After(milliseconds) })
+        Ok(match since {
+            Since::Now => Expiry::After(milliseconds),
+            Since::UnixEpoch => Expiry::At(milliseconds),
+        })
     }
 
     /// The time that is left. `wall` is the time of the wall clock, in milliseconds since 1970.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::expiry::{Expiry, Unit};
+use super::expiry::{Expiry, Since, Unit};
 use super::words::{Mistake, Words, integer};
 
 type Parsed<T> = Result<T, Mistake>;
@@ -141,9 +141,9 @@ impl ExpiryOption {
             "EX" | "EXAT" => Unit::Seconds,
             _ => Unit::Milliseconds,
         };
-        let is_date = matches!(name, "EXAT" | "PXAT");
+        let since = if matches!(name, "EXAT" | "PXAT") { Since::UnixEpoch } else { Since::Now };
         let time = integer(&self.time).ok_or(Mistake::NotAnInteger)?;
-        positive_expiry(time, unit, is_date, command).map(Some)
+        positive_expiry(time, unit, since, command).map(Some)
     }
 }
 
@@ -151,11 +151,11 @@ impl ExpiryOption {
 pub fn positive_expiry(
     time: i64,
     unit: Unit,
-    is_date: bool,
+    since: Since,
     command: &'static str,
 ) -> Parsed<Expiry> {
     match time {
         ..=0 => Err(Mistake::ExpireTime(command)),
-        time => Expiry::read(time, unit, is_date, command),
+        time => Expiry::read(time, unit, since, command),
     }
 }

@@ -158,15 +158,15 @@ fn a_page_ends_amid_many_hidden_keys_but_only_that_of_a_stream_is_empty() {
             fed.apply(Operation::PutFor { key: key.as_bytes(), value: b"", lifetime: seconds(9) });
         }
     });
-    for (backward, may_be_empty, expected) in [
-        (false, true, &[2, 0, 2][..]),
-        (false, false, &[2, 2]),
-        (true, true, &[2, 0, 2]),
-        (true, false, &[2, 1, 1]),
+    for (backward, empty_page, expected) in [
+        (false, EmptyPage::Allowed, &[2, 0, 2][..]),
+        (false, EmptyPage::Forbidden, &[2, 2]),
+        (true, EmptyPage::Allowed, &[2, 0, 2]),
+        (true, EmptyPage::Forbidden, &[2, 1, 1]),
     ] {
         let (mut scan, mut pages) = (Scan { from: b"k", backward, ..Scan::ALL }, Vec::new());
         loop {
-            let end = fed.machine.living().scan(&scan, may_be_empty, &mut BytesMut::new());
+            let end = fed.machine.living().scan(&scan, empty_page, &mut BytesMut::new());
             pages.push(end.keys);
             let Some(cursor) = end.cursor else { break };
             scan = scan.behind(cursor);

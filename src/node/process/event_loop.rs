@@ -157,8 +157,7 @@ impl EventLoop {
             result = turn.unwrap_or_else(|_| Err(Exit::Panic(PANICKED.to_owned())));
         };
         let (_, term) = self.server.journal.role_and_term();
-        let leads = false;
-        self.parts.signals.notify_role(leads, term);
+        self.parts.signals.notify_not_leading(term);
         self.server.say_goodbye(&exit);
         if self.parts.signals.owns_process() {
             match exit {

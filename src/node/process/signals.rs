@@ -74,6 +74,10 @@ impl Signals {
         }
     }
 
+    pub(super) fn notify_not_leading(&mut self, term: Term) {
+        self.notify_role(false, term);
+    }
+
     /// Tells that program that further entries are applied.
     pub(super) fn notify_applied(&mut self, index: Index) {
         if let Source::Embedded { hooks, .. } = &mut self.source {

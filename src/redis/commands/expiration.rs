@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::kv::Right;
-use crate::redis::expiry::{Expiry, Left, Unit};
+use crate::redis::expiry::{Expiry, Left, Since, Unit};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words, integer, quoted};
@@ -18,14 +18,14 @@ const NANOSECONDS_PER_MILLISECOND: u128 = 1_000_000;
 #[derive(Clone, Copy)]
 struct TimeFormat {
     unit: Unit,
-    /// Whether it counts from 1970, and not from now.
-    is_date: bool,
+    since: Since,
 }
 
-const SECONDS: TimeFormat = TimeFormat { unit: Unit::Seconds, is_date: false };
-const MILLISECONDS: TimeFormat = TimeFormat { unit: Unit::Milliseconds, is_date: false };
-const UNIX_SECONDS: TimeFormat = TimeFormat { unit: Unit::Seconds, is_date: true };
-const UNIX_MILLISECONDS: TimeFormat = TimeFormat { unit: Unit::Milliseconds, is_date: true };
+const SECONDS: TimeFormat = TimeFormat { unit: Unit::Seconds, since: Since::Now };
+const MILLISECONDS: TimeFormat = TimeFormat { unit: Unit::Milliseconds, since: Since::Now };
+const UNIX_SECONDS: TimeFormat = TimeFormat { unit: Unit::Seconds, since: Since::UnixEpoch };
+const UNIX_MILLISECONDS: TimeFormat =
+    TimeFormat { unit: Unit::Milliseconds, since: Since::UnixEpoch };
 
 /// `EXPIRE key seconds [NX|XX|GT|LT]`
 pub(super) fn expire(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
@@ -147,7 +147,7 @@ fn set_expiry(
     let has_conditions = !words.is_empty();
     let conditions = Conditions::parse(words)?;
     let time = integer(&time).ok_or(Mistake::NotAnInteger)?;
-    let expiry = Expiry::read(time, format.unit, format.is_date, command)?;
+    let expiry = Expiry::read(time, format.unit, format.since, command)?;
     let time_left = expiry.left(keyspace.batch.wall);
 
     keyspace.permit(Right::Write, &key)?;
@@ -172,7 +172,7 @@ fn show_expiry(keyspace: &Keyspace<'_>, words: &mut Words<'_>, format: TimeForma
         return Ok(NO_SUCH_KEY);
     }
     let Some(time_left) = keyspace.time_left(&key) else { return Ok(NEVER_EXPIRES) };
-    let milliseconds = if format.is_date {
+    let milliseconds = if format.since == Since::UnixEpoch {
         keyspace.batch.wall + time_left.as_millis() as i64
     } else {
         // Round up, so that `PTTL` never shows 0 for a key that still exists.

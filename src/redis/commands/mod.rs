@@ -39,7 +39,7 @@ pub use self::field_change::FieldChange;
 pub(super) use self::hashed_names::unhashed;
 pub use self::hyperloglog::hyperloglog_registers;
 pub(super) use self::sorted_sets::scored_members;
-pub(super) use self::streams::{stream_elements, stream_length};
+pub(super) use self::streams::{stream_elements, stream_entries, stream_length};
 use super::table::Entry;
 
 /// All commands, with the groups that Redis has for them.

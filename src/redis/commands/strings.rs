@@ -8,7 +8,7 @@ use super::arguments::index_range;
 use super::decimal::Decimal;
 use super::lcs::lcs;
 use crate::kv::Right;
-use crate::redis::expiry::{Expiry, Left, Unit};
+use crate::redis::expiry::{Expiry, Left, Since, Unit};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::Class;
 use crate::redis::set_options::{
@@ -202,8 +202,7 @@ fn set_with_expiry(
 ) -> Result {
     let key = words.key()?;
     let time_to_live = words.integer()?;
-    let is_date = false;
-    let expiry = positive_expiry(time_to_live, unit, is_date, command)?;
+    let expiry = positive_expiry(time_to_live, unit, Since::Now, command)?;
     let value = words.next()?;
     keyspace.put_and_notify(&key, &value, expiry.left(keyspace.batch.wall))?;
     Ok(Reply::OK)

@@ -13,13 +13,24 @@ const ALL_PARTS: &[u8] = &[tag::GROUP, tag::PENDING, tag::CONSUMER, tag::ENTRY, 
 /// Stands for a number that is unknown.
 const UNKNOWN: i64 = -1;
 
-/// The elements of a stream, or only its entries, without the first `skipped` ones.
+/// The elements of a stream, without the first `skipped` ones.
 pub(in crate::redis) fn stream_elements(
     map: Map<'_>,
-    mut skipped: usize,
-    only_entries: bool,
+    skipped: usize,
 ) -> impl Iterator<Item = Vec<Bytes>> {
-    let parts = if only_entries { &[tag::ENTRY] } else { ALL_PARTS };
+    elements_of_parts(map, ALL_PARTS, skipped)
+}
+
+/// Only those elements that are the stream's entries.
+pub(in crate::redis) fn stream_entries(map: Map<'_>) -> impl Iterator<Item = Vec<Bytes>> {
+    elements_of_parts(map, &[tag::ENTRY], 0)
+}
+
+fn elements_of_parts(
+    map: Map<'_>,
+    parts: &'static [u8],
+    mut skipped: usize,
+) -> impl Iterator<Item = Vec<Bytes>> {
     let fields = parts.iter().flat_map(move |part| {
         let ranks = map.with_prefix(&[*part]);
         let skipped_here = skipped.min(ranks.len());

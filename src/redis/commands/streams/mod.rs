@@ -21,7 +21,7 @@ mod subcommand;
 mod trim;
 mod xgroup;
 
-pub(in crate::redis) use self::export::stream_elements;
+pub(in crate::redis) use self::export::{stream_elements, stream_entries};
 pub(in crate::redis) use self::layout::stream_length;
 use crate::redis::table::{Entry, Keys, ONE, read, wait, write};
 

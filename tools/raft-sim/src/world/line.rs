@@ -54,12 +54,16 @@ impl Alarm {
     }
 }
 
-/// The address at which the node with this number, counted from 1, first runs. With `is_named`, the endpoint
-/// includes the node's id, so a client accepts no other node there.
-pub(super) fn endpoint(number: usize, is_named: bool) -> Endpoint {
+/// The address at which the node with this number, counted from 1, first runs. A client accepts any node there.
+pub(super) fn endpoint(number: usize) -> Endpoint {
     let address = address(number - 1);
     let address = Address { host: address.ip().to_string(), port: address.port() };
-    Endpoint { node: NodeId::new(number as u16).filter(|_| is_named), label: None, address }
+    Endpoint { node: None, label: None, address }
+}
+
+/// The same address, at which a client accepts only that node.
+fn pinned_endpoint(number: usize) -> Endpoint {
+    Endpoint { node: NodeId::new(number as u16), ..endpoint(number) }
 }
 
 /// All addresses at which a client may find a node.
@@ -70,8 +74,8 @@ pub(super) fn endpoints(scenario: &Scenario) -> Vec<Endpoint> {
     let clone_machines = usize::from(scenario.has(Fault::Clones));
     let addresses = machines + if moves { clone_machines + FREE_PLACES } else { 0 };
     // If nodes move, any node may answer at an address.
-    let is_named = !moves;
-    (1..=addresses).map(|number| endpoint(number, is_named)).collect()
+    let endpoint_of = if moves { endpoint } else { pinned_endpoint };
+    (1..=addresses).map(endpoint_of).collect()
 }
 
 /// Begins to connect a socket. The network wakes `party`, the socket's owner, when something happens on it.

@@ -66,8 +66,7 @@ impl World {
         let place = self.network.borrow().homes.iter().position(|home| *home == Some(machine))?;
         // Places count from 0, and `endpoint` counts from 1. The node may have moved, so its id is set
         // here instead of being derived from the place.
-        let is_named = false;
-        let endpoint = Endpoint { node: Some(host.id), ..endpoint(place + 1, is_named) };
+        let endpoint = Endpoint { node: Some(host.id), ..endpoint(place + 1) };
         Some(Leader::new(term, host.id, endpoint))
     }
 }

@@ -49,8 +49,7 @@ pub fn simulate_with<M: Machine>(
     workload: impl FnMut(&mut Random) -> Request + 'static,
     invariant: impl Fn(&M) -> Result<(), String> + 'static,
 ) -> Result<Summary, Failure> {
-    let is_verbose = false;
-    journal::begin(is_verbose);
+    journal::begin_quietly();
     let scenario = Scenario::for_own(M::NAME, seed);
     let mut world = World::new(&scenario, is_verbose);
     let workload =

@@ -217,7 +217,7 @@ impl Visitor {
         let number = self.leader.filter(|_| !is_for_any).unwrap_or(drawn);
         let access = with_token(if self.is_admin { ADMIN } else { GUEST });
         let greeting = Greeting::new(Some("simulated"), StartNumber(1)).with(&access);
-        let to = endpoint(number.into(), false);
+        let to = endpoint(number.into());
         let Some(mut line) = Line::open(network, self.party, to, &greeting) else {
             return self.pause(network);
         };

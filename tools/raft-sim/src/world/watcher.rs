@@ -59,7 +59,7 @@ impl Watcher {
     pub(crate) fn new(scenario: &Scenario, party: usize) -> Watcher {
         let mut random = Random::stream(scenario.seed, &format!("watcher {party}"));
         let numbers = 1..=scenario.nodes + scenario.spares;
-        let endpoints: Vec<Endpoint> = numbers.map(|number| endpoint(number, false)).collect();
+        let endpoints: Vec<Endpoint> = numbers.map(endpoint).collect();
         let timeout = Duration::from_millis(random.spread(500, 5_000));
         let options = Options { timeout, ..Options::new(endpoints.clone()) };
         let mut details = Random::stream(scenario.seed, &format!("details for watcher {party}"));

@@ -13,7 +13,7 @@ use raft_node::kv::{
     self, Action, Answer, Lifetime, MAX_STEPS, Operation, Refusal, TransactionBuilder,
 };
 use raft_node::model::Malformed;
-use raft_node::redis::expiry::{Expiry, Left, Unit};
+use raft_node::redis::expiry::{Expiry, Left, Since, Unit};
 use raft_node::redis::set_options::{Condition, Set, SetAnswer, parse_set};
 use raft_node::redis::{Mistake, Reply, WRONG_TYPE, Words};
 
@@ -80,8 +80,8 @@ impl Direct {
             // Without an option such as `NX`.
             "expire" | "pexpire" | "expireat" | "pexpireat" if words.len() == 2 => {
                 let key = words.key()?;
-                let is_date = name.ends_with("at");
-                let expiry = Expiry::read(words.integer()?, unit_of(name), is_date, name)?;
+                let since = if name.ends_with("at") { Since::UnixEpoch } else { Since::Now };
+                let expiry = Expiry::read(words.integer()?, unit_of(name), since, name)?;
                 Some(Direct::Expire { key, expiry })
             }
             _ => None,

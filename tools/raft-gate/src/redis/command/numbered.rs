@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use raft_node::kv::{self, Action, Answer, MAX_STEPS, Operation, TransactionBuilder};
 use raft_node::model::Malformed;
-use raft_node::redis::expiry::Expiry;
+use raft_node::redis::expiry::{Expiry, Since};
 use raft_node::redis::set_options::{Condition, SetAnswer, parse_set, positive_expiry};
 use raft_node::redis::{Mistake, Reply, Words};
 
@@ -60,8 +60,7 @@ impl Numbered {
             "mset" if has_few_pairs => Numbered::SetAll(pairs(words, name)?),
             "setex" | "psetex" => {
                 let key = words.key()?;
-                let is_date = false;
-                let expiry = positive_expiry(words.integer()?, unit_of(name), is_date, name)?;
+                let expiry = positive_expiry(words.integer()?, unit_of(name), Since::Now, name)?;
                 let value = words.next()?;
                 Numbered::Direct(Direct::Set { key, value, when: When::Always, expiry })
             }

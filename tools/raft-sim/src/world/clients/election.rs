@@ -183,8 +183,13 @@ impl Leading {
         let name = [&self.name[..], name.as_bytes()].concat();
         self.leases += 1;
         let timeout = Duration::from_millis(self.random.between(SHORTEST_MS, MAX_MS));
-        let (is_closing, is_doubtful) = (false, false);
-        self.lease = Some(Lease { name, opened_at: log_time, timeout, is_closing, is_doubtful });
+        self.lease = Some(Lease {
+            name,
+            opened_at: log_time,
+            timeout,
+            is_closing: false,
+            is_doubtful: false,
+        });
         self.next = Step::Renew;
     }
 }
