@@ -227,7 +227,7 @@ impl Watches {
             return 1;
         }
         let reply = Reply { id: watch.request, body: ReplyBody::Gone { first: history.first() } };
-        clients.send_events(id.0, |out| reply.encode(out));
+        clients.tell(id.0, |out| reply.encode(out));
         // Ending a watch looks at all open ones.
         let comparisons = self.open.len();
         self.end(&[id].into());
@@ -271,7 +271,7 @@ impl Watches {
                 watch.next = last.next();
                 watch.through = last;
                 let body = ReplyBody::Events { through: last, events: Bytes::new() };
-                clients.send_events(*client, |out| Reply { id: watch.request, body }.encode(out));
+                clients.tell(*client, |out| Reply { id: watch.request, body }.encode(out));
             }
         }
     }
@@ -345,7 +345,7 @@ impl Watch {
             if *bytes == 0 {
                 return Delivery::UntilBudgetIsSpent;
             }
-            let length = clients.send_events(client, |out| self.put_reply(&mut events, last, out));
+            let length = clients.tell(client, |out| self.put_reply(&mut events, last, out));
             *bytes = bytes.saturating_sub(length + WRITING_BYTES);
         }
         let after_all = self.next.max(last.next());

@@ -5,7 +5,7 @@
 //! calls [`Dispatcher::break_silence`]:
 //!
 //! 1. After [`PING_AFTER`] it pings a node that may be working on a long request.
-//! 2. From [`LOOKOUT_DELAY`] on it *looks*: it asks the lookout who leads, with growing pauses.
+//! 2. From [`LOOKOUT_DELAY`] on it asks the lookout who leads, with growing pauses.
 //! 3. If another node leads now, it ends the attempts in flight as timed out, and goes there.
 
 use std::io::{Read, Write};

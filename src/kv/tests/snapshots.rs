@@ -91,9 +91,8 @@ fn the_longest_answer_fits_into_the_content() {
     let answer = give_the_longest_answer(&mut fed);
     let loaded = load(&content(&fed.machine), 1000).unwrap();
     let query = Query::Outcome { name: b"s", number: 1 };
-    let transcript = Fed { machine: loaded, ..fed }.query(&query);
-    let Ok(Answer::Outcome(NumberOutcome::Done { answer: found, .. })) =
-        Answer::decode(&transcript)
+    let told = Fed { machine: loaded, ..fed }.query(&query);
+    let Ok(Answer::Outcome(NumberOutcome::Done { answer: found, .. })) = Answer::decode(&told)
     else {
         panic!("it is remembered")
     };
@@ -216,9 +215,9 @@ fn what_is_not_the_content_of_a_snapshot_is_refused_and_says_why() {
     {
         assert_eq!(twice(at), LoadError::OutOfOrder { part: what, offset: PARTS[at + 1] as u64 });
     }
-    for (at, parts, transcript) in [(2, "answers", 1), (3, "keys", 3), (5, "keys", 3)] {
+    for (at, parts, told) in [(2, "answers", 1), (3, "keys", 3), (5, "keys", 3)] {
         let without = changed(|content| drop(content.drain(part(at))));
-        assert_eq!(without, LoadError::WrongCount { parts, transcript, found: transcript - 1 });
+        assert_eq!(without, LoadError::WrongCount { parts, told, found: told - 1 });
     }
     let without_session = changed(|content| drop(content.drain(part(1))));
     assert_eq!(without_session, LoadError::OutOfOrder { part: "answer", offset: 59 });
@@ -379,8 +378,8 @@ proptest! {
             damage.apply(&mut damaged);
         }
         if let Ok(machine) = load(&damaged, read) {
-            let transcript = u128::from_le_bytes(*damaged.last_chunk().unwrap());
-            prop_assert_eq!(machine.state_hash(), transcript);
+            let stored_hash = u128::from_le_bytes(*damaged.last_chunk().unwrap());
+            prop_assert_eq!(machine.state_hash(), stored_hash);
             prop_assert_eq!(content(&machine), damaged);
         }
     }

@@ -137,7 +137,7 @@ impl<O: Outside> Server<O> {
         }
         Tags {
             machine,
-            max_memory: self.memory.told(),
+            max_memory: self.memory.advertised_limit(),
             priority: self.priority.told,
             max_feature_level: self.max_feature_level,
             application: self.own_application(),

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 #[path = "../../../../tests/certificates/mod.rs"]
 mod certificates;
 
-use crate::support::{Gate, MAX_WAIT, PUT, cluster, post};
+use crate::support::{Gate, PATIENCE, PUT, cluster, post};
 use certificates::Authority;
 
 /// The client of this project knows only servers by such names.
@@ -32,7 +32,7 @@ fn certify(authority: &str, serial: u64, directory: &Path) -> Credentials {
 
 fn connect(gate: &mut Gate, credentials: &Credentials) -> Stream<TcpStream> {
     let socket = TcpStream::connect(gate.address()).unwrap();
-    socket.set_read_timeout(Some(MAX_WAIT)).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
     // What is written has arrived, even if the gate stands still.
     socket.set_nodelay(true).unwrap();
     let expected = Expected::new(Some("test"), NodeId::new(1)).unwrap();

@@ -13,7 +13,7 @@ use prost::Message;
 use raft_node::etcd::messages::{RangeRequest, RangeResponse};
 
 use crate::grpc::{Client, RANGE, framed, read_to_end};
-use crate::support::{Gate, MAX_WAIT, file, post, start_node};
+use crate::support::{Gate, PATIENCE, file, post, start_node};
 
 const VALUE_BYTES: usize = 1_000_000;
 
@@ -155,8 +155,8 @@ async fn a_canceled_range_closes_its_connection_to_the_node() {
     let mut gate = gate_for(relay);
     let mut client = Client::connect(&mut gate).await;
     drop(begin(&mut client, 2 * LONG).await);
-    let mut to_gate = silent.recv_timeout(MAX_WAIT).unwrap();
-    to_gate.set_read_timeout(Some(MAX_WAIT)).unwrap();
+    let mut to_gate = silent.recv_timeout(PATIENCE).unwrap();
+    to_gate.set_read_timeout(Some(PATIENCE)).unwrap();
     if let Err(error) = to_gate.read_to_end(&mut Vec::new()) {
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
     }

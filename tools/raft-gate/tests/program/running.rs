@@ -10,7 +10,7 @@ use raft_node::wire::{Addressed, FrameReader, HelloAnswer, Party, Verdict, Versi
 use rustix::process::Signal;
 
 use crate::support::lone_node::{Begin, free_port, start_from};
-use crate::support::{Gate, MAX_WAIT, PUT, cluster, file, post, wait_for};
+use crate::support::{Gate, PATIENCE, PUT, cluster, file, post, wait_for};
 
 #[test]
 fn it_serves_before_the_cluster_is_there_and_says_when_it_is() {
@@ -237,7 +237,7 @@ fn it_reports_to_systemd_when_it_serves_and_when_it_stops() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
-    manager.set_read_timeout(Some(MAX_WAIT)).unwrap();
+    manager.set_read_timeout(Some(PATIENCE)).unwrap();
     let hear = || {
         let mut buffer = [0; 4096];
         let length = manager.recv(&mut buffer).unwrap();

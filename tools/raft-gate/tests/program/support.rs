@@ -23,7 +23,7 @@ mod wait;
 pub(crate) use lone_node::file;
 use lone_node::{Begin, deadline, free_port, start_from};
 use process::Process;
-pub(crate) use wait::{MAX_WAIT, wait_for};
+pub(crate) use wait::{PATIENCE, wait_for};
 
 /// The program, without environment variables that would change its settings.
 pub(crate) fn raft_gate(arguments: &[&str]) -> Command {
@@ -160,7 +160,7 @@ impl Client {
     }
 
     fn over(stream: TcpStream) -> Client {
-        stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         Client(BufReader::new(stream))
     }
 

@@ -174,7 +174,7 @@ mod tests {
     fn what_the_log_does_not_explain_is_found() {
         let time = Some(Duration::from_secs(2));
         let faults = Some(vec![Fault::Executions]);
-        journal::begin_quietly();
+        journal::begin(false);
         let scenario = Scenario::draw(4, &Choices { time, faults, ..Choices::default() });
         let mut world = World::new(&scenario, false);
         world.live();
@@ -203,7 +203,7 @@ mod tests {
     fn wrong_revisions_and_missing_changes_are_found() {
         let time = Some(Duration::from_secs(3));
         let faults = Some(vec![Fault::Etcd]);
-        journal::begin_quietly();
+        journal::begin(false);
         let scenario = Scenario::draw(1, &Choices { time, faults, ..Choices::default() });
         let mut world = World::new(&scenario, false);
         world.live();

@@ -38,11 +38,6 @@ pub(crate) fn begin(keeps_lines: bool) {
     PAGE.set(Page { keeps_lines, ..Page::default() });
 }
 
-/// Begins a new page that keeps no text.
-pub(crate) fn begin_quietly() {
-    begin(false);
-}
-
 /// The log lines since the last call.
 pub(crate) fn take_lines() -> Vec<String> {
     PAGE.with_borrow_mut(|page| std::mem::take(&mut page.lines))

@@ -14,7 +14,7 @@ use super::{Phase, World, journal};
 
 /// How many checks in a row may find a leader in a state that must end within two election
 /// timeouts.
-const CHECKS: u32 = 8;
+const MAX_STUCK_CHECKS: u32 = 8;
 
 /// For how many of its own election timeouts a leader must keep a snapshot transfer that makes no
 /// progress. It keeps one for ten, by a clock that may be fast.
@@ -66,11 +66,11 @@ impl World {
             let duties = self.check_leader(machine, &last).unwrap_or_default();
             let Duties { successor, successor_checks, stalled_checks, .. } = duties;
             self.duties[machine] = Duties { transfers, ..duties };
-            if successor_checks > CHECKS {
+            if successor_checks > MAX_STUCK_CHECKS {
                 let what = "doesn't finish its leadership transfer";
                 self.found(format!("node {} {what}: {successor:?}", machine + 1));
             }
-            if stalled_checks > CHECKS {
+            if stalled_checks > MAX_STUCK_CHECKS {
                 self.found(format!("node {} stays leader while its disk stalls", machine + 1));
             }
         }

@@ -49,7 +49,8 @@ pub fn simulate_with<M: Machine>(
     workload: impl FnMut(&mut Random) -> Request + 'static,
     invariant: impl Fn(&M) -> Result<(), String> + 'static,
 ) -> Result<Summary, Failure> {
-    journal::begin_quietly();
+    let is_verbose = false;
+    journal::begin(is_verbose);
     let scenario = Scenario::for_own(M::NAME, seed);
     let mut world = World::new(&scenario, is_verbose);
     let workload =

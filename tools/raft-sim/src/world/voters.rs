@@ -12,7 +12,7 @@ use super::{Phase, World};
 
 /// How many checks of a leader are remembered. There are two in each election timeout. A node has
 /// caught up if it has all entries that existed two timeouts ago.
-const CHECKS: usize = 8;
+const REMEMBERED_CHECKS: usize = 8;
 
 /// What is known of a node that leads.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +42,7 @@ impl World {
             let steady = self.is_steady(machine);
             let watched = &mut self.watched[machine];
             watched.ends.push_back((leads, last));
-            if watched.ends.len() > CHECKS {
+            if watched.ends.len() > REMEMBERED_CHECKS {
                 watched.ends.pop_front();
             }
             watched.steady = steady;
@@ -116,7 +116,7 @@ impl World {
         let Some(term) = leads.filter(|_| is_new && configuration.is_joint()) else {
             return Ok(());
         };
-        let is_long = watched.ends.len() == CHECKS
+        let is_long = watched.ends.len() == REMEMBERED_CHECKS
             && watched.ends.iter().all(|(leads, _)| *leads == Some(term));
         let Some((_, end)) = watched.ends.front().copied().filter(|_| is_long) else {
             return Ok(());
