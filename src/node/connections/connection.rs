@@ -37,7 +37,7 @@ impl Callee {
 
 /// How far the handshake is, and who the other side is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stage {
+pub(crate) enum ConnectionStage {
     /// This node is connecting to another one.
     Connecting(Callee),
     /// This node has sent its hello and waits for the answer.
@@ -62,9 +62,14 @@ pub(crate) enum Stage {
     Closing,
 }
 
-impl Stage {
+impl ConnectionStage {
     pub(crate) const fn is_node(&self) -> bool {
-        matches!(self, Stage::Connecting(_) | Stage::Calling(_) | Stage::Node { .. })
+        matches!(
+            self,
+            ConnectionStage::Connecting(_)
+                | ConnectionStage::Calling(_)
+                | ConnectionStage::Node { .. }
+        )
     }
 }
 
@@ -74,7 +79,7 @@ pub(crate) struct Connection<S> {
     pub(crate) stream: S,
     pub(crate) transport: Transport,
     pub(crate) remote: SocketAddr,
-    pub(crate) stage: Stage,
+    pub(crate) stage: ConnectionStage,
     pub(crate) reader: FrameReader,
     pub(crate) out: Outbound,
     /// Whether the socket may have data to read.
@@ -148,15 +153,23 @@ pub(crate) struct Written {
 impl<S: Read + Write> Connection<S> {
     pub(crate) fn accepted(stream: S, remote: SocketAddr, transport: Transport) -> Connection<S> {
         let reader = FrameReader::accepting();
-        Connection { transport, ..Connection::new(stream, remote, Stage::Accepted, reader) }
+        Connection {
+            transport,
+            ..Connection::new(stream, remote, ConnectionStage::Accepted, reader)
+        }
     }
 
     pub(crate) fn called(stream: S, remote: SocketAddr, to: Callee) -> Connection<S> {
         let reader = FrameReader::calling(Purpose::Peer);
-        Connection::new(stream, remote, Stage::Connecting(to), reader)
+        Connection::new(stream, remote, ConnectionStage::Connecting(to), reader)
     }
 
-    fn new(stream: S, remote: SocketAddr, stage: Stage, reader: FrameReader) -> Connection<S> {
+    fn new(
+        stream: S,
+        remote: SocketAddr,
+        stage: ConnectionStage,
+        reader: FrameReader,
+    ) -> Connection<S> {
         Connection {
             stream,
             transport: Transport::Plain,
@@ -231,8 +244,8 @@ impl<S: Read + Write> Connection<S> {
     /// The node at the other end, if it is known.
     pub(crate) const fn node(&self) -> Option<NodeId> {
         match self.stage {
-            Stage::Connecting(callee) | Stage::Calling(callee) => callee.node(),
-            Stage::Node { member, .. } => Some(member.id),
+            ConnectionStage::Connecting(callee) | ConnectionStage::Calling(callee) => callee.node(),
+            ConnectionStage::Node { member, .. } => Some(member.id),
             _ => None,
         }
     }

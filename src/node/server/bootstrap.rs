@@ -8,7 +8,7 @@ use super::Server;
 use super::phase::{Phase, Rebootstrap, Rival, Serving};
 use crate::model::{Boot, BootstrapEntry, Epoch, Index, Lineage, LogId, Member, Term, TermRun};
 use crate::node::bootstrap::{absent_initial_members, may_be_undecided, may_change_to};
-use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::connections::handshake::Relation;
 use crate::node::data::directory::exit_of;
 use crate::node::exit::Exit;
@@ -33,7 +33,7 @@ impl<O: Outside> Server<O> {
             self.journal.warn("founders_absent", &warning);
         }
         self.store_bootstrap(&offer, offer.bootstrap().epoch, true)?;
-        for id in self.connections_in(|stage| matches!(stage, Stage::Node { .. })) {
+        for id in self.connections_in(|stage| matches!(stage, ConnectionStage::Node { .. })) {
             self.offer_bootstrap(id);
         }
         Ok(())
@@ -124,7 +124,7 @@ impl<O: Outside> Server<O> {
         offer: BootstrapEntry,
     ) -> Result<BootstrapReply, Exit> {
         let stage = self.state.connections.get(&id).map(|connection| connection.stage);
-        let Some(Stage::Node { member, epoch, last, .. }) = stage else {
+        let Some(ConnectionStage::Node { member, epoch, last, .. }) = stage else {
             unreachable!("only a node with a complete handshake offers a bootstrap")
         };
         let cluster = offer.bootstrap().cluster;
@@ -173,8 +173,9 @@ impl<O: Outside> Server<O> {
         if mem::replace(&mut serving.announced_term, last.term) == last.term {
             return;
         }
-        let is_rival =
-            |stage| matches!(stage, Stage::Node { relation: Relation::Bootstrapping, .. });
+        let is_rival = |stage| {
+            matches!(stage, ConnectionStage::Node { relation: Relation::Bootstrapping, .. })
+        };
         for id in self.connections_in(is_rival) {
             self.close(id, "this node's log has a later term; it reconnects to say so");
         }
@@ -246,7 +247,8 @@ impl<O: Outside> Server<O> {
     /// answer to send first. Nodes that haven't answered yet are included: their answer would be
     /// meant for a node without a cluster.
     fn reconnect_as_member(&mut self, but: ConnectionId) {
-        let is_greeted = |stage| matches!(stage, Stage::Calling(_) | Stage::Node { .. });
+        let is_greeted =
+            |stage| matches!(stage, ConnectionStage::Calling(_) | ConnectionStage::Node { .. });
         for id in self.connections_in(is_greeted).into_iter().filter(|id| *id != but) {
             let reason = "this node is now a member; it reconnects to say so";
             self.close_at(Level::Debug, id, reason);

@@ -11,7 +11,7 @@ use crate::identity::loss::{describe_loss, lost_state};
 use crate::identity::strangers::{Home, address_hash};
 use crate::model::{MAX_MEMBERS, Member, NodeId, StartNumber};
 use crate::node::bootstrap::Begin;
-use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::connections::handshake::{Rejection, Relation, reject};
 use crate::node::driver::Loss;
 use crate::node::outside::Outside;
@@ -103,7 +103,7 @@ impl<O: Outside> Server<O> {
 
     /// Probes the chosen members on all connections that don't lead to the process `rival`.
     fn probe(&mut self, rival: StartNumber, is_chosen: impl Fn(Member) -> bool) -> Incumbent {
-        let is_incumbent = |stage| matches!(stage, Stage::Node { member, start, .. } if is_chosen(member) && start != rival);
+        let is_incumbent = |stage| matches!(stage, ConnectionStage::Node { member, start, .. } if is_chosen(member) && start != rival);
         let mut connections = self.connections_in(is_incumbent);
         connections.retain(|id| self.takes_probes(*id));
         let mut incumbent = Incumbent::Absent;
@@ -125,7 +125,7 @@ impl<O: Outside> Server<O> {
     /// Whether a connection leads to a member that knows probes. Earlier versions disconnect after their answer.
     pub(super) fn takes_probes(&self, id: ConnectionId) -> bool {
         self.state.connections.get(&id).is_some_and(|connection| {
-            matches!(connection.stage, Stage::Node { relation: Relation::Members, .. })
+            matches!(connection.stage, ConnectionStage::Node { relation: Relation::Members, .. })
                 && connection.reader.identity().history.is_some()
                 && !connection.has_greeted_as_empty
         })

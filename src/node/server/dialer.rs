@@ -12,7 +12,7 @@ use crate::config::Address;
 use crate::model::{Member, NodeId};
 use crate::node::bootstrap::Begin;
 use crate::node::connections::calls::Source;
-use crate::node::connections::connection::{Callee, Connection, ConnectionId, Stage};
+use crate::node::connections::connection::{Callee, Connection, ConnectionId, ConnectionStage};
 use crate::node::driver::DriverInput;
 use crate::node::outside::Outside;
 
@@ -142,7 +142,7 @@ impl<O: Outside> Server<O> {
         if let Err(error) = self.outside.register(&mut connection.stream, id) {
             let (remote, node) = (connection.remote, connection.node());
             self.journal.dropped(Level::Warn, self.now, Some(remote), node, &error.to_string());
-            if let Stage::Connecting(callee) = connection.stage {
+            if let ConnectionStage::Connecting(callee) = connection.stage {
                 self.call_failed(callee, &error.to_string());
             }
             return None;

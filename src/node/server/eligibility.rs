@@ -9,7 +9,7 @@ use super::{Due, Server};
 use crate::identity::eligibility::{Consequence, Ground, Objection, Situation};
 use crate::identity::loss::{describe_loss, lost_state};
 use crate::model::{BootstrapEntry, Index, Member, NodeId};
-use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::driver::{DriverInput, Loss};
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
@@ -113,7 +113,7 @@ impl<O: Outside> Server<O> {
             reported.iter().for_each(|detail| self.journal.warn("suspended", detail));
         }
         if is_withdrawn {
-            for id in self.connections_in(|stage| matches!(stage, Stage::Node { .. })) {
+            for id in self.connections_in(|stage| matches!(stage, ConnectionStage::Node { .. })) {
                 self.close_at(Level::Debug, id, "this node takes no part any more");
             }
         }

@@ -5,7 +5,7 @@ use std::mem;
 use bytes::BytesMut;
 
 use super::{Due, STALLED, Server};
-use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::driver::DriverInput;
 use crate::node::outside::Outside;
 
@@ -54,10 +54,10 @@ impl<O: Outside> Server<O> {
     }
 
     pub(super) fn write_to_nodes(&mut self) {
-        self.write_where(Stage::is_node);
+        self.write_where(ConnectionStage::is_node);
     }
 
-    fn write_where(&mut self, is_chosen: impl Fn(&Stage) -> bool) {
+    fn write_where(&mut self, is_chosen: impl Fn(&ConnectionStage) -> bool) {
         let mut dirty = mem::take(&mut self.state.dirty);
         dirty.retain(|id| {
             let connection = self.state.connections.get(id);
@@ -74,7 +74,7 @@ impl<O: Outside> Server<O> {
     fn write(&mut self, id: ConnectionId) -> bool {
         let Some(connection) = self.state.connections.get_mut(&id) else { return false };
         connection.is_dirty = false;
-        if !connection.is_writable || matches!(connection.stage, Stage::Connecting(_)) {
+        if !connection.is_writable || matches!(connection.stage, ConnectionStage::Connecting(_)) {
             return false;
         }
         let written = match connection.write() {
@@ -86,7 +86,7 @@ impl<O: Outside> Server<O> {
         };
         let is_empty = connection.is_flushed();
         connection.is_dirty = written.has_more;
-        if is_empty && connection.stage == Stage::Closing {
+        if is_empty && connection.stage == ConnectionStage::Closing {
             self.finish_sending(id);
             return false;
         }
@@ -96,7 +96,7 @@ impl<O: Outside> Server<O> {
         } else if is_empty {
             self.state.deadlines.clear(Due::Stalled(id));
         }
-        if let Stage::Client(client) = self.state.connections[&id].stage
+        if let ConnectionStage::Client(client) = self.state.connections[&id].stage
             && written.bytes > 0
         {
             self.tell_driver(DriverInput::ClientSent { client, bytes: written.bytes });

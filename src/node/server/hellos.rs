@@ -11,7 +11,7 @@ use crate::model::{
     Actor, ClusterId, Epoch, History, Incident, IncidentKind, LogId, MAX_MEMBERS, Member,
     MemberInfo,
 };
-use crate::node::connections::connection::{Callee, ConnectionId, Stage};
+use crate::node::connections::connection::{Callee, ConnectionId, ConnectionStage};
 use crate::node::connections::handshake::{Rejection, Relation, reject};
 use crate::node::connections::links::Link;
 use crate::node::driver::{Driver, DriverInput, Identity};
@@ -31,7 +31,7 @@ impl<O: Outside> Server<O> {
     /// Sends the hello once a connection is established, or closes it if that has failed.
     pub(super) fn connected(&mut self, id: ConnectionId) {
         let Some(connection) = self.state.connections.get_mut(&id) else { return };
-        let Stage::Connecting(to) = connection.stage else { return };
+        let ConnectionStage::Connecting(to) = connection.stage else { return };
         match self.outside.has_connected(&connection.stream) {
             Ok(true) => {}
             // The event came too early; another one follows.
@@ -42,7 +42,7 @@ impl<O: Outside> Server<O> {
                 return self.note_closed_port(to, remote, &error);
             }
         }
-        connection.stage = Stage::Calling(to);
+        connection.stage = ConnectionStage::Calling(to);
         connection.has_greeted_as_empty = self.phase.is_forming();
         self.encrypt_call(id, to);
         let hello =
@@ -167,7 +167,7 @@ impl<O: Outside> Server<O> {
         }
         let is_over_limit = self.is_full();
         let Some(connection) = self.state.connections.get_mut(&id) else { return };
-        connection.stage = Stage::Client(client_id(id));
+        connection.stage = ConnectionStage::Client(client_id(id));
         connection.is_over_limit = is_over_limit;
         connection.supports = hello.party.features.highest;
         connection.cluster = hello.party.cluster;
@@ -182,7 +182,7 @@ impl<O: Outside> Server<O> {
 
     /// Disconnects the clients of other clusters. The node has admitted them while it was in none.
     pub(super) fn close_clients_of_others(&mut self, cluster: ClusterId, history: History) {
-        for id in self.connections_in(|stage| matches!(stage, Stage::Client(_))) {
+        for id in self.connections_in(|stage| matches!(stage, ConnectionStage::Client(_))) {
             let client = &self.state.connections[&id];
             if client.cluster.is_some_and(|named| named != cluster)
                 || client.reader.identity().history.is_some_and(|named| named.hash != history.hash)
@@ -355,7 +355,8 @@ impl<O: Outside> Server<O> {
     ) {
         let Some(connection) = self.state.connections.get_mut(&id) else { return };
         let Party { epoch, last, start, .. } = *party;
-        connection.stage = Stage::Node { member, is_called, relation, epoch, last, start };
+        connection.stage =
+            ConnectionStage::Node { member, is_called, relation, epoch, last, start };
         connection.supports = party.features.highest;
         let max_memory = connection.reader.max_memory();
         let priority = connection.reader.priority();
@@ -403,7 +404,7 @@ impl<O: Outside> Server<O> {
 
     fn count_nodes(&self) -> usize {
         let connections = self.state.connections.values();
-        connections.filter(|one| matches!(one.stage, Stage::Node { .. })).count()
+        connections.filter(|one| matches!(one.stage, ConnectionStage::Node { .. })).count()
     }
 }
 

@@ -11,7 +11,7 @@ use super::phase::Phase;
 use super::trace::next_frame;
 use crate::machine::checkpoint::CheckpointReport;
 use crate::model::{Body, Member, Message, StartNumber};
-use crate::node::connections::connection::{Connection, ConnectionId, Stage};
+use crate::node::connections::connection::{Connection, ConnectionId, ConnectionStage};
 use crate::node::connections::handshake::Relation;
 use crate::node::connections::transport::Transport;
 use crate::node::driver::{ClientId, DriverInput};
@@ -127,7 +127,8 @@ impl<O: Outside> Server<O> {
         // First the frames that are still in the buffer.
         while self.take(id)? {
             let Some(connection) = self.state.connections.get_mut(&id) else { break };
-            if !connection.is_readable || matches!(connection.stage, Stage::Connecting(_)) {
+            if !connection.is_readable || matches!(connection.stage, ConnectionStage::Connecting(_))
+            {
                 break;
             }
             if left == 0 {
@@ -169,7 +170,8 @@ impl<O: Outside> Server<O> {
                 }
             }
         }
-        let is_closing = |connection: &Connection<O::Stream>| connection.stage == Stage::Closing;
+        let is_closing =
+            |connection: &Connection<O::Stream>| connection.stage == ConnectionStage::Closing;
         if self.state.connections.get(&id).is_some_and(is_closing) {
             left -= self.discard_input(id, left).min(left);
         }
@@ -196,10 +198,10 @@ impl<O: Outside> Server<O> {
         loop {
             let Some(connection) = self.state.connections.get_mut(&id) else { return Ok(false) };
             let closed: Closed = match connection.stage {
-                Stage::Connecting(_) => return Ok(true),
+                ConnectionStage::Connecting(_) => return Ok(true),
                 // Further data is discarded.
-                Stage::Closing => return Ok(false),
-                Stage::Calling(to) => match connection.reader.answer() {
+                ConnectionStage::Closing => return Ok(false),
+                ConnectionStage::Calling(to) => match connection.reader.answer() {
                     Ok(Some(answer)) => {
                         self.trace_handshake(id, || Summary::of_answer(&answer));
                         self.answer_received(id, to, &answer)?;
@@ -208,7 +210,7 @@ impl<O: Outside> Server<O> {
                     Ok(None) => return Ok(true),
                     Err(error) => error.into(),
                 },
-                Stage::Accepted => match connection.reader.hello() {
+                ConnectionStage::Accepted => match connection.reader.hello() {
                     Ok(Some(hello)) => {
                         self.trace_handshake(id, || Summary::of_hello(&hello));
                         self.hello_received(id, &hello)?;
@@ -217,7 +219,7 @@ impl<O: Outside> Server<O> {
                     Ok(None) => return Ok(true),
                     Err(error) => error.into(),
                 },
-                Stage::Node { member, start, relation, .. } => {
+                ConnectionStage::Node { member, start, relation, .. } => {
                     match self.take_from_node(id, member, start, relation) {
                         Ok(None) => return Ok(true),
                         Ok(Some(Incoming::Follows { leader, address })) => {
@@ -231,7 +233,7 @@ impl<O: Outside> Server<O> {
                         Err(closed) => closed,
                     }
                 }
-                Stage::Client(client) => match self.take_from_client(id, client) {
+                ConnectionStage::Client(client) => match self.take_from_client(id, client) {
                     Ok(has_room) => return Ok(has_room),
                     Err(closed) => closed,
                 },

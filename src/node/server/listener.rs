@@ -7,7 +7,7 @@ use std::time::Duration;
 use log::Level;
 
 use super::{Due, Server};
-use crate::node::connections::connection::{Connection, Stage};
+use crate::node::connections::connection::{Connection, ConnectionStage};
 use crate::node::outside::Outside;
 
 /// The most connections that one turn accepts.
@@ -68,7 +68,9 @@ impl<O: Outside> Server<O> {
         }
         let connections = &self.state.connections;
         self.state.before_hello.retain(|id| {
-            connections.get(id).is_some_and(|connection| connection.stage == Stage::Accepted)
+            connections
+                .get(id)
+                .is_some_and(|connection| connection.stage == ConnectionStage::Accepted)
         });
         let count = self.state.before_hello.len();
         if count >= MAX_BEFORE_HELLO {

@@ -9,7 +9,7 @@ use crate::config::{self, Config, StorageClass, SyncPolicy};
 use crate::identity::eligibility::Eligibility;
 use crate::identity::forks::ForkWatch;
 use crate::model::{Boot, BootstrapEntry, ClusterId, Epoch, Index, Lineage, Term};
-use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::connections::outbound::Outbound;
 use crate::node::data::directory::{Formed, exit_of};
 use crate::node::driver::{
@@ -108,7 +108,7 @@ impl<O: Outside> Server<O> {
             is_founder,
         };
         self.phase = Phase::Serving(Box::new(serving));
-        for id in self.connections_in(|stage| matches!(stage, Stage::Client(_))) {
+        for id in self.connections_in(|stage| matches!(stage, ConnectionStage::Client(_))) {
             self.introduce_client(id);
         }
         self.tell_certificate_warnings();
@@ -283,7 +283,7 @@ impl<O: Outside> Server<O> {
             connection.is_dirty = true;
             self.state.dirty.push(id);
         }
-        if !matches!(connection.stage, Stage::Node { .. }) {
+        if !matches!(connection.stage, ConnectionStage::Node { .. }) {
             return;
         }
         if connection.out.urgent_bytes() > URGENT_BYTES {

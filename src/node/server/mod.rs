@@ -47,7 +47,7 @@ use self::priority::Priority;
 use self::tls::Tls;
 use super::bootstrap::{Begin, Forming, InitialMember, Plan};
 use super::connections::calls::Calls;
-use super::connections::connection::{Connection, ConnectionId, Stage};
+use super::connections::connection::{Connection, ConnectionId, ConnectionStage};
 use super::connections::deadlines::Deadlines;
 use super::connections::handshake::{Handshake, LocalNode};
 use super::connections::links::Links;
@@ -318,7 +318,7 @@ impl<O: Outside> Server<O> {
     }
 
     /// The connections that are in one of these stages.
-    fn connections_in(&self, is_chosen: impl Fn(Stage) -> bool) -> Vec<ConnectionId> {
+    fn connections_in(&self, is_chosen: impl Fn(ConnectionStage) -> bool) -> Vec<ConnectionId> {
         let chosen = self.state.connections.iter().filter(|(_, one)| is_chosen(one.stage));
         chosen.map(|(id, _)| *id).collect()
     }
@@ -386,7 +386,7 @@ impl<O: Outside> Server<O> {
         }
         if readiness.writable {
             connection.is_writable = true;
-            if let Stage::Connecting(_) = connection.stage {
+            if let ConnectionStage::Connecting(_) = connection.stage {
                 self.connected(id);
             } else if !connection.is_flushed() && !connection.is_dirty {
                 connection.is_dirty = true;

@@ -6,7 +6,7 @@ use log::Level;
 
 use super::Server;
 use super::phase::Phase;
-use crate::node::connections::connection::{Callee, Stage};
+use crate::node::connections::connection::{Callee, ConnectionStage};
 use crate::node::driver::DriverInput;
 use crate::node::monitoring::http::View;
 use crate::node::outside::Outside;
@@ -83,13 +83,15 @@ impl<O: Outside> Server<O> {
         let mut outdated = Vec::new();
         for (id, connection) in &self.state.connections {
             match connection.stage {
-                Stage::Node { member, is_called: true, .. } => {
+                ConnectionStage::Node { member, is_called: true, .. } => {
                     self.calls.again(Callee::Node(member.id), self.now);
                 }
                 // Its hello has the old value.
-                Stage::Calling(_) => outdated.push(*id),
+                ConnectionStage::Calling(_) => outdated.push(*id),
                 // This node can't call that one, which calls again and gets a new answer.
-                Stage::Node { member, .. } if self.state.links.all_to(member).count() == 1 => {
+                ConnectionStage::Node { member, .. }
+                    if self.state.links.all_to(member).count() == 1 =>
+                {
                     outdated.push(*id);
                 }
                 _ => {}

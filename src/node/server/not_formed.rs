@@ -3,7 +3,7 @@
 use super::Server;
 use super::phase::Phase;
 use crate::model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
-use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::driver::RequestRefusal;
 use crate::node::outside::Outside;
 use crate::wire::{
@@ -76,7 +76,7 @@ impl<O: Outside> Server<O> {
         let me = self.handshake.me();
         let about = self.about(ClusterId(0), Epoch::ZERO, me.boot, (0, 0));
         let clients = self.state.connections.values();
-        let clients = clients.filter(|one| matches!(one.stage, Stage::Client(_))).count();
+        let clients = clients.filter(|one| matches!(one.stage, ConnectionStage::Client(_))).count();
         StatusReply {
             node: about.me,
             label: about.label,

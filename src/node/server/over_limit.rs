@@ -3,7 +3,7 @@
 
 use super::Server;
 use super::inbound::Closed;
-use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::driver::{ClientId, DriverInput, RequestRefusal};
 use crate::node::outside::Outside;
 use crate::wire::{NodeQuestion, Request, RequestBody, encode_goodbye};
@@ -53,7 +53,9 @@ impl<O: Outside> Server<O> {
     fn count_clients(&self, over_limit: bool) -> usize {
         let clients = self.state.connections.values();
         clients
-            .filter(|one| matches!(one.stage, Stage::Client(_)) && one.is_over_limit == over_limit)
+            .filter(|one| {
+                matches!(one.stage, ConnectionStage::Client(_)) && one.is_over_limit == over_limit
+            })
             .count()
     }
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::fmt::Write;
 
 use super::Server;
-use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::driver::{ClientId, DriverInput};
 use crate::node::outside::Outside;
 use crate::node::server::phase::Phase;
@@ -59,7 +59,7 @@ impl<O: Outside> Server<O> {
         }
         let mut clients: Vec<(u64, ConnectionId, ClientId)> = Vec::new();
         for (id, connection) in &mut self.state.connections {
-            if let Stage::Client(client) = connection.stage
+            if let ConnectionStage::Client(client) = connection.stage
                 && client != asking
             {
                 clients.push((connection.traffic.load(), *id, client));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::phase::Phase;
 use super::{Due, Server};
-use crate::node::connections::connection::Stage;
+use crate::node::connections::connection::ConnectionStage;
 use crate::node::driver::DriverInput;
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
@@ -36,7 +36,8 @@ impl<O: Outside> Server<O> {
             Exit::Clean => "the node has stopped",
             _ => "the node is stopping",
         };
-        let takes_frames = |stage| matches!(stage, Stage::Node { .. } | Stage::Client(_));
+        let takes_frames =
+            |stage| matches!(stage, ConnectionStage::Node { .. } | ConnectionStage::Client(_));
         for id in self.connections_in(takes_frames) {
             self.send(id, |out| encode_goodbye(text, out));
         }

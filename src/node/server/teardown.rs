@@ -8,7 +8,7 @@ use log::Level;
 
 use super::{Due, Server};
 use crate::model::{NodeId, Time};
-use crate::node::connections::connection::{Callee, ConnectionId, Stage};
+use crate::node::connections::connection::{Callee, ConnectionId, ConnectionStage};
 use crate::node::connections::handshake::Relation;
 use crate::node::driver::{ClientId, DriverInput};
 use crate::node::outside::Outside;
@@ -43,10 +43,13 @@ impl<O: Outside> Server<O> {
         let Some(connection) = self.state.connections.get(&id) else { return true };
         let is_about_forming = match connection.stage {
             // No other event says whether the address given with `--join` leads to the cluster.
-            Stage::Connecting(Callee::Contact) | Stage::Calling(Callee::Contact) => false,
-            Stage::Connecting(_) | Stage::Calling(_) => self.is_starting(),
-            Stage::Node { relation, .. } => relation == Relation::Bootstrapping,
-            Stage::Accepted | Stage::Client(_) | Stage::Closing => false,
+            ConnectionStage::Connecting(Callee::Contact)
+            | ConnectionStage::Calling(Callee::Contact) => false,
+            ConnectionStage::Connecting(_) | ConnectionStage::Calling(_) => self.is_starting(),
+            ConnectionStage::Node { relation, .. } => relation == Relation::Bootstrapping,
+            ConnectionStage::Accepted | ConnectionStage::Client(_) | ConnectionStage::Closing => {
+                false
+            }
         };
         is_about_forming || self.state.is_stopping()
     }
@@ -71,23 +74,23 @@ impl<O: Outside> Server<O> {
         }
         let remote = connection.remote;
         match connection.stage {
-            Stage::Connecting(callee) | Stage::Calling(callee) => {
+            ConnectionStage::Connecting(callee) | ConnectionStage::Calling(callee) => {
                 self.journal.dropped(level, self.now, Some(remote), callee.node(), reason);
                 self.calls.ended(id, self.now);
                 self.note_missing(callee.node(), reason);
             }
-            Stage::Accepted => {
+            ConnectionStage::Accepted => {
                 self.journal.rejected(level, self.now, Some(remote), None, reason);
             }
-            Stage::Node { member, .. } => {
+            ConnectionStage::Node { member, .. } => {
                 self.journal.dropped(level, self.now, Some(remote), Some(member.id), reason);
                 self.node_disconnected(id, member, reason);
             }
-            Stage::Client(client) => {
+            ConnectionStage::Client(client) => {
                 self.journal.client_gone(remote, reason);
                 self.client_gone(client, connection.is_over_limit);
             }
-            Stage::Closing => {}
+            ConnectionStage::Closing => {}
         }
     }
 
@@ -112,11 +115,9 @@ impl<O: Outside> Server<O> {
     /// Records why a node isn't connected, unless it has another connection.
     pub(super) fn note_missing(&mut self, id: Option<NodeId>, reason: &str) {
         let Some(id) = id else { return };
-        let is_there = self
-            .state
-            .connections
-            .values()
-            .any(|other| matches!(other.stage, Stage::Node { member, .. } if member.id == id));
+        let is_there = self.state.connections.values().any(
+            |other| matches!(other.stage, ConnectionStage::Node { member, .. } if member.id == id),
+        );
         if !is_there {
             self.phase.is_missing(id, reason, self.now);
         }
@@ -126,7 +127,7 @@ impl<O: Outside> Server<O> {
     pub(super) fn close_for_violation(&mut self, id: ConnectionId, error: &WireError) {
         let Some(connection) = self.state.connections.get(&id) else { return };
         let reason = error.to_string();
-        if !matches!(connection.stage, Stage::Client(_)) {
+        if !matches!(connection.stage, ConnectionStage::Client(_)) {
             return self.close(id, &reason);
         }
         self.journal.client_gone(connection.remote, &reason);
@@ -144,12 +145,12 @@ impl<O: Outside> Server<O> {
         let Some(connection) = self.state.connections.get_mut(&id) else { return };
         connection.droppable_bytes = droppable_bytes;
         let is_over_limit = connection.is_over_limit;
-        let stage = mem::replace(&mut connection.stage, Stage::Closing);
-        if let Stage::Node { member, .. } = stage {
+        let stage = mem::replace(&mut connection.stage, ConnectionStage::Closing);
+        if let ConnectionStage::Node { member, .. } = stage {
             // So that a node that was called is called again.
             self.node_disconnected(id, member, "the connection is closing");
         }
-        if let Stage::Client(client) = stage {
+        if let ConnectionStage::Client(client) = stage {
             self.client_gone(client, is_over_limit);
         }
         self.state.deadlines.clear(Due::Hello(id));

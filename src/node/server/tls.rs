@@ -11,7 +11,7 @@ use super::{Due, Server};
 use crate::config::TlsMode;
 use crate::machine::users::TokenHash;
 use crate::model::Member;
-use crate::node::connections::connection::{Callee, Connection, ConnectionId, Stage};
+use crate::node::connections::connection::{Callee, Connection, ConnectionId, ConnectionStage};
 use crate::node::connections::handshake::{Rejection, reject};
 use crate::node::connections::transport::Transport;
 use crate::node::driver::{DriverInput, Identity};
@@ -124,10 +124,10 @@ impl<O: Outside> Server<O> {
         let plain: BTreeSet<String> = connections
             .filter(|connection| matches!(connection.transport, Transport::Plain))
             .filter_map(|connection| match connection.stage {
-                Stage::Node { member, is_called: true, .. } => {
+                ConnectionStage::Node { member, is_called: true, .. } => {
                     Some(format!("this node has called node {} without TLS", member.id))
                 }
-                Stage::Node { member, .. } => {
+                ConnectionStage::Node { member, .. } => {
                     Some(format!("node {} has called this one without TLS", member.id))
                 }
                 _ => None,
@@ -167,12 +167,16 @@ impl<O: Outside> Server<O> {
         for (id, connection) in &self.state.connections {
             let is_plain = matches!(connection.transport, Transport::Plain);
             match connection.stage {
-                Stage::Node { member, is_called: true, .. } if is_plain == wants_tls => {
+                ConnectionStage::Node { member, is_called: true, .. } if is_plain == wants_tls => {
                     self.calls.again(Callee::Node(member.id), self.now);
                 }
-                Stage::Client(_) if is_required && !self.may_stay(connection) => refused.push(*id),
+                ConnectionStage::Client(_) if is_required && !self.may_stay(connection) => {
+                    refused.push(*id)
+                }
                 // The next call verifies the other node with the new credentials.
-                Stage::Calling(_) if connection.transport.is_in_handshake() => begun.push(*id),
+                ConnectionStage::Calling(_) if connection.transport.is_in_handshake() => {
+                    begun.push(*id)
+                }
                 _ => {}
             }
             if !is_plain {
@@ -222,7 +226,7 @@ impl<O: Outside> Server<O> {
     /// mode prefers it.
     pub(super) fn encrypt_later(&mut self, id: ConnectionId) {
         let Some(connection) = self.state.connections.get(&id) else { return };
-        let is_called = matches!(connection.stage, Stage::Node { is_called: true, .. });
+        let is_called = matches!(connection.stage, ConnectionStage::Node { is_called: true, .. });
         let is_plain = matches!(connection.transport, Transport::Plain);
         let prefers = self.state.tls.mode == TlsMode::Prefer;
         if is_called && is_plain && prefers && connection.supports >= TLS_LEVEL {
@@ -233,7 +237,8 @@ impl<O: Outside> Server<O> {
     /// Calls a node again that was called without TLS. The present connection stays in use until the
     /// new one is complete.
     pub(super) fn call_with_tls(&mut self, id: ConnectionId) {
-        if let Some(Stage::Node { member, .. }) = self.state.connections.get(&id).map(|it| it.stage)
+        if let Some(ConnectionStage::Node { member, .. }) =
+            self.state.connections.get(&id).map(|it| it.stage)
             && self.state.tls.calls_with_tls()
         {
             self.calls.again(Callee::Node(member.id), self.now);
@@ -243,8 +248,8 @@ impl<O: Outside> Server<O> {
     /// The node that this one calls with `id`, and the connection that an earlier call has made.
     pub(super) fn earlier_call(&self, id: ConnectionId) -> Option<(Callee, ConnectionId)> {
         let connections = &self.state.connections;
-        let Stage::Calling(callee) = connections.get(&id)?.stage else { return None };
-        let is_called = |stage| matches!(stage, Stage::Node { is_called: true, .. });
+        let ConnectionStage::Calling(callee) = connections.get(&id)?.stage else { return None };
+        let is_called = |stage| matches!(stage, ConnectionStage::Node { is_called: true, .. });
         let (earlier, _) = connections.iter().find(|(other_id, other)| {
             let is_same_node = is_called(other.stage) && other.node() == callee.node();
             is_same_node && !self.calls.is_latest(**other_id)
@@ -270,7 +275,7 @@ impl<O: Outside> Server<O> {
             tls.plain.insert(remote);
             return self.close_at(Level::Info, id, &format!("{reason}; it is called without TLS"));
         }
-        if connection.stage == Stage::Accepted {
+        if connection.stage == ConnectionStage::Accepted {
             self.journal.rejected(Level::Warn, self.now, Some(remote), None, &reason);
             if matches!(failure, Failure::Refused(_)) {
                 self.login_failed(remote, &reason);
@@ -349,7 +354,7 @@ impl<O: Outside> Server<O> {
     /// Whether this client has only shown a token that the node couldn't check.
     pub(super) fn is_unverified(&self, client: &Connection<O::Stream>) -> bool {
         self.state.tls.mode == TlsMode::Require
-            && matches!(client.stage, Stage::Client(_))
+            && matches!(client.stage, ConnectionStage::Client(_))
             && !self.may_stay(client)
     }
 
@@ -416,7 +421,7 @@ impl<O: Outside> Server<O> {
                 && let Err(failure) = credentials.verify_again(session)
             {
                 let (reason, remote) = (failure.to_string(), connection.remote);
-                if let Stage::Client(_) = connection.stage {
+                if let ConnectionStage::Client(_) = connection.stage {
                     // That a client is gone is otherwise no event of its own.
                     self.journal.rejected(Level::Warn, self.now, Some(remote), None, &reason);
                 }
@@ -442,7 +447,7 @@ impl<O: Outside> Server<O> {
     /// A program that uses the library may never look at its certificate, so the node's log says it.
     fn watch_client_certificates(&mut self) {
         let warning = |connection: &Connection<O::Stream>| {
-            let Stage::Client(_) = connection.stage else { return None };
+            let ConnectionStage::Client(_) = connection.stage else { return None };
             let Transport::Tls(session) = &connection.transport else { return None };
             let certificate = session.peer()?;
             let problem = certificate.validity().problem(self.system_time())?;
