@@ -3,7 +3,7 @@
 //!
 //! The blocking client, the async client and the gate each drive a [`Dispatcher`] from their own *loop*.
 //! An *attempt* is one sending of a request to one node. Each request's [`Run`] judges whether a reply ends
-//! it or calls for another attempt, and the [`Finder`] chooses the node. All requests share one [`Stage`]:
+//! it or calls for another attempt, and the [`Finder`] chooses the node. All requests share one [`DispatchState`]:
 //!
 //! ```text
 //! Pausing <---> Searching ---> Connecting ---> Sending
@@ -44,7 +44,7 @@ use crate::wire::{Reply, ReplyBody};
 ///
 /// A loop calls [`send`](Self::send), and opens the socket that this may ask for. Then it waits for the
 /// socket until the [`timer`](Self::timer), calls [`read`](Self::read) or
-/// [`time_passed`](Self::time_passed), and [takes the outcomes](Self::take_ended).
+/// [`handle_timeout`](Self::handle_timeout), and [takes the outcomes](Self::take_ended).
 ///
 /// Requests are sent as they come, until an attempt fails. Then the dispatcher sends nothing until the
 /// node has answered the others, whose outcomes would be unknown if it left at once. After that it
@@ -67,12 +67,12 @@ pub struct Dispatcher<S, T> {
     /// A request has timed out on the connection, which is closed once it owes no more replies. The
     /// node may have stopped reading, and requests would pile up.
     is_stalled: bool,
-    stage: Stage,
+    state: DispatchState,
     /// Where the first failed attempt since the last search suggests to go. The next search takes it.
     retry: Option<Retry>,
     /// The requests that haven't ended, by rising id.
     requests: VecDeque<Request<T>>,
-    /// How many of them await a reply. While the stage is `Sending`, these are the first ones.
+    /// How many of them await a reply. While the state is `Sending`, these are the first ones.
     pub(super) in_flight: usize,
     /// The total length of the commands and queries in `requests`.
     pub(super) bytes: usize,
@@ -93,7 +93,7 @@ pub struct Dispatcher<S, T> {
 
 /// What the dispatcher does with the requests that wait to be sent.
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+enum DispatchState {
     /// The next request needs a search for a node, once none is in flight.
     Searching,
     /// No node can serve them now, so the next search waits until this time.
@@ -155,7 +155,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             greeting,
             connection: None,
             is_stalled: false,
-            stage: Stage::Searching,
+            state: DispatchState::Searching,
             retry: None,
             requests: VecDeque::new(),
             in_flight: 0,
@@ -218,10 +218,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     /// Ends the unwanted requests that [`Dispatcher::send`] would send now. The search for a node goes
-    /// on, or callers with little patience would never get a connection.
+    /// on, or callers with short timeouts would never get a connection.
     #[cfg(feature = "tokio")]
     pub(super) fn abandon(&mut self, is_unwanted: impl Fn(&T) -> bool) {
-        if matches!(self.stage, Stage::Pausing { .. } | Stage::Connecting { .. }) {
+        if matches!(self.state, DispatchState::Pausing { .. } | DispatchState::Connecting { .. }) {
             return;
         }
         // The loop runs backwards, because `give_up` removes the request from the queue.
@@ -233,19 +233,22 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     pub(super) const fn is_connecting(&self) -> bool {
-        matches!(self.stage, Stage::Connecting { .. })
+        matches!(self.state, DispatchState::Connecting { .. })
     }
 
     /// Whether a request that hasn't ended may have taken effect.
     #[doc(hidden)]
-    pub fn has_doubt(&self) -> bool {
+    pub fn may_have_taken_effect(&self) -> bool {
         self.requests.iter().any(|request| request.is_in_flight() || request.run.doubt.is_some())
     }
 
-    /// Sends this in place of the only request, which has [certainly](Self::has_doubt) had no effect.
+    /// Sends this in place of the only request, which has [certainly](Self::may_have_taken_effect) had no effect.
     #[doc(hidden)]
     pub fn replace(&mut self, ask: Ask) {
-        assert!(self.requests.len() == 1 && !self.has_doubt(), "it can still be taken back");
+        assert!(
+            self.requests.len() == 1 && !self.may_have_taken_effect(),
+            "it can still be taken back"
+        );
         self.bytes = ask.bytes();
         self.requests[0].run.ask = ask;
     }
@@ -261,18 +264,22 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.ended.pop_front()
     }
 
-    /// When to call [`Dispatcher::time_passed`].
+    /// When to call [`Dispatcher::handle_timeout`].
     pub fn timer(&self) -> Option<Time> {
-        let stage = match self.stage {
-            Stage::Pausing { until } | Stage::Connecting { until } => Some(until),
-            Stage::Searching | Stage::Sending => None,
+        let state = match self.state {
+            DispatchState::Pausing { until } | DispatchState::Connecting { until } => Some(until),
+            DispatchState::Searching | DispatchState::Sending => None,
         };
-        [stage, self.next_timeout, self.silence.timer()].into_iter().flatten().min()
+        [state, self.next_timeout, self.silence.timer()].into_iter().flatten().min()
     }
 
     /// Whether only the socket or the timer can bring progress.
     pub(super) fn is_waiting(&self) -> bool {
-        self.in_flight > 0 || matches!(self.stage, Stage::Pausing { .. } | Stage::Connecting { .. })
+        self.in_flight > 0
+            || matches!(
+                self.state,
+                DispatchState::Pausing { .. } | DispatchState::Connecting { .. }
+            )
     }
 
     /// Sends what is due, as far as a non-blocking socket takes it. Returns a socket that the loop must open,
@@ -296,10 +303,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
         // Some requests wait to be sent.
         while self.in_flight < self.requests.len() {
-            match self.stage {
-                Stage::Sending if self.is_usable() => self.write_waiting(now),
-                Stage::Sending => self.stage = Stage::Searching,
-                Stage::Searching if self.in_flight == 0 => return self.search(now),
+            match self.state {
+                DispatchState::Sending if self.is_usable() => self.write_waiting(now),
+                DispatchState::Sending => self.state = DispatchState::Searching,
+                DispatchState::Searching if self.in_flight == 0 => return self.search(now),
                 // A pause, a handshake or the replies in flight must end first.
                 _ => break,
             }
@@ -314,7 +321,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             let reply = reader.read(connection);
             // That read may have completed the handshake.
             if connection.is_accepted() && self.is_connecting() {
-                self.stage = Stage::Sending;
+                self.state = DispatchState::Sending;
             }
             let Reply { id, body } = match reply {
                 Ok(Some(reply)) => reply,
@@ -367,12 +374,14 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     /// Ends the pauses, attempts and requests whose time is over.
-    pub fn time_passed(&mut self, now: Time) {
-        match self.stage {
-            Stage::Connecting { until } if until <= now => {
+    pub fn handle_timeout(&mut self, now: Time) {
+        match self.state {
+            DispatchState::Connecting { until } if until <= now => {
                 self.connecting_failed(&Unopened::timed_out())
             }
-            Stage::Pausing { until } if until <= now => self.stage = Stage::Searching,
+            DispatchState::Pausing { until } if until <= now => {
+                self.state = DispatchState::Searching
+            }
             _ => {}
         }
         self.break_silence(now);
@@ -414,10 +423,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         if self.connection.take().is_none() {
             return;
         }
-        match self.stage {
-            Stage::Connecting { .. } => return self.connecting_failed(&broken.into()),
-            Stage::Sending => self.stage = Stage::Searching,
-            Stage::Searching | Stage::Pausing { .. } => {}
+        match self.state {
+            DispatchState::Connecting { .. } => return self.connecting_failed(&broken.into()),
+            DispatchState::Sending => self.state = DispatchState::Searching,
+            DispatchState::Searching | DispatchState::Pausing { .. } => {}
         }
         self.end_attempts(&Lost::from(broken));
     }
@@ -440,7 +449,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Why no request has ended since the last report, or `None` if there is no request. The failure is
     /// a refusal only if none of them can have taken effect.
     pub(super) fn report(&mut self) -> Option<Failure> {
-        let doubt = self.has_doubt().then_some(Doubt::TimedOut(self.options.timeout));
+        let doubt = self.may_have_taken_effect().then_some(Doubt::TimedOut(self.options.timeout));
         Some(self.requests.front_mut()?.run.report(doubt))
     }
 
@@ -466,10 +475,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 if !is_open {
                     return Some(self.dial(fallback, until));
                 }
-                self.stage = Stage::Sending;
+                self.state = DispatchState::Sending;
                 self.write_waiting(now);
             }
-            Some(Next::Pause { until }) => self.stage = Stage::Pausing { until },
+            Some(Next::Pause { until }) => self.state = DispatchState::Pausing { until },
             // Not even the latest request has time for another attempt.
             _ => {
                 while !self.requests.is_empty() {
@@ -484,7 +493,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     fn write_waiting(&mut self, now: Time) {
         while let Some(request) = self.requests.get_mut(self.in_flight) {
             // `None` means that the request's deadline has passed.
-            let Some(patience) = request.run.connected(now) else {
+            let Some(attempt_timeout) = request.run.connected(now) else {
                 self.give_up(self.in_flight);
                 continue;
             };
@@ -494,10 +503,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 // that happen once for each connection.
                 self.options.check_name(&take(&mut node.cluster_name));
             }
-            request.run.gather(&mut connection.channel, request.id, patience);
-            request.sent = Some(Sent { at: now, patience });
+            request.run.write_request(&mut connection.channel, request.id, attempt_timeout);
+            request.sent = Some(Sent { at: now, attempt_timeout });
             self.in_flight += 1;
-            self.wake_by(now + patience);
+            self.wake_by(now + attempt_timeout);
         }
     }
 
@@ -516,7 +525,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.requests[at].partial_answer = Vec::new();
         self.in_flight -= 1;
         if self.is_stalled || matches!(judged, Judged::Retry(_)) {
-            self.stage = Stage::Searching;
+            self.state = DispatchState::Searching;
         }
         if self.in_flight == 0 && self.is_stalled {
             self.is_stalled = false;
@@ -548,7 +557,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             (result, _) => self.ended.push_back((tag, result)),
         }
         if self.requests.is_empty() {
-            self.stage = Stage::Searching;
+            self.state = DispatchState::Searching;
             self.retry = None;
             self.next_timeout = None;
             self.silence.end();

@@ -52,9 +52,9 @@ pub(crate) struct Watches {
     held_up: BTreeSet<WatchId>,
     last_number: u64,
     /// When the next progress notification is due, which tells all watches the current index.
-    tell_at: Time,
+    progress_due_at: Time,
     /// The bytes of the entries that were applied since the last progress notification.
-    untold_bytes: usize,
+    bytes_since_progress: usize,
 }
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ struct Watch {
 
 /// How many of the available events were sent to a watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Told {
+enum Delivery {
     /// All of them.
     All,
     /// Some. The client must read some replies first.
@@ -134,7 +134,7 @@ impl Watches {
             self.interests.find(event.event.key, &mut |id| found.push((id, at)));
             if found.len() > MAX_FOUND {
                 // That is too much for one turn. Let all watches catch up from the history instead.
-                self.untold_bytes += batch.bytes();
+                self.bytes_since_progress += batch.bytes();
                 return self.fall_behind(batch.first().previous());
             }
         }
@@ -146,22 +146,22 @@ impl Watches {
                 continue;
             };
             let events = of_watch.iter().map(|(_, at)| &events[*at]);
-            let told = watch.tell(client, events, batch.last(), clients, bytes);
-            if told != Told::All {
+            let told = watch.send_events(client, events, batch.last(), clients, bytes);
+            if told != Delivery::All {
                 watch.has_caught_up = false;
                 self.note_behind(id, told);
             }
         }
-        self.untold_bytes += batch.bytes();
+        self.bytes_since_progress += batch.bytes();
     }
 
     /// Queues a watch that hasn't caught up: until its client has read some replies, or for the next batch.
-    fn note_behind(&mut self, id: WatchId, told: Told) {
+    fn note_behind(&mut self, id: WatchId, told: Delivery) {
         match told {
-            Told::UntilClientIsFull => {
+            Delivery::UntilClientIsFull => {
                 self.held_up.insert(id);
             }
-            Told::All | Told::UntilBudgetIsSpent => {
+            Delivery::All | Delivery::UntilBudgetIsSpent => {
                 if let Some(watch) = self.open.get(&id) {
                     self.behind.insert((watch.next, id));
                 }
@@ -201,7 +201,7 @@ impl Watches {
             let keys = Arc::clone(&watch.keys);
             let events = events.iter().filter(|detailed| keys.contains(detailed.event.key));
             let (client, _) = id;
-            let told = watch.tell(client, events, batch.last(), clients, bytes);
+            let told = watch.send_events(client, events, batch.last(), clients, bytes);
             self.note_behind(id, told);
             // Checked last, so that each call makes progress with at least one watch.
             if comparisons >= most {
@@ -253,18 +253,19 @@ impl Watches {
     /// half the history's limit, `most_bytes`, were applied. The latter keeps the index from which a client would
     /// resume within the history.
     pub(crate) fn are_due(&self, now: Time, most_bytes: usize) -> bool {
-        !self.is_empty() && (self.tell_at <= now || self.untold_bytes > most_bytes / 2)
+        !self.is_empty()
+            && (self.progress_due_at <= now || self.bytes_since_progress > most_bytes / 2)
     }
 
     /// When the next progress notification is due; `None` without watches.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        (!self.is_empty()).then_some(self.tell_at)
+        (!self.is_empty()).then_some(self.progress_due_at)
     }
 
     /// Tells the watches that have caught up that they have received all changes up to `last`.
     pub(crate) fn tell_progress(&mut self, now: Time, last: Index, clients: &mut Clients) {
-        self.tell_at = now + PROGRESS_INTERVAL;
-        self.untold_bytes = 0;
+        self.progress_due_at = now + PROGRESS_INTERVAL;
+        self.bytes_since_progress = 0;
         for ((client, _), watch) in &mut self.open {
             if watch.has_caught_up && watch.through < last && clients.takes_more(*client) {
                 watch.next = last.next();
@@ -323,14 +324,14 @@ impl Watches {
 impl Watch {
     /// Sends events, as many as the client accepts and `bytes` allows. `events` has all events for this
     /// watch up to the entry `last`, including those that were sent before.
-    fn tell<'e, 'a: 'e>(
+    fn send_events<'e, 'a: 'e>(
         &mut self,
         client: ClientId,
         events: impl Iterator<Item = &'e DetailedEvent<'a>>,
         last: Index,
         clients: &mut Clients,
         bytes: &mut usize,
-    ) -> Told {
+    ) -> Delivery {
         let next = self.next;
         let from_next = events.filter(|detailed| detailed.event.index >= next);
         let mut events = from_next.skip(self.sent_of_next).peekable();
@@ -339,17 +340,17 @@ impl Watch {
                 self.move_to(event.index);
             }
             if !clients.takes_more(client) {
-                return Told::UntilClientIsFull;
+                return Delivery::UntilClientIsFull;
             }
             if *bytes == 0 {
-                return Told::UntilBudgetIsSpent;
+                return Delivery::UntilBudgetIsSpent;
             }
             let length = clients.tell(client, |out| self.put_reply(&mut events, last, out));
             *bytes = bytes.saturating_sub(length + WRITING_BYTES);
         }
         let after_all = self.next.max(last.next());
         self.move_to(after_all);
-        Told::All
+        Delivery::All
     }
 
     /// Continues with this entry, of which no event was sent yet.
@@ -397,7 +398,7 @@ mod tests {
         let query = WatchQuery { keys: KeyRange::all(), is_detailed: false };
         watches.open((ClientId(1), 1), query, Index(1), Index(0));
         let (id, ..) = watches.all()[0];
-        watches.note_behind(id, Told::UntilClientIsFull);
+        watches.note_behind(id, Delivery::UntilClientIsFull);
         watches.end(&[id].into());
         assert!(watches.is_empty() && watches.held_up.is_empty());
     }

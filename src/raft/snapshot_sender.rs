@@ -36,13 +36,13 @@ pub(super) struct SnapshotSending {
     /// How many bytes the member has stored.
     pub(super) has: u64,
     pub(super) sent: u64,
-    stage: Stage,
+    state: TransferState,
     /// When the member last stored more bytes. `None` before its first answer.
     progressed: Option<Time>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum TransferState {
     /// The leader doesn't know how much the member has. `asked` is when it last asked.
     Asking { asked: Option<Time> },
     /// The leader sends bytes. `moved` is when the member last stored some, or when the leader sent
@@ -52,14 +52,14 @@ enum Stage {
 
 impl SnapshotSending {
     pub(super) const fn new(snapshot: SnapshotId) -> SnapshotSending {
-        let stage = Stage::Asking { asked: None };
-        SnapshotSending { snapshot, has: 0, sent: 0, stage, progressed: None }
+        let state = TransferState::Asking { asked: None };
+        SnapshotSending { snapshot, has: 0, sent: 0, state, progressed: None }
     }
 
     /// Bytes in flight may be lost, so the leader must ask how much the member has. `asked` is when
     /// it last asked; `None` asks at once.
     pub(super) const fn ask_again(&mut self, asked: Option<Time>) {
-        self.stage = Stage::Asking { asked };
+        self.state = TransferState::Asking { asked };
         self.sent = self.has;
     }
 
@@ -67,14 +67,14 @@ impl SnapshotSending {
     /// must send next.
     fn receipt(&mut self, has: u64, now: Time) -> bool {
         let has = has.min(self.snapshot.bytes);
-        let was_asking = matches!(self.stage, Stage::Asking { .. });
+        let was_asking = matches!(self.state, TransferState::Asking { .. });
         let jumps = was_asking || has < self.has || has > self.sent;
         // A member that has all bytes is busy loading them, which counts as progress.
         if self.progressed.is_none() || has > self.has || has == self.snapshot.bytes {
             self.progressed = Some(now);
         }
         if was_asking || has != self.has {
-            self.stage = Stage::Sending { moved: now };
+            self.state = TransferState::Sending { moved: now };
         }
         if jumps {
             self.sent = has;
@@ -85,7 +85,7 @@ impl SnapshotSending {
 
     fn sent_more(&mut self, bytes: u64, now: Time) {
         if self.has == self.sent {
-            self.stage = Stage::Sending { moved: now };
+            self.state = TransferState::Sending { moved: now };
         }
         self.sent += bytes;
         assert!(
@@ -95,23 +95,25 @@ impl SnapshotSending {
         );
     }
 
-    /// Whether the member hasn't answered for `patience`, although it owes an answer.
-    fn has_waited(&self, now: Time, patience: Duration) -> bool {
+    /// Whether the member hasn't answered for `election_timeout`, although it owes an answer.
+    fn has_waited(&self, now: Time, election_timeout: Duration) -> bool {
         let owes = self.has < self.sent || self.sent == self.snapshot.bytes;
-        matches!(self.stage, Stage::Sending { moved } if owes && now >= moved + patience)
+        matches!(self.state, TransferState::Sending { moved } if owes && now >= moved + election_timeout)
     }
 
     /// Whether the leader may switch to another snapshot, because the member has made no progress
     /// for long or has never answered.
-    fn may_change(&self, now: Time, patience: Duration) -> bool {
-        self.progressed.is_none_or(|at| now >= at + patience * HELD_TIMEOUTS)
+    fn may_change(&self, now: Time, election_timeout: Duration) -> bool {
+        self.progressed.is_none_or(|at| now >= at + election_timeout * HELD_TIMEOUTS)
     }
 
     /// How many bytes to read next, if the window has room for them.
     fn room(&self, max_inflight_bytes: u64) -> Option<u64> {
         let chunk = (max_inflight_bytes / CHUNKS).clamp(1, MAX_CHUNK_BYTES as u64);
         let has_room = self.sent - self.has + chunk <= chunk * CHUNKS;
-        (matches!(self.stage, Stage::Sending { .. }) && has_room && self.sent < self.snapshot.bytes)
+        (matches!(self.state, TransferState::Sending { .. })
+            && has_room
+            && self.sent < self.snapshot.bytes)
             .then_some(chunk)
     }
 }
@@ -148,7 +150,7 @@ impl Raft {
         let now = self.now;
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(progress) = leading.peer_mut(from) else { return };
-        let asked = matches!(sending.stage, Stage::Asking { .. });
+        let asked = matches!(sending.state, TransferState::Asking { .. });
         if sending.receipt(has, now) {
             progress.reading = None;
         }
@@ -213,19 +215,19 @@ impl Sender<'_> {
 
     /// Asks how much the member has, or has the next chunk read from disk.
     pub(super) fn pump_chunks(&mut self, progress: &mut Progress, sending: SnapshotSending) {
-        let patience = self.config.election_timeout;
-        let may_change = sending.may_change(self.now, patience);
+        let election_timeout = self.config.election_timeout;
+        let may_change = sending.may_change(self.now, election_timeout);
         let mut sending = match self.snapshots.newest() {
             _ if self.snapshots.holds(&sending.snapshot) && !may_change => sending,
             Some(newest) if newest == sending.snapshot => sending,
             Some(newest) => self.begin_again(progress, sending, newest),
             None => return progress.give_up_snapshot(self.now),
         };
-        if sending.has_waited(self.now, patience) {
+        if sending.has_waited(self.now, election_timeout) {
             sending.ask_again(None);
             progress.reading = None;
         }
-        if let Stage::Asking { asked } = &mut sending.stage {
+        if let TransferState::Asking { asked } = &mut sending.state {
             if asked.is_none_or(|asked| self.interval_passed(asked)) {
                 *asked = Some(self.now);
                 self.ask_about(progress.member, sending.snapshot);

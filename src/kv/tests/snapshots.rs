@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::actions::give_the_longest_answer;
 use super::properties::{Seen, TICK, Turn, go_on, steps};
 use super::*;
+use crate::model::SplitMix64;
 
 const PAGE: &str = include_str!("../../../tests/state-vectors.md");
 
@@ -134,7 +135,7 @@ fn an_image_stays_as_it_was_while_the_machine_goes_on() {
 
 #[test]
 fn the_way_to_a_state_leaves_no_trace_in_the_content() {
-    let noise = |number: u64| format!("{}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40);
+    let noise = |number: u64| format!("{}", number.wrapping_mul(SplitMix64::GAMMA) >> 40);
     let keeps = |number: u64| number.is_multiple_of(3);
     let [mut noisy, mut quiet] = [Fed::default(), Fed::default()];
     for number in 0..4000 {
@@ -329,16 +330,16 @@ fn no_flipped_bit_gives_a_state_that_is_not_told() {
 }
 
 /// For each command: the entry that carried it out, the answer, and the state hash after it.
-type Told = Vec<(Index, Vec<u8>, u128)>;
+type Transcript = Vec<(Index, Vec<u8>, u128)>;
 
-fn go<'a>(fed: &mut Fed, sent: &mut Vec<&'a [u8]>, steps: &'a [Turn]) -> Told {
-    let mut told = Told::new();
+fn go<'a>(fed: &mut Fed, sent: &mut Vec<&'a [u8]>, steps: &'a [Turn]) -> Transcript {
+    let mut transcript = Transcript::new();
     go_on(fed, sent, steps, |fed, seen| {
         if let Seen::Command(_, index, answer) = seen {
-            told.push((index, answer, fed.machine.state_hash()));
+            transcript.push((index, answer, fed.machine.state_hash()));
         }
     });
-    told
+    transcript
 }
 
 proptest! {
@@ -358,8 +359,8 @@ proptest! {
         let machine = load(&content_here, read).unwrap();
         prop_assert_eq!(&content(&machine), &content_here);
         let mut loaded = Fed { machine, ..first };
-        let told = go(&mut first, &mut sent.clone(), &after);
-        prop_assert_eq!(go(&mut loaded, &mut sent, &after), told);
+        let transcript = go(&mut first, &mut sent.clone(), &after);
+        prop_assert_eq!(go(&mut loaded, &mut sent, &after), transcript);
         prop_assert_eq!(content(&first.machine), content(&loaded.machine));
         prop_assert_eq!(first.machine.due(), loaded.machine.due());
     }
@@ -377,8 +378,8 @@ proptest! {
             damage.apply(&mut damaged);
         }
         if let Ok(machine) = load(&damaged, read) {
-            let told = u128::from_le_bytes(*damaged.last_chunk().unwrap());
-            prop_assert_eq!(machine.state_hash(), told);
+            let stored_hash = u128::from_le_bytes(*damaged.last_chunk().unwrap());
+            prop_assert_eq!(machine.state_hash(), stored_hash);
             prop_assert_eq!(content(&machine), damaged);
         }
     }

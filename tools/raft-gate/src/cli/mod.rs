@@ -96,7 +96,7 @@ fn carry_out(arguments: &Arguments, inherited: Inherited, lines: &Lines) -> Resu
             format: arguments.log_format,
             filter: arguments.log.as_ref(),
             level: LevelFilter::Info,
-            is_calm: false,
+            is_terse: false,
         },
     );
     let why = match serve(arguments, (loaded.as_ref(), file), inherited, signals) {
@@ -233,10 +233,9 @@ fn serve(
     if let Some(detail) = few_descriptors {
         warn!(detail; "few_descriptors");
     }
-    Cluster::watch(cluster, options, access, gate.require_login)?;
+    cluster::spawn_prober(cluster, options, access, gate.require_login)?;
     let result = server.run();
-    let is_stopping = true;
-    crate::audit::sum_up(is_stopping);
+    crate::audit::log_summary();
     result
 }
 

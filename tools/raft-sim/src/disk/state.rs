@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use raft_node::model::SplitMix64;
+
 use super::faults::DiskFaults;
 use super::file::{FileState, PAGE};
 use super::journal::{Entry, Undo};
@@ -42,7 +44,7 @@ pub(super) struct State {
     pub(super) locked: BTreeMap<PathBuf, u64>,
     pub(super) journal: VecDeque<Entry>,
     /// Counts the processes. Handles of earlier ones are invalid.
-    pub(super) life: u64,
+    pub(super) process_generation: u64,
     pub(super) next_lock: u64,
     /// The time up to which the present work has come.
     pub(super) now: u64,
@@ -79,7 +81,7 @@ impl State {
             directories: vec![Directory::new(PathBuf::from("/"))],
             locked: BTreeMap::new(),
             journal: VecDeque::new(),
-            life: 0,
+            process_generation: 0,
             next_lock: 0,
             now: 0,
             used: false,
@@ -187,7 +189,7 @@ impl State {
 
     /// Adds a number to the hash of everything that happened.
     pub(super) fn note(&mut self, number: u64) {
-        let mixed = (self.trace ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.trace ^ number).wrapping_mul(SplitMix64::GAMMA);
         self.trace = mixed ^ (mixed >> 29);
     }
 

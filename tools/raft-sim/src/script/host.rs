@@ -11,7 +11,7 @@ use raft_node::model::{
 };
 use raft_node::raft::{Config, Input, Output, Raft, Restored, Token, Write};
 
-use super::snapshots::{Files, Machine, Part, Snapshot};
+use super::snapshots::{Files, Part, RecordingMachine, Snapshot};
 
 /// Where each clock starts. No duration comes near it, so a time is never mistaken for one.
 pub(crate) const CLOCK_START: Time = Time::from_nanos(1_000_000_000_000_000_000);
@@ -64,7 +64,7 @@ impl Disk {
 
     /// Empties the disk, except for a snapshot that ends with `base`.
     pub fn begin_behind(&mut self, base: LogId, configuration: Configuration) {
-        let snapshot = Snapshot::new(&Machine::new(base), (base.index, configuration));
+        let snapshot = Snapshot::new(&RecordingMachine::new(base), (base.index, configuration));
         (self.base, self.entries, self.snapshots) = (base, Vec::new(), vec![snapshot]);
     }
 
@@ -174,7 +174,7 @@ pub struct Host {
     /// Messages that the caller must take and deliver.
     pub outbox: VecDeque<Message>,
     /// The state machine.
-    pub(crate) machine: Machine,
+    pub(crate) machine: RecordingMachine,
     /// The log as the process sees it: all entries after `base`.
     pub entries: Vec<Stored>,
     /// The id of the entry before the first one of the log.
@@ -184,7 +184,7 @@ pub struct Host {
     /// Entries up to this index aren't in memory.
     pub(crate) released: Index,
     /// The entries that were last read for each peer.
-    pub(crate) at_hand: BTreeMap<Member, Span>,
+    pub(crate) last_read: BTreeMap<Member, Span>,
     /// The configuration that was in force when the outputs were last carried out. The node commits
     /// under it what the next outputs report as committed.
     pub in_force: Configuration,
@@ -202,12 +202,12 @@ impl Host {
             reads: VecDeque::new(),
             files: Files::default(),
             outbox: VecDeque::new(),
-            machine: Machine::new(LogId::ORIGIN),
+            machine: RecordingMachine::new(LogId::ORIGIN),
             entries: Vec::new(),
             base: LogId::ORIGIN,
             proposals: BTreeMap::new(),
             released: Index::ZERO,
-            at_hand: BTreeMap::new(),
+            last_read: BTreeMap::new(),
             in_force: Configuration::default(),
         }
     }
@@ -225,7 +225,8 @@ impl Host {
         (self.entries, self.base) = (self.disk.entries.clone(), self.disk.base);
         self.released = self.disk.last().index;
         let newest = self.disk.snapshots.first();
-        self.machine = newest.map_or(Machine::new(LogId::ORIGIN), |newest| newest.machine.clone());
+        self.machine =
+            newest.map_or(RecordingMachine::new(LogId::ORIGIN), |newest| newest.machine.clone());
         let restored = self.disk.restored();
         let raft = Raft::new(self.config.clone(), restored, self.now, seed);
         self.in_force = raft.configuration().1.clone();
@@ -252,7 +253,7 @@ impl Host {
         self.files = Files::default();
         self.outbox.clear();
         self.proposals.clear();
-        self.at_hand.clear();
+        self.last_read.clear();
     }
 
     /// The core.
@@ -287,13 +288,13 @@ impl Host {
     }
 
     /// The time until the next deadline of the core.
-    fn patience(&self) -> Duration {
+    fn until_deadline(&self) -> Duration {
         self.raft().deadline().expect("a node always waits for something").since(self.now)
     }
 
     /// Advances the node's clock to its next deadline, and tells the core.
     pub(crate) fn time_out(&mut self) {
-        self.advance(self.patience());
+        self.advance(self.until_deadline());
     }
 
     /// The connection to this node ends, and its port refuses the next one.
@@ -305,7 +306,7 @@ impl Host {
     /// Advances the node's clock to its next deadline, without a tick. The core learns of it with
     /// the next input.
     pub(crate) fn wait(&mut self) {
-        self.now = self.now + self.patience();
+        self.now = self.now + self.until_deadline();
     }
 
     /// Completes the first `count` writes and reports the last of them.
@@ -353,7 +354,7 @@ impl Host {
         }
         if !bytes.is_empty() {
             let last = Index(read.first.0 + bytes.len() as u64 - 1);
-            self.at_hand.insert(read.peer, Span { first: read.first, last });
+            self.last_read.insert(read.peer, Span { first: read.first, last });
         }
         let (peer, ticket, first) = (read.peer, read.ticket, read.first);
         self.handle(Input::LogRead { peer, ticket, first, bytes });
@@ -402,7 +403,7 @@ impl Host {
             }
             Output::Send(message) => self.outbox.push_back(message),
             Output::Replicate { to, term, prev, commit, span } => {
-                let read = self.at_hand.get(&to);
+                let read = self.last_read.get(&to);
                 let is_read =
                     read.is_some_and(|read| read.first <= span.first && span.last <= read.last);
                 assert!(span.first > self.released || is_read, "{span:?} isn't at hand");

@@ -9,13 +9,13 @@
 use raft_node::model::Configuration;
 use raft_node::wire::Party;
 
-use super::admission::{Admission, Told};
-use super::ear::Heard;
+use super::admission::{Admission, MatchReport};
 use super::host::{Host, State};
 use super::invariants::{Broken, Seen};
 use super::journal;
 use super::process::Death;
 use super::queue::Event;
+use super::tap::Heard;
 use super::{Fault, World};
 use crate::disk::SimulatedDisk;
 
@@ -208,7 +208,7 @@ impl World {
         &mut self,
         machine: usize,
         heard: &[Heard],
-        learn: fn(&mut Admission, &Told<'_>, Option<&Configuration>),
+        learn: fn(&mut Admission, &MatchReport<'_>, Option<&Configuration>),
     ) {
         for one in heard {
             if let Heard::Matches { term, commit, matches } = one {
@@ -217,7 +217,7 @@ impl World {
                 let members = driver.map(|driver| driver.raft().configuration().1);
                 learn(
                     &mut process.admission,
-                    &Told { term: *term, commit: *commit, matches },
+                    &MatchReport { term: *term, commit: *commit, matches },
                     members,
                 );
             }
@@ -252,7 +252,7 @@ impl World {
         for machine in [Some(machine), other].into_iter().flatten() {
             self.kill_if_alive(machine, Death::Killed);
             self.note(Some(machine), || "is removed for good".to_owned());
-            if self.comes_in_anew(machine) {
+            if self.will_be_replaced(machine) {
                 self.throw_away(machine);
             } else {
                 self.gone(machine, "it can't be told from its copy".to_owned());

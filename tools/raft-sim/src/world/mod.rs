@@ -16,7 +16,6 @@ mod damage;
 mod disks;
 mod dispatchers;
 mod drills;
-mod ear;
 mod end;
 mod exits;
 mod faults;
@@ -53,6 +52,7 @@ pub(crate) mod random;
 mod replays;
 mod scenario;
 mod snapshot_transfers;
+mod tap;
 mod trace;
 mod upgrades;
 mod visitors;
@@ -70,7 +70,7 @@ use self::clients::Client;
 use self::dispatchers::SharedDispatcher;
 use self::drills::Drills;
 use self::faults::Faults;
-pub use self::findings::{Finding, Outcome};
+pub use self::findings::{Finding, RunReport};
 use self::gates::Gates;
 use self::host::{Host, State};
 use self::invariants::{Cluster, Seen};
@@ -107,7 +107,7 @@ pub fn lines_so_far() -> Vec<String> {
 /// Runs the world of a scenario until it ends or a check fails. With `is_verbose`, the outcome
 /// includes the timeline.
 #[must_use]
-pub fn run(scenario: &Scenario, is_verbose: bool) -> Outcome {
+pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     journal::begin(is_verbose);
     #[cfg(feature = "store")]
     if scenario.has(Fault::Archives) {
@@ -273,7 +273,7 @@ impl World {
         self.plan_upgrades();
         self.plan_fault();
         self.plan_drill(2 * self.all_started_by() + 4 * self.faults.election);
-        self.plan_look_at_leaders();
+        self.schedule_leader_check();
     }
 
     /// Plans the first run of each client, watcher and visitor.
@@ -357,7 +357,7 @@ impl World {
                 self.network.borrow_mut().cut(from, to, false);
             }
             Event::Client { .. } | Event::CutEnds { .. } => {}
-            Event::LookAtLeaders => self.look_at_leaders(),
+            Event::LookAtLeaders => self.check_leaders(),
             Event::Heal => self.heal(),
             Event::CheckUp => self.check_up(),
         }
@@ -394,17 +394,18 @@ impl World {
         let visitor = watcher.and_then(|watcher| watcher.checked_sub(self.watchers.len()));
         match (visitor, watcher, connection) {
             (Some(at), _, Some(number)) => self.visitors[at].wakes(network, number, visits),
-            (Some(at), _, None) => self.visitors[at].time_passes(network, visits),
+            (Some(at), _, None) => self.visitors[at].handle_timeout(network, visits),
             (_, Some(at), Some(number)) => self.watchers[at].wakes(network, number),
-            (_, Some(at), None) => self.watchers[at].time_passes(network),
+            (_, Some(at), None) => self.watchers[at].handle_timeout(network),
             (_, _, Some(number)) => self.clients[client].wakes(network, history, number),
-            (_, _, None) => self.clients[client].time_passes(network, history),
+            (_, _, None) => self.clients[client].handle_timeout(network, history),
         }
         self.plan_alarm(client);
         self.dispatch_request(client);
-        let wrong = self.clients.iter_mut().find_map(|it| it.wrong.take());
-        if let Some(wrong) = wrong.or(self.watchers.iter_mut().find_map(|it| it.wrong.take())) {
-            self.found(wrong);
+        let finding = self.clients.iter_mut().find_map(|it| it.finding.take());
+        if let Some(finding) = finding.or(self.watchers.iter_mut().find_map(|it| it.finding.take()))
+        {
+            self.found(finding);
         }
     }
 
@@ -448,7 +449,7 @@ impl World {
         self.trace.note(self.now, machine, text);
     }
 
-    fn outcome(mut self) -> Outcome {
+    fn outcome(mut self) -> RunReport {
         let commits = self.cluster.committed().0;
         let answered = self.clients.iter().map(|client| client.answered).sum();
         // The processes are dropped before the things they use.
@@ -465,7 +466,7 @@ impl World {
         let counts = markers::all()
             .map(|(mark, name)| (name, markers.get(&mark).copied().unwrap_or_default()));
         let markers: BTreeMap<&'static str, u64> = counts.filter(|(_, count)| *count > 0).collect();
-        Outcome {
+        RunReport {
             seed: self.scenario.seed,
             hash: self.trace.hash(),
             finding: self.finding,

@@ -79,12 +79,12 @@ pub(super) struct Visits {
     last: Index,
     /// The last change whose answer has arrived.
     acknowledged: Index,
-    told: Vec<Told>,
+    answers: Vec<GuestAnswer>,
 }
 
 /// An answer to the guest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Told {
+enum GuestAnswer {
     /// It saw the state after this entry.
     Read(Index),
     /// This entry is its write.
@@ -125,14 +125,14 @@ impl Visits {
             states.push((*index, may(Right::Read), may(Right::Write)));
         }
         let at = |index: Index| states.partition_point(|(since, ..)| *since <= index) - 1;
-        self.told.iter().find_map(|told| match *told {
-            Told::Read(index) if !states[at(index)].1 => {
+        self.answers.iter().find_map(|recorded| match *recorded {
+            GuestAnswer::Read(index) if !states[at(index)].1 => {
                 Some(format!("permissions: the guest read the state at {index}, where it may not"))
             }
-            Told::Written(index) if !states[at(index.previous())].2 => {
+            GuestAnswer::Written(index) if !states[at(index.previous())].2 => {
                 Some(format!("permissions: the guest wrote entry {index}, when it might not"))
             }
-            Told::Refused { since, until }
+            GuestAnswer::Refused { since, until }
                 if states[at(since)..=at(until)].iter().all(|(_, may_read, _)| *may_read) =>
             {
                 Some(format!(
@@ -203,7 +203,7 @@ impl Visitor {
     }
 
     /// Its time has come: sends a request, or gives up the present one.
-    pub(super) fn time_passes(&mut self, network: &SharedNetwork, visits: &Visits) {
+    pub(super) fn handle_timeout(&mut self, network: &SharedNetwork, visits: &Visits) {
         if self.visit.take().is_some() {
             self.leader = None;
             return self.pause(network);
@@ -217,7 +217,7 @@ impl Visitor {
         let number = self.leader.filter(|_| !is_for_any).unwrap_or(drawn);
         let access = with_token(if self.is_admin { ADMIN } else { GUEST });
         let greeting = Greeting::new(Some("simulated"), StartNumber(1)).with(&access);
-        let to = endpoint(number.into(), false);
+        let to = endpoint(number.into());
         let Some(mut line) = Line::open(network, self.party, to, &greeting) else {
             return self.pause(network);
         };
@@ -256,7 +256,7 @@ impl Visitor {
         match line.poll(number) {
             None => return,
             Some(News::Accepted) => return self.wakes(network, number, visits),
-            Some(News::Reply(reply)) => self.told(asked, since, &reply.body, visits),
+            Some(News::Reply(reply)) => self.handle_answer(asked, since, &reply.body, visits),
             // The outcome is unknown.
             Some(News::Ended(_)) => self.leader = None,
         }
@@ -264,7 +264,13 @@ impl Visitor {
         self.pause(network);
     }
 
-    fn told(&mut self, asked: Asked, since: Index, reply: &ReplyBody, visits: &mut Visits) {
+    fn handle_answer(
+        &mut self,
+        asked: Asked,
+        since: Index,
+        reply: &ReplyBody,
+        visits: &mut Visits,
+    ) {
         if let ReplyBody::Refused { leader, .. } = reply {
             self.leader = leader.as_ref().map(|leader| leader.id.number()).or(self.leader);
         }
@@ -273,17 +279,19 @@ impl Visitor {
                 visits.acknowledged = visits.acknowledged.max(at.index);
                 self.done += 1;
             }
-            (Asked::Write, ReplyBody::Done { at, .. }) => visits.told.push(Told::Written(at.index)),
+            (Asked::Write, ReplyBody::Done { at, .. }) => {
+                visits.answers.push(GuestAnswer::Written(at.index))
+            }
             (Asked::Read(_), ReplyBody::Answer { read_index, .. }) => {
                 journal::mark("world", "a guest is served");
-                visits.told.push(Told::Read(*read_index));
+                visits.answers.push(GuestAnswer::Read(*read_index));
             }
             (Asked::Read(consistency), ReplyBody::Refused { text, .. })
                 if text.starts_with(PERMISSION_DENIED) =>
             {
                 journal::mark("world", "a guest is refused");
                 if consistency != Consistency::Stale {
-                    visits.told.push(Told::Refused { since, until: visits.last });
+                    visits.answers.push(GuestAnswer::Refused { since, until: visits.last });
                 }
             }
             _ => {}

@@ -69,9 +69,9 @@ pub(crate) struct Links<T: Transport = Dialer> {
 #[derive(Debug)]
 struct Link<T: Transport> {
     user: UserId,
-    /// Finds the leader, and opens the link there. It then hands its connection over to [`Stage::Open`].
+    /// Finds the leader, and opens the link there. It then hands its connection over to [`LinkState::Open`].
     dispatcher: Dispatcher<T::Socket, ()>,
-    stage: Stage<T>,
+    state: LinkState<T>,
     /// The value of `Links::attempts` at its latest dial. Sockets from earlier dials are dropped.
     attempt: u64,
     /// When the next search may begin.
@@ -84,7 +84,7 @@ struct Link<T: Transport> {
 }
 
 #[derive(Debug)]
-enum Stage<T: Transport> {
+enum LinkState<T: Transport> {
     /// The link is new, or was lost. A search begins at `search_at` if clients need the link.
     Closed,
     /// The dispatcher carries the request that opens the link.
@@ -101,9 +101,9 @@ struct Open<T: Transport> {
     /// After this silence the link counts as lost.
     silence_timeout: Duration,
     /// After this shorter silence the dispatcher's lookout asks the other nodes who leads.
-    look_after: Duration,
+    lookout_delay: Duration,
     /// When the lookout is consulted next. Each reply of the leader puts this off.
-    look_at: Time,
+    next_lookout_at: Time,
     /// When the update in flight was sent; `None` if the last one is answered.
     update_sent_at: Option<Time>,
 }
@@ -150,12 +150,14 @@ impl<T: Transport> Links<T> {
 
     /// When [`Links::read`] or [`Links::write`] has something to do.
     pub(crate) fn deadline(&self, gate: &Gate) -> Option<Time> {
-        let deadline = |link: &Link<T>| match &link.stage {
+        let deadline = |link: &Link<T>| match &link.state {
             // A time in the past makes the event loop go on at once.
             _ if link.is_ready => Some(Time::ZERO),
-            Stage::Closed => gate.needs_link(link.user).then_some(link.search_at),
-            Stage::Searching => link.dispatcher.timer(),
-            Stage::Open(open) => Some(open.look_at.min(open.heard_at + open.silence_timeout)),
+            LinkState::Closed => gate.needs_link(link.user).then_some(link.search_at),
+            LinkState::Searching => link.dispatcher.timer(),
+            LinkState::Open(open) => {
+                Some(open.next_lookout_at.min(open.heard_at + open.silence_timeout))
+            }
         };
         self.all.iter().filter_map(|(_, link)| deadline(link)).min()
     }
@@ -205,7 +207,7 @@ impl<T: Transport> Links<T> {
             self.all.insert(Link {
                 user,
                 dispatcher: self.dispatchers.make(greeting),
-                stage: Stage::Closed,
+                state: LinkState::Closed,
                 attempt: 0,
                 search_at: now,
                 last_needed: now,
@@ -219,11 +221,11 @@ impl<T: Transport> Link<T> {
     /// Reads an open link, and closes it if its leader is lost. Otherwise lets the search go on.
     fn read(&mut self, gate: &mut Gate, now: Time) {
         let is_ready = std::mem::take(&mut self.is_ready);
-        let Stage::Open(open) = &mut self.stage else {
+        let LinkState::Open(open) = &mut self.state else {
             if is_ready {
                 self.dispatcher.read();
             }
-            return self.dispatcher.time_passed(now);
+            return self.dispatcher.handle_timeout(now);
         };
         // If the gate itself was paused, the leader only seems silent. So the socket is read before the
         // link is given up.
@@ -232,9 +234,9 @@ impl<T: Transport> Link<T> {
         } else {
             ReadEnd::Drained
         };
-        if open.look_at <= now {
-            match self.dispatcher.look_beyond(&open.connection, now.since(open.heard_at)) {
-                Some(pause) => open.look_at = now + pause,
+        if open.next_lookout_at <= now {
+            match self.dispatcher.check_for_new_leader(&open.connection, now.since(open.heard_at)) {
+                Some(pause) => open.next_lookout_at = now + pause,
                 // Another node leads.
                 None => return self.lose(gate),
             }
@@ -248,7 +250,7 @@ impl<T: Transport> Link<T> {
     }
 
     fn write(&mut self, gate: &mut Gate, now: Time) {
-        let Stage::Open(open) = &mut self.stage else { return };
+        let LinkState::Open(open) = &mut self.state else { return };
         let written = open.write(self.user, gate, now);
         if written.is_err() {
             self.lose(gate);
@@ -257,11 +259,11 @@ impl<T: Transport> Link<T> {
 
     /// Begins to look for the leader, if the link is closed and needed.
     fn begin_search(&mut self, gate: &Gate, now: Time, timeout: Duration) {
-        let is_due = matches!(self.stage, Stage::Closed) && self.search_at <= now;
+        let is_due = matches!(self.state, LinkState::Closed) && self.search_at <= now;
         if is_due && gate.needs_link(self.user) {
             let ask = Ask::link(gate.opening(self.user).encode());
             self.dispatcher.submit(ask, (), now, timeout);
-            self.stage = Stage::Searching;
+            self.state = LinkState::Searching;
             self.search_at = now + SEARCH_INTERVAL;
         }
     }
@@ -270,10 +272,10 @@ impl<T: Transport> Link<T> {
     /// closed.
     fn end_search(&mut self, gate: &mut Gate, now: Time) {
         let Some(((), result)) = self.dispatcher.take_ended() else { return };
-        self.stage = Stage::Closed;
+        self.state = LinkState::Closed;
         match (result, self.dispatcher.take_connection()) {
             (Ok(ReplyBody::Answer { answer, .. }), Some(connection)) => {
-                self.stage = Stage::Open(Box::new(Open::new(connection, &answer, now)));
+                self.state = LinkState::Open(Box::new(Open::new(connection, &answer, now)));
                 gate.link_opened(self.user);
             }
             // The connection has ended right after the answer. The next search follows.
@@ -284,7 +286,7 @@ impl<T: Transport> Link<T> {
 
     /// Closes an open link. The next `write` searches again, if clients still need it.
     fn lose(&mut self, gate: &mut Gate) {
-        self.stage = Stage::Closed;
+        self.state = LinkState::Closed;
         gate.link_lost(self.user);
     }
 }
@@ -294,13 +296,13 @@ impl<T: Transport> Open<T> {
     fn new(connection: Connection<T::Socket>, answer: &[u8], now: Time) -> Open<T> {
         let milliseconds = answer.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
         let allowed = Duration::from_millis(milliseconds.into());
-        let look_after = allowed / LOOKOUT_DIVISOR;
+        let lookout_delay = allowed / LOOKOUT_DIVISOR;
         Open {
             connection,
             heard_at: now,
             silence_timeout: allowed.max(MIN_SILENCE_TIMEOUT),
-            look_after,
-            look_at: now + look_after,
+            lookout_delay,
+            next_lookout_at: now + lookout_delay,
             update_sent_at: None,
         }
     }
@@ -323,7 +325,7 @@ impl<T: Transport> Open<T> {
                 Err(_) => return ReadEnd::Lost,
             };
             self.heard_at = now;
-            self.look_at = now + self.look_after;
+            self.next_lookout_at = now + self.lookout_delay;
             match reply.body {
                 // The leader has now sent all messages up to the entry `through`.
                 ReplyBody::Events { through, events } => {

@@ -7,11 +7,11 @@ use raft_node::model::Index;
 use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
 
 use super::{Client, Purpose};
-use crate::world::own::{Request, Told, Workload};
+use crate::world::own::{RecordedAnswer, Request, Workload};
 
 impl Client {
     /// Draws the next request. A client without a session first opens one. The returned purpose comes back to
-    /// [`Client::told_own`] with the result.
+    /// [`Client::handle_own_result`] with the result.
     pub(super) fn draw_own(&mut self, workload: &mut Workload) -> (Ask, Purpose) {
         if self.session.is_none() {
             return self.draw_opening();
@@ -24,15 +24,15 @@ impl Client {
             }
         };
         // Some client has already seen this entry, so a linearizable answer must not be older.
-        let since = workload.told.keys().next_back().copied().unwrap_or_default();
+        let since = workload.answers.keys().next_back().copied().unwrap_or_default();
         (ask.expect("the workload's request isn't too long"), Purpose::Own { query, since })
     }
 
     /// Takes the result of a request at the time `now`, in nanoseconds. `query` is `None` for a command.
     ///
-    /// An invalid request, or an answer from before the entry `since`, is a finding: it goes to `self.wrong`,
+    /// An invalid request, or an answer from before the entry `since`, is a finding: it goes to `self.finding`,
     /// and the world ends with that text.
-    pub(super) fn told_own(
+    pub(super) fn handle_own_result(
         &mut self,
         now: u64,
         query: Option<Vec<u8>>,
@@ -51,7 +51,7 @@ impl Client {
                 if matches!(refused.reason, Reason::Node { code: RefusalCode::BadRequest, .. }) =>
             {
                 let what = if query.is_some() { "query" } else { "command" };
-                self.wrong =
+                self.finding =
                     Some(format!("the workload made an invalid {what}: {}", refused.reason));
                 return;
             }
@@ -59,10 +59,15 @@ impl Client {
             _ => return self.maybe_end_session(),
         };
         if index < since {
-            self.wrong =
+            self.finding =
                 Some(format!("a request is answered as of entry {index}, after one as of {since}"));
         }
         let workload = self.workload.as_ref().expect("it has made the request");
-        workload.borrow_mut().told.entry(index).or_default().push(Told { query, answer });
+        workload
+            .borrow_mut()
+            .answers
+            .entry(index)
+            .or_default()
+            .push(RecordedAnswer { query, answer });
     }
 }

@@ -32,7 +32,7 @@ struct End {
     is_connected: bool,
     error: Option<ErrorKind>,
     /// How long bytes may stay unacknowledged.
-    patience: u64,
+    ack_timeout: u64,
 }
 
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ struct Connection {
 
 /// A machine as the network sees it.
 #[derive(Debug, Default)]
-pub(crate) struct Machine {
+pub(crate) struct NetworkHost {
     /// Whether it has power.
     pub(crate) is_up: bool,
     /// Whether a process listens.
@@ -82,7 +82,7 @@ pub(crate) struct Machine {
 pub(crate) struct Network {
     pub(crate) now: u64,
     pub(crate) weather: Weather,
-    pub(crate) machines: Vec<Machine>,
+    pub(crate) machines: Vec<NetworkHost>,
     /// The machine at each address, if there is one.
     pub(crate) homes: Vec<Option<usize>>,
     connections: Vec<Option<Box<Connection>>>,
@@ -101,7 +101,9 @@ impl Network {
         Network {
             now: 0,
             weather,
-            machines: (0..machines).map(|node| Machine { node, ..Machine::default() }).collect(),
+            machines: (0..machines)
+                .map(|node| NetworkHost { node, ..NetworkHost::default() })
+                .collect(),
             homes: (0..machines).map(Some).collect(),
             connections: Vec::new(),
             cuts: vec![0; machines * machines],
@@ -279,13 +281,13 @@ mod tests {
 
     #[test]
     fn the_end_of_a_process_is_noticed_in_spite_of_a_cut_link() {
-        let (second, patience) = (1_000_000_000, 3_000_000_000);
+        let (second, ack_timeout) = (1_000_000_000, 3_000_000_000);
         for heals in [false, true] {
             let mut network = calm();
-            let number = network.call(Party::Host(0), 1, patience).unwrap();
+            let number = network.call(Party::Host(0), 1, ack_timeout).unwrap();
             pass(&mut network, second);
             network.accept(1);
-            network.set_patience(number, 1, patience);
+            network.set_ack_timeout(number, 1, ack_timeout);
             network.cut(1, 0, true);
             network.close(number, 1);
             pass(&mut network, 10 * second);
