@@ -21,7 +21,7 @@ type Change = (u64, String, Option<(u64, String)>);
 
 /// What a watch was told so far.
 #[derive(Default, Debug)]
-struct Told {
+struct Received {
     /// Index, key, and version and value of what was put.
     events: Vec<Change>,
     through: Index,
@@ -42,28 +42,31 @@ fn watch_as(
     cluster.ask_as(client, number, 0, body)
 }
 
-fn told(cluster: &Cluster, request: u64) -> Told {
-    let mut told = Told::default();
+fn received(cluster: &Cluster, request: u64) -> Received {
+    let mut received = Received::default();
     for reply in cluster.streamed(request) {
         let ReplyBody::Events { through, events } = reply.body else {
-            told.end = Some(reply.body);
+            received.end = Some(reply.body);
             break;
         };
-        assert!(through >= told.through, "it goes back from {} to {through}", told.through);
+        assert!(through >= received.through, "it goes back from {} to {through}", received.through);
         for Event { index, key, kind } in Event::decode_all(&events).expect("nodes tell events") {
-            assert!(told.events.last().is_none_or(|(last, ..)| *last <= index.0), "out of order");
-            assert!(index > told.through, "{index} was told already");
+            assert!(
+                received.events.last().is_none_or(|(last, ..)| *last <= index.0),
+                "out of order"
+            );
+            assert!(index > received.through, "{index} was received already");
             assert!(index <= through.next(), "{index} is beyond {through}");
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let put = match kind {
                 EventKind::Put { version, value } => Some((version, text(&value))),
                 EventKind::Deleted | EventKind::Expired => None,
             };
-            told.events.push((index.0, text(key), put));
+            received.events.push((index.0, text(key), put));
         }
-        told.through = through;
+        received.through = through;
     }
-    told
+    received
 }
 
 fn change(cluster: &mut Cluster, leader: u16, operation: Operation<'_>) {
@@ -80,7 +83,7 @@ fn puts(cluster: &mut Cluster, leader: u16, count: usize, bytes: usize) {
     }
 }
 
-/// The index, key, version and value of a put, as [`Told`] has them.
+/// The index, key, version and value of a put, as [`Received`] has them.
 fn put(index: u64, key: &str, version: u64, value: &str) -> Change {
     (index, key.to_owned(), Some((version, value.to_owned())))
 }
@@ -101,14 +104,14 @@ fn a_watch_is_told_of_every_change_of_its_keys_and_of_no_other() {
     change(&mut cluster, leader, Operation::Delete { key });
     change(&mut cluster, leader, Operation::Put { key: b"user:2", value: b"ann" });
     for watch in watches {
-        cluster.until("all events", |cluster| told(cluster, watch).events.len() == 4);
+        cluster.until("all events", |cluster| received(cluster, watch).events.len() == 4);
         let expected = [
             put(first, "user:1", 1, "7"),
             put(first + 2, "user:1", 2, "9"),
             (first + 3, "user:1".to_owned(), None),
             put(first + 5, "user:2", 1, "ann"),
         ];
-        assert_eq!(told(&cluster, watch).events, expected);
+        assert_eq!(received(&cluster, watch).events, expected);
     }
 }
 
@@ -118,8 +121,8 @@ fn a_watch_from_the_past_gets_past_changes_first_and_then_new_ones() {
     puts(&mut cluster, leader, 1000, 10);
     let past = watch(&mut cluster, leader, Some(1), &KeyRange::key(b"k7"));
     puts(&mut cluster, leader, 100, 10);
-    cluster.until("all events", |cluster| told(cluster, past).events.len() == 22);
-    let versions = told(&cluster, past).events.into_iter().map(|(.., put)| put.unwrap().0);
+    cluster.until("all events", |cluster| received(cluster, past).events.len() == 22);
+    let versions = received(&cluster, past).events.into_iter().map(|(.., put)| put.unwrap().0);
     assert!(versions.eq(1..=22));
 }
 
@@ -130,8 +133,8 @@ fn a_watch_that_is_ahead_of_the_node_waits() {
     let applied = cluster.applied(leader).0;
     let ahead = watch(&mut cluster, leader, Some(applied + 3), &KeyRange::all());
     puts(&mut cluster, leader, 4, 1);
-    cluster.until("the last one", |cluster| told(cluster, ahead).events.len() == 2);
-    let indexes: Vec<u64> = told(&cluster, ahead).events.iter().map(|event| event.0).collect();
+    cluster.until("the last one", |cluster| received(cluster, ahead).events.len() == 2);
+    let indexes: Vec<u64> = received(&cluster, ahead).events.iter().map(|event| event.0).collect();
     assert_eq!(indexes, [applied + 3, applied + 4]);
 }
 
@@ -143,15 +146,15 @@ fn who_waits_for_other_keys_hears_how_far_the_log_is() {
     let begun = cluster.now;
     puts(&mut cluster, leader, 10, 1);
     let applied = cluster.applied(leader);
-    cluster.until("progress", |cluster| told(cluster, quiet).through >= applied);
+    cluster.until("progress", |cluster| received(cluster, quiet).through >= applied);
     assert!(cluster.now.since(begun) < Duration::from_millis(1100));
     // Sooner where half of what is remembered has passed.
     let begun = cluster.now;
     puts(&mut cluster, leader, 700, 1000);
-    let through = told(&cluster, quiet).through;
+    let through = received(&cluster, quiet).through;
     assert!(cluster.now.since(begun) < Duration::from_millis(500), "it is soon");
     assert!(through.0 + 650 > cluster.applied(leader).0, "only {through}");
-    assert_eq!(told(&cluster, quiet).events, []);
+    assert_eq!(received(&cluster, quiet).events, []);
 }
 
 #[test]
@@ -164,16 +167,16 @@ fn a_slow_watch_ends_with_the_first_known_entry_and_delays_no_others() {
         puts(&mut cluster, leader, 100, 1000);
     }
     assert!(cluster.held_bytes() < 400 << 10, "{} bytes wait for it", cluster.held_bytes());
-    assert_eq!(told(&cluster, quick).events.len(), 5000);
+    assert_eq!(received(&cluster, quick).events.len(), 5000);
     cluster.listen(OTHER);
-    cluster.until("the end of the slow one", |cluster| told(cluster, slow).end.is_some());
-    let told = told(&cluster, slow);
-    assert!((100..2000).contains(&told.events.len()), "{} events", told.events.len());
-    let Some(ReplyBody::Gone { first }) = told.end else { panic!("{:?}", told.end) };
-    assert!(first > told.through.next());
+    cluster.until("the end of the slow one", |cluster| received(cluster, slow).end.is_some());
+    let received = received(&cluster, slow);
+    assert!((100..2000).contains(&received.events.len()), "{} events", received.events.len());
+    let Some(ReplyBody::Gone { first }) = received.end else { panic!("{:?}", received.end) };
+    assert!(first > received.through.next());
     let again = watch(&mut cluster, leader, Some(first.0), &KeyRange::all());
-    cluster.until("its events", |cluster| !self::told(cluster, again).events.is_empty());
-    assert_eq!(self::told(&cluster, again).events[0].0, first.0);
+    cluster.until("its events", |cluster| !self::received(cluster, again).events.is_empty());
+    assert_eq!(self::received(&cluster, again).events[0].0, first.0);
 }
 
 #[test]
@@ -186,8 +189,8 @@ fn a_slow_watch_that_is_not_too_slow_misses_nothing() {
         cluster.listen(OTHER);
         cluster.run(5);
     }
-    cluster.until("all events", |cluster| told(cluster, slow).events.len() == 7000);
-    assert_eq!(told(&cluster, slow).end, None);
+    cluster.until("all events", |cluster| received(cluster, slow).events.len() == 7000);
+    assert_eq!(received(&cluster, slow).end, None);
 }
 
 #[test]
@@ -221,11 +224,13 @@ fn a_node_that_is_sent_a_snapshot_does_not_know_what_led_to_it() {
     cluster.run(50);
     let watch = watch(&mut cluster, away, None, &KeyRange::all());
     cluster.run(5);
-    assert_eq!((installs(&cluster, away), told(&cluster, watch).end), (0, None));
+    assert_eq!((installs(&cluster, away), received(&cluster, watch).end), (0, None));
     cluster.files_still.clear();
-    cluster.until("the end of the watch", |cluster| told(cluster, watch).end.is_some());
+    cluster.until("the end of the watch", |cluster| received(cluster, watch).end.is_some());
     assert_eq!(installs(&cluster, away), 1);
-    let Some(ReplyBody::Gone { first }) = told(&cluster, watch).end else { panic!("it is over") };
+    let Some(ReplyBody::Gone { first }) = received(&cluster, watch).end else {
+        panic!("it is over")
+    };
     assert!(first > Index(50), "{first}");
 }
 
@@ -249,7 +254,7 @@ fn many_who_watch_the_same_key_do_not_make_a_turn_long() {
     assert!(most < 5 << 20, "{most} bytes in one turn");
     assert_eq!(cluster.outcome(put).as_deref(), Some("done"));
     clients.for_each(|client| cluster.listen(client));
-    assert!(watches.iter().all(|watch| told(&cluster, *watch).events.len() == 1));
+    assert!(watches.iter().all(|watch| received(&cluster, *watch).events.len() == 1));
 }
 
 #[test]
@@ -261,7 +266,7 @@ fn more_changes_than_are_sorted_at_once_still_arrive_in_order() {
     cluster.run(5);
     puts(&mut cluster, leader, 200, 1);
     cluster.until("all are told", |cluster| {
-        watches.iter().all(|watch| told(cluster, *watch).events.len() == 200)
+        watches.iter().all(|watch| received(cluster, *watch).events.len() == 200)
     });
 }
 
@@ -295,11 +300,11 @@ fn one_client_cannot_have_all_the_watches() {
     assert_eq!(cluster.wait_for(one_more), "busy");
     let own = watch(&mut cluster, leader, None, &KeyRange::key(b"k1"));
     puts(&mut cluster, leader, 2, 1);
-    cluster.until("its event", |cluster| told(cluster, own).events.len() == 1);
+    cluster.until("its event", |cluster| received(cluster, own).events.len() == 1);
     cluster.leave(leader, OTHER);
     let again = watch_as(&mut cluster, OTHER, leader, (None, &KeyRange::key(b"k1")));
     cluster.step();
-    assert_eq!(told(&cluster, again).end, None);
+    assert_eq!(received(&cluster, again).end, None);
 }
 
 /// Follows a watch from node to node.
@@ -321,11 +326,11 @@ impl Follower {
 
     /// Takes note of what the present watch was told, and goes on at another node.
     fn go_on(&mut self, cluster: &mut Cluster, node: u16) {
-        let told = told(cluster, self.request);
+        let received = received(cluster, self.request);
         // Those of an entry that isn't told as a whole come again.
-        let whole = told.events.into_iter().filter(|event| event.0 <= told.through.0);
+        let whole = received.events.into_iter().filter(|event| event.0 <= received.through.0);
         self.events.extend(whole);
-        self.through = self.through.max(told.through.0);
+        self.through = self.through.max(received.through.0);
         if cluster.nodes.contains_key(&self.node) {
             cluster.leave(self.node, OTHER);
         }
@@ -390,7 +395,7 @@ fn who_follows_a_watch_through_leaders_that_fall_has_neither_gap_nor_double() {
         cluster.run(1100);
         let state = cluster.nodes[&1].store().view();
         for mut follower in followers {
-            assert_eq!(told(&cluster, follower.request).end, None, "seed {seed}");
+            assert_eq!(received(&cluster, follower.request).end, None, "seed {seed}");
             follower.go_on(&mut cluster, 1);
             let followed = followed(&follower.events);
             let expected = state.range(follower.keys.from()).map_while(|(key, item)| {
@@ -419,7 +424,7 @@ fn a_detailed_watch_knows_who_created_keys_that_are_gone_by_now() {
     let keys = encoded(|out| WatchQuery { keys: KeyRange::all(), is_detailed: true }.encode(out));
     let body = RequestBody::Watch { from: Some(Index(first)), keys };
     let watch = cluster.ask(leader, 0, body);
-    let mut told: Vec<(EventKind<'static>, Option<u64>)> = Vec::new();
+    let mut received: Vec<(EventKind<'static>, Option<u64>)> = Vec::new();
     cluster.until("all changes", |cluster| {
         let replies = cluster.streamed(watch).into_iter();
         let events = replies.flat_map(|reply| match reply.body {
@@ -429,14 +434,14 @@ fn a_detailed_watch_knows_who_created_keys_that_are_gone_by_now() {
             other => panic!("{other:?}"),
         });
         let created = |it: &DetailedEvent<'_>| it.written.map(|written| written.created.0);
-        told = events.map(|it| (it.event.kind.clone(), created(&it))).collect();
-        told.len() == 4
+        received = events.map(|it| (it.event.kind.clone(), created(&it))).collect();
+        received.len() == 4
     });
     let put = |version, value: &'static [u8]| EventKind::Put { version, value: value.into() };
     let last = cluster.applied(leader).0;
-    assert_eq!(told[..2], [(put(1, b"7"), Some(first)), (put(2, b"9"), Some(first))]);
-    assert_eq!(told[2], (EventKind::Deleted, None));
+    assert_eq!(received[..2], [(put(1, b"7"), Some(first)), (put(2, b"9"), Some(first))]);
+    assert_eq!(received[2], (EventKind::Deleted, None));
     assert!(
-        matches!(told[3], (EventKind::Put { version: 1, .. }, Some(at)) if at > first && at <= last)
+        matches!(received[3], (EventKind::Put { version: 1, .. }, Some(at)) if at > first && at <= last)
     );
 }

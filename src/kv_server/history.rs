@@ -1,7 +1,7 @@
 //! The latest applied entries, with the [changes](Change) that they have made to keys.
 //!
 //! Entries get here in two steps. [`History::apply`] applies one entry and collects its changes. After
-//! the last entry of a batch, [`History::extend`] adds the batch with these changes. Only then do
+//! the last entry of a batch, [`History::append_and_evict`] adds the batch with these changes. Only then do
 //! watches, polls and the gates' links see them.
 //!
 //! This costs little memory of its own: the entries share their buffers with the log in memory, and the
@@ -80,7 +80,7 @@ impl History {
 
     /// Adds `entries`, which were all applied. Drops the oldest batches while the history takes
     /// more than `most_bytes`, but always keeps the new one.
-    pub(crate) fn extend(&mut self, entries: &Batch, most_bytes: usize) {
+    pub(crate) fn append_and_evict(&mut self, entries: &Batch, most_bytes: usize) {
         self.last = entries.last().index;
         let batch = AppliedBatch {
             entries: entries.clone(),

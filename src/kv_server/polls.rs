@@ -118,7 +118,7 @@ impl Polls {
         let permissions = state.permissions();
         let is_checked = permissions.is_enabled() && !host.ignores_permissions;
         let requester = is_checked.then(|| host.clients.requester(poll.client, permissions));
-        let mut gathering = Gathering {
+        let mut collector = EventCollector {
             poll: &poll,
             store: &state.machine,
             requester,
@@ -126,7 +126,7 @@ impl Polls {
             work_bytes: 0,
             too_long: None,
         };
-        let changes = gathering.changes(history, id.index);
+        let changes = collector.changes(history, id.index);
         let answer = Changes { header: header_of(id), rights: self.rights_changed_at.0, ..changes }
             .encode_to_vec();
         let time = state.log_time();
@@ -134,7 +134,7 @@ impl Polls {
         let last = put_parts(poll.request, (id.index, time), &answer, &mut frames);
         encode_answer(poll.request, id.index, time, None, last, &mut frames);
         host.clients.reply_with(poll.client, frames);
-        Some(gathering.work_bytes + WORK_PER_CHANGE * (1 + poll.ranges.len()))
+        Some(collector.work_bytes + WORK_PER_CHANGE * (1 + poll.ranges.len()))
     }
 
     pub(super) fn forget(&mut self, client: ClientId) {
@@ -175,8 +175,8 @@ fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     merged
 }
 
-/// The events for a poll, as they are gathered.
-struct Gathering<'a> {
+/// The events for a poll, as they are collected.
+struct EventCollector<'a> {
     poll: &'a Waiting,
     store: &'a Store,
     /// `None` if the client may read everything.
@@ -188,7 +188,7 @@ struct Gathering<'a> {
     too_long: Option<Index>,
 }
 
-impl Gathering<'_> {
+impl EventCollector<'_> {
     /// The answer, without its header. `last` is the last applied entry.
     fn changes(&mut self, history: &History, last: Index) -> Changes {
         let journal = &self.store.journal;

@@ -112,7 +112,7 @@ impl Streams for StoreService {
         if !self.garbage.is_empty() {
             host.free(std::mem::take(&mut self.garbage));
         }
-        self.history.extend(entries, host.history_bytes);
+        self.history.append_and_evict(entries, host.history_bytes);
         self.watches.tell_latest(&self.history, host.clients, &mut self.budget.live_event_bytes);
         self.with_hub(host, Hub::applied);
     }

@@ -90,7 +90,7 @@ impl Leader {
         self.history
             .apply(&mut self.machine, batch.iter().next().expect("it has one"))
             .expect("it is valid");
-        self.history.extend(&batch, self.history_bytes);
+        self.history.append_and_evict(&batch, self.history_bytes);
         self.act(Hub::applied);
         id.index
     }

@@ -333,7 +333,7 @@ impl<O: Outside> Server<O> {
         self.state.accepts = true;
     }
 
-    /// Ends the turn, after all its events were noted: reads, lets time pass, and writes.
+    /// Ends the turn, after all its events were noted: reads, handles timeouts, and writes.
     pub fn end_turn(&mut self) -> Result<(), Exit> {
         self.state.tls.begin_turn();
         self.verify_certificates();
@@ -343,7 +343,7 @@ impl<O: Outside> Server<O> {
         // After a suspension, timeouts wait until the next turn, so that the node first reads what
         // has arrived. Otherwise it would take its own absence for the silence of the others.
         if !self.state.was_away {
-            self.pass_time()?;
+            self.handle_timeouts()?;
         }
         if self.config.cluster.lease_reads
             && let Phase::Serving(serving) = &mut self.phase
@@ -415,7 +415,7 @@ impl<O: Outside> Server<O> {
     }
 
     /// Does what is due at this time.
-    fn pass_time(&mut self) -> Result<(), Exit> {
+    fn handle_timeouts(&mut self) -> Result<(), Exit> {
         while let Some(due) = self.state.deadlines.pop(self.now) {
             match due {
                 Due::Hello(id) => {
