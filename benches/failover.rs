@@ -16,7 +16,7 @@ use std::env;
 use std::time::{Duration, Instant};
 
 use clients::{Adders, NODES, check, heading, pauses, spread, verdict};
-use processes::helpers::wait_until;
+use processes::harness::wait_until;
 
 /// Election timeouts are random, from 150 ms to twice that.
 const TIMINGS: &str = "ElectionTimeout = 150ms\nHeartbeatInterval = 15ms";

@@ -24,7 +24,7 @@ use raft_node::model::NodeId;
 use rustix::process::Signal;
 
 use clients::{Adders, NODES, check, heading, pauses, spread, verdict};
-use processes::helpers::Cluster;
+use processes::harness::Cluster;
 
 /// The default of ElectionTimeout.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use raft_node::client::{Client, Failure};
 
-use crate::processes::helpers::Cluster;
+use crate::processes::harness::Cluster;
 
 pub(crate) const NODES: u16 = 3;
 

@@ -9,7 +9,7 @@ use raft_node::client::{AsyncClient, Swap};
 use raft_node::kv::{Action, Condition, Expected, Lifetime, Operation, Scan, TransactionBuilder};
 use tokio::task::JoinSet;
 
-use crate::bench::{Cluster, Shape, wait_for_more};
+use crate::harness::{Cluster, Shape, wait_for_more};
 
 async fn client_in_a_session(cluster: &Cluster) -> AsyncClient {
     let client = AsyncClient::new(cluster.patient());

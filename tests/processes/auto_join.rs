@@ -5,7 +5,7 @@ use std::fs;
 use raft_node::model::MemberRole;
 use raft_node::wire::StatusRole;
 
-use crate::bench::{Cluster, Load, Shape, assert_contains, assert_healthy, label, wait_until};
+use crate::harness::{Cluster, Load, Shape, assert_contains, assert_healthy, label, wait_until};
 use crate::identity::wait_for_health;
 use crate::members::{change, identity, member_infos, start_empty, voters};
 

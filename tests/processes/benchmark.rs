@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::bench::{Cluster, Process, Shape, assert_contains, program, tool, wait_until};
+use crate::harness::{Cluster, Process, Shape, assert_contains, program, tool, wait_until};
 
 /// The only key of a benchmark with `--keys 1`.
 const KEY: &[u8] = b"bench:0000000000";

@@ -7,7 +7,7 @@ use std::fs;
 use raft_node::model::{MemberInfo, MemberRole};
 use raft_node::wire::{StatusReply, StatusRole};
 
-use crate::bench::{Cluster, Load, Shape, Tap, Taps, Withheld, label, wait_for, wait_until};
+use crate::harness::{Cluster, Load, Shape, Tap, Taps, Withheld, label, wait_for, wait_until};
 
 /// A membership change that an operator asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

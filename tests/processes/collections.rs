@@ -7,7 +7,7 @@ use std::process::Stdio;
 use raft_node::kv::FEATURE_LEVEL;
 use raft_node::redis::{Batch, Call, Database};
 
-use crate::bench::{Cluster, Ran, Shape, assert_contains, number_after, wait_until};
+use crate::harness::{Cluster, Ran, Shape, assert_contains, number_after, wait_until};
 
 /// A key of each type as `export` prints it, without version and index. The stream has a pending entry that
 /// was deleted, and a consumer that was never active.

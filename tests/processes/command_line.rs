@@ -1,6 +1,6 @@
 //! How `raft` treats its command line.
 
-use crate::bench::{Cluster, Ran, Shape, assert_contains, raft, run};
+use crate::harness::{Cluster, Ran, Shape, assert_contains, raft, run};
 
 /// Runs `raft` in the directory of a cluster.
 fn run_in(cluster: &Cluster, line: &str) -> Ran {

@@ -20,7 +20,7 @@ use raft_node::kv::{
 use raft_node::model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
 use rustix::process::Signal;
 
-use crate::bench::{
+use crate::harness::{
     Cluster, PATIENCE, Shape, assert_contains, raft_ctl, run, wait_for, wait_for_more, wait_until,
 };
 

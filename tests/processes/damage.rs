@@ -5,7 +5,7 @@ use std::fs;
 use raft_node::model::Index;
 use rustix::process::Signal;
 
-use crate::bench::{
+use crate::harness::{
     Cluster, NOTHING_STAYS, Shape, assert_healthy, field, files, flip, lead, offset_of,
 };
 use crate::snapshots::{compact_logs, take_snapshot, take_snapshots_until};

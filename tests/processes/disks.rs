@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Image, Load, Shape, lead, wait_until};
+use crate::harness::{Cluster, Image, Load, Shape, lead, wait_until};
 
 /// How many power failures the test simulates. `RAFT_POWER_CUTS=50` asks for more.
 const POWER_CUTS: u32 = 3;

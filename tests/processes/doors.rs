@@ -6,8 +6,8 @@ use std::net::TcpListener;
 
 use raft_node::wire::{RequestBody, VersionRange};
 
-use crate::bench::raw::{self, changed_hello};
-use crate::bench::{Cluster, Shape, copy};
+use crate::harness::raw::{self, changed_hello};
+use crate::harness::{Cluster, Shape, copy};
 
 #[test]
 fn a_second_process_on_one_directory_is_refused() {

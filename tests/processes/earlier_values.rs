@@ -3,7 +3,7 @@
 use raft_node::client::{Access, AsyncClient, Client, Failure, Value, ValueAt};
 use raft_node::model::Index;
 
-use crate::bench::{Cluster, Shape, assert_contains, number_after};
+use crate::harness::{Cluster, Shape, assert_contains, number_after};
 
 /// Runs a change with raft-ctl, and returns its entry.
 fn change(cluster: &Cluster, line: &str) -> u64 {

@@ -3,7 +3,7 @@
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use crate::bench::{Cluster, Shape, in_project, program, run};
+use crate::harness::{Cluster, Shape, in_project, program, run};
 
 const PAGE: &str = include_str!("../../docs/embedding.md");
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Process, Shape, program, raft, run, tool, wait_for};
+use crate::harness::{Cluster, Process, Shape, program, raft, run, tool, wait_for};
 
 #[test]
 fn nodes_gate_and_tool_need_no_file() {

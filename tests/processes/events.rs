@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use raft_node::wire::{Consistency, FrameReader, NodeQuestion, RequestBody, Traffic};
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Shape, raw, wait_for, wait_until};
+use crate::harness::{Cluster, Shape, raw, wait_for, wait_until};
 
 /// What `raft-ctl events` prints with these further words.
 #[track_caller]

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Action, tcflow};
 
-use crate::bench::{
+use crate::harness::{
     Cluster, Shape, assert_contains, files, flip, lead, offset_of, raft_under, wait_until,
 };
 

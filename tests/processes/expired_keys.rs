@@ -7,7 +7,7 @@ use raft_node::client::{Client, KeyLife, Options};
 use raft_node::kv::Lifetime;
 use raft_node::model::LogTime;
 
-use crate::bench::{Cluster, PATIENCE, Shape, wait_for};
+use crate::harness::{Cluster, PATIENCE, Shape, wait_for};
 
 /// Puts the key so that it expires soon. Returns when it does.
 fn put_short(client: &mut Client) -> LogTime {

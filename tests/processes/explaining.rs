@@ -10,8 +10,10 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Image, Load, Process, Shape, Withheld, lead, raft_ctl, run, wait_for};
 use crate::changing::Tapped;
+use crate::harness::{
+    Cluster, Image, Load, Process, Shape, Withheld, lead, raft_ctl, run, wait_for,
+};
 use crate::members::change;
 
 /// Waits until `explain` names this cause in the first line about some incident. Returns all that it

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use raft_node::kv::FEATURE_LEVEL;
 use raft_node::model::Member;
 
-use crate::bench::{Cluster, Pretender, Shape, wait_for};
+use crate::harness::{Cluster, Pretender, Shape, wait_for};
 
 #[test]
 fn three_nodes_or_one_alone_form_a_cluster_elect_a_leader_and_keep_what_is_put() {

@@ -9,7 +9,7 @@ use std::{env, fs};
 use rustix::process::{Signal, kill_process_group};
 use tempfile::TempDir;
 
-use crate::bench::{
+use crate::harness::{
     Process, Ran, assert_contains, deadline, in_project, program, run, tool, wait_until,
 };
 

@@ -4,7 +4,7 @@ use raft_node::client::Client;
 use raft_node::kv::Operation;
 use raft_sim::check::{Check, CheckReport, Freshness};
 
-use crate::bench::{Cluster, Recorder, Shape, wait_until};
+use crate::harness::{Cluster, Recorder, Shape, wait_until};
 
 const KEY: &[u8] = b"key";
 

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use raft_node::wire::NodeQuestion;
 
-use crate::bench::{Cluster, Shape, number_after, wait_for, wait_until};
+use crate::harness::{Cluster, Shape, number_after, wait_for, wait_until};
 
 #[test]
 fn a_log_is_followed_while_its_node_writes_it_and_after_it_was_killed() {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use raft_node::daemon::ONE_REQUEST;
 use rustix::process::{Signal, kill_process};
 
-use crate::bench::{Cluster, Load, PATIENCE, Shape, wait_for};
+use crate::harness::{Cluster, Load, PATIENCE, Shape, wait_for};
 
 /// How many writes each round of a test waits for, before and after it disturbs the cluster.
 const WRITES: u64 = 200;

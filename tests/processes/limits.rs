@@ -13,7 +13,7 @@ use raft_node::kv::Query;
 use raft_node::wire::{Consistency, RequestBody};
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Shape, raw, wait_for, wait_until};
+use crate::harness::{Cluster, Shape, raw, wait_for, wait_until};
 
 /// Repeats something on its own thread until it is dropped.
 struct Flood {

@@ -2,8 +2,8 @@
 
 use raft_node::kv::{Action, Operation, TransactionBuilder};
 
-use crate::bench::{Cluster, Shape, assert_contains, run};
 use crate::gate::{Gate, ask};
+use crate::harness::{Cluster, Shape, assert_contains, run};
 
 fn transact(cluster: &Cluster, actions: &[Action<'_>]) {
     let mut builder = TransactionBuilder::default();

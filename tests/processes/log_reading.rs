@@ -9,12 +9,12 @@ use std::time::{Duration, SystemTime};
 use serde_json::Value;
 
 use crate::archive::Archive;
-use crate::bench::{
+use crate::collections::start;
+use crate::gate::{Gate, ask};
+use crate::harness::{
     Cluster, NOTHING_STAYS, Shape, assert_contains, copy, files, flip, number_after, offset_of,
     wait_until,
 };
-use crate::collections::start;
-use crate::gate::{Gate, ask};
 
 fn objects(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()

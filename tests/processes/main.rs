@@ -3,7 +3,6 @@
 mod archive;
 mod asynchronous;
 mod auto_join;
-mod bench;
 mod benchmark;
 mod changing;
 mod collections;
@@ -23,6 +22,7 @@ mod failover;
 mod forming;
 mod fresh_machine;
 mod gate;
+mod harness;
 mod histories;
 mod huge_pages;
 mod identity;

@@ -5,7 +5,7 @@ use std::fs;
 
 use raft_node::model::{Member, MemberInfo, MemberRole};
 
-use crate::bench::{
+use crate::harness::{
     Cluster, GROWN, Load, Ran, Shape, assert_contains, assert_healthy, lead, wait_for, wait_until,
 };
 

@@ -3,8 +3,8 @@
 use redis::Commands;
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Outcome, Shape, assert_contains, wait_until};
 use crate::gate::{Gate, ask};
+use crate::harness::{Cluster, Outcome, Shape, assert_contains, wait_until};
 
 #[test]
 fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_work() {

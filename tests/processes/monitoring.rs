@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use crate::auto_join::{AUTOMATIC, lose_directory};
-use crate::bench::{Cluster, PATIENCE, Shape, in_project, label, wait_for, wait_until};
+use crate::harness::{Cluster, PATIENCE, Shape, in_project, label, wait_for, wait_until};
 
 /// A cluster whose nodes answer HTTP.
 struct Monitored {

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Process, Ran, assert_contains, number_after, run, wait_until};
 use crate::collections::{self, ALL_TYPES};
+use crate::harness::{Cluster, Process, Ran, assert_contains, number_after, run, wait_until};
 
 /// Makes a CA, and one certificate for etcd and its client. `$1` is etcd's address.
 const CERTIFICATES: &str = r#"

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::bench::{Cluster, Shape, label, raft};
+use crate::harness::{Cluster, Shape, label, raft};
 
 #[test]
 fn the_original_file_starts_a_cluster_unchanged() {

@@ -8,9 +8,9 @@ use raft_node::client::{Access, Channel, Client, Failure, Greeting, Reason};
 use raft_node::model::{ClusterId, StartNumber};
 use raft_node::wire::HelloRefusal;
 
-use crate::bench::{Cluster, Shape, assert_contains, copy, raw, wait_for, wait_until};
 use crate::gate::etcd::Client as EtcdClient;
 use crate::gate::{Gate, ask};
+use crate::harness::{Cluster, Shape, assert_contains, copy, raw, wait_for, wait_until};
 
 const IMPATIENT: [&str; 2] = ["--timeout", "1s"];
 

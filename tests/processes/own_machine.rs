@@ -18,12 +18,12 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{Archive, restore_cluster};
-use crate::bench::{
+use crate::coordination::example;
+use crate::damage::damage_first_segment;
+use crate::harness::{
     Cluster, NOTHING_STAYS, PATIENCE, Process, Shape, assert_healthy, lead, program, raft_ctl,
     tool, wait_for, wait_until,
 };
-use crate::coordination::example;
-use crate::damage::damage_first_segment;
 use crate::members::place;
 
 /// Runs a command. Returns whether it succeeded, and all that it printed.

@@ -9,8 +9,8 @@ use raft_node::kv::{Action, Operation, PermissionChange, TransactionBuilder};
 use raft_node::wire::{Authentication, RefusalCode, ReplyBody, RequestBody, TOKEN};
 use raft_node::{kv, wire};
 
-use crate::bench::{Cluster, Shape, assert_contains, raw};
 use crate::gate::{Gate, ask};
+use crate::harness::{Cluster, Shape, assert_contains, raw};
 
 /// A client that sends this token.
 fn connect(cluster: &Cluster, token: &str) -> raw::Client {

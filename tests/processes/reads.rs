@@ -6,7 +6,7 @@ use raft_node::kv::{Answer, Query};
 use raft_node::wire::{Consistency, Reply, ReplyBody, RequestBody, StatusRole};
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Shape, raw, wait_for};
+use crate::harness::{Cluster, Shape, raw, wait_for};
 
 /// How many clusters run at the same time, each for `ROUNDS` rounds. Most of the time they wait for
 /// elections.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use raft_node::model::{Epoch, Index, MemberRole};
 use raft_node::wire::StatusReply;
 
-use crate::bench::{Cluster, NOTHING_STAYS, Shape, assert_contains, copy, field, wait_for};
+use crate::harness::{Cluster, NOTHING_STAYS, Shape, assert_contains, copy, field, wait_for};
 use crate::snapshots::{KEYS, compact_logs, put_many};
 
 const FIVE: Shape = Shape { nodes: 5, ..Shape::USUAL };

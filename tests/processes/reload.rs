@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Outcome, Shape};
+use crate::harness::{Cluster, Outcome, Shape};
 
 #[test]
 fn limits_change_while_a_node_runs_and_what_needs_a_restart_is_told() {

@@ -7,8 +7,8 @@ use std::process::Command;
 use raft_node::storage::EVENT_FILES;
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Shape, assert_contains, field, run, wait_until};
 use crate::gate::{Gate, ask};
+use crate::harness::{Cluster, Shape, assert_contains, field, run, wait_until};
 
 /// Part of every key, value, script and wrong password of these tests.
 const PLANTED: &str = "planted";

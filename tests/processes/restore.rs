@@ -7,10 +7,10 @@ use raft_node::kv::FEATURE_LEVEL;
 use raft_node::model::Index;
 use rustix::process::Signal;
 
-use crate::bench::{
+use crate::forming::{bootstrap_and_lose_third, wait_for_level};
+use crate::harness::{
     Cluster, Load, NOTHING_STAYS, Shape, assert_healthy, flip, number_after, raft, wait_for,
 };
-use crate::forming::{bootstrap_and_lose_third, wait_for_level};
 use crate::snapshots::compact_logs;
 
 /// A cluster with a few keys, and the file name of its backup, which lies in its directory.

@@ -1,10 +1,10 @@
 //! After a restore or a recovery, no revision or fencing token of the lost cluster is used again.
 
-use crate::bench::{
-    Cluster, Earlier, Release, Shape, assert_contains, field, number_after, program,
-};
 use crate::gate::Gate;
 use crate::gate::etcd::Client;
+use crate::harness::{
+    Cluster, Earlier, Release, Shape, assert_contains, field, number_after, program,
+};
 use crate::recovery::lose;
 use crate::restore::save;
 use crate::upgrade::assert_same_state;

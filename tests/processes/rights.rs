@@ -8,8 +8,8 @@ use std::process::Command;
 use raft_node::kv::{Permissions, Privilege};
 use raft_node::wire::{Consistency, ReplyBody, RequestBody};
 
-use crate::bench::{Cluster, Shape, assert_contains, field, in_project, raw, tool, wait_for};
 use crate::gate::{Gate, cluster_with_gate};
+use crate::harness::{Cluster, Shape, assert_contains, field, in_project, raw, tool, wait_for};
 
 /// A cluster with TLS and permissions. The tokens of its users bot, dashboard and backup are in files.
 fn start() -> Cluster {

@@ -2,8 +2,8 @@
 
 use raft_node::wire::StatusRole;
 
-use crate::bench::{Cluster, Image, Shape, lead, wait_for, wait_until};
 use crate::gate::{Gate, ask};
+use crate::harness::{Cluster, Image, Shape, lead, wait_for, wait_until};
 
 #[test]
 #[ignore = "needs root"]

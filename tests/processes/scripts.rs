@@ -10,7 +10,7 @@ use raft_node::wire::{ReplyBody, RequestBody};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
-use crate::bench::{Cluster, Shape, assert_contains, raw, wait_until};
+use crate::harness::{Cluster, Shape, assert_contains, raw, wait_until};
 
 /// It takes years, in a single call of a function in C.
 const BACKTRACKING: &str = "string.find(('a'):rep(1e5), '.-.-.-.-b')";

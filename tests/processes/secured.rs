@@ -6,9 +6,9 @@ use raft_node::config::{self, Overrides};
 use raft_node::kv::KeyRange;
 use redis::Commands;
 
-use crate::bench::{Cluster, PATIENCE, Shape, raft, wait_for, wait_until};
 use crate::damage::damage_first_segment;
 use crate::gate::Gate;
+use crate::harness::{Cluster, PATIENCE, Shape, raft, wait_for, wait_until};
 use crate::members::place;
 
 #[test]

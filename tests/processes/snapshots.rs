@@ -8,7 +8,7 @@ use raft_node::client::Pipeline;
 use raft_node::kv::Operation;
 use raft_node::model::Index;
 
-use crate::bench::{
+use crate::harness::{
     Cluster, Load, NOTHING_STAYS, Shape, assert_contains, field, files, flip, run, wait_for,
 };
 

@@ -6,12 +6,12 @@ use std::process::Command;
 use rusqlite::Connection;
 
 use crate::archive::{Archive, restore_cluster};
-use crate::bench::{
+use crate::coordination::example;
+use crate::damage::damage_first_segment;
+use crate::harness::{
     Cluster, NOTHING_STAYS, Shape, assert_contains, field, files, in_project, program, run,
     wait_for, wait_until,
 };
-use crate::coordination::example;
-use crate::damage::damage_first_segment;
 use crate::members::place;
 use crate::own_machine::{compact_short_logs, ctl};
 

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::bench::{
+use crate::harness::{
     Cluster, Process, Shape, label, number_after, raft, raft_under, wait_for, wait_until,
 };
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Load, Outcome, Shape, wait_for};
+use crate::harness::{Cluster, Load, Outcome, Shape, wait_for};
 
 /// Starts a node under `strace`, which injects `injected` into the syncs of each thread. The file
 /// `trace` gets the node's syncs, what it sends, and its exit.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::bench::{Cluster, PATIENCE, Shape};
 use crate::damage::damage_first_segment;
+use crate::harness::{Cluster, PATIENCE, Shape};
 
 /// The socket on which systemd would listen.
 pub(crate) struct Manager {

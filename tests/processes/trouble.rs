@@ -5,7 +5,7 @@ use std::fs;
 use raft_node::model::{MemberInfo, MemberRole};
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Load, Shape, copy, wait_until};
+use crate::harness::{Cluster, Load, Shape, copy, wait_until};
 use crate::members::{GROWING, change, identity, member_infos, place, start_empty, voters};
 
 /// The followers, the one with the lowest number first.

@@ -16,7 +16,7 @@ use raft_node::wire::{
     FrameReader, HelloAnswer, HelloVerdict, Incoming, Purpose, Reply, ReplyBody, Traffic,
 };
 
-use crate::bench::{Cluster, Shape, in_project, raw, run};
+use crate::harness::{Cluster, Shape, in_project, raw, run};
 
 /// The folder of each version.
 fn versions() -> Vec<PathBuf> {

@@ -14,7 +14,7 @@ use raft_node::model::Index;
 use raft_node::wire::{ReplyBody, RequestBody};
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Load, Shape, raw, wait_for, wait_until};
+use crate::harness::{Cluster, Load, Shape, raw, wait_for, wait_until};
 
 /// The prefix of all keys of a load.
 const PREFIX: &[u8] = b"load/";

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{Archive, files_in, log_with, number};
-use crate::bench::{Cluster, Shape, assert_contains, field, flip, in_project, offset_of, run};
+use crate::harness::{Cluster, Shape, assert_contains, field, flip, in_project, offset_of, run};
 
 /// A copy of the archive. The cluster only lends its directory: no node runs.
 struct Stored {

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{Archive, number, restore_cluster};
-use crate::bench::{Cluster, Shape, assert_contains, field, number_after};
+use crate::harness::{Cluster, Shape, assert_contains, field, number_after};
 use crate::recovery::lose;
 
 /// Only node 3 is left, and it has missed the last writes.

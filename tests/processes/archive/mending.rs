@@ -9,7 +9,7 @@ use super::s3::mock::{Fault, MockS3, Operation};
 use super::{
     Archive, HAS_REPORTED, compact, date, log_with, number, put_mebibytes, wait_for_alarm,
 };
-use crate::bench::{
+use crate::harness::{
     Cluster, Image, Shape, assert_contains, assert_healthy, flip, offset_of, wait_until,
 };
 

@@ -3,7 +3,7 @@
 use super::damage::unpack_archive;
 use super::s3::mock::{Fault, MockS3, Operation};
 use super::{Archive, RECIPIENT, files_in, log_with, number};
-use crate::bench::{Cluster, Load, Shape, flip, offset_of, wait_until};
+use crate::harness::{Cluster, Load, Shape, flip, offset_of, wait_until};
 
 /// The start of the tag in the name of a merged file.
 const MERGED: &str = "-a23";

@@ -24,11 +24,11 @@ use raft_node::storage::{Inspection, RealDisk};
 use redis::Commands;
 use rustix::process::Signal;
 
-use crate::bench::{
+use crate::gate::{Gate, ask};
+use crate::harness::{
     Cluster, Image, Load, NOTHING_STAYS, Process, Ran, Shape, assert_contains, assert_healthy,
     field, number_after, run, wait_for, wait_until,
 };
-use crate::gate::{Gate, ask};
 
 /// The archiver prints this once the nodes have answered its first report.
 const HAS_REPORTED: &str = "set MaxArchiveAge";

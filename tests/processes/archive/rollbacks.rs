@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use super::damage::unpack_archive;
 use super::{Archive, RECIPIENT, files_in, number, put_keys};
-use crate::bench::{Cluster, Process, Shape, assert_contains, copy, field, wait_until};
+use crate::harness::{Cluster, Process, Shape, assert_contains, copy, field, wait_until};
 
 /// Archives 15 keys that the nodes then lose, and writes so many others while the archiver is frozen.
 pub(super) fn roll_back(

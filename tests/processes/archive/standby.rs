@@ -4,7 +4,7 @@ use raft_node::model::MemberRole;
 
 use super::{Archive, HAS_REPORTED, number};
 use crate::auto_join::wait_for_role;
-use crate::bench::{Cluster, Shape, assert_contains, field};
+use crate::harness::{Cluster, Shape, assert_contains, field};
 use crate::members::{change, place, start_empty, voters};
 use crate::recovery::lose;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use rustix::process::Signal;
 
 use super::{Archive, date, number, put_keys, put_mebibytes, restore_cluster};
-use crate::bench::{Cluster, Shape, assert_contains, wait_until};
+use crate::harness::{Cluster, Shape, assert_contains, wait_until};
 
 /// Returns once the idle cluster's log time has advanced by so much.
 fn idle(cluster: &Cluster, time: Duration) {

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::damage::unpack_archive;
 use super::{Archive, RECIPIENT, files_in, number};
-use crate::bench::{Cluster, Shape, assert_contains, copy, run, wait_until};
+use crate::harness::{Cluster, Shape, assert_contains, copy, run, wait_until};
 
 #[test]
 fn an_ambiguous_or_short_retention_gets_a_warning() {

@@ -8,8 +8,8 @@ use raft_node::etcd::session_name;
 use raft_node::kv::{Action, TransactionBuilder};
 
 use super::{Archive, number};
-use crate::bench::{Cluster, Process, Ran, Shape, assert_contains, run, wait_until};
 use crate::gate::{Gate, ask};
+use crate::harness::{Cluster, Process, Ran, Shape, assert_contains, run, wait_until};
 
 /// A cluster with a gate and a continuous backup.
 struct Site {

@@ -3,7 +3,7 @@
 use super::merging::is_merged;
 use super::rollbacks::{assert_both_restore, roll_back};
 use super::{Archive, HAS_REPORTED, files_in};
-use crate::bench::{Cluster, Earlier, Process, Release, Shape, assert_contains, run, wait_until};
+use crate::harness::{Cluster, Earlier, Process, Release, Shape, assert_contains, run, wait_until};
 
 fn old_archiver(programs: &Earlier, cluster: &Cluster) -> Process {
     let mut command = programs.raft_ctl(cluster);

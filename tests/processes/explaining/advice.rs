@@ -7,7 +7,9 @@ use raft_node::wire::RequestBody;
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
 
 use super::{wait_for_cause, wait_for_words};
-use crate::bench::{Cluster, Shape, assert_contains, assert_healthy, field, lead, raw, wait_until};
+use crate::harness::{
+    Cluster, Shape, assert_contains, assert_healthy, field, lead, raw, wait_until,
+};
 
 const WRITES: usize = 20;
 const AUTO_JOIN: &str = "AutoJoin = True";

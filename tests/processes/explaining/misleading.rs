@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::{slow_down_disk, start, wait_for_cause, wait_for_words};
-use crate::bench::{Cluster, Load, Shape, Withheld, lead, wait_for, wait_until};
 use crate::changing::Tapped;
+use crate::harness::{Cluster, Load, Shape, Withheld, lead, wait_for, wait_until};
 
 /// Lets a trouble last for this long.
 fn let_it_last(time: Duration) {

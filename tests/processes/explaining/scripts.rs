@@ -5,8 +5,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
 use super::wait_for_cause;
-use crate::bench::{Cluster, Shape, wait_until};
 use crate::gate::{Gate, cluster_with_gate};
+use crate::harness::{Cluster, Shape, wait_until};
 
 /// It runs until the node ends it.
 const ENDLESS: &str = "while true do end";

@@ -5,7 +5,7 @@ use std::process::Command;
 use raft_node::client::{Access, Client, Failure};
 
 use super::Gate;
-use crate::bench::{Cluster, Earlier, Ran, Release, Shape, assert_contains, run, wait_until};
+use crate::harness::{Cluster, Earlier, Ran, Release, Shape, assert_contains, run, wait_until};
 
 /// Makes the CA of the clients, another CA, and certificates. `$1` is the gate's address.
 const CERTIFICATES: &str = r#"

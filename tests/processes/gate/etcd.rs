@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::{Gate, ask, kill_leaders, start};
-use crate::bench::{
+use crate::harness::{
     Cluster, Shape, assert_contains, field, lead, wait_for, wait_for_more, wait_until,
 };
 

@@ -7,7 +7,7 @@ use raft_node::kv::Operation;
 
 use super::etcd::Client;
 use super::{Gate, cluster_with_gate, kill_leaders, start};
-use crate::bench::{
+use crate::harness::{
     Cluster, Outcome, Shape, assert_contains, field, wait_for, wait_for_more, wait_until,
 };
 

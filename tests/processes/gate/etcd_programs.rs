@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::in_project;
-use crate::bench::{program, run, tool};
+use crate::harness::{program, run, tool};
 
 const LOG_LINES: usize = 60;
 

@@ -8,8 +8,8 @@ use redis::{Commands, RedisResult};
 use rustix::process::{Signal, kill_process};
 
 use super::{Gate, ask, cluster_with_gate, start};
-use crate::bench::{Cluster, Shape, wait_for_more, wait_until};
 use crate::changing::Tapped;
+use crate::harness::{Cluster, Shape, wait_for_more, wait_until};
 use crate::scripts::interpreter_of;
 
 /// Takes the counter, and leaves its value in 500 keys that it doesn't name.

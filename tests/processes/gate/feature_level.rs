@@ -12,7 +12,7 @@ use raft_node::wire::{FrameReader, Incoming, Purpose, ReplyBody};
 use redis::Value;
 
 use super::{Gate, ask};
-use crate::bench::{Cluster, Shape, assert_contains};
+use crate::harness::{Cluster, Shape, assert_contains};
 
 /// How many statuses show a new leader that has yet to set the level.
 const EARLY_STATUSES: usize = 20;

@@ -3,7 +3,7 @@
 use redis::{Commands, Connection};
 
 use super::{Gate, ask, in_project, python};
-use crate::bench::{Cluster, Shape, assert_contains, number_after, program, run};
+use crate::harness::{Cluster, Shape, assert_contains, number_after, program, run};
 
 const MAX_MEMORY: u64 = 64 << 20;
 

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use super::etcd::Client;
 use super::{Gate, ask, cluster_with_gate, in_project, python, start};
-use crate::bench::{
+use crate::harness::{
     Cluster, Image, PATIENCE, Process, Ran, Shape, Taps, assert_contains, label, lead, run,
     wait_for, wait_until,
 };

@@ -7,7 +7,7 @@ use redis::{Commands, RedisResult, Value};
 use rustix::process::Pid;
 
 use super::{Gate, ask, cluster_with_gate};
-use crate::bench::{Cluster, Shape, assert_contains, wait_until};
+use crate::harness::{Cluster, Shape, assert_contains, wait_until};
 use crate::scripts::interpreter_of;
 
 /// The most memory that a process has ever had, in MiB, with the pages of its program.

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use super::etcd::Client;
 use super::{Gate, cluster_with_gate, start};
-use crate::bench::{Shape, assert_contains, field, wait_for, wait_until};
+use crate::harness::{Shape, assert_contains, field, wait_for, wait_until};
 
 /// In base64: "job", the range of its candidates, and the keys of those with the leases 1 and 26.
 const JOB: &str = "am9i";

@@ -2,7 +2,7 @@
 //! leaders are killed, and a real exporter scrapes a gate. The scripts have the checks.
 
 use super::{Gate, Python, cluster_with_gate, in_project, kill_leaders, python};
-use crate::bench::{Shape, program, run};
+use crate::harness::{Shape, program, run};
 
 /// How many rounds a script finishes before and after each kill.
 const ROUNDS: u64 = 30;

@@ -37,7 +37,7 @@ use std::thread::{self, JoinHandle};
 
 use redis::{Commands, ErrorKind, FromRedisValue, RedisError, RedisResult, ServerErrorKind};
 
-use crate::bench::{
+use crate::harness::{
     Cluster, Process, Shape, assert_contains, in_project, number_after, run, tool, wait_for,
     wait_for_more, wait_until,
 };

@@ -11,7 +11,7 @@ use raft_node::kv::Operation;
 use rustix::process::Signal;
 
 use super::{Gate, ask, etcd};
-use crate::bench::{Cluster, Shape, assert_contains, field, lead, wait_for_more, wait_until};
+use crate::harness::{Cluster, Shape, assert_contains, field, lead, wait_for_more, wait_until};
 
 /// Clients that repeat one request each. They fail the test if it fails, or doesn't count exactly once.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use redis::Commands;
 use rustix::process::{Pid, Signal};
 
 use super::{Gate, Python, cluster_with_gate, start};
-use crate::bench::{Cluster, PATIENCE, Shape, number_after, wait_for, wait_until};
+use crate::harness::{Cluster, PATIENCE, Shape, number_after, wait_for, wait_until};
 
 impl Gate {
     /// Sends requests on a new connection.

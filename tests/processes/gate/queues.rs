@@ -7,7 +7,7 @@ use std::path::Path;
 use rustix::process::Signal;
 
 use super::{Gate, ask, cluster_with_gate, in_project, python};
-use crate::bench::{Cluster, Shape, program, release_programs, run, tool, wait_until};
+use crate::harness::{Cluster, Shape, program, release_programs, run, tool, wait_until};
 
 const LOG_LINES: usize = 300;
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::{in_project, python};
-use crate::bench::{assert_contains, run, tool};
+use crate::harness::{assert_contains, run, tool};
 
 /// Runs a comparison, which must find no difference, and returns what it prints.
 fn compare(script: &str) -> String {

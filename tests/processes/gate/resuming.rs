@@ -3,7 +3,7 @@
 
 use super::etcd::{self, Client};
 use super::{Gate, cluster_with_gate};
-use crate::bench::{Cluster, Shape, assert_contains, wait_for};
+use crate::harness::{Cluster, Shape, assert_contains, wait_for};
 
 /// The keys "/quiet" and "/busy", in base64.
 const QUIET: &str = r#""key":"L3F1aWV0""#;

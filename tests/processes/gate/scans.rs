@@ -1,7 +1,7 @@
 //! A scan goes through several gates, while leaders and gates are replaced.
 
 use super::{Gate, ask};
-use crate::bench::{Cluster, Shape};
+use crate::harness::{Cluster, Shape};
 
 /// Writes the keys, and returns them in order.
 fn fill(gate: &Gate) -> Vec<String> {

@@ -6,7 +6,7 @@ use redis::{Commands, Connection, Value};
 use rustix::process::Signal;
 
 use super::{Gate, ask, users};
-use crate::bench::{Cluster, Earlier, Release, Shape, tool, wait_for, wait_until};
+use crate::harness::{Cluster, Earlier, Release, Shape, tool, wait_for, wait_until};
 
 const WHO_IS_MASTER: &str = "SENTINEL get-master-addr-by-name mymaster";
 

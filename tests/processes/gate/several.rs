@@ -1,7 +1,7 @@
 //! Real Redis clients find another gate when theirs fails, in each way of `docs/gates.md`.
 
 use super::{Gate, ask, cluster_with_gate, in_project, python, users};
-use crate::bench::{Shape, assert_contains, program, run, tool};
+use crate::harness::{Shape, assert_contains, program, run, tool};
 
 const LIBRARIES: [&str; 4] = ["redis-py", "ioredis", "sidekiq", "celery"];
 

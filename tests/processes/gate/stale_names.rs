@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Gate, ask};
-use crate::bench::{Cluster, Shape, in_project, label, run, tool, wait_until};
+use crate::harness::{Cluster, Shape, in_project, label, run, tool, wait_until};
 
 struct Pods {
     cluster: Cluster,

@@ -11,7 +11,7 @@ use raft_node::model::MemberRole;
 use rustix::process::Signal;
 
 use crate::auto_join::{lose_directory, wait_for_role};
-use crate::bench::{
+use crate::harness::{
     Cluster, Earlier, GROWN, Process, Release, Shape, in_project, program, tool, wait_until,
     wait_up_to,
 };

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use super::{Gate, Python, etcd, kill_leaders};
-use crate::bench::{Cluster, Earlier, Release, Shape, tool};
+use crate::harness::{Cluster, Earlier, Release, Shape, tool};
 
 /// A cluster with TLS and permissions, and a gate that may do nothing itself. Returns the tokens of the
 /// users bot and cat, who may use the keys that begin with their names and a slash.

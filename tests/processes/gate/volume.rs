@@ -5,7 +5,7 @@ use std::fs;
 use redis::{Commands, Connection, RedisResult};
 
 use super::Gate;
-use crate::bench::{Cluster, Image, Shape, assert_contains, wait_until};
+use crate::harness::{Cluster, Image, Shape, assert_contains, wait_until};
 
 const MIB: u64 = 1 << 20;
 const LONG_VALUE_BYTES: usize = 512 << 10;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::{Gate, cluster_with_gate, start, users};
-use crate::bench::{Cluster, Shape, number_after, tool, wait_for_more, wait_until};
+use crate::harness::{Cluster, Shape, number_after, tool, wait_for_more, wait_until};
 
 /// A client that can send a command without reading its reply.
 struct Client(BufReader<TcpStream>);

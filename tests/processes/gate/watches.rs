@@ -5,7 +5,7 @@ use std::thread;
 
 use super::etcd::Client;
 use super::{Gate, ask, kill_leaders, start, users};
-use crate::bench::{assert_contains, field, tool, wait_for_more};
+use crate::harness::{assert_contains, field, tool, wait_for_more};
 
 /// The key "a", and the keys that begin with it.
 const KEY: &str = r#""key":"YQ==""#;

@@ -4,7 +4,7 @@ use rustix::process::Signal;
 
 use super::*;
 use crate::auto_join::{AUTOMATIC, formed};
-use crate::bench::{Process, Shape, lead};
+use crate::harness::{Process, Shape, lead};
 
 fn idle_cluster_with_image(shape: &Shape) -> (Cluster, PathBuf) {
     let mut cluster = formed(shape);

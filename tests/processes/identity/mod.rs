@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use raft_node::model::{Member, MemberRole};
 
 use crate::auto_join::wait_for_role;
-use crate::bench::{Cluster, assert_healthy, copy, wait_for, wait_until};
+use crate::harness::{Cluster, assert_healthy, copy, wait_for, wait_until};
 use crate::members::identity;
 
 /// How many keys are at stake.

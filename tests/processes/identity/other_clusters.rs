@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::auto_join::{AUTOMATIC, formed, lose_directory, wait_for_reason};
-use crate::bench::{Shape, assert_contains, lead};
+use crate::harness::{Shape, assert_contains, lead};
 use crate::members::member_infos;
 use crate::restore::save;
 

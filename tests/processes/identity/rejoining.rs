@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::auto_join::{AUTOMATIC, formed, lose_directory, wait_for_reason};
-use crate::bench::Shape;
+use crate::harness::Shape;
 use crate::members::{change, start_empty};
 use crate::restore::save;
 
@@ -14,7 +14,7 @@ fn filled(shape: &Shape) -> Cluster {
 
 #[track_caller]
 fn assert_serves_all_writes(cluster: &Cluster, id: u16) {
-    crate::bench::lead(cluster, id);
+    crate::harness::lead(cluster, id);
     assert_eq!(count_keys(cluster, "kept"), WRITES);
 }
 

@@ -4,7 +4,7 @@ use raft_node::wire::StatusRole;
 
 use super::*;
 use crate::auto_join::{AUTOMATIC, formed};
-use crate::bench::{NOTHING_STAYS, Shape, assert_contains, lead};
+use crate::harness::{NOTHING_STAYS, Shape, assert_contains, lead};
 use crate::members::{change, start_empty};
 
 /// Leaves only node 1 running. If node 2 leads at first, the writes get a term that the others will use again.

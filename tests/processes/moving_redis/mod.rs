@@ -11,8 +11,8 @@ use redis::{Connection, Value};
 use rustix::process::Signal;
 
 use self::data::{Writer, assert_same, content, write_large};
-use crate::bench::{Cluster, Process, Shape, assert_contains, run, wait_until};
 use crate::gate::{Gate, ask, cluster_with_gate};
+use crate::harness::{Cluster, Process, Shape, assert_contains, run, wait_until};
 
 struct Redis {
     _process: Process,

@@ -5,8 +5,8 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
 use super::Redis;
-use crate::bench::{Cluster, Shape, assert_contains, in_project};
 use crate::gate::{ask, cluster_with_gate};
+use crate::harness::{Cluster, Shape, assert_contains, in_project};
 
 fn start_valkey(cluster: &Cluster) -> Redis {
     let own = in_project("target/valkey/bin/valkey-server");

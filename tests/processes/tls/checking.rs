@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::*;
-use crate::bench::{raft, run};
+use crate::harness::{raft, run};
 
 /// Shell functions for the cases. `sign NAME ISSUER EXTENSIONS [OPTION...]` makes `NAME.pem` for `NAME.key`.
 const PRELUDE: &str = r#"

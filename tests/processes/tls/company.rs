@@ -5,8 +5,8 @@ use raft_node::config::Names;
 use redis::Commands;
 
 use super::*;
-use crate::bench::{assert_contains, number_after, program, run, tool};
 use crate::gate::Gate;
+use crate::harness::{assert_contains, number_after, program, run, tool};
 
 const BILLING: Shape = Shape { name: "billing", ..SHAPE };
 

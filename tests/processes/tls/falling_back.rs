@@ -1,7 +1,7 @@
 //! Nodes that prefer TLS, beside one that doesn't speak it yet.
 
 use super::*;
-use crate::bench::{Earlier, Release, lead};
+use crate::harness::{Earlier, Release, lead};
 
 /// Requires TLS at node 1, which refuses that because it has called node 3 without.
 #[track_caller]

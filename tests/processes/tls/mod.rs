@@ -26,7 +26,7 @@ use rustix::process::Signal;
 
 use self::certificates::{Authority, write};
 use self::client::Client;
-use crate::bench::{Cluster, PATIENCE, Shape, field, wait_for, wait_until};
+use crate::harness::{Cluster, PATIENCE, Shape, field, wait_for, wait_until};
 
 const SHAPE: Shape = Shape::STEADY;
 

@@ -13,7 +13,7 @@ use raft_node::wire::{FrameReader, HelloVerdict, Purpose, RequestBody};
 use super::certificates::{DAY, Issued, self_signed};
 use super::client::Open;
 use super::*;
-use crate::bench::raw::{self, changed_hello};
+use crate::harness::raw::{self, changed_hello};
 
 /// One node that takes only connections with TLS.
 fn lone_node(authority: &Authority) -> Cluster {

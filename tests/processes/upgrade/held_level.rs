@@ -4,8 +4,10 @@ use raft_node::kv::FEATURE_LEVEL;
 use rustix::process::Signal;
 
 use super::{assert_refused, newer};
-use crate::bench::{Cluster, Earlier, Load, Release, Shape, assert_contains, lead, program, tool};
 use crate::forming::wait_for_level;
+use crate::harness::{
+    Cluster, Earlier, Load, Release, Shape, assert_contains, lead, program, tool,
+};
 
 #[test]
 fn one_follower_holds_the_level_until_its_file_is_reloaded() {

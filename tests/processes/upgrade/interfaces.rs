@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use crate::archive::damage::unpack_archive;
-use crate::bench::{Cluster, Earlier, Release, Shape, program, run, tool, wait_until};
+use crate::harness::{Cluster, Earlier, Release, Shape, program, run, tool, wait_until};
 
 /// With these flags, `raft-ctl` doesn't give up only because the machine is busy.
 pub(crate) const PATIENT: [&str; 2] = ["--timeout", "50s"];

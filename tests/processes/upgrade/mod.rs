@@ -8,12 +8,12 @@ use raft_node::client::{Failure, Reason};
 use raft_node::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
 use raft_node::wire::RefusalCode;
 
-use crate::bench::{
+use crate::collections::{self, ALL_TYPES, export, import};
+use crate::forming::wait_for_level;
+use crate::harness::{
     Cluster, Earlier, Load, NOTHING_STAYS, Ran, Release, Shape, assert_contains, lead, program,
     run, wait_for, wait_until,
 };
-use crate::collections::{self, ALL_TYPES, export, import};
-use crate::forming::wait_for_level;
 
 /// A transaction that needs a higher feature level than version 0.1 has.
 const NEWER: &str = "if version(greeting) >= 1; then put newer yes";

@@ -8,7 +8,7 @@ use std::{env, fs};
 use raft_node::redis::{Batch, Call};
 
 use super::{decode, ping, request};
-use crate::bench::{assert_contains, in_project, program, tool};
+use crate::harness::{assert_contains, in_project, program, tool};
 
 /// The messages of tests/wire-vectors.md, with their names.
 fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::Shutdown;
 
 use super::{decode, ping, request};
-use crate::bench::{Cluster, PATIENCE, Shape, assert_contains, raw};
+use crate::harness::{Cluster, PATIENCE, Shape, assert_contains, raw};
 
 /// Sends a hello and all these bytes before it reads. Returns the node's last message.
 fn last_message(cluster: &Cluster, bytes: &[u8]) -> String {

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::bench::{Cluster, Shape, lead, wait_until};
 use crate::gate::{Gate, ask};
+use crate::harness::{Cluster, Shape, lead, wait_until};
 
 /// Waits until node `id` has logged a line with all these parts.
 #[track_caller]

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-#[path = "../../../tests/processes/bench/cargo.rs"]
+#[path = "../../../tests/processes/harness/cargo.rs"]
 mod cargo;
 #[path = "../../../tests/deadline/mod.rs"]
 mod deadline;

@@ -10,7 +10,7 @@ use rustls::pki_types::PrivateKeyDer;
 
 use super::Archive;
 use super::mock::{Fault, MockS3, Operation};
-use crate::bench::{Cluster, Shape, assert_contains};
+use crate::harness::{Cluster, Shape, assert_contains};
 
 const HOST: &str = "127.0.0.1";
 const REFUSED: &str = "invalid peer certificate";

@@ -9,7 +9,7 @@ use std::{env, fs, thread};
 use rustix::process::Signal;
 
 use super::{Archive, TWO_PARTS_MEBIBYTES, put_mebibytes};
-use crate::bench::{
+use crate::harness::{
     Cluster, PATIENCE, Process, Shape, assert_contains, in_project, run, wait_until,
 };
 

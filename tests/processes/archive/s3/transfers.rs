@@ -6,7 +6,7 @@ use super::mock::Fault::{CutAfter, IgnoreRange, LoseAnswer, ReadSlowly, Refuse, 
 use super::mock::MockS3;
 use super::mock::Operation::{AbortUpload, BeginUpload, CompleteUpload, Get, List, Put, PutPart};
 use super::{TWO_PARTS_MEBIBYTES, put_mebibytes};
-use crate::bench::{Cluster, Shape, assert_contains, wait_until};
+use crate::harness::{Cluster, Shape, assert_contains, wait_until};
 
 const STORED: &str = "stored a base";
 const FAILED: &str = "can't be";

@@ -27,7 +27,7 @@ use raft_node::{model, wire};
 #[path = "../../../../src/client/tests/fake.rs"]
 mod fake;
 mod process;
-#[path = "../../../../tests/processes/bench/wait.rs"]
+#[path = "../../../../tests/processes/harness/wait.rs"]
 mod wait;
 
 use fake::{FakeNode, Reaction};

@@ -14,10 +14,10 @@ use tempfile::TempDir;
 #[path = "../../../../tests/lone_node/mod.rs"]
 pub(crate) mod lone_node;
 #[expect(dead_code, reason = "the tests of the node need more of it")]
-#[path = "../../../../tests/processes/bench/process.rs"]
+#[path = "../../../../tests/processes/harness/process.rs"]
 mod process;
 #[expect(dead_code, reason = "the tests of the node need more of it")]
-#[path = "../../../../tests/processes/bench/wait.rs"]
+#[path = "../../../../tests/processes/harness/wait.rs"]
 mod wait;
 
 pub(crate) use lone_node::file;

@@ -1,4 +1,4 @@
-//! Helpers for tests with real processes. The benchmarks with real processes include them, too.
+//! The harness of the tests and benchmarks with real processes.
 
 mod cargo;
 mod client;
