@@ -24,7 +24,7 @@ pub use self::log_file::LogFile;
 pub use self::moment::{Moment, Point, WallTime};
 pub use self::name::{BASES, KeysId, Kind, Lineage, Name};
 pub use self::reader::{Decrypt, LogReader};
-pub use self::replayer::{Machine, Replayer};
+pub use self::replayer::{Replayable, Replayer};
 pub use self::restore::{Restored, restore};
 pub use self::target::{FIRST_TIMELINE, Storage, Target, Upload};
 pub use self::timeline::Timeline;

@@ -6,7 +6,8 @@ use super::name::{Fingerprint, Name};
 use super::target::Target;
 use crate::model::{Batch, Index};
 
-pub trait Machine {
+/// A state machine into which an archive can be replayed.
+pub trait Replayable {
     /// Reads and checks a base. Only a good one replaces the state.
     fn load(&mut self, target: &Target, base: &Name) -> Checked<()>;
 
@@ -27,7 +28,7 @@ pub struct Replayer<M> {
     pub last_matched: Index,
 }
 
-impl<M: Machine> Replayer<M> {
+impl<M: Replayable> Replayer<M> {
     pub const fn new(machine: M) -> Replayer<M> {
         Replayer {
             machine,

@@ -9,7 +9,7 @@ use super::log_file::LogFile;
 use super::moment::{Moment, Point};
 use super::name::Name;
 use super::reader::{Decrypt, LogReader};
-use super::replayer::{Machine, Replayer};
+use super::replayer::{Replayable, Replayer};
 use super::timeline::Timeline;
 use crate::model::{Index, LogTime};
 
@@ -37,7 +37,7 @@ struct Restore<'a, M> {
 
 /// Brings the replayer to the state at `until`, or else to the newest. `progress` gets how many log files
 /// were read, and how many are needed.
-pub fn restore<M: Machine>(
+pub fn restore<M: Replayable>(
     timelines: &[Timeline],
     until: Option<Point>,
     keys: &dyn Decrypt,
@@ -92,7 +92,7 @@ fn newest_period(catalog: &Catalog) -> Result<Period, Error> {
 }
 
 /// Loads the last base before the point. An earlier one stands in for a bad one.
-fn load_base<M: Machine>(
+fn load_base<M: Replayable>(
     timeline: &Timeline,
     period: &Period,
     point: Point,
@@ -111,7 +111,7 @@ fn load_base<M: Machine>(
     Err(Error::Unrestorable { point, findings, reached: None })
 }
 
-impl<M: Machine> Restore<'_, M> {
+impl<M: Replayable> Restore<'_, M> {
     fn replay_logs(
         mut self,
         timeline: &Timeline,

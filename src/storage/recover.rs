@@ -106,7 +106,7 @@ struct LogReader<'a, D: Disk> {
 }
 
 /// The outer error is a failed read, the inner one is damage.
-type Outcome<T> = Result<Result<T, Corruption>, StorageError>;
+type OrDamage<T> = Result<Result<T, Corruption>, StorageError>;
 
 impl<'a, D: Disk> LogReader<'a, D> {
     fn new(disk: &'a D, layout: &'a Layout, access: Access, record: &'a Record) -> Self {
@@ -141,7 +141,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
     }
 
     /// Reads all segments that count.
-    fn segments(&mut self, segments: &[SegmentFile]) -> Outcome<()> {
+    fn segments(&mut self, segments: &[SegmentFile]) -> OrDamage<()> {
         let floor = self.record.floor;
         let Some(last) = segments.last() else {
             if floor.ordinal > 0 || self.record.identity.cluster.is_some() {
@@ -205,7 +205,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         head: SegmentHead,
         reaches: Option<LogId>,
         is_last: bool,
-    ) -> Outcome<()> {
+    ) -> OrDamage<()> {
         let (file, path) = self.open(&segment.name)?;
         let mut window = Window::new(&file, path)?.with(self.meanwhile);
         if self.trusts_outlines

@@ -48,14 +48,14 @@ impl Checkout {
 }
 
 /// A clone on a machine of its own, on which the README's ports are free: a network namespace.
-struct Machine {
+struct FreshHost {
     /// Keeps the namespace.
     network: Process,
     checkout: Checkout,
 }
 
-impl Machine {
-    fn new() -> Machine {
+impl FreshHost {
+    fn new() -> FreshHost {
         let (gate, checkout) = (tool("raft-gate"), Checkout::new());
         // The programs under test stand in for a release build.
         let built = gate.parent().expect("it is in a folder").display();
@@ -65,7 +65,7 @@ impl Machine {
         unshare.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec sleep infinity"]);
         let mut network = Process::start(unshare, "unshare", checkout.path("network.log"));
         network.wait_for_output("up\n");
-        Machine { network, checkout }
+        FreshHost { network, checkout }
     }
 
     /// Types commands in the clone. As at a terminal, they have a process group of their own.
@@ -115,9 +115,9 @@ fn press_ctrl_c(terminal: &mut Process) {
 #[test]
 #[ignore = "needs root and redis-cli"]
 fn the_readme_and_the_tutorial_work_on_one_machine() {
-    let machine = Machine::new();
-    let (mut run, next) = machine.run();
-    let printed = machine.output(&format!("cd /\n{next}"));
+    let host = FreshHost::new();
+    let (mut run, next) = host.run();
+    let printed = host.output(&format!("cd /\n{next}"));
     assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 2, "{printed}");
 
     let ["tools/run\n", usage, "cargo test\n", redis] = blocks(README)[..] else {
@@ -125,7 +125,7 @@ fn the_readme_and_the_tutorial_work_on_one_machine() {
     };
     // Five debug builds beside other tests can't take the full load.
     let usage = usage.replace("bench put", "bench put --clients 2 --depth 2");
-    let printed = machine.output(&(usage + redis));
+    let printed = host.output(&(usage + redis));
     assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 2, "{printed}");
     assert_contains(&printed, &[r#"put   "greeting" = "hello""#, "put  5 nodes", "  throughput "]);
 
@@ -135,16 +135,16 @@ fn the_readme_and_the_tutorial_work_on_one_machine() {
     };
     // A reader looks at the result before typing the next command.
     let restarted = "until raft-ctl wait --applied 1 > /dev/null; do :; done\n";
-    let printed = machine.output(&[first, kill, restarted, stop].concat());
+    let printed = host.output(&[first, kill, restarted, stop].concat());
     assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 1, "{printed}");
     run.wait_for_output("4 nodes are up");
     press_ctrl_c(&mut run);
-    assert_eq!(machine.listeners(), "");
+    assert_eq!(host.listeners(), "");
 
-    let (mut run, _) = machine.run();
-    assert_eq!(machine.output("redis-cli -p 6390 get greeting"), "hello\n");
+    let (mut run, _) = host.run();
+    assert_eq!(host.output("redis-cli -p 6390 get greeting"), "hello\n");
     run.kill();
-    wait_until("the nodes and the gate to end", || machine.listeners().is_empty());
+    wait_until("the nodes and the gate to end", || host.listeners().is_empty());
 }
 
 #[test]
@@ -160,17 +160,17 @@ fn the_tutorial_works_on_three_hosts() {
 #[test]
 #[ignore = "needs root, redis-server and redis-cli"]
 fn a_gate_whose_port_is_in_use_gets_another_and_nodes_are_not_started_twice() {
-    let machine = Machine::new();
-    let mut redis = machine.terminal("redis", "exec redis-server --port 6390 --save ''");
+    let host = FreshHost::new();
+    let mut redis = host.terminal("redis", "exec redis-server --port 6390 --save ''");
     redis.wait_for_output("Ready to accept connections");
-    let (mut run, next) = machine.run();
-    assert!(machine.output(&next).ends_with("\nhello\n"), "{next}");
+    let (mut run, next) = host.run();
+    assert!(host.output(&next).ends_with("\nhello\n"), "{next}");
 
-    let mut second = machine.terminal("second", "exec tools/run");
+    let mut second = host.terminal("second", "exec tools/run");
     assert_eq!(second.wait(), 75);
     let output = second.output();
     assert!(output.contains("the nodes run already") && !output.contains("is ready"), "{output}");
-    assert!(machine.output(&next).ends_with("\nhello\n"), "{next}");
+    assert!(host.output(&next).ends_with("\nhello\n"), "{next}");
     press_ctrl_c(&mut run);
 }
 

@@ -4,7 +4,7 @@ use redis::Commands;
 use rustix::process::Signal;
 
 use crate::gate::{Gate, ask};
-use crate::harness::{Cluster, Outcome, Shape, assert_contains, wait_until};
+use crate::harness::{Cluster, Shape, WriteOutcome, assert_contains, wait_until};
 
 #[test]
 fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_work() {
@@ -15,7 +15,8 @@ fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_wor
     let key = |number: usize| format!("key-{number}");
     let mut client = cluster.client();
     client.put_until_done("greeting", "hello");
-    let written = (0..1000).find(|number| client.put(&key(*number), &value) == Outcome::Refused);
+    let written =
+        (0..1000).find(|number| client.put(&key(*number), &value) == WriteOutcome::Refused);
     let written = written.expect("there is a limit");
     assert!((90..150).contains(&written), "{written}");
     let refused = cluster.try_ctl(&format!("put key {} --json", &value[..5000])).expect(4);
@@ -32,7 +33,7 @@ fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_wor
     let mut more = 0;
     wait_until("the data to need all memory again", || {
         more += 1;
-        let is_refused = client.put(&format!("more-{more}"), &value) == Outcome::Refused;
+        let is_refused = client.put(&format!("more-{more}"), &value) == WriteOutcome::Refused;
         is_refused && cluster.try_ctl("health --json").out.contains("\"code\":\"memory_")
     });
     let gate = Gate::start(&cluster);
@@ -52,7 +53,8 @@ fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_wor
     cluster.reconfigure("MaxMemory = 64MiB", "MaxMemory = 1GiB");
     cluster.ids().for_each(|id| cluster.node(id).signal(Signal::HUP));
     wait_until("the leader to hear of more memory", || {
-        let written = (0..20).filter(|number| client.put(&key(*number), &value) == Outcome::Done);
+        let written =
+            (0..20).filter(|number| client.put(&key(*number), &value) == WriteOutcome::Done);
         written.count() == 20
     });
 }

@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Outcome, Shape};
+use crate::harness::{Cluster, Shape, WriteOutcome};
 
 #[test]
 fn limits_change_while_a_node_runs_and_what_needs_a_restart_is_told() {
@@ -14,7 +14,7 @@ fn limits_change_while_a_node_runs_and_what_needs_a_restart_is_told() {
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("reloaded detail=\"the new limits for clients");
     assert!(!cluster.node(1).output().contains("other changes need a restart"));
-    assert_eq!(client.put("key", &value), Outcome::Refused);
+    assert_eq!(client.put("key", &value), WriteOutcome::Refused);
     client.put_until_done("key", "short");
 
     cluster.reconfigure("ElectionTimeout = 500ms", "ElectionTimeout = 900ms");
@@ -52,6 +52,6 @@ fn a_wrong_file_is_reported_and_the_old_one_stays_in_force() {
     cluster.node(1).wait_for_output("raft.ini has no node 1 any more");
 
     let value = "v".repeat(2000);
-    assert_eq!(client.put("key", &value), Outcome::Refused, "the old limit holds");
+    assert_eq!(client.put("key", &value), WriteOutcome::Refused, "the old limit holds");
     client.put_until_done("key", "short again");
 }

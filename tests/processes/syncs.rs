@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Load, Outcome, Shape, wait_for};
+use crate::harness::{Cluster, Load, Shape, WriteOutcome, wait_for};
 
 /// Starts a node under `strace`, which injects `injected` into the syncs of each thread. The file
 /// `trace` gets the node's syncs, what it sends, and its exit.
@@ -61,7 +61,7 @@ fn a_failed_sync_is_told_in_one_line_nothing_is_answered_behind_it_and_the_node_
     cluster.wait_for_leader();
     let mut client = cluster.client();
     let mut done = 0;
-    while client.put(&format!("key-{done}"), "value") == Outcome::Done {
+    while client.put(&format!("key-{done}"), "value") == WriteOutcome::Done {
         done += 1;
     }
     assert_eq!(cluster.node(1).wait(), 74);

@@ -23,7 +23,7 @@ pub(super) struct Build<D: Disk> {
     unfinished: PathBuf,
     file: D::File,
     head: SnapshotHead,
-    stage: Stage<D>,
+    phase: BuildPhase<D>,
     /// The length of the file so far.
     written: u64,
     /// Everything before this offset is durable.
@@ -37,7 +37,7 @@ pub(super) struct Build<D: Disk> {
 }
 
 #[derive(Debug)]
-enum Stage<D: Disk> {
+enum BuildPhase<D: Disk> {
     Writing(Box<dyn SnapshotSource>),
     /// The file is read back from the device.
     Verifying(Box<SnapshotReader<D>>),
@@ -84,7 +84,7 @@ impl<D: Disk> Build<D> {
             unfinished,
             file,
             head,
-            stage: Stage::Writing(source),
+            phase: BuildPhase::Writing(source),
             written: 0,
             synced: 0,
             hash: Hash128::new(),
@@ -126,27 +126,27 @@ impl<D: Disk> Build<D> {
     /// After an error of class [`NoSpace`](crate::storage::ErrorClass::NoSpace) the unfinished file
     /// is removed.
     pub(super) fn step(&mut self, shared: &Shared<D>, budget: u64) -> Result<Step, StorageError> {
-        match &mut self.stage {
-            Stage::Writing(_) => {
+        match &mut self.phase {
+            BuildPhase::Writing(_) => {
                 let written = self.write_on(shared, budget);
                 if !self.or_withdraw(shared, written)? {
                     return Ok(Step::Written(None));
                 }
-                let next = Stage::Verifying(Box::new(self.read_back(shared)?));
-                Ok(Step::Written(match std::mem::replace(&mut self.stage, next) {
-                    Stage::Writing(source) => Some(source),
-                    Stage::Verifying(_) | Stage::Verified(_) => None,
+                let next = BuildPhase::Verifying(Box::new(self.read_back(shared)?));
+                Ok(Step::Written(match std::mem::replace(&mut self.phase, next) {
+                    BuildPhase::Writing(source) => Some(source),
+                    BuildPhase::Verifying(_) | BuildPhase::Verified(_) => None,
                 }))
             }
-            Stage::Verifying(reader) => {
+            BuildPhase::Verifying(reader) => {
                 match reader.step(budget, &mut |_| Ok(()))? {
-                    Ok(true) => self.stage = Stage::Verified(reader.snapshot().id()),
+                    Ok(true) => self.phase = BuildPhase::Verified(reader.snapshot().id()),
                     Ok(false) => {}
                     Err(fault) => return Err(self.read_back_error(shared, fault)),
                 }
                 Ok(Step::Written(None))
             }
-            Stage::Verified(id) => {
+            BuildPhase::Verified(id) => {
                 let id = *id;
                 let published = self.publish(shared);
                 self.or_withdraw(shared, published)?;
@@ -161,7 +161,7 @@ impl<D: Disk> Build<D> {
         let begun = self.written;
         let mut more = true;
         while more && self.written + (self.block.len() as u64) < begun + budget.max(1) {
-            let Stage::Writing(source) = &mut self.stage else { break };
+            let BuildPhase::Writing(source) = &mut self.phase else { break };
             let before = self.payload.len();
             more = source.next(&mut self.payload, CHUNK_PAYLOAD);
             let made = self.payload.len() - before;
@@ -178,12 +178,12 @@ impl<D: Disk> Build<D> {
         }
         self.write()?;
         if !more {
-            if let Stage::Writing(source) = &self.stage
+            if let BuildPhase::Writing(source) = &self.phase
                 && let Some(failure) = source.failure()
             {
                 return Err(StorageError::SourceFailed(failure.to_owned()));
             }
-            if let Stage::Writing(source) = &self.stage
+            if let BuildPhase::Writing(source) = &self.phase
                 && !source.is_sound()
             {
                 return Err(StorageError::StateDamaged { last: self.head.last });

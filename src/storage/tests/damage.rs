@@ -42,16 +42,16 @@ fn small_directory(clean: bool) -> (LosableDisk, Held) {
 }
 
 /// What a start finds, or the class of its error.
-type Outcome = Result<Held, ErrorClass>;
+type StartResult = Result<Held, ErrorClass>;
 
-pub(super) fn outcome(disk: &LosableDisk) -> Outcome {
+pub(super) fn outcome(disk: &LosableDisk) -> StartResult {
     let Recovered { mut files, restored, .. } =
         start_with(disk, small()).map_err(|error| error.class())?;
     Ok((restored.hard_state, all_entries(&mut files, 1, restored.last)))
 }
 
 #[track_caller]
-fn assert_same_or_refused(outcome: &Outcome, held: &Held, path: &Path, at: usize) {
+fn assert_same_or_refused(outcome: &StartResult, held: &Held, path: &Path, at: usize) {
     match outcome {
         Ok(found) => assert_eq!(found, held, "{} byte {at}", path.display()),
         Err(class) => assert_eq!(*class, ErrorClass::Corrupt, "{} byte {at}", path.display()),
@@ -59,7 +59,7 @@ fn assert_same_or_refused(outcome: &Outcome, held: &Held, path: &Path, at: usize
 }
 
 /// Flips one bit in each byte of each file in turn, and passes the result of a start to `judge`.
-fn flip_every_byte(disk: &LosableDisk, judge: &mut dyn FnMut(&Path, usize, Outcome)) {
+fn flip_every_byte(disk: &LosableDisk, judge: &mut dyn FnMut(&Path, usize, StartResult)) {
     for path in disk.files() {
         // The bytes between the two copies of the hard state are never read.
         let unread = |at: usize| {

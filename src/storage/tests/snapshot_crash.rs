@@ -24,7 +24,7 @@ fn before() -> LosableDisk {
 
 /// What was reported as done.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct Acknowledged {
     /// The index of the newest complete snapshot in [`stages`].
     stage: usize,
     /// The last durable entry.
@@ -34,25 +34,25 @@ struct Told {
 }
 
 /// Goes from one stage to the next until an operation fails.
-fn go_through(node: Recovered<LosableDisk>, told: &mut Told) -> Result<(), StorageError> {
+fn go_through(node: Recovered<LosableDisk>, acked: &mut Acknowledged) -> Result<(), StorageError> {
     let Recovered { mut writer, mut files, restored: Restored { mut snapshots, .. }, .. } = node;
     for stage in [1, 2] {
         snapshots.insert(0, build(&mut files, stages()[stage], BYTES)?);
-        told.stage = stage;
+        acked.stage = stage;
         snapshots.truncate(2);
         files.perform(FileWork::DropSnapshots { keep: snapshots.clone() })?;
         compact(&mut files, snapshots[1].last.index)?;
     }
     let base = stages()[3];
     let snapshot = fetch(&mut files, base, 0)?;
-    told.stage = 3;
-    writer.perform(save(in_term(3), told.last))?;
+    acked.stage = 3;
+    writer.perform(save(in_term(3), acked.last))?;
     writer.perform(LogWork::Reset { seq: WriteSeq(1), hard_state: None, base })?;
-    (told.last, told.is_reset) = (base, true);
+    (acked.last, acked.is_reset) = (base, true);
     files.perform(FileWork::DropSnapshots { keep: vec![snapshot] })?;
     compact(&mut files, base.index)?;
     writer.perform(write(None, base, vec![commands(3, 501, 3, 1000)]))?;
-    told.last = id(3, 503);
+    acked.last = id(3, 503);
     Ok(())
 }
 
@@ -82,10 +82,10 @@ fn fetch(
 
 /// Checks that a start finds what was reported, perhaps with the operation in progress. Returns the
 /// last entry of the log.
-fn check(node: &mut Recovered<LosableDisk>, told: &Told) -> LogId {
+fn check(node: &mut Recovered<LosableDisk>, acked: &Acknowledged) -> LogId {
     let loaded = node.snapshot.take().expect("there was a snapshot all the time");
     let stage = stages().iter().position(|last| *last == loaded.id.last).unwrap();
-    assert!((told.stage..=told.stage + 1).contains(&stage), "{stage} after {told:?}");
+    assert!((acked.stage..=acked.stage + 1).contains(&stage), "{stage} after {acked:?}");
     assert_eq!(loaded.head, head(loaded.id.last));
     assert!(contents(loaded.sink) == payload(loaded.id.last, BYTES));
     let Restored { base, last, runs, configurations, snapshots, .. } = &node.restored;
@@ -97,11 +97,11 @@ fn check(node: &mut Recovered<LosableDisk>, told: &Told) -> LogId {
     let last = LogId::new(runs.last().map_or(base.term, |run| run.term), *last);
     if stage == 3 {
         assert_eq!(*base, stages()[3]);
-        assert!(last.index >= told.last.index || !told.is_reset, "{last} {told:?}");
+        assert!(last.index >= acked.last.index || !acked.is_reset, "{last} {acked:?}");
     } else {
         let covered = stages()[stage.saturating_sub(1)].index;
-        assert!(base.index <= covered, "{base} {stage} {told:?} {snapshots:?}");
-        assert_eq!(last, told.last);
+        assert!(base.index <= covered, "{base} {stage} {acked:?} {snapshots:?}");
+        assert_eq!(last, acked.last);
     }
     whole_log(node);
     last
@@ -109,8 +109,8 @@ fn check(node: &mut Recovered<LosableDisk>, told: &Told) -> LogId {
 
 /// Checks that the directory still works: the transfer is completed, a snapshot is built, entries
 /// are appended, and the next start finds all of it.
-fn go_on(mut node: Recovered<LosableDisk>, told: &Told, disk: &LosableDisk) {
-    let mut last = check(&mut node, told);
+fn go_on(mut node: Recovered<LosableDisk>, acked: &Acknowledged, disk: &LosableDisk) {
+    let mut last = check(&mut node, acked);
     let built = build(&mut node.files, last, BYTES).unwrap();
     if let Some((snapshot, has)) = node.restored.receiving {
         assert!(has <= snapshot.bytes && last.index < snapshot.last.index);
@@ -131,14 +131,15 @@ fn go_on(mut node: Recovered<LosableDisk>, told: &Told, disk: &LosableDisk) {
     whole_log(&mut node);
 }
 
-const AT_FIRST: Told = Told { stage: 0, last: LogId::new(Term(2), Index(30)), is_reset: false };
+const AT_FIRST: Acknowledged =
+    Acknowledged { stage: 0, last: LogId::new(Term(2), Index(30)), is_reset: false };
 
 /// Goes through the stages until the trouble ends it. Returns the disk, and what was reported.
-fn run_into(disk: &LosableDisk, trouble: Trouble) -> (LosableDisk, Told) {
-    let (disk, mut told) = (disk.with_trouble(trouble), AT_FIRST);
-    let done = start(&disk).and_then(|node| go_through(node, &mut told));
+fn run_into(disk: &LosableDisk, trouble: Trouble) -> (LosableDisk, Acknowledged) {
+    let (disk, mut acked) = (disk.with_trouble(trouble), AT_FIRST);
+    let done = start(&disk).and_then(|node| go_through(node, &mut acked));
     assert!(done.is_err(), "nobody noticed {trouble:?}");
-    (disk, told)
+    (disk, acked)
 }
 
 /// The number of operations from the start to the end.
@@ -154,10 +155,10 @@ fn go_on_after_each(trouble: fn(u64) -> Trouble, power_cuts: u64) {
     let count = operations(&before);
     assert!(count > 80, "{count}");
     for number in 1..=count {
-        let (disk, told) = run_into(&before, trouble(number));
+        let (disk, acked) = run_into(&before, trouble(number));
         for after in outcomes(&disk, 0..power_cuts) {
             let node = start(&after).unwrap_or_else(|error| panic!("operation {number}: {error}"));
-            go_on(node, &told, &after);
+            go_on(node, &acked, &after);
         }
     }
 }
@@ -176,11 +177,11 @@ fn an_error_of_any_operation_is_reported_and_what_counts_is_the_old_or_the_new()
 fn a_crash_at_every_operation_of_the_start_that_follows_changes_nothing() {
     let before = before();
     for number in (1..=operations(&before)).step_by(3) {
-        let (disk, told) = run_into(&before, Trouble::PowerGoes(number));
+        let (disk, acked) = run_into(&before, Trouble::PowerGoes(number));
         for crashed in outcomes(&disk, number % 5..number % 5 + 1) {
             for (second, disk) in interrupted(&crashed, Trouble::PowerGoes, start) {
                 let after = disk.after_power_cut(&mut Bits::keeper(number + second));
-                check(&mut start(&after).unwrap(), &told);
+                check(&mut start(&after).unwrap(), &acked);
             }
         }
     }

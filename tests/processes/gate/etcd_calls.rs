@@ -8,7 +8,7 @@ use raft_node::kv::Operation;
 use super::etcd::Client;
 use super::{Gate, cluster_with_gate, kill_leaders, start};
 use crate::harness::{
-    Cluster, Outcome, Shape, assert_contains, field, wait_for, wait_for_more, wait_until,
+    Cluster, Shape, WriteOutcome, assert_contains, field, wait_for, wait_for_more, wait_until,
 };
 
 /// The keys that begin with "k".
@@ -95,7 +95,7 @@ fn there_is_an_alarm_while_the_cluster_has_no_memory() {
     let (mut writer, value, mut number) = (cluster.client(), "v".repeat(200_000), 0);
     wait_until("the alarm", || {
         number += 1;
-        writer.put(&format!("k{number}"), &value) == Outcome::Refused
+        writer.put(&format!("k{number}"), &value) == WriteOutcome::Refused
             && client.ask("maintenance/alarm", "{}").contains(r#""alarm":"NOSPACE""#)
     });
     let refused = client.ask("maintenance/alarm", r#"{"action":"DEACTIVATE"}"#);

@@ -13,7 +13,7 @@ use super::{Cluster, PATIENCE, wait_for, wait_until};
 
 /// How a change ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum WriteOutcome {
     Done,
     Refused,
     Unknown,
@@ -24,14 +24,14 @@ pub(crate) struct Client(client::Client);
 
 impl Client {
     /// Puts a value, and returns how that ended.
-    pub(crate) fn put(&mut self, key: &str, value: &str) -> Outcome {
+    pub(crate) fn put(&mut self, key: &str, value: &str) -> WriteOutcome {
         outcome(self.0.put(key.as_bytes(), value.as_bytes()))
     }
 
     /// Repeats a put until it is acknowledged. Putting the same value again is harmless.
     #[track_caller]
     pub(crate) fn put_until_done(&mut self, key: &str, value: &str) {
-        wait_until("a put to be done", || self.put(key, value) == Outcome::Done);
+        wait_until("a put to be done", || self.put(key, value) == WriteOutcome::Done);
     }
 
     /// The present value of `key`. Retries until there is an answer.
@@ -63,11 +63,11 @@ impl Client {
     }
 }
 
-fn outcome<T>(result: Result<T, Failure>) -> Outcome {
+fn outcome<T>(result: Result<T, Failure>) -> WriteOutcome {
     match result {
-        Ok(_) => Outcome::Done,
-        Err(Failure::Refused(_)) => Outcome::Refused,
-        Err(Failure::Unknown(_)) => Outcome::Unknown,
+        Ok(_) => WriteOutcome::Done,
+        Err(Failure::Refused(_)) => WriteOutcome::Refused,
+        Err(Failure::Unknown(_)) => WriteOutcome::Unknown,
     }
 }
 

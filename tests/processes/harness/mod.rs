@@ -17,7 +17,7 @@ mod recorder;
 mod tap;
 mod wait;
 
-pub(crate) use client::Outcome;
+pub(crate) use client::WriteOutcome;
 pub(crate) use cluster::{Cluster, GROWN, NOTHING_STAYS, Shape, label};
 pub(crate) use ctl::{Ran, assert_healthy, lead, raft_ctl, release_programs, run, tool};
 pub(crate) use earlier::{Earlier, Release};

@@ -23,8 +23,8 @@ pub(super) fn attempt(seed: u64, choices: &Choices) -> io::Result<Option<Found>>
     let mut pool =
         Pool::start(Plan { seeds, jobs: 1, choices, patience: PATIENCE, is_detached: false })?;
     loop {
-        if let Some((_, told)) = pool.hear()? {
-            return Ok(told.finding.map(|text| Found { text, at: told.found_at }));
+        if let Some((_, report)) = pool.hear()? {
+            return Ok(report.finding.map(|text| Found { text, at: report.found_at }));
         }
     }
 }

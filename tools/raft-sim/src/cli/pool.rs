@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use raft_sim::world::Choices;
 
-use super::worker::Told;
+use super::worker::SeedReport;
 use super::{FINDING, as_arguments};
 
 /// The longest time for which [`Pool::hear`] blocks.
@@ -46,7 +46,7 @@ pub(super) struct Pool {
 /// What was read from a worker's standard output.
 enum News {
     /// The worker has finished a seed.
-    Report(Told),
+    Report(SeedReport),
     /// The worker's process has ended.
     EndOfOutput,
 }
@@ -96,7 +96,7 @@ impl Pool {
 
     /// Waits for news from a worker. If a seed is done, returns it with its result. `None` doesn't mean that all
     /// seeds are done: the caller calls again while [`Pool::lowest`] returns one.
-    pub(super) fn hear(&mut self) -> io::Result<Option<(u64, Told)>> {
+    pub(super) fn hear(&mut self) -> io::Result<Option<(u64, SeedReport)>> {
         let patience = self.plan.patience;
         for worker in self.workers.iter_mut().flatten() {
             if worker.is_overdue(patience) {
@@ -105,14 +105,14 @@ impl Pool {
             }
         }
         match self.news.recv_timeout(MAX_WAIT) {
-            Ok((place, News::Report(told))) => Ok(self.take_report(place, told)),
+            Ok((place, News::Report(report))) => Ok(self.take_report(place, report)),
             Ok((place, News::EndOfOutput)) => self.replace_ended(place),
             Err(_) => Ok(None),
         }
     }
 
     /// Takes a worker's report on its present seed, and notes that it has gone on to the next one.
-    fn take_report(&mut self, place: usize, told: Told) -> Option<(u64, Told)> {
+    fn take_report(&mut self, place: usize, report: SeedReport) -> Option<(u64, SeedReport)> {
         let worker = self.workers[place].as_mut()?;
         if worker.is_overdue(self.plan.patience) {
             // The worker may have been killed already, so it stays at this seed, which counts as unfinished.
@@ -126,12 +126,12 @@ impl Pool {
             }
             None => self.workers[place] = None,
         }
-        Some((seed, told))
+        Some((seed, report))
     }
 
     /// Handles the end of a worker's process, and starts another one if seeds are left. If the end is the fault
     /// of the worker's present seed, returns that seed with a finding.
-    fn replace_ended(&mut self, place: usize) -> io::Result<Option<(u64, Told)>> {
+    fn replace_ended(&mut self, place: usize) -> io::Result<Option<(u64, SeedReport)>> {
         let patience = self.plan.patience;
         // A worker that has reported its last seed was already removed.
         let Some(worker) = &mut self.workers[place] else { return Ok(None) };
@@ -149,7 +149,10 @@ impl Pool {
         };
         let next_seed = self.plan.seed_after(seed);
         self.workers[place] = next_seed.map(|next| self.spawn(place, next)).transpose()?;
-        Ok(Some((seed, Told { finding: Some(finding), is_unfinished: true, ..Told::default() })))
+        Ok(Some((
+            seed,
+            SeedReport { finding: Some(finding), is_unfinished: true, ..SeedReport::default() },
+        )))
     }
 
     /// Starts a worker that begins with this seed.
@@ -175,8 +178,8 @@ impl Pool {
 /// Sends the pool each report of the worker in this place, and then the end of its output.
 fn forward_output(place: usize, output: ChildStdout, sender: &Sender<(usize, News)>) {
     for line in BufReader::new(output).lines().map_while(Result::ok) {
-        let Ok(told) = serde_json::from_str::<Told>(&line) else { continue };
-        let is_pool_gone = sender.send((place, News::Report(told))).is_err();
+        let Ok(report) = serde_json::from_str::<SeedReport>(&line) else { continue };
+        let is_pool_gone = sender.send((place, News::Report(report))).is_err();
         if is_pool_gone {
             return;
         }

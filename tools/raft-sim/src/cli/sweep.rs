@@ -14,7 +14,7 @@ use signal_hook::flag;
 use super::output::{progress, quote, say, written};
 use super::pool::{Plan, Pool};
 use super::run::again;
-use super::worker::Told;
+use super::worker::SeedReport;
 use super::{Code, FINDING, FINE, INTERRUPTED, SweepArgs, TAG, as_arguments};
 
 /// The results of all seeds so far.
@@ -61,8 +61,8 @@ pub(super) fn sweep(args: &SweepArgs) -> Code {
         |seed, sum: &Sum| args.all || sum.findings.iter().all(|(found, _)| seed < *found);
     let goes_on = |pool: &Pool, sum: &Sum| pool.lowest().is_some_and(|seed| is_wanted(seed, sum));
     while goes_on(&pool, &sum) && !interrupted.load(Ordering::Relaxed) {
-        if let Some((seed, told)) = pool.hear().map_err(failed)? {
-            sum.add(seed, told);
+        if let Some((seed, report)) = pool.hear().map_err(failed)? {
+            sum.add(seed, report);
         }
         bar.set_position(sum.seeds);
         bar.set_message(sum.message());
@@ -85,24 +85,24 @@ pub(super) fn sweep(args: &SweepArgs) -> Code {
 }
 
 impl Sum {
-    fn add(&mut self, seed: u64, told: Told) {
+    fn add(&mut self, seed: u64, report: SeedReport) {
         self.seeds += 1;
-        self.steps += told.steps;
-        self.simulated_us += told.simulated.as_micros() as u64;
-        self.took_ms += told.cpu_ms;
-        self.commits += told.commits;
-        self.answered += told.answered;
-        for (name, count) in told.markers {
+        self.steps += report.steps;
+        self.simulated_us += report.simulated.as_micros() as u64;
+        self.took_ms += report.cpu_ms;
+        self.commits += report.commits;
+        self.answered += report.answered;
+        for (name, count) in report.markers {
             let (all, seeds) = self.markers.entry(name).or_default();
             (*all, *seeds) = (*all + count, *seeds + 1);
         }
-        if told.undecided > 0 {
-            self.undecided.push((seed, told.undecided));
+        if report.undecided > 0 {
+            self.undecided.push((seed, report.undecided));
         }
-        if told.is_unfinished {
+        if report.is_unfinished {
             self.unfinished.push(seed);
         }
-        if let Some(finding) = told.finding {
+        if let Some(finding) = report.finding {
             self.findings.push((seed, finding.replace('\n', "; ")));
         }
     }

@@ -12,7 +12,7 @@ use super::{FINE, WorkerArgs};
 
 /// What a worker reports about a seed.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Told {
+pub(super) struct SeedReport {
     pub(super) steps: u64,
     pub(super) simulated: Duration,
     pub(super) cpu_ms: u64,
@@ -25,17 +25,19 @@ pub(super) struct Told {
     pub(super) finding: Option<String>,
     /// Whether the finding is only that the simulation died or timed out. The machine may be the cause.
     pub(super) is_unfinished: bool,
-    /// When it was found, in simulated time, if the simulation could still tell.
+    /// When it was found, in simulated time, if the simulation could still print_report.
     pub(super) found_at: Option<Duration>,
 }
 
 pub(super) fn work(args: &WorkerArgs) -> u8 {
     let choices = args.choices.choices();
-    tell_panics(|text| tell(&Told { finding: Some(text.to_owned()), ..Told::default() }));
+    tell_panics(|text| {
+        print_report(&SeedReport { finding: Some(text.to_owned()), ..SeedReport::default() })
+    });
     for seed in (args.first..=args.last).step_by(args.step) {
         let begun_ms = cpu_milliseconds();
         let outcome = run(&Scenario::draw(seed, &choices), false);
-        tell(&Told {
+        print_report(&SeedReport {
             steps: outcome.steps,
             simulated: outcome.simulated,
             cpu_ms: cpu_milliseconds().saturating_sub(begun_ms),
@@ -56,16 +58,16 @@ pub(super) fn work(args: &WorkerArgs) -> u8 {
 }
 
 /// Reports a panic before it ends the process.
-pub(super) fn tell_panics(tell: impl Fn(&str) + Send + Sync + 'static) {
+pub(super) fn tell_panics(print_report: impl Fn(&str) + Send + Sync + 'static) {
     panic::set_hook(Box::new(move |panic| {
-        tell(&format!("a panic: {panic}"));
+        print_report(&format!("a panic: {panic}"));
         std::process::exit(i32::from(super::FINDING));
     }));
 }
 
-fn tell(told: &Told) {
+fn print_report(report: &SeedReport) {
     // If nobody reads this any more, there is nothing left to do.
-    if say([serde_json::json!(told)]).is_err() {
+    if say([serde_json::json!(report)]).is_err() {
         std::process::exit(i32::from(super::USAGE));
     }
 }

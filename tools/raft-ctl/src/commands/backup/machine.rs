@@ -17,7 +17,7 @@ use crate::error::CliError;
 use crate::output;
 use crate::progress::Progress;
 
-pub(super) struct Machine<'a> {
+pub(super) struct ReplayMachine<'a> {
     place: Place,
     identities: &'a Identities,
 }
@@ -28,7 +28,7 @@ enum Place {
     Program(UnixStream),
 }
 
-impl archive::Machine for Machine<'_> {
+impl archive::Replayable for ReplayMachine<'_> {
     fn load(&mut self, target: &Target, name: &Name) -> Checked<()> {
         let mut progress = Progress::waiting_for();
         let mut show = |bytes| progress.say(format!("reading a base: {}", output::bytes(bytes)));
@@ -49,11 +49,11 @@ impl archive::Machine for Machine<'_> {
     }
 }
 
-impl<'a> Machine<'a> {
+impl<'a> ReplayMachine<'a> {
     pub(super) fn start(
         program: Option<&Path>,
         identities: &'a Identities,
-    ) -> Result<Machine<'a>, CliError> {
+    ) -> Result<ReplayMachine<'a>, CliError> {
         let place = match program {
             None => Place::Store(Box::new(Replay::new(STORE))),
             Some(path) => {
@@ -61,7 +61,7 @@ impl<'a> Machine<'a> {
                 Place::Program(started?)
             }
         };
-        Ok(Machine { place, identities })
+        Ok(ReplayMachine { place, identities })
     }
 
     /// Lets lifetimes run until a log time. A program that was built with version 0.9 can't.

@@ -3,10 +3,10 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use raft_node::archive::{self, Machine as _, Point, Replayer, Restored, WallTime};
+use raft_node::archive::{self, Point, Replayable as _, Replayer, Restored, WallTime};
 use serde::Serialize;
 
-use super::machine::Machine;
+use super::machine::ReplayMachine;
 use super::{Archive, note_choice};
 use crate::cli::{Global, RestoreArgs};
 use crate::codes::Code;
@@ -68,7 +68,7 @@ pub(super) fn run(args: &RestoreArgs, global: &Global, out: &mut Output) -> Resu
     Ok(Exit::Done)
 }
 
-fn save(machine: &mut Machine<'_>, file: Unfinished) -> Result<u128, CliError> {
+fn save(machine: &mut ReplayMachine<'_>, file: Unfinished) -> Result<u128, CliError> {
     let _progress = Progress::waiting("writing the snapshot");
     let hash = machine.save(file.path())?;
     if let Err(fault) = file.read_back()? {
@@ -84,9 +84,9 @@ pub(super) fn replay<'a>(
     archive: &'a Archive,
     until: Option<Point>,
     program: Option<&Path>,
-) -> Result<(Replayer<Machine<'a>>, Restored), CliError> {
+) -> Result<(Replayer<ReplayMachine<'a>>, Restored), CliError> {
     let Archive { timelines, identities } = archive;
-    let mut replayer = Replayer::new(Machine::start(program, identities)?);
+    let mut replayer = Replayer::new(ReplayMachine::start(program, identities)?);
     let mut progress = Progress::percent("replaying");
     let mut show = |files: usize, needed: usize| progress.set_part(files as u64, needed as u64);
     let restored = archive::restore(timelines, until, identities, &mut replayer, &mut show)?;

@@ -118,7 +118,7 @@ pub(crate) fn read(
     if let (Some((_, nodes)), []) = (&cluster, directories) {
         nodes.require_any()?;
     }
-    let (recorded, sources) = gather(cluster, directories)?;
+    let (recorded, sources) = read_available(cluster, directories)?;
     if recorded.events.is_empty()
         && let Some(context) = &context
         && let Some(error) = source::refusal(&sources, context)
@@ -140,7 +140,7 @@ pub(super) fn context_for(
 }
 
 /// Like [`read`], but it is no error if all nodes are down or refuse.
-pub(super) fn gather(
+pub(super) fn read_available(
     cluster: Option<(&Context, Nodes)>,
     directories: &[PathBuf],
 ) -> Result<(Recorded, Vec<Source>), CliError> {

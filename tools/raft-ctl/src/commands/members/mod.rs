@@ -11,7 +11,7 @@ use raft_node::model::{Configuration, MemberRole};
 use raft_node::wire::Intent;
 
 use self::goal::Goal;
-use self::show::Outcome;
+use self::show::ChangeProgress;
 use crate::cli::{ChangeOptions, MembersCommand};
 use crate::context::Context;
 use crate::dry_run;
@@ -47,12 +47,12 @@ fn carry_out(
     goal: &Goal<'_>,
     options: &ChangeOptions,
     context: &Context,
-) -> Result<Outcome, CliError> {
+) -> Result<ChangeProgress, CliError> {
     if context.global.dry_run {
-        return dry_run::permit(Intent::ChangeMembers, context).map(|()| Outcome::Planned);
+        return dry_run::permit(Intent::ChangeMembers, context).map(|()| ChangeProgress::Planned);
     }
     if goal.is_reached() {
-        return Ok(Outcome::NothingToDo);
+        return Ok(ChangeProgress::NothingToDo);
     }
     confirm::ask(goal, context)?;
     let mut index = goal.expected();
@@ -62,8 +62,8 @@ fn carry_out(
         index = begun.map_err(|failure| explain::failed(&failure, context))?;
     }
     match options.no_wait {
-        true => Ok(Outcome::Begun(index)),
-        false => follow::until_over(goal, index, context).map(Outcome::Done),
+        true => Ok(ChangeProgress::Begun(index)),
+        false => follow::until_over(goal, index, context).map(ChangeProgress::Done),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::error::CliError;
 use crate::output::{self, GOOD, Output, Table, VERSION, WARN, styled};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Outcome {
+pub(super) enum ChangeProgress {
     /// A dry run: nothing was changed.
     Planned,
     NothingToDo,
@@ -38,20 +38,24 @@ struct ChangeObject<'a> {
     notes: &'a [String],
 }
 
-pub(super) fn change(goal: &Goal<'_>, outcome: Outcome, out: &mut Output) -> Result<(), CliError> {
+pub(super) fn change(
+    goal: &Goal<'_>,
+    outcome: ChangeProgress,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let before = voters(goal.before());
     let after = voters(&goal.members);
     let index = match outcome {
-        Outcome::Planned | Outcome::NothingToDo => goal.expected(),
-        Outcome::Begun(index) | Outcome::Done(index) => index,
+        ChangeProgress::Planned | ChangeProgress::NothingToDo => goal.expected(),
+        ChangeProgress::Begun(index) | ChangeProgress::Done(index) => index,
     };
     if out.is_json() {
         return out.json(&ChangeObject {
             v: VERSION,
             outcome: "ok",
-            dry_run: outcome == Outcome::Planned,
+            dry_run: outcome == ChangeProgress::Planned,
             changed: !goal.is_reached(),
-            done: matches!(outcome, Outcome::Done(_) | Outcome::NothingToDo),
+            done: matches!(outcome, ChangeProgress::Done(_) | ChangeProgress::NothingToDo),
             index: index.0,
             before: members_json(goal.before()),
             after: members_json(&goal.members),
@@ -62,17 +66,17 @@ pub(super) fn change(goal: &Goal<'_>, outcome: Outcome, out: &mut Output) -> Res
             notes: &goal.notes,
         });
     }
-    if outcome != Outcome::NothingToDo {
+    if outcome != ChangeProgress::NothingToDo {
         out.table(&table(goal))?;
     }
     let entry = output::count(index.0);
     let (word, rest) = match outcome {
-        Outcome::Planned => ("would change", String::new()),
-        Outcome::NothingToDo => ("nothing to do", String::new()),
-        Outcome::Begun(_) => {
+        ChangeProgress::Planned => ("would change", String::new()),
+        ChangeProgress::NothingToDo => ("nothing to do", String::new()),
+        ChangeProgress::Begun(_) => {
             ("begun", format!("  entry {entry}; `raft-ctl members ls` shows how far"))
         }
-        Outcome::Done(_) => ("done", format!("  entry {entry}")),
+        ChangeProgress::Done(_) => ("done", format!("  entry {entry}")),
     };
     out.words(&format!("{}  {}{rest}", styled(GOOD, word), tolerance(before, after)), 2)?;
     let even = (after > before && after.is_multiple_of(2)).then(|| {

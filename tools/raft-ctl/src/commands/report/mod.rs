@@ -79,7 +79,7 @@ fn collect(args: &ReportArgs, global: Global) -> Result<Report, CliError> {
         Some((context, nodes)) => report.add_cluster(context, nodes),
         None => report.missing.push("status, settings and metrics: no nodes are named".to_owned()),
     }
-    let (recorded, _sources) = events::gather(cluster, &args.directories)?;
+    let (recorded, _sources) = events::read_available(cluster, &args.directories)?;
     report.add_events(recorded);
     Ok(report)
 }

@@ -56,7 +56,7 @@ struct Destination {
 }
 
 /// What became of a key's value.
-enum Outcome {
+enum ValueFit {
     Accepted,
     /// The cluster can't hold it, for this reason.
     Unfit(String),
@@ -123,12 +123,12 @@ impl DumpFile {
             Ok(destination) => self.read_value(key, &destination, sink)?,
             Err(why) => {
                 self.skip_value(key)?;
-                Outcome::Unfit(why)
+                ValueFit::Unfit(why)
             }
         };
         match outcome {
-            Outcome::Accepted => Ok(()),
-            Outcome::Unfit(why) => sink(Item::Unsupported(format!("{}: {why}", describe(key)))),
+            ValueFit::Accepted => Ok(()),
+            ValueFit::Unfit(why) => sink(Item::Unsupported(format!("{}: {why}", describe(key)))),
         }
     }
 
@@ -143,7 +143,7 @@ impl DumpFile {
         key: &Key,
         destination: &Destination,
         sink: &mut Sink<'_>,
-    ) -> Result<Outcome, CliError> {
+    ) -> Result<ValueFit, CliError> {
         // A collection that an earlier pass has found unfit is parsed again, but its parts are
         // discarded.
         let start = self.dump.position();
@@ -158,18 +158,18 @@ impl DumpFile {
             (_, Some(why)) => why.to_owned(),
             (rdb::Value::String(string), None) => {
                 sink(destination.record(Value::String(string.into())))?;
-                return Ok(Outcome::Accepted);
+                return Ok(ValueFit::Accepted);
             }
             (rdb::Value::Collection, None) => {
                 parts.finish(sink)?;
-                return Ok(Outcome::Accepted);
+                return Ok(ValueFit::Accepted);
             }
         };
         let has_passed_on_parts = parts.part.offset > 0;
         if has_passed_on_parts {
             self.unfit_collections.insert(start);
         }
-        Ok(Outcome::Unfit(why_unfit))
+        Ok(ValueFit::Unfit(why_unfit))
     }
 }
 

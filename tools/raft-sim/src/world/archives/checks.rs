@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::archive::{
-    self, Checked, Decrypt, Error, Finding, Machine, Name, Point, Replayer, Target, Timeline,
+    self, Checked, Decrypt, Error, Finding, Name, Point, Replayable, Replayer, Target, Timeline,
     WallTime,
 };
 use raft_node::model::Batch;
@@ -142,7 +142,7 @@ fn restore(
     }
 }
 
-impl Machine for Hashing {
+impl Replayable for Hashing {
     fn load(&mut self, target: &Target, base: &Name) -> Checked<()> {
         let Some(mut input) = target.open(base)? else { return Ok(Err(Finding::deleted(base))) };
         let mut hash = [0; size_of::<u128>()];

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use raft_node::archive::{
-    BASES, Catalog, Error, Finding, Flaw, LogFile, LogReader, Machine as _, Name, Replayer, Target,
-    Timeline,
+    BASES, Catalog, Error, Finding, Flaw, LogFile, LogReader, Name, Replayable as _, Replayer,
+    Target, Timeline,
 };
 use raft_node::model::Index;
 
 use crate::archive::Identities;
-use crate::commands::backup::machine::Machine;
+use crate::commands::backup::machine::ReplayMachine;
 use crate::progress::Progress;
 
 pub(super) struct Verified {
@@ -23,7 +23,7 @@ pub(super) struct Verified {
 struct Verification<'a> {
     target: &'a Target,
     catalog: &'a Catalog,
-    replayer: Replayer<Machine<'a>>,
+    replayer: Replayer<ReplayMachine<'a>>,
     /// The bases that the replay hasn't come to.
     bases: VecDeque<Name>,
     /// The [holes](Catalog::holes) whose files nobody has named so far.
@@ -35,7 +35,7 @@ struct Verification<'a> {
 pub(super) fn check(
     timeline: &Timeline,
     identities: &Identities,
-    machine: Machine<'_>,
+    machine: ReplayMachine<'_>,
 ) -> Result<Verified, Error> {
     let Timeline { target, catalog, .. } = timeline;
     let mut verification = Verification {

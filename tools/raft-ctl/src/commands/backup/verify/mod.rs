@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::Archive;
 use super::ls::{self, PeriodObject};
-use super::machine::Machine;
+use super::machine::ReplayMachine;
 use crate::archive::ADD_KEYS;
 use crate::cli::VerifyArchiveArgs;
 use crate::error::CliError;
@@ -49,7 +49,7 @@ pub(super) fn run(args: &VerifyArchiveArgs, out: &mut Output) -> Result<Exit, Cl
     // The newest comes first, since its last good base makes up for all bad files before it.
     let mut good_base = None;
     for (age, timeline) in timelines.iter().rev().enumerate() {
-        let machine = Machine::start(args.machine.program.as_deref(), &identities)?;
+        let machine = ReplayMachine::start(args.machine.program.as_deref(), &identities)?;
         let mut result = files::check(timeline, &identities, machine)?;
         result.findings.retain(|finding| age == 0 || finding.kind != Flaw::Overdue);
         good_base =
