@@ -2,14 +2,13 @@
 
 use std::path::PathBuf;
 
-use bytes::BytesMut;
-
-use crate::model::{Hash128, SnapshotId};
+use crate::model::SnapshotId;
 use crate::storage::layout::Layout;
 use crate::storage::shared::Shared;
 use crate::storage::{Access, Disk, DiskFile, StorageError};
 
-use super::format::{CHUNK_PAYLOAD, Foot, SnapshotHead, put_chunk};
+use super::encoder::{Encoder, SourceState};
+use super::format::SnapshotHead;
 use super::read::{SnapshotFile, SnapshotReader};
 use super::{SnapshotFault, SnapshotSource};
 
@@ -28,11 +27,8 @@ pub(super) struct Build<D: Disk> {
     written: u64,
     /// Everything before this offset is durable.
     synced: u64,
-    hash: Hash128,
-    chunks: u64,
-    payload_bytes: u64,
-    /// Payload that doesn't fill a chunk yet, and chunks that aren't written yet.
-    payload: BytesMut,
+    encoder: Encoder,
+    /// Encoded bytes that aren't written yet.
     block: Vec<u8>,
 }
 
@@ -74,7 +70,8 @@ impl<D: Disk> Build<D> {
     ) -> Result<Build<D>, StorageError> {
         let path = shared.layout.snapshot(head.last);
         let unfinished = Layout::unfinished(&path);
-        let first = head.encode();
+        let mut first = Vec::new();
+        let encoder = Encoder::begin(&head, &mut first);
         let least = (first.len() as u64).saturating_add(source.least_bytes());
         shared.check_space(&shared.layout.snapshots, least)?;
         let room = StorageError::room("create", &unfinished, first.len() as u64);
@@ -87,10 +84,7 @@ impl<D: Disk> Build<D> {
             phase: BuildPhase::Writing(source),
             written: 0,
             synced: 0,
-            hash: Hash128::new(),
-            chunks: 0,
-            payload_bytes: 0,
-            payload: BytesMut::new(),
+            encoder,
             block: first,
         };
         let begun = build.write();
@@ -158,61 +152,44 @@ impl<D: Disk> Build<D> {
     /// Writes about `budget` bytes. `true`: everything is written and synced.
     fn write_on(&mut self, shared: &Shared<D>, budget: u64) -> Result<bool, StorageError> {
         shared.check_space(&shared.layout.snapshots, budget)?;
-        let begun = self.written;
-        let mut more = true;
-        while more && self.written + (self.block.len() as u64) < begun + budget.max(1) {
-            let BuildPhase::Writing(source) = &mut self.phase else { break };
-            let before = self.payload.len();
-            more = source.next(&mut self.payload, CHUNK_PAYLOAD);
-            let made = self.payload.len() - before;
-            self.payload_bytes += made as u64;
-            while self.payload.len() >= CHUNK_PAYLOAD {
-                self.put_chunk(CHUNK_PAYLOAD);
-            }
-            if made == 0 {
-                break;
-            }
-        }
-        if !more && !self.payload.is_empty() {
-            self.put_chunk(self.payload.len());
+        let mut state = SourceState::Ready;
+        while state == SourceState::Ready
+            && (self.block.len() as u64) < budget.max(1)
+            && let BuildPhase::Writing(source) = &mut self.phase
+        {
+            state = self.encoder.put_chunks(source.as_mut(), &mut self.block);
         }
         self.write()?;
-        if !more {
-            if let BuildPhase::Writing(source) = &self.phase
-                && let Some(failure) = source.failure()
-            {
-                return Err(StorageError::SourceFailed(failure.to_owned()));
-            }
-            if let BuildPhase::Writing(source) = &self.phase
-                && !source.is_sound()
-            {
-                return Err(StorageError::StateDamaged { last: self.head.last });
-            }
-            let (chunks, payload_bytes) = (self.chunks, self.payload_bytes);
-            let hash = std::mem::take(&mut self.hash).finish();
-            self.block.extend_from_slice(&Foot { chunks, payload_bytes, hash }.encode());
+        let has_ended = state == SourceState::Ended;
+        if has_ended {
+            self.check_source()?;
+            self.encoder.put_foot(&mut self.block);
             self.write()?;
         }
         let unsynced = self.written - self.synced;
-        if !more || unsynced >= SYNC_BYTES {
+        if has_ended || unsynced >= SYNC_BYTES {
             self.file.sync().map_err(StorageError::room("sync", &self.unfinished, unsynced))?;
             self.synced = self.written;
         }
-        Ok(!more)
+        Ok(has_ended)
     }
 
-    /// Turns the first `length` bytes of the waiting payload into a chunk.
-    fn put_chunk(&mut self, length: usize) {
-        let payload = self.payload.split_to(length);
-        put_chunk(&mut self.block, self.chunks, &payload);
-        self.chunks += 1;
+    /// Fails unless the source has delivered the whole, undamaged state.
+    fn check_source(&self) -> Result<(), StorageError> {
+        let BuildPhase::Writing(source) = &self.phase else { return Ok(()) };
+        if let Some(failure) = source.failure() {
+            return Err(StorageError::SourceFailed(failure.to_owned()));
+        }
+        if !source.is_sound() {
+            return Err(StorageError::StateDamaged { last: self.head.last });
+        }
+        Ok(())
     }
 
     fn write(&mut self) -> Result<(), StorageError> {
         let bytes = self.block.len() as u64;
         let room = StorageError::room("write", &self.unfinished, bytes);
         self.file.write_at(self.written, &self.block).map_err(room)?;
-        self.hash = std::mem::take(&mut self.hash).bytes(&self.block);
         self.written += bytes;
         self.block.clear();
         Ok(())

@@ -1,7 +1,8 @@
 //! Snapshots. Each contains the state up to one entry. The store's files are the same on every node.
 //!
 //! - `format`: the head, the chunks and the foot of the file;
-//! - `build`: writes a snapshot from a [`SnapshotSource`] in short steps and reads it back;
+//! - `encoder`: makes these from a [`SnapshotSource`];
+//! - `build`: writes a snapshot in short steps and reads it back;
 //! - `export`: writes one to any file;
 //! - `receipt`: receives a snapshot from a peer, chunk by chunk;
 //! - `read`: reads a file forward into a [`SnapshotSink`];
@@ -12,6 +13,7 @@
 
 mod aside;
 mod build;
+mod encoder;
 mod examine;
 mod export;
 mod format;
