@@ -81,4 +81,16 @@ impl BlockHead {
     pub(super) fn last_index(&self) -> Index {
         self.before.index + u64::from(self.count)
     }
+
+    /// The entries that are lost if this block doesn't fit a log that ends at `log_end`.
+    pub(super) fn lost_entries(&self, log_end: Index) -> (Index, Option<Index>) {
+        match self.count {
+            0 => (log_end.next(), None),
+            _ => (self.before.index.next(), Some(self.last_index())),
+        }
+    }
+
+    pub(super) fn describe_missing_predecessor(&self) -> String {
+        format!("the block builds on {}, which the log doesn't hold", self.before)
+    }
 }

@@ -69,6 +69,17 @@ pub(super) struct BlockPlace {
     pub(super) extents: Vec<Extent>,
 }
 
+impl BlockPlace {
+    /// A node stores a term in its hard state before it writes entries of that term.
+    pub(super) fn check_term(&self, stored: Term) -> Result<(), String> {
+        let found = self.last.term;
+        if found > stored {
+            return Err(format!("the block reaches term {found}, above the hard state's {stored}"));
+        }
+        Ok(())
+    }
+}
+
 /// The places of all entries and segments. The default is an empty log that begins at the origin.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogMap {
@@ -140,7 +151,9 @@ impl LogMap {
     /// hold the entry that the block follows.
     pub(super) fn add_block(&mut self, block: &BlockPlace) -> bool {
         let before = block.head.before;
-        if before.index < self.base.index && self.begins_anywhere() {
+        if before.index < self.base.index
+            && self.segments.front().is_some_and(|first| first.head.continues_log())
+        {
             self.rebase(before);
         }
         if !self.holds(before) {
@@ -160,14 +173,6 @@ impl LogMap {
         segment.end = block.head.end();
         segment.lowest_before = segment.lowest_before.min(before.index);
         true
-    }
-
-    /// Whether earlier segments were removed. The first remaining one may then contain blocks that
-    /// follow an entry before its head's.
-    fn begins_anywhere(&self) -> bool {
-        self.segments
-            .front()
-            .is_some_and(|segment| !segment.head.reset && segment.head.before != LogId::ORIGIN)
     }
 
     /// Empties the log, which now begins after `base`. The segments stay.

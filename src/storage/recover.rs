@@ -11,7 +11,7 @@ use super::hard_state::Record;
 use super::layout::Layout;
 use super::listing::{Listing, SegmentFile};
 use super::log_map::LogMap;
-use super::scan::{BlockFound, Fault, Meanwhile, NOTHING, SegmentScan, Window, scan, search_rest};
+use super::scan::{BlockFound, Meanwhile, NOTHING, SegmentScan, Window, scan, search_rest};
 use super::segment::SegmentHead;
 use super::{Access, Corruption, Disk, StorageError, TornTail, outline};
 
@@ -268,11 +268,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
             let block_head = block.place.head;
             if let Err(what) = self.add(block) {
                 self.found.segments.push(read);
-                let entries = match block_head.count {
-                    0 => (self.found.map.last().index + 1, None),
-                    _ => (block_head.before.index + 1, Some(block_head.last_index())),
-                };
-                let entries = Some(entries);
+                let entries = Some(block_head.lost_entries(self.found.map.last().index));
                 return Err(self.damage(&segment.name, block_head.offset, what, entries));
             }
             read.end = block_head.end();
@@ -284,13 +280,9 @@ impl<'a, D: Disk> LogReader<'a, D> {
     fn add(&mut self, block: BlockFound) -> Result<(), String> {
         let before = block.place.head.before;
         let last = self.found.map.last();
-        let term = self.record.hard_state.term;
-        if block.term() > term {
-            let found = block.term();
-            return Err(format!("the block reaches term {found}, above the hard state's {term}"));
-        }
+        block.place.check_term(self.record.hard_state.term)?;
         if !self.found.map.add_block(&block.place) {
-            return Err(format!("the block builds on {before}, which the log doesn't hold"));
+            return Err(block.place.head.describe_missing_predecessor());
         }
         if block.last_time.is_some() || last != before {
             self.found.last_time = block.last_time;
@@ -313,30 +305,14 @@ impl<'a, D: Disk> LogReader<'a, D> {
         file_bytes: u64,
         scan: &SegmentScan,
     ) -> Result<(), Corruption> {
-        let at = head.aligned(scan.end);
-        let floor = self.record.floor;
-        let below_floor = floor.ordinal == head.ordinal && floor.offset > at;
-        let certain = matches!(scan.fault, Fault::Entries { certain: true, .. });
-        if file_bytes < head.file_bytes {
-            let what = format!("the file was {} bytes long and has been cut", head.file_bytes);
+        if let Err(what) = head.check_length(file_bytes) {
             let entries = Some((self.found.map.last().index + 1, None));
             return Err(self.damage(&segment.name, file_bytes, what, entries));
         }
-        if below_floor || scan.watermark > at || certain {
+        if scan.is_end_lost(head, self.record.floor) {
             return Err(self.damage_at_end(segment, head, scan, None));
         }
-        if scan.written_to > scan.end {
-            let entries = match scan.fault {
-                Fault::Entries { entries, .. } => entries,
-                Fault::NoHead => None,
-            };
-            self.found.torn = Some(TornTail {
-                segment: segment.name.clone(),
-                offset: scan.end,
-                bytes: scan.written_to - scan.end,
-                entries,
-            });
-        }
+        self.found.torn = scan.torn_tail(&segment.name);
         Ok(())
     }
 
@@ -350,15 +326,11 @@ impl<'a, D: Disk> LogReader<'a, D> {
         last: Option<Index>,
     ) -> Corruption {
         let first = self.found.map.last().index + 1;
-        let (offset, mut what, block_last) = match &scan.fault {
-            Fault::NoHead => (head.aligned(scan.end), "a block is missing here".to_owned(), None),
-            Fault::Entries { entries, offset, what, .. } => {
-                (*offset, what.clone(), entries.map(|(_, last)| last))
-            }
-        };
+        let (offset, mut what) = scan.describe_fault(head);
         if scan.watermark > head.aligned(scan.end) {
             what.push_str(&format!("; durable up to {:#x}", scan.watermark));
         }
+        let block_last = scan.faulty_entries().map(|(_, last)| last);
         let last = scan.resumes.map(|next| next.before.index).or(last).or(block_last);
         let last = last.filter(|last| *last >= first);
         self.damage(&segment.name, offset, what, Some((first, last)))

@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use crate::model::{
     Batch, BootstrapEntry, ByteReader, Configuration, ENTRY_FORMAT, EntryError, EntryKind,
-    EntryRef, Index, LogTime, MAX_ENTRY_BYTES, PermissionEntries, Term, TermRun,
+    EntryRef, Index, LogTime, MAX_ENTRY_BYTES, PermissionEntries, TermRun,
 };
 
 use super::block::{BLOCK_HEAD_BYTES, BlockHead};
 use super::hard_state::Floor;
 use super::log_map::{BlockPlace, ExtentCutter};
 use super::segment::{FIRST_BLOCK, SegmentHead};
-use super::{DiskFile, StorageError};
+use super::{DiskFile, StorageError, TornTail};
 
 /// How many bytes are read at once.
 const READ_BYTES: usize = 1 << 20;
@@ -57,6 +57,32 @@ impl SegmentScan {
         let below_floor = floor.ordinal == head.ordinal && floor.offset > at;
         let certain = matches!(self.fault, Fault::Entries { certain: true, .. });
         below_floor || self.watermark > at || certain
+    }
+
+    /// What an interrupted write has left after the last whole block, if anything.
+    pub(super) fn torn_tail(&self, segment: &str) -> Option<TornTail> {
+        (self.written_to > self.end).then(|| TornTail {
+            segment: segment.to_owned(),
+            offset: self.end,
+            bytes: self.written_to - self.end,
+            entries: self.faulty_entries(),
+        })
+    }
+
+    /// The first and last entry of the block with the fault, if its head tells.
+    pub(super) fn faulty_entries(&self) -> Option<(Index, Index)> {
+        match self.fault {
+            Fault::Entries { entries, .. } => entries,
+            Fault::NoHead => None,
+        }
+    }
+
+    /// The offset of the fault, and what is wrong there.
+    pub(super) fn describe_fault(&self, head: &SegmentHead) -> (u64, String) {
+        match &self.fault {
+            Fault::NoHead => (head.aligned(self.end), "a block is missing here".to_owned()),
+            Fault::Entries { offset, what, .. } => (*offset, what.clone()),
+        }
     }
 }
 
@@ -282,10 +308,6 @@ impl BlockFound {
         self.last_time = Some(entry.time());
         self.place.last = id;
         Ok(())
-    }
-
-    pub(super) fn term(&self) -> Term {
-        self.place.last.term
     }
 }
 

@@ -75,6 +75,20 @@ impl SegmentHead {
         segment_name(self.ordinal, self.before.index + 1)
     }
 
+    /// Whether the log had begun in earlier segments. If those were removed, blocks from here on may
+    /// replace entries that they had.
+    pub(super) fn continues_log(&self) -> bool {
+        !self.reset && self.before != LogId::ORIGIN
+    }
+
+    /// Checks the length of the log's last file. A start shortens the others.
+    pub(super) fn check_length(&self, found_bytes: u64) -> Result<(), String> {
+        if found_bytes < self.file_bytes {
+            return Err(format!("the file was {} bytes long and has been cut", self.file_bytes));
+        }
+        Ok(())
+    }
+
     /// The first offset from `offset` on at which a block may begin.
     pub(super) fn aligned(&self, offset: u64) -> u64 {
         offset.next_multiple_of(u64::from(self.alignment))

@@ -113,7 +113,7 @@ impl<D: Disk> Look<'_, D> {
         let mut parts = VecDeque::new();
         for scan in &mut scans {
             for block in scan.blocks.drain(..) {
-                if block.term() > self.record.hard_state.term {
+                if block.place.check_term(self.record.hard_state.term).is_err() {
                     return Ok(Err(NotRepairable));
                 }
                 parts.push_back(SegmentPart::Block(block.place));
@@ -125,7 +125,7 @@ impl<D: Disk> Look<'_, D> {
         if let Some(id) = self.reaches {
             cut_after(&mut parts, id, map);
         }
-        let is_short = window.length() < self.head.file_bytes;
+        let is_short = self.head.check_length(window.length()).is_err();
         let floor = self.record.floor;
         let is_end_lost = |scan: &SegmentScan| is_short || scan.is_end_lost(&self.head, floor);
         let end_is_lost = self.is_last && scans.last().is_some_and(is_end_lost);

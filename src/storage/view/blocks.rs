@@ -11,7 +11,7 @@ use crate::storage::listing::SegmentFile;
 use crate::storage::log_map::BlockPlace;
 use crate::storage::scan::{Fault, SegmentScan, Window, read_block, search_rest};
 use crate::storage::segment::SegmentHead;
-use crate::storage::{Disk, SegmentSummary, StorageError, TornTail};
+use crate::storage::{Disk, SegmentSummary, StorageError};
 
 /// What is known about the end of a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -116,16 +116,15 @@ impl<D: Disk> BlockReader<'_, D> {
 
     fn add(&mut self, block: &BlockPlace) {
         let head = block.head;
-        if head.before.index < self.view.base().index && self.view.begins_anywhere() {
+        if head.before.index < self.view.base().index
+            && self.view.segments.first().is_some_and(|first| first.head.continues_log())
+        {
             self.view.runs = Runs::after(head.before);
         }
         self.summary().end = head.end();
         self.summary().blocks += 1;
         if let Err(what) = self.check_fit(block) {
-            let entries = match head.count {
-                0 => (self.view.runs.last.next(), None),
-                _ => (head.before.index.next(), Some(head.last_index())),
-            };
+            let entries = head.lost_entries(self.view.runs.last);
             return self.add_damage(head.offset, what, entries);
         }
         self.view.follows_damage = false;
@@ -145,8 +144,7 @@ impl<D: Disk> BlockReader<'_, D> {
 
     /// Checks that a node can have written this block after the ones before it.
     fn check_fit(&mut self, block: &BlockPlace) -> Result<(), String> {
-        let found = block.last.term;
-        if found > self.hard_state_term() {
+        if block.last.term > self.hard_state_term() {
             // A running node may have stored a later term meanwhile.
             let view = &mut *self.view;
             let present = hard_state::read(&view.disk, &view.layout, view.access);
@@ -154,10 +152,7 @@ impl<D: Disk> BlockReader<'_, D> {
                 record.hard_state = present.record.hard_state;
             }
         }
-        let term = self.hard_state_term();
-        if found > term {
-            return Err(format!("the block reaches term {found}, above the hard state's {term}"));
-        }
+        block.check_term(self.hard_state_term())?;
         let (before, runs) = (block.head.before, &self.view.runs);
         let fits = match runs.term_at(before.index) {
             _ if before.index < runs.base.index => false,
@@ -168,7 +163,7 @@ impl<D: Disk> BlockReader<'_, D> {
         };
         match fits {
             true => Ok(()),
-            false => Err(format!("the block builds on {before}, which the log doesn't hold")),
+            false => Err(block.head.describe_missing_predecessor()),
         }
     }
 
@@ -227,18 +222,12 @@ impl<D: Disk> BlockReader<'_, D> {
             return;
         }
         // A start shortens all segments but the last, and a single one may be any of them.
-        let is_cut = self.view.record.is_some() && self.window.length() < self.head.file_bytes;
-        if is_cut {
-            let what = format!("the file was {} bytes long and has been cut", self.head.file_bytes);
+        if self.view.record.is_some()
+            && let Err(what) = self.head.check_length(self.window.length())
+        {
             self.add_damage(self.window.length(), what, (self.view.runs.last.next(), None));
-        } else if scan.written_to > scan.end {
-            let entries = match scan.fault {
-                Fault::Entries { entries, .. } => entries,
-                Fault::NoHead => None,
-            };
-            let segment = self.summary().name.clone();
-            let bytes = scan.written_to - scan.end;
-            self.view.torn = Some(TornTail { segment, offset: scan.end, bytes, entries });
+        } else if let Some(torn) = scan.torn_tail(&self.summary().name) {
+            self.view.torn = Some(torn);
         }
     }
 

@@ -7,7 +7,7 @@ use super::blocks::{BlockReader, Ending};
 use super::runs::Run;
 use crate::model::{ENTRY_HEADER_BYTES, EntryRef, Index};
 use crate::storage::block::{BLOCK_HEAD_BYTES, BlockHead};
-use crate::storage::scan::{Fault, SegmentScan};
+use crate::storage::scan::SegmentScan;
 use crate::storage::{Disk, StorageError};
 
 /// The search in a damaged part ends after so many wrong checksums, each of which may cover megabytes.
@@ -61,12 +61,9 @@ impl<D: Disk> BlockReader<'_, D> {
     }
 
     fn report(&mut self, scan: &SegmentScan, last: Option<Index>) {
-        let (offset, what) = match &scan.fault {
-            Fault::NoHead => (self.head.aligned(scan.end), "a block is missing here"),
-            Fault::Entries { offset, what, .. } => (*offset, what.as_str()),
-        };
+        let (offset, what) = scan.describe_fault(&self.head);
         let first = self.view.runs.last.next();
-        self.add_damage(offset, what.to_owned(), (first, last.filter(|last| *last >= first)));
+        self.add_damage(offset, what, (first, last.filter(|last| *last >= first)));
     }
 
     /// The first good head of a block after the start of `within`.

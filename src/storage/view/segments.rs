@@ -155,13 +155,6 @@ impl<D: Disk> LogView<D> {
         self.segments.push(Segment { summary, head, pinned });
     }
 
-    /// Whether earlier segments were removed. Later blocks may then replace entries that those had.
-    pub(super) fn begins_anywhere(&self) -> bool {
-        self.segments
-            .first()
-            .is_some_and(|first| !first.head.reset && first.head.before != LogId::ORIGIN)
-    }
-
     fn add_missing(&mut self, ordinals: Range<u64>, until: Option<LogId>) {
         self.note_lost_blocks(until);
         let first = self.runs.last.next();
