@@ -1,4 +1,6 @@
-//! The messages of etcd's KV service. A `oneof` is written as its fields, which is the same on the wire.
+//! The messages of etcd's API that the gate shares with the node or with `raft-ctl import`.
+//!
+//! A `oneof` is written as its fields, which is the same on the wire.
 
 use bytes::Bytes;
 
@@ -23,7 +25,7 @@ macro_rules! messages {
 /// Passes these messages to a macro such as `messages`. The gate adds their form in JSON.
 #[doc(hidden)]
 #[macro_export]
-macro_rules! kv_messages {
+macro_rules! shared_messages {
     ($declare:ident) => {
         $declare! {
             ResponseHeader {
@@ -139,11 +141,76 @@ macro_rules! kv_messages {
             CompactionRequest {
                 1 revision: i64 [int64],
             }
+
+            /// A request without fields.
+            Empty {}
+
+            /// One of its fields is there.
+            WatchRequest {
+                1 create_request: Option<WatchCreateRequest> [message, optional],
+                2 cancel_request: Option<WatchCancelRequest> [message, optional],
+                3 progress_request: Option<Empty> [message, optional],
+            }
+
+            WatchCreateRequest {
+                1 key: Bytes [bytes = "bytes"],
+                2 range_end: Bytes [bytes = "bytes"],
+                3 start_revision: i64 [int64],
+                4 progress_notify: bool [bool],
+                5 filters: Vec<i32> [enumeration = "Filter", repeated],
+                6 prev_kv: bool [bool],
+                7 watch_id: i64 [int64],
+                /// Whether the server may split a large response.
+                8 fragment: bool [bool],
+            }
+
+            WatchCancelRequest {
+                1 watch_id: i64 [int64],
+            }
+
+            WatchResponse {
+                1 header: Option<ResponseHeader> [message, optional],
+                2 watch_id: i64 [int64],
+                3 created: bool [bool],
+                4 canceled: bool [bool],
+                /// Set if the watch was cancelled because revisions that it needs are compacted.
+                5 compact_revision: i64 [int64],
+                6 cancel_reason: String [string],
+                /// Whether the next response continues this one.
+                7 fragment: bool [bool],
+                11 events: Vec<Event> [message, repeated],
+            }
+
+            /// To keep a lease alive, to revoke it, or to ask for its time to live.
+            LeaseRequest {
+                1 id: i64 [int64],
+                2 keys: bool [bool],
+            }
+
+            LeaseTimeToLiveResponse {
+                1 header: Option<ResponseHeader> [message, optional],
+                2 id: i64 [int64],
+                /// In seconds; -1 if the lease has ended.
+                3 ttl: i64 [int64],
+                /// In seconds; 0 if the lease has ended.
+                4 granted_ttl: i64 [int64],
+                5 keys: Vec<Bytes> [bytes = "bytes", repeated],
+            }
+
+            AuthenticateRequest {
+                1 name: String [string],
+                2 password: String [string],
+            }
+
+            AuthenticateResponse {
+                1 header: Option<ResponseHeader> [message, optional],
+                2 token: String [string],
+            }
         }
     };
 }
 
-kv_messages!(messages);
+shared_messages!(messages);
 
 /// Declares enumerations of protobuf.
 #[doc(hidden)]
@@ -161,6 +228,7 @@ macro_rules! enumerations {
 
 enumerations! {
     EventType { Put = 0, Delete = 1, }
+    Filter { Noput = 0, Nodelete = 1, }
     SortOrder { None = 0, Ascend = 1, Descend = 2, }
     SortTarget { Key = 0, Version = 1, Create = 2, Mod = 3, Value = 4, }
     CompareResult { Equal = 0, Greater = 1, Less = 2, NotEqual = 3, }

@@ -1,4 +1,4 @@
-//! The messages of etcd's services beside KV, with the fields that are used here.
+//! The messages of etcd's API that only the gate needs, with the fields that are used here.
 
 use bytes::Bytes;
 pub(super) use raft_node::etcd::messages::*;
@@ -13,12 +13,9 @@ macro_rules! declare {
     };
 }
 
-raft_node::kv_messages!(json_fields);
+raft_node::shared_messages!(json_fields);
 
 declare! {
-    /// A request without fields.
-    Empty {}
-
     /// An answer without further fields.
     Headed {
         1 header: Option<ResponseHeader> [message, optional],
@@ -30,48 +27,9 @@ declare! {
         4 version: String [string],
     }
 
-    /// One of its fields is there.
-    WatchRequest {
-        1 create_request: Option<WatchCreateRequest> [message, optional],
-        2 cancel_request: Option<WatchCancelRequest> [message, optional],
-        3 progress_request: Option<Empty> [message, optional],
-    }
-
-    WatchCreateRequest {
-        1 key: Bytes [bytes = "bytes"],
-        2 range_end: Bytes [bytes = "bytes"],
-        3 start_revision: i64 [int64],
-        4 progress_notify: bool [bool],
-        5 filters: Vec<i32> [enumeration = "Filter", repeated],
-        6 prev_kv: bool [bool],
-        7 watch_id: i64 [int64],
-        8 fragment: bool [bool],
-    }
-
-    WatchCancelRequest {
-        1 watch_id: i64 [int64],
-    }
-
-    WatchResponse {
-        1 header: Option<ResponseHeader> [message, optional],
-        2 watch_id: i64 [int64],
-        3 created: bool [bool],
-        4 canceled: bool [bool],
-        5 compact_revision: i64 [int64],
-        6 cancel_reason: String [string],
-        7 fragment: bool [bool],
-        11 events: Vec<Event> [message, repeated],
-    }
-
     LeaseGrantRequest {
         1 ttl: i64 [int64],
         2 id: i64 [int64],
-    }
-
-    /// To keep a lease alive, to revoke it, or to ask for its time to live.
-    LeaseRequest {
-        1 id: i64 [int64],
-        2 keys: bool [bool],
     }
 
     /// The answer to a grant or a keepalive.
@@ -81,27 +39,9 @@ declare! {
         3 ttl: i64 [int64],
     }
 
-    LeaseTimeToLiveResponse {
-        1 header: Option<ResponseHeader> [message, optional],
-        2 id: i64 [int64],
-        3 ttl: i64 [int64],
-        4 granted_ttl: i64 [int64],
-        5 keys: Vec<Bytes> [bytes = "bytes", repeated],
-    }
-
     LeaseLeasesResponse {
         1 header: Option<ResponseHeader> [message, optional],
         2 leases: Vec<LeaseRequest> [message, repeated],
-    }
-
-    AuthenticateRequest {
-        1 name: String [string],
-        2 password: String [string],
-    }
-
-    AuthenticateResponse {
-        1 header: Option<ResponseHeader> [message, optional],
-        2 token: String [string],
     }
 
     Member {
@@ -199,7 +139,6 @@ declare! {
 }
 
 raft_node::enumerations! {
-    Filter { Noput = 0, Nodelete = 1, }
     AlarmAction { Get = 0, Activate = 1, Deactivate = 2, }
     AlarmType { None = 0, Nospace = 1, Corrupt = 2, }
 }

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use http::Request;
 use prost::Message;
+use raft_node::etcd::messages::{AuthenticateRequest, AuthenticateResponse};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::runtime::{self, Runtime};
 use tokio_rustls::TlsConnector;
 
 use super::grpc::{CallError, MAX_MESSAGE_BYTES, Stream, block_on_for, transient};
-use super::messages::{AuthenticateRequest, AuthenticateResponse};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::import::remote::Remote;
@@ -145,7 +145,7 @@ impl EtcdClient {
         if let Some(name) = self.remote.user.clone() {
             let password = self.remote.password.clone().unwrap_or_default();
             match self.call("Auth/Authenticate", &AuthenticateRequest { name, password }) {
-                Ok(AuthenticateResponse { token }) => self.token = Some(token),
+                Ok(AuthenticateResponse { token, .. }) => self.token = Some(token),
                 Err(CallError::Refused(why)) if why.contains("authentication is not enabled") => {}
                 Err(error) => return Err(error),
             }

@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use raft_node::client::{Client, Failure};
+use raft_node::etcd::messages::{LeaseRequest, LeaseTimeToLiveResponse};
 use raft_node::etcd::session_name;
 
 use super::client::EtcdClient;
 use super::grpc::CallError;
-use super::messages::{LeaseRequest, LeaseTimeToLiveResponse};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::explain;
@@ -177,8 +177,9 @@ impl Leases {
 
 /// Asks etcd about a lease.
 fn fetch(id: i64, etcd: &mut EtcdClient) -> Result<LeaseState, CallError> {
-    let LeaseTimeToLiveResponse { ttl, granted_ttl } =
-        etcd.with_retries(|etcd| etcd.call("Lease/LeaseTimeToLive", &LeaseRequest { id }))?;
+    let LeaseTimeToLiveResponse { ttl, granted_ttl, .. } = etcd.with_retries(|etcd| {
+        etcd.call("Lease/LeaseTimeToLive", &LeaseRequest { id, keys: false })
+    })?;
     // Only `granted_ttl` shows the end: `ttl` is also negative while etcd is late in revoking a lease.
     if granted_ttl <= 0 {
         return Ok(LeaseState::Ended);

@@ -8,7 +8,6 @@
 mod client;
 mod grpc;
 mod leases;
-mod messages;
 mod pages;
 mod watch;
 
@@ -17,12 +16,12 @@ use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 
 use bytes::Bytes;
 use prost::Message;
+use raft_node::etcd::messages::{KeyValue, RangeRequest, RangeResponse};
 use raft_node::kv::KeyRange;
 
 use self::client::EtcdClient;
 use self::grpc::CallError;
 use self::leases::{Leases, ReleaseWith};
-use self::messages::{KeyValue, RangeRequest, RangeResponse};
 use self::pages::Pages;
 use super::remote::Remote;
 use super::rereadable::spool_failed;

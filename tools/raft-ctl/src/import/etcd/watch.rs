@@ -11,10 +11,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raft_node::etcd::messages::{
+    Empty, EventType, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use raft_node::kv::KeyRange;
 
 use super::grpc::{CallError, Stream};
-use super::messages::{Empty, EventType, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::{Etcd, newest_revision, pages};
 use crate::codes::Code;
 use crate::context::Context;
@@ -154,10 +156,11 @@ impl Watch<'_> {
             start_revision: self.etcd.revision.saturating_add(1),
             // etcd may then split a response that would be too large.
             fragment: true,
+            ..Default::default()
         };
         let stream = self.etcd.client.open("Watch/Watch")?;
         let stream = self.stream.insert(stream);
-        stream.send(&WatchRequest { create_request: Some(create), progress_request: None })
+        stream.send(&WatchRequest { create_request: Some(create), ..Default::default() })
     }
 
     /// Asks for a progress report if etcd has revisions that the watch hasn't shown.
@@ -167,7 +170,7 @@ impl Watch<'_> {
         let is_settling = self.progress.is_some_and(|report| report.revision > self.etcd.revision);
         match &mut self.stream {
             Some(stream) if is_behind && !is_settling => stream
-                .send(&WatchRequest { create_request: None, progress_request: Some(Empty {}) }),
+                .send(&WatchRequest { progress_request: Some(Empty {}), ..Default::default() }),
             _ => Ok(()),
         }
     }

@@ -35,8 +35,8 @@ use self::reader::Reader;
 use self::requests::RequestTask;
 use super::api::{Call, Messages, Protocol, User};
 use super::messages::WatchRequest;
-pub use super::messages::{Filter, WatchCreateRequest, WatchResponse};
 pub use super::quota::{Permit, Quota};
+pub use raft_node::etcd::messages::{Filter, WatchCreateRequest, WatchResponse};
 
 /// The most watches of a gate.
 const MAX_WATCHES: usize = 250_000;
