@@ -47,8 +47,7 @@ impl Bases {
             return audit::refresh(archiver).map(|()| CHECK_INTERVAL);
         }
         if self.is_due(&state, archiver.settings.base_interval) {
-            let stored = store(archiver).and_then(|base| confirm(archiver, base));
-            self.base_bytes = stored.inspect_err(|_| self.note_failure(archiver))?.bytes;
+            self.base_bytes = store(archiver).inspect_err(|_| self.note_failure(archiver))?.bytes;
         }
         self.fails_since = None;
         archiver.lock().do_bases_fail = false;
@@ -105,14 +104,15 @@ pub(super) fn store(archiver: &Archiver) -> Result<SnapshotId, Error> {
     })?;
     archiver.update(&target, |state| state.bytes_since_base = 0);
     archiver.outside.tell(Event::Base { index, bytes: id.bytes });
+    confirm(archiver, id)?;
     Ok(id)
 }
 
 /// A base counts only once the target lists it, with all entries after it.
-fn confirm(archiver: &Archiver, base: SnapshotId) -> Result<SnapshotId, Error> {
+fn confirm(archiver: &Archiver, base: SnapshotId) -> Result<(), Error> {
     with_retries(&*archiver.outside, SHORT_BACKOFF, || audit::refresh(archiver))?;
     match archiver.state().good_base() {
-        Some(listed) if listed.last.index >= base.last.index => Ok(base),
+        Some(listed) if listed.last.index >= base.last.index => Ok(()),
         _ => Err(Error::NotYet("the target lacks the new base, or entries after it")),
     }
 }

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::mock::Fault::{CutAfter, IgnoreRange, LoseAnswer, ReadSlowly, Refuse, RefuseEarly};
+use super::mock::Fault::{
+    CutAfter, Discard, IgnoreRange, LoseAnswer, ReadSlowly, Refuse, RefuseEarly,
+};
 use super::mock::MockS3;
 use super::mock::Operation::{AbortUpload, BeginUpload, CompleteUpload, Get, List, Put, PutPart};
 use super::{TWO_PARTS_MEBIBYTES, put_mebibytes};
@@ -50,6 +52,22 @@ fn answers_may_have_the_namespace_of_google_or_none() {
         mock.set_namespace(namespace);
         assert_first_base_succeeds(&mock, &cluster);
     }
+}
+
+#[test]
+fn backup_base_fails_if_the_target_loses_the_base() {
+    let (mock, cluster) = small_archive();
+    cluster.client().put_until_done("after the first base", "value");
+    mock.script(|request| {
+        (request.operation == Put && request.path.contains("bases/")).then_some(Discard)
+    });
+    let ran = mock.archive().run(&cluster, "base");
+    assert_contains(&ran.errors, &["the target lacks the new base"]);
+    assert!(!ran.out.contains(STORED), "{}", ran.out);
+    ran.expect(4);
+
+    mock.script(|_| None);
+    assert_contains(&mock.archive().run(&cluster, "base").expect(0), &[STORED]);
 }
 
 #[test]

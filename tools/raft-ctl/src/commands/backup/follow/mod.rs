@@ -8,7 +8,7 @@ mod reports;
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use raft_node::archive::archiver::{Archiver, Event, Settings};
@@ -89,16 +89,22 @@ pub(super) fn store_base(
     Leader::find(context)?;
     let running = Running::start(args, ONE_BASE, context)?;
     running.spawn(|archiver| Err(archiver.store_entries()));
-    running.spawn(Archiver::store_base);
-    loop {
+    let storing = running.spawn(Archiver::store_base);
+    let printer = Printer(&ONE_BASE);
+    let base = loop {
         match running.next_event()? {
             Event::Following { .. } => {}
-            base @ Event::Base { .. } => {
-                return Printer(&ONE_BASE).print(base, out).map(|()| Exit::Done);
-            }
-            other => Printer(&ONE_BASE).print(other, out)?,
+            base @ Event::Base { .. } => break base,
+            other => printer.print(other, out)?,
         }
+    };
+    // After that event, the task still checks that the target lists the base.
+    storing.join().expect("a task doesn't panic");
+    for event in running.receiver.try_iter() {
+        printer.print(event?, out)?;
     }
+    printer.print(base, out)?;
+    Ok(Exit::Done)
 }
 
 fn warn_of_retention(args: &FollowArgs) {
@@ -136,10 +142,18 @@ impl Running {
         Ok(Running { archiver, sender, receiver })
     }
 
-    fn spawn(&self, task: impl FnOnce(&Archiver) -> Result<(), Error> + Send + 'static) {
+    fn spawn(
+        &self,
+        task: impl FnOnce(&Archiver) -> Result<(), Error> + Send + 'static,
+    ) -> JoinHandle<()> {
         let archiver = Arc::clone(&self.archiver);
         let sender = self.sender.clone();
-        thread::spawn(move || task(&archiver).or_else(|error| sender.send(Err(error))));
+        thread::spawn(move || {
+            if let Err(error) = task(&archiver) {
+                // Without a receiver, the command is ending anyway.
+                let _ = sender.send(Err(error));
+            }
+        })
     }
 
     fn next_event(&self) -> Result<Event, Error> {
