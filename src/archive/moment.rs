@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 use std::fmt;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::model::{Index, LogTime};
 
@@ -29,7 +29,7 @@ pub enum Point {
 impl WallTime {
     /// Rounded up, so that no entry seems older than it is.
     pub fn now() -> WallTime {
-        WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64 + 1)
+        WallTime(WallTime::from(SystemTime::now()).0 + 1)
     }
 
     pub const fn of_nanos(nanoseconds: u64) -> WallTime {
@@ -43,6 +43,13 @@ impl WallTime {
     /// Zero if that time is later.
     pub const fn since(self, earlier: WallTime) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
+/// Rounds down. A time before 1970 becomes 0.
+impl From<SystemTime> for WallTime {
+    fn from(time: SystemTime) -> WallTime {
+        WallTime(saturating_ms(time.duration_since(UNIX_EPOCH).unwrap_or_default()))
     }
 }
 

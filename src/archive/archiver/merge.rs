@@ -108,6 +108,7 @@ impl Merger {
         mut unread: &[Name],
     ) -> Result<(), Error> {
         let mut originals: Vec<(Name, Bytes)> = Vec::new();
+        let mut bytes = 0;
         while !unread.is_empty() {
             let names = take_for_one_round(&mut unread);
             for (name, content) in
@@ -119,11 +120,12 @@ impl Merger {
                     self.unfit.insert(name.path());
                     continue;
                 }
-                let bytes: usize = originals.iter().map(|(_, content)| content.len()).sum();
                 let follows = originals.iter().any(|(earlier, _)| earlier.last.index >= name.after);
                 if !follows || bytes + content.len() > MERGED_BYTES {
                     replace(archiver, target, mem::take(&mut originals))?;
+                    bytes = 0;
                 }
+                bytes += content.len();
                 originals.push((*name, content));
             }
         }

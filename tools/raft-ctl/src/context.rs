@@ -92,6 +92,16 @@ impl Context {
         }
     }
 
+    /// Options for asking only these nodes, and each thing only once.
+    pub(crate) fn direct_options(&self, endpoints: Vec<Endpoint>, timeout: Duration) -> Options {
+        Options { endpoints, timeout, fixed: true, patient: false, ..self.options() }
+    }
+
+    /// A client of one node, with [`Context::direct_options`].
+    pub(crate) fn direct_client(&self, endpoint: &Endpoint, timeout: Duration) -> Client {
+        Client::with(self.direct_options(vec![endpoint.clone()], timeout).with(&self.access))
+    }
+
     /// All that a new connection needs: the options and the credentials.
     pub(crate) fn setup(&self) -> Setup {
         self.options().with(&self.access)

@@ -21,6 +21,7 @@ mod kept;
 mod log_time;
 mod notices;
 mod output;
+mod parallel;
 mod progress;
 mod signals;
 mod text;

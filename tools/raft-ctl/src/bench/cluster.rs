@@ -6,7 +6,7 @@ use raft_node::client::{Access, Client, Endpoint, Options, ask_each, survey_with
 use raft_node::model::{Index, LogTime, NodeId, Term};
 use raft_node::wire::{Consistency, NodeQuestion};
 
-use super::observer::{Node, Observer, asking, client_of};
+use super::observer::{Node, Observer, SURVEY_TIME};
 use super::plan::{PREFIX, Plan, Route};
 use crate::context::Context;
 use crate::error::CliError;
@@ -101,7 +101,7 @@ impl Cluster {
     /// The leader's last entry, and the number of writes to its log.
     pub(super) fn written(&self, context: &Context) -> Option<Written> {
         let (term, leader) = self.observer.view().leader_endpoint()?;
-        let status = client_of(&leader, context).status().ok()?;
+        let status = context.direct_client(&leader, SURVEY_TIME).status().ok()?;
         (status.term == term).then_some(Written { term, last: status.last, writes: status.writes })
     }
 }
@@ -117,7 +117,7 @@ pub(super) fn read_log_time(
 }
 
 fn survey(endpoints: Vec<Endpoint>, context: &Context) -> Vec<Node> {
-    let answers = survey_with(&asking(endpoints, context), &context.access);
+    let answers = survey_with(&context.direct_options(endpoints, SURVEY_TIME), &context.access);
     answers.into_iter().map(|(endpoint, answer)| Node::new(endpoint, answer.ok())).collect()
 }
 
@@ -151,7 +151,8 @@ impl Setup {
 /// Older nodes don't tell their setup, and none tells a user without the privilege `monitor`.
 fn ask_setups(nodes: &[Node], context: &Context) -> BTreeMap<NodeId, Setup> {
     let up = nodes.iter().filter(|node| node.status.is_some());
-    let options = asking(up.map(|node| node.endpoint.clone()).collect(), context);
+    let options =
+        context.direct_options(up.map(|node| node.endpoint.clone()).collect(), SURVEY_TIME);
     let ask = |client: &mut Client| Setup::parse(&client.ask_node(&NodeQuestion::Clients).ok()?);
     let answers = ask_each(&options, &context.access, ask);
     answers.into_iter().filter_map(|(endpoint, setup)| endpoint.node.zip(setup)).collect()

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use raft_node::client::{Client, Endpoint, Options};
+use raft_node::client::Endpoint;
 use raft_node::model::{Index, NodeId, Term};
 use raft_node::wire::{StatusReply, StatusRole};
 use serde::Serialize;
@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::context::Context;
 
 /// How long nodes may take to report their status.
-const SURVEY_TIME: Duration = Duration::from_secs(1);
+pub(super) const SURVEY_TIME: Duration = Duration::from_secs(1);
 
 /// How often each node is asked.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -172,7 +172,8 @@ pub(super) struct Observer {
 
 impl Observer {
     pub(super) fn start(nodes: Vec<Node>, context: &Context) -> io::Result<Observer> {
-        let clients: Vec<_> = nodes.iter().map(|node| client_of(&node.endpoint, context)).collect();
+        let clients: Vec<_> =
+            nodes.iter().map(|node| context.direct_client(&node.endpoint, SURVEY_TIME)).collect();
         let mut view = View { nodes, ..View::default() };
         view.find_changes();
         let view = Arc::new(Mutex::new(view));
@@ -200,13 +201,4 @@ impl Observer {
     pub(super) fn view(&self) -> MutexGuard<'_, View> {
         self.view.lock().expect("an observer doesn't panic")
     }
-}
-
-/// Options for asking just these nodes, briefly and once.
-pub(super) fn asking(endpoints: Vec<Endpoint>, context: &Context) -> Options {
-    Options { endpoints, fixed: true, patient: false, timeout: SURVEY_TIME, ..context.options() }
-}
-
-pub(super) fn client_of(endpoint: &Endpoint, context: &Context) -> Client {
-    Client::with(asking(vec![endpoint.clone()], context).with(&context.access))
 }

@@ -15,6 +15,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::explain::{self, advice, one_reason};
 use crate::output;
+use crate::parallel::in_parallel;
 
 /// How long a node may take to answer without --timeout.
 const USUAL_TIME: Duration = Duration::from_secs(2);
@@ -100,7 +101,7 @@ impl Node {
     }
 
     pub(super) fn client(&self, context: &Context) -> Client {
-        client_of(&self.endpoint, context.timeout_or(USUAL_TIME), context)
+        context.direct_client(&self.endpoint, context.timeout_or(USUAL_TIME))
     }
 
     /// Why it counts as down.
@@ -312,27 +313,6 @@ impl Nodes {
             .details(self.nodes.iter().map(line))
             .hint(advice(self.nodes.iter().filter_map(|node| node.answer.as_ref().err()))))
     }
-}
-
-/// A client that asks only this node, and each thing only once.
-pub(super) fn client_of(endpoint: &Endpoint, timeout: Duration, context: &Context) -> Client {
-    let endpoints = vec![endpoint.clone()];
-    let options = Options { endpoints, timeout, fixed: true, patient: false, ..context.options() };
-    Client::with(options.with(&context.access))
-}
-
-/// Calls `ask` for all nodes at once. The results are in their order.
-pub(super) fn in_parallel<N: Send, T: Send>(
-    nodes: impl IntoIterator<Item = N>,
-    ask: impl Fn(N) -> T + Sync,
-) -> Vec<T> {
-    thread::scope(|scope| {
-        let threads: Vec<_> = nodes.into_iter().map(|node| scope.spawn(|| ask(node))).collect();
-        threads
-            .into_iter()
-            .map(|thread| thread.join().expect("a client's thread doesn't panic"))
-            .collect()
-    })
 }
 
 fn ask_endpoints(options: &Options, context: &Context) -> Vec<Node> {

@@ -29,12 +29,13 @@ pub(crate) fn styled(style: Style, text: impl fmt::Display) -> String {
 /// The text as it is printed: with its styles, and with escapes for all other control characters but
 /// new lines and tabs.
 pub(crate) fn printable(text: &str) -> String {
-    let between_own_styles: Vec<_> = text.split(&*OWN_STYLE_START).map(escaped).collect();
+    let between_own_styles: Vec<_> =
+        text.split(&*OWN_STYLE_START).map(printable_unstyled).collect();
     between_own_styles.join(STYLE_START)
 }
 
 /// Like [`printable`], for a text without styles.
-pub(super) fn escaped(text: &str) -> Cow<'_, str> {
+pub(super) fn printable_unstyled(text: &str) -> Cow<'_, str> {
     replace_harmful(text, |letter, to| to.extend(letter.escape_default()))
 }
 

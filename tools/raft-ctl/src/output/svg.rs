@@ -24,7 +24,7 @@ impl Svg {
              role=\"img\"><title>{}</title><style>{STYLE}{style}\
              @media(prefers-color-scheme:dark){{{DARK}{dark}}}</style>\n\
              <rect class=\"paper\" width=\"{width}\" height=\"{height}\"/>\n",
-            escaped(title)
+            xml_text(title)
         ));
         svg
     }
@@ -34,7 +34,7 @@ impl Svg {
     }
 
     pub(crate) fn text(&mut self, (x, y): (f64, f64), attributes: &str, text: &str) {
-        let text = escaped(text);
+        let text = xml_text(text);
         self.add(format_args!("<text x=\"{x:.1}\" y=\"{y:.1}\" {attributes}>{text}</text>\n"));
     }
 
@@ -52,6 +52,6 @@ impl Svg {
     }
 }
 
-fn escaped(text: &str) -> String {
+fn xml_text(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

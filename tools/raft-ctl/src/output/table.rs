@@ -83,7 +83,7 @@ pub(crate) fn node_cell(number: Option<u16>) -> String {
 
 /// Keeps a cell from breaking its row in two. It is escaped here, because that changes its width.
 fn one_line(cell: &str) -> String {
-    super::escape::escaped(&cell.replace(['\n', '\r', '\t'], " ")).into_owned()
+    super::escape::printable_unstyled(&cell.replace(['\n', '\r', '\t'], " ")).into_owned()
 }
 
 #[cfg(test)]

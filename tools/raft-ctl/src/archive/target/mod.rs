@@ -4,13 +4,13 @@ mod directory;
 mod s3;
 
 use std::sync::Arc;
-use std::thread;
 
 use raft_node::archive::{Storage, Target, Upload};
 
 use self::directory::Directory;
 use self::s3::S3;
 use crate::error::CliError;
+use crate::parallel::in_parallel;
 
 /// A TARGET that begins with one of these and a colon is a mistyped URL, not a directory.
 const SCHEMES: [&str; 9] = ["s3", "s3a", "gs", "gcs", "b2", "r2", "http", "https", "file"];
@@ -27,7 +27,9 @@ pub(crate) fn target_at(place: &str) -> Result<Target, CliError> {
             ));
         }
     };
-    Ok(Target::new(place, storage, on_threads))
+    Ok(Target::new(place, storage, |count, job| {
+        in_parallel(0..count, job);
+    }))
 }
 
 fn is_path(place: &str) -> bool {
@@ -38,14 +40,6 @@ fn is_path(place: &str) -> bool {
             .is_some_and(|rest| rest.starts_with(':') || rest.starts_with("//"))
     };
     !place.is_empty() && !place.contains("://") && !SCHEMES.into_iter().any(is_url)
-}
-
-fn on_threads(count: usize, job: &(dyn Fn(usize) + Sync)) {
-    thread::scope(|scope| {
-        for number in 0..count {
-            scope.spawn(move || job(number));
-        }
-    });
 }
 
 #[cfg(test)]

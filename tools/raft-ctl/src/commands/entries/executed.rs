@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::decoded::Write;
 use super::filter::Filter;
-use super::flush::{Flush, is_flush_mark};
+use super::flush::{Flush, effects_in_runs, is_flush_mark};
 use super::style::Style;
 use crate::commands::replies;
 use crate::output::{self, Blob};
@@ -58,32 +58,22 @@ pub(super) fn text(executed: &Executed<'_>, time: LogTime, style: Style<'_>) -> 
 /// The effects on the wanted keys, with the deletions of a flush as one part.
 pub(super) fn parts<'a>(executed: &Executed<'a>, filter: &Filter) -> Vec<Part<'a>> {
     let mut parts = Vec::new();
-    // The deletions since the last other effect. If a mark follows, they are those of a flush.
-    let mut deleted: Vec<&[u8]> = Vec::new();
-    let mut deletions_start = 0;
-    let mut previous_key: &[u8] = &[];
-    for (key, effect) in executed.effects() {
-        if is_flush_mark(key, effect) {
-            parts.truncate(deletions_start);
-            if !deleted.is_empty() || !filter.has_keys() {
-                add_flush(&mut parts, Flush::of(&deleted));
-            }
-        } else {
-            // A flush deletes in ascending order, so a step back shows that another command has ended.
-            if key <= previous_key {
-                deleted.clear();
-                deletions_start = parts.len();
-            }
-            let write = Write::of_effect((key, effect));
-            if write.map_or(!filter.has_keys(), |write| filter.admits_write(write)) {
-                parts.push(Part::Effect(key, effect));
-                deleted.push(key);
-            }
+    let mut run_keys: Vec<&[u8]> = Vec::new();
+    let mut run_start = 0;
+    for (key, effect, continues_run) in effects_in_runs(executed) {
+        if !continues_run {
+            run_keys.clear();
+            run_start = parts.len();
         }
-        previous_key = key;
-        if !matches!(effect, Effect::Delete | Effect::Expire) {
-            deleted.clear();
-            deletions_start = parts.len();
+        let write = Write::of_effect((key, effect));
+        if is_flush_mark(key, effect) {
+            parts.truncate(run_start);
+            if !run_keys.is_empty() || !filter.has_keys() {
+                add_flush(&mut parts, Flush::of(&run_keys));
+            }
+        } else if write.map_or(!filter.has_keys(), |write| filter.admits_write(write)) {
+            parts.push(Part::Effect(key, effect));
+            run_keys.push(key);
         }
     }
     parts

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
-use std::time::UNIX_EPOCH;
 
 use raft_node::kv::KeyRange;
 use raft_node::model::Index;
@@ -85,8 +84,7 @@ impl Filter {
             None => {}
         }
         if let Some(since) = args.since {
-            let start = since.duration_since(UNIX_EPOCH).unwrap_or_default();
-            earliest = earliest.max(WallTime(start.as_millis() as u64));
+            earliest = earliest.max(WallTime::from(since));
         }
         let keys = args.keys.iter().map(|key| KeyRange::key(key.as_bytes()));
         let prefixes = args.prefixes.iter().map(|prefix| KeyRange::prefix(prefix.as_bytes()));

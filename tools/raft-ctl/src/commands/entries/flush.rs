@@ -2,7 +2,7 @@
 //!
 //! A flush deletes keys in ascending order, a page at a time, and marks the end of each page.
 
-use raft_node::kv::Effect;
+use raft_node::kv::{Effect, Executed};
 use raft_node::redis::link::FLUSH_CHANNEL;
 
 use super::style::Style;
@@ -16,6 +16,21 @@ pub(super) struct Flush {
 
 pub(super) fn is_flush_mark(key: &[u8], effect: Effect<'_>) -> bool {
     matches!(effect, Effect::Publish(_)) && key == FLUSH_CHANNEL
+}
+
+/// The effects, each with its key and whether it continues a *run*: deletions in ascending order. A run
+/// that ends with a mark is a page of a flush. Any other effect is a run of its own.
+pub(super) fn effects_in_runs<'a>(
+    executed: &Executed<'a>,
+) -> impl Iterator<Item = (&'a [u8], Effect<'a>, bool)> {
+    let mut just_deleted: Option<&[u8]> = None;
+    executed.effects().map(move |(key, effect)| {
+        let is_deletion = matches!(effect, Effect::Delete | Effect::Expire);
+        let continues_run = just_deleted
+            .is_some_and(|previous| is_deletion && previous < key || is_flush_mark(key, effect));
+        just_deleted = is_deletion.then_some(key);
+        (key, effect, continues_run)
+    })
 }
 
 impl Flush {

@@ -4,7 +4,7 @@
 use raft_node::kv::{Action, Command, Effect, Executed};
 
 use super::decoded::{Body, Decoded, Write, all_actions};
-use super::flush::is_flush_mark;
+use super::flush::{effects_in_runs, is_flush_mark};
 
 /// The type of an executed `FLUSHALL` or `FLUSHDB`.
 const FLUSH: &str = "flush";
@@ -57,22 +57,19 @@ fn each_step<'a>(action: Action<'a>, types: &[String], each: &mut impl FnMut(Wri
 }
 
 fn each_effect<'a>(executed: &Executed<'a>, types: &[String], each: &mut impl FnMut(Write<'a>)) {
-    // Deletions in ascending order, which are wanted only if the mark of a flush follows.
+    // The writes of this run that are wanted only if it turns out to be a flush.
     let mut maybe_flushed = Vec::new();
-    let mut previous_key: &[u8] = &[];
-    for (key, effect) in executed.effects() {
+    for (key, effect, continues_run) in effects_in_runs(executed) {
+        if !continues_run {
+            maybe_flushed.clear();
+        }
         if is_flush_mark(key, effect) && includes(types, FLUSH) {
             maybe_flushed.drain(..).for_each(&mut *each);
         }
-        let is_deletion = matches!(effect, Effect::Delete | Effect::Expire);
-        if !is_deletion || key <= previous_key {
-            maybe_flushed.clear();
-        }
-        previous_key = key;
         match Write::of_effect((key, effect)) {
             Some(write) if includes_effect(types, key, effect) => each(write),
-            Some(write) if is_deletion => maybe_flushed.push(write),
-            _ => {}
+            Some(write) => maybe_flushed.push(write),
+            None => {}
         }
     }
 }

@@ -7,9 +7,10 @@ use std::time::UNIX_EPOCH;
 
 use super::source::{self, Source};
 use super::{Event, FullLeader, Missing, Recorded};
-use crate::commands::nodes::{Node, Nodes, in_parallel};
+use crate::commands::nodes::{Node, Nodes};
 use crate::context::Context;
 use crate::error::CliError;
+use crate::parallel::in_parallel;
 
 /// At this many events of a node, they are dropped and read again. The node itself keeps far fewer, so
 /// this bounds the memory.

@@ -23,13 +23,14 @@ pub(crate) use self::event::example;
 pub(super) use self::feed::Feed;
 use self::source::Source;
 pub(super) use self::story::{Step, steps};
-use super::nodes::{Node, Nodes, in_parallel};
+use super::nodes::{Node, Nodes};
 use crate::cli::{EventsArgs, Global};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain::one_reason;
 use crate::output::{self, Output};
+use crate::parallel::in_parallel;
 use crate::signals;
 
 /// How often running nodes are asked for new events.

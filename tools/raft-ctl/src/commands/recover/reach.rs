@@ -1,12 +1,12 @@
 //! Check that nothing listens at the addresses of the members: a running node must not be given up.
 
 use std::net::{TcpStream, ToSocketAddrs};
-use std::thread;
 use std::time::Duration;
 
 use super::survivor::MemberRecord;
 use crate::codes::Code;
 use crate::error::CliError;
+use crate::parallel::in_parallel;
 
 /// How long to try each address.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -15,14 +15,10 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub(super) fn require_silence<'a>(
     members: impl Iterator<Item = &'a MemberRecord>,
 ) -> Result<(), CliError> {
-    let lines: Vec<String> = thread::scope(|scope| {
-        let tries: Vec<_> =
-            members.map(|member| (member, scope.spawn(|| listens(&member.address)))).collect();
-        let there = tries
-            .into_iter()
-            .filter_map(|(member, attempt)| attempt.join().ok()?.then_some(member));
-        there.map(|member| format!("node {}  {}", member.id, member.address)).collect()
-    });
+    let probe = |member: &MemberRecord| {
+        listens(&member.address).then(|| format!("node {}  {}", member.id, member.address))
+    };
+    let lines: Vec<String> = in_parallel(members, probe).into_iter().flatten().collect();
     if lines.is_empty() {
         return Ok(());
     }

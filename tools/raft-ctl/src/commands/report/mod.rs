@@ -18,7 +18,7 @@ use serde::Serialize;
 pub(crate) use self::redact::error as redacted_error;
 use super::events::{self, Event, Recorded};
 use super::health::{self, Reason};
-use super::nodes::{Nodes, in_parallel};
+use super::nodes::Nodes;
 use super::status::{self, StatusObject};
 use super::{explain, metrics};
 use crate::cli::{Global, ReportArgs};
@@ -26,6 +26,7 @@ use crate::context::{Context, configuration};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{Output, VERSION};
+use crate::parallel::in_parallel;
 
 /// Wide enough for all columns of the status.
 const WIDTH: usize = 200;

@@ -14,7 +14,6 @@ use raft_node::model::SnapshotId;
 
 use super::kept::{Kept, Source};
 use crate::codes::Code;
-use crate::commands::nodes;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::explain;
@@ -153,5 +152,5 @@ impl Download<'_> {
 /// A client that asks only this node.
 fn client_of(source: &Source, context: &Context) -> Client {
     let timeout = context.timeout_or(DEFAULT_TIMEOUT) / ATTEMPTS_PER_TIMEOUT;
-    nodes::client_of(&source.endpoint, timeout, context)
+    context.direct_client(&source.endpoint, timeout)
 }

@@ -108,10 +108,10 @@ pub(super) fn prefixes(request: &Request<'_>, context: &Context) -> Result<Value
     })?;
     let largest = usage.finish();
     let prefixes = largest.prefixes.iter().map(
-        |(prefix, sum)| json!({ "prefix": escaped(prefix), "keys": sum.keys, "bytes": sum.bytes }),
+        |(prefix, sum)| json!({ "prefix": page_text(prefix), "keys": sum.keys, "bytes": sum.bytes }),
     );
     Ok(json!({
-        "prefix": escaped(&prefix),
+        "prefix": page_text(&prefix),
         "keys": largest.total().keys,
         "bytes": largest.total().bytes,
         "is_complete": reading.cursor.is_none(),
@@ -145,7 +145,7 @@ pub(super) fn list(request: &Request<'_>, context: &Context) -> Result<Value, Cl
         };
         let (time_to_live, ..) = ttl::describe(&found.life, seen.log_time);
         Some(json!({
-            "key": escaped(&record.key),
+            "key": page_text(&record.key),
             "type": type_name(record.collection()),
             "bytes": du::value_bytes(&record.content),
             "ttl": time_to_live,
@@ -154,7 +154,7 @@ pub(super) fn list(request: &Request<'_>, context: &Context) -> Result<Value, Cl
     });
     Ok(json!({
         "keys": rows.collect::<Vec<_>>(),
-        "next": reading.cursor.as_deref().map(escaped),
+        "next": reading.cursor.as_deref().map(page_text),
         "stale": age.map(Age::text),
     }))
 }
@@ -176,7 +176,7 @@ pub(super) fn one(request: &Request<'_>, context: &Context) -> Result<Value, Cli
     let plain_text = str::from_utf8(bytes).ok().filter(|_| output::is_harmless(bytes));
     let shown = match plain_text {
         Some(text) => text[..end_of_character(bytes, VALUE_BYTES)].to_owned(),
-        None => escaped(&bytes[..bytes.len().min(VALUE_BYTES)]),
+        None => page_text(&bytes[..bytes.len().min(VALUE_BYTES)]),
     };
     Ok(json!({
         "type": type_name(collection),
@@ -226,7 +226,7 @@ fn elements(collection: &Collection) -> Vec<Vec<String>> {
 fn beginning(bytes: &[u8], limit: usize) -> String {
     let end = end_of_character(bytes, limit);
     let ellipsis = if end < bytes.len() { "..." } else { "" };
-    escaped(&bytes[..end]) + ellipsis
+    page_text(&bytes[..end]) + ellipsis
 }
 
 /// The first place from `offset` on at which the bytes can be cut without splitting a character of UTF-8.
@@ -239,12 +239,9 @@ fn end_of_character(bytes: &[u8], offset: usize) -> usize {
     offset + rest.iter().take(MAX_CONTINUATION_BYTES).take_while(is_continuation).count()
 }
 
-/// Like [`output::quoted`], but without the quotation marks around it.
-fn escaped(bytes: &[u8]) -> String {
-    let quoted = output::quoted(bytes);
-    let inside = &quoted[1..quoted.len() - 1];
-    // The quotation marks within it then need no escape.
-    inside.replace("\\\"", "\"")
+/// The page puts no quotation marks around a text, so those within it need no escape.
+fn page_text(bytes: &[u8]) -> String {
+    output::escaped(bytes).replace("\\\"", "\"")
 }
 
 #[cfg(test)]
@@ -273,12 +270,12 @@ mod tests {
         let mut random = SmallRng::seed_from_u64(1);
         for _ in 0..10_000 {
             let key = [(); 5].map(|()| parts[random.random_range(0..parts.len())]).concat();
-            assert!(output::is_harmless(escaped(&key).as_bytes()));
-            assert_eq!(unescaped(&escaped(&key)).as_ref(), Some(&key));
+            assert!(output::is_harmless(page_text(&key).as_bytes()));
+            assert_eq!(unescaped(&page_text(&key)).as_ref(), Some(&key));
             // Whatever is typed, it is no reason to panic.
             unescaped(&String::from_utf8_lossy(&key));
         }
-        assert_eq!(escaped(b"{\"a\\\xff\xe2\x80\xae"), "{\"a\\\\\\xff\\u{202e}");
+        assert_eq!(page_text(b"{\"a\\\xff\xe2\x80\xae"), "{\"a\\\\\\xff\\u{202e}");
         assert_eq!(unescaped("a\\"), None);
     }
 

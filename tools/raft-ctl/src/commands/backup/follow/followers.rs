@@ -7,7 +7,7 @@ use raft_node::client::Client;
 use raft_node::model::NodeId;
 use raft_node::wire::{LogPart, LogQuestion, PeerReport, StatusReply};
 
-use crate::commands::nodes::{MAX_ANSWER_TIME, Node, Nodes, client_of};
+use crate::commands::nodes::{MAX_ANSWER_TIME, Node, Nodes};
 use crate::context::Context;
 
 /// A follower that is further from the leader is probably in another region.
@@ -26,8 +26,9 @@ pub(super) struct Followers {
 
 impl Followers {
     pub(super) fn new(nodes: &Nodes, context: &Context) -> Followers {
-        let with_client =
-            |node: &Node| Some((node.id()?, client_of(&node.endpoint, MAX_ANSWER_TIME, context)));
+        let with_client = |node: &Node| {
+            Some((node.id()?, context.direct_client(&node.endpoint, MAX_ANSWER_TIME)))
+        };
         let clients = nodes.nodes.iter().filter_map(with_client).collect();
         Followers { clients, chosen: None, failed_at: None }
     }

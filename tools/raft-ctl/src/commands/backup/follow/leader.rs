@@ -12,7 +12,7 @@ use raft_node::wire::{HelloRefusal, LogPart, LogQuestion, StatusRole};
 
 use super::followers::Followers;
 use crate::codes::Code;
-use crate::commands::nodes::{Nodes, client_of};
+use crate::commands::nodes::Nodes;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::explain;
@@ -47,7 +47,7 @@ impl Leader {
         let mut all = nodes.nodes.iter();
         let node = all.find(|node| node.status().is_some_and(|status| status.node == member));
         let endpoint = &node.expect("the leader is one of the nodes").endpoint;
-        let client = client_of(endpoint, context.timeout_or(REQUEST_TIME), context);
+        let client = context.direct_client(endpoint, context.timeout_or(REQUEST_TIME));
         let mut connection = Connection { client, context: context.clone() };
         let lineage = connection.lineage()?;
         Ok(Leader { connection, followers: Followers::new(&nodes, context), member, lineage })

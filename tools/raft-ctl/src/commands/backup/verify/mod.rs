@@ -3,7 +3,6 @@
 mod files;
 
 use std::collections::BTreeSet;
-use std::time::UNIX_EPOCH;
 
 use raft_node::archive::{Error, Finding, Flaw, Kind, Name, Timeline, WallTime};
 use serde::Serialize;
@@ -42,8 +41,7 @@ struct FindingObject {
 pub(super) fn run(args: &VerifyArchiveArgs, out: &mut Output) -> Result<Exit, CliError> {
     let Archive { mut timelines, identities } = Archive::open(&args.archive)?;
     if let Some(since) = args.since {
-        let since_1970 = since.duration_since(UNIX_EPOCH).unwrap_or_default();
-        forget_before(&mut timelines, WallTime(since_1970.as_millis() as u64));
+        forget_before(&mut timelines, WallTime::from(since));
     }
     let mut verified = VerifyObject { v: VERSION, ..VerifyObject::default() };
     // The newest comes first, since its last good base makes up for all bad files before it.

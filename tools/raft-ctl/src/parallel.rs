@@ -1,0 +1,14 @@
+//! Runs blocking requests side by side.
+
+use std::thread;
+
+/// Calls `job` for all inputs at once, each on a thread. The results are in their order.
+pub(crate) fn in_parallel<I: Send, O: Send>(
+    inputs: impl IntoIterator<Item = I>,
+    job: impl Fn(I) -> O + Sync,
+) -> Vec<O> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = inputs.into_iter().map(|input| scope.spawn(|| job(input))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a job doesn't panic")).collect()
+    })
+}
