@@ -23,13 +23,14 @@ pub(crate) use self::event::example;
 pub(super) use self::feed::Feed;
 use self::source::Source;
 pub(super) use self::story::{Step, steps};
-use super::nodes::{Node, Nodes, in_parallel};
+use super::nodes::{Node, Nodes};
 use crate::cli::{EventsArgs, Global};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain::one_reason;
 use crate::output::{self, Output};
+use crate::parallel::in_parallel;
 use crate::signals;
 
 /// How often running nodes are asked for new events.
@@ -118,7 +119,7 @@ pub(crate) fn read(
     if let (Some((_, nodes)), []) = (&cluster, directories) {
         nodes.require_any()?;
     }
-    let (recorded, sources) = gather(cluster, directories)?;
+    let (recorded, sources) = read_available(cluster, directories)?;
     if recorded.events.is_empty()
         && let Some(context) = &context
         && let Some(error) = source::refusal(&sources, context)
@@ -140,7 +141,7 @@ pub(super) fn context_for(
 }
 
 /// Like [`read`], but it is no error if all nodes are down or refuse.
-pub(super) fn gather(
+pub(super) fn read_available(
     cluster: Option<(&Context, Nodes)>,
     directories: &[PathBuf],
 ) -> Result<(Recorded, Vec<Source>), CliError> {

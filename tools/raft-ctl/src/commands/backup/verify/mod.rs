@@ -3,14 +3,13 @@
 mod files;
 
 use std::collections::BTreeSet;
-use std::time::UNIX_EPOCH;
 
 use raft_node::archive::{Error, Finding, Flaw, Kind, Name, Timeline, WallTime};
 use serde::Serialize;
 
 use super::Archive;
 use super::ls::{self, PeriodObject};
-use super::machine::Machine;
+use super::machine::ReplayMachine;
 use crate::archive::ADD_KEYS;
 use crate::cli::VerifyArchiveArgs;
 use crate::error::CliError;
@@ -42,14 +41,13 @@ struct FindingObject {
 pub(super) fn run(args: &VerifyArchiveArgs, out: &mut Output) -> Result<Exit, CliError> {
     let Archive { mut timelines, identities } = Archive::open(&args.archive)?;
     if let Some(since) = args.since {
-        let since_1970 = since.duration_since(UNIX_EPOCH).unwrap_or_default();
-        forget_before(&mut timelines, WallTime(since_1970.as_millis() as u64));
+        forget_before(&mut timelines, WallTime::from(since));
     }
     let mut verified = VerifyObject { v: VERSION, ..VerifyObject::default() };
     // The newest comes first, since its last good base makes up for all bad files before it.
     let mut good_base = None;
     for (age, timeline) in timelines.iter().rev().enumerate() {
-        let machine = Machine::start(args.machine.program.as_deref(), &identities)?;
+        let machine = ReplayMachine::start(args.machine.program.as_deref(), &identities)?;
         let mut result = files::check(timeline, &identities, machine)?;
         result.findings.retain(|finding| age == 0 || finding.kind != Flaw::Overdue);
         good_base =
