@@ -61,7 +61,7 @@ fn revoke() -> RequestBody {
 }
 
 #[test]
-fn set_permission_entries_force_only_after_an_admin_has_shown_to_be_reachable() {
+fn permissions_are_in_force_only_after_an_admin_has_shown_to_be_reachable() {
     let (mut cluster, leader) = with_users(Shape::default());
     introduce(&mut cluster);
     let enable = |by| changed(&PermissionChange::Enable { by });

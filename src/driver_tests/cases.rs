@@ -428,8 +428,8 @@ fn no_more_is_read_from_a_client_that_does_not_read_its_replies() {
 fn a_cluster_with_failing_nodes_and_links_loses_nothing_and_converges() {
     for seed in 1..=8 {
         let mut cluster = Cluster::new(Shape { seed, recent_bytes: 4 << 10, ..Shape::default() });
-        let mut chance = SmallRng::seed_from_u64(seed);
-        let mut draw = |bound: u16| chance.random_range(0..bound);
+        let mut random = SmallRng::seed_from_u64(seed);
+        let mut draw = |bound: u16| random.random_range(0..bound);
         let mut puts = Vec::new();
         for round in 0..60 {
             match draw(6) {

@@ -1,7 +1,7 @@
 //! What a gate sends to the nodes, and what they answer. docs/state-machine.md has the encodings.
 //!
 //! The gate gathers the *calls* of many clients, each a command or a transaction, into a [`Batch`]. The node's
-//! *answer* has an [`CallOutcome`] for each call that it has run, and then an [`Appendix`], if the gate wants
+//! *answer* has a [`CallOutcome`] for each call that it has run, and then an [`Appendix`], if the gate wants
 //! one. A "key in the cluster" is a key with the prefix of its database.
 //!
 //! Decoders take the whole message as `source`, so that what they return can share its memory.

@@ -47,7 +47,10 @@ impl Bases {
             return audit::refresh(archiver).map(|()| CHECK_INTERVAL);
         }
         if self.is_due(&state, archiver.settings.base_interval) {
-            self.base_bytes = store(archiver).inspect_err(|_| self.note_failure(archiver))?.bytes;
+            let list =
+                || with_retries(&*archiver.outside, SHORT_BACKOFF, || audit::refresh(archiver));
+            self.base_bytes =
+                store(archiver, list).inspect_err(|_| self.note_failure(archiver))?.bytes;
         }
         self.fails_since = None;
         archiver.lock().do_bases_fail = false;
@@ -85,7 +88,11 @@ impl Bases {
     }
 }
 
-pub(super) fn store(archiver: &Archiver) -> Result<SnapshotId, Error> {
+/// `list` refreshes the audit after the upload, with as many attempts as the caller can wait for.
+pub(super) fn store(
+    archiver: &Archiver,
+    list: impl FnOnce() -> Result<(), Error>,
+) -> Result<SnapshotId, Error> {
     let (target, _) = archiver.timeline();
     let KeptSnapshot { id, log_time } = archiver.outside.take_snapshot()?;
     let index = id.last.index;
@@ -104,13 +111,13 @@ pub(super) fn store(archiver: &Archiver) -> Result<SnapshotId, Error> {
     })?;
     archiver.update(&target, |state| state.bytes_since_base = 0);
     archiver.outside.tell(Event::Base { index, bytes: id.bytes });
+    list()?;
     confirm(archiver, id)?;
     Ok(id)
 }
 
 /// A base counts only once the target lists it, with all entries after it.
 fn confirm(archiver: &Archiver, base: SnapshotId) -> Result<(), Error> {
-    with_retries(&*archiver.outside, SHORT_BACKOFF, || audit::refresh(archiver))?;
     match archiver.state().good_base() {
         Some(listed) if listed.last.index >= base.last.index => Ok(()),
         _ => Err(Error::NotYet("the target lacks the new base, or entries after it")),

@@ -110,7 +110,7 @@ impl Archiver {
     /// Stores one base, whether it is due or not. [`Archiver::store_entries`] must run meanwhile.
     pub fn store_base(&self) -> Result<(), Error> {
         bases::wait_until(self, |state| state.complete_at.is_some())?;
-        bases::store(self).map(drop)
+        bases::store(self, || audit::refresh(self)).map(drop)
     }
 
     /// Runs a step again and again. It returns the pause until its next run.

@@ -101,7 +101,7 @@ pub(super) fn prepare<D: Disk>(
     // If all nodes made this mistake, their hashes would still agree.
     Err(Exit::Configuration(format!(
         "the state machine isn't empty, so it would get the commands of the log twice; nothing was \
-         applied. A machine that keeps its state on disk must implement `MachineState` with `clear`, \
+         applied. A machine that keeps its state on disk must implement `Machine` with `clear`, \
          `commit` and `bookmark`. If only the hash of the empty state has changed with this version \
          of the program, remove {}",
         directory.join(empty_hash::FILE).display()

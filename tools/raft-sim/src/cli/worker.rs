@@ -25,7 +25,7 @@ pub(super) struct SeedReport {
     pub(super) finding: Option<String>,
     /// Whether the finding is only that the simulation died or timed out. The machine may be the cause.
     pub(super) is_unfinished: bool,
-    /// When it was found, in simulated time, if the simulation could still print_report.
+    /// When it was found, in simulated time, if the simulation could still tell.
     pub(super) found_at: Option<Duration>,
 }
 

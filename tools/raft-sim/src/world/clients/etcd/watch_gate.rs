@@ -2,7 +2,7 @@
 //! `raft-gate`, which has the rules for watches, but no sockets or clocks.
 //!
 //! The gate has no connection either. It belongs to a *worker*, a simulated client that carries its questions
-//! to the nodes, one per call. Each question is an [`Task`], and moves through three fields:
+//! to the nodes, one per call. Each question is a [`Task`], and moves through three fields:
 //!
 //! 1. `unasked`: the feed or a client needs an answer from the cluster.
 //! 2. `in_flight`: [`WatchGate::next_call`] has chosen the task at random, and given it to the worker.
