@@ -1,4 +1,4 @@
-# Publishes the archives, the image and the chart for a tag such as v1.2.3. docs/containers.md lists what it needs.
+# Publishes the tarballs, the image and the chart for a tag such as v1.2.3. docs/containers.md lists what it needs.
 name: release
 
 on:
@@ -36,15 +36,15 @@ jobs:
           apt-get update
           apt-get install --yes --no-install-recommends jq patchelf qemu-user umoci
       # The soak takes hours, so it runs before the commit is tagged.
-      - run: tools/release --no-soak x86_64
-      - run: tools/release --no-soak aarch64
-      - run: tools/containers/image target/packages/archive/*.tar.gz
+      - run: tools/packaging/release --no-soak x86_64
+      - run: tools/packaging/release --no-soak aarch64
+      - run: tools/containers/image target/packages/tarballs/*.tar.gz
       - uses: actions/upload-artifact@v4
         with:
           name: packages
           if-no-files-found: error
           path: |
-            target/packages/archive
+            target/packages/tarballs
             target/packages/image
 
   # Only this job has secrets, and it runs no code of a dependency. The runner has skopeo, jq, helm and gh.
@@ -74,4 +74,4 @@ jobs:
       - name: Make the release
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes target/packages/archive/*
+        run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes target/packages/tarballs/*

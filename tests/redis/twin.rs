@@ -100,7 +100,7 @@ impl Twin {
         let child = command
             .stdout(Stdio::null())
             .spawn()
-            .expect("tools/install-test-tools installs redis-server");
+            .expect("tools/setup/install-test-tools installs redis-server");
         let deadline = Instant::now() + Duration::from_secs(60);
         let stream = loop {
             match UnixStream::connect(&socket) {

@@ -1,5 +1,5 @@
 //! Worlds that are run for every change: some fixed ones, and those that once had a finding.
-//! `tools/soak` runs fresh ones.
+//! `tools/checks/soak` runs fresh ones.
 
 mod cases;
 

@@ -105,7 +105,7 @@ fn a_test_that_needs_something_is_ignored_for_that_reason_and_none_skips_itself(
 
 #[test]
 fn tools_test_can_select_every_ignored_test_and_knows_what_it_needs() {
-    let table = read("tools/test-needs");
+    let table = read("tools/setup/test-needs");
     let rows = table.lines().filter_map(|line| line.split_once(" | "));
     let known: BTreeSet<&str> = rows.map(|(need, _)| need.trim_end()).chain(["--full"]).collect();
     let files = files(&["src", "tests", "tools"]);
@@ -116,7 +116,7 @@ fn tools_test_can_select_every_ignored_test_and_knows_what_it_needs() {
             let needs = needs_in(line);
             assert!(!needs.is_empty(), "{file}: {line} isn't at the top level, or names no need");
             for need in &needs {
-                assert!(known.contains(need), "{file}: tools/test-needs lacks {need}");
+                assert!(known.contains(need), "{file}: tools/setup/test-needs lacks {need}");
             }
             let name = next.strip_prefix("fn ").and_then(|rest| rest.split('(').next());
             let name = name.unwrap_or_else(|| panic!("{file}: `fn` must follow {line}"));

@@ -205,8 +205,8 @@ if HAS_GATE:
 
 def keep(name, node):
     """Keep the data directory of node 1, and what the node has in it when it starts again."""
-    archive = RESULT / f"{name}.tar.gz"
-    command = ["tar", "--sparse", "--owner=0", "--group=0", "-I", "gzip -9", "-cf", archive, "1"]
+    tarball = RESULT / f"{name}.tar.gz"
+    command = ["tar", "--sparse", "--owner=0", "--group=0", "-I", "gzip -9", "-cf", tarball, "1"]
     subprocess.run(command, cwd=WORK / "data", check=True)
     again = start_node()
     lines = [f"$ state\n{node['state_hash_index']} {node['state_hash']}\n"]
@@ -214,7 +214,7 @@ def keep(name, node):
     (RESULT / f"{name}.txt").write_text("".join(lines))
     shut_down(again)
     shutil.rmtree(WORK / "data" / "1")
-    subprocess.run(["tar", "-xzf", archive], cwd=WORK / "data", check=True)
+    subprocess.run(["tar", "-xzf", tarball], cwd=WORK / "data", check=True)
 
 
 def tear():

@@ -1,4 +1,4 @@
-//! `tools/soak`, and how `tools/release` asks for it.
+//! `tools/checks/soak`, and how `tools/packaging/release` asks for it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,15 +27,16 @@ const FAILED: i32 = 1;
 const INCOMPLETE: i32 = 2;
 
 fn checkout() -> Checkout {
-    let checkout = Checkout::with_scripts(&["tools/soak", "tools/release", ".gitignore"]);
+    let checkout =
+        Checkout::with_scripts(&["tools/checks/soak", "tools/packaging/release", ".gitignore"]);
     checkout.write("bin/cargo", MOCK);
     checkout.write("target/sim/raft-sim", MOCK);
     checkout.write("bin/sudo", "#!/bin/sh\n");
     checkout.write("tools/test", MOCK);
     checkout.write("tools/containers/test", "#!/bin/sh\nexec tools/test containers");
     checkout.write("target/instead", "");
-    checkout.write("tools/install-test-tools", "#!/bin/sh\n");
-    checkout.write("tools/build-for-packages", "#!/bin/sh\necho builds \"$@\"\nexit 42");
+    checkout.write("tools/setup/install-test-tools", "#!/bin/sh\n");
+    checkout.write("tools/packaging/build-for-packages", "#!/bin/sh\necho builds \"$@\"\nexit 42");
     checkout.write("tools/raft-sim/mutants/C1-vote.patch", "");
     checkout.write("tools/raft-sim/mutants/G1-retry.patch", "");
     checkout.write("fuzz/fuzz_targets/wire.rs", "");
@@ -82,29 +83,29 @@ fn interrupt(mut soak: Child) {
 #[ignore = "needs python3 and git"]
 fn a_soak_runs_each_piece_once_for_a_commit_and_has_fresh_seeds_for_the_next() {
     let checkout = checkout();
-    let summary = checkout.expect("tools/soak", PASSED);
+    let summary = checkout.expect("tools/checks/soak", PASSED);
     for (kind, passed) in [("seeds", 20), ("scope", 3), ("tests", 6), ("fuzz", 1), ("bug", 2)] {
         assert_contains(&summary, &format!("\n{kind:7} {passed:7}       0        0 "));
     }
     let first_seeds = BTreeSet::from_iter(seeds(&take_calls(&checkout, "sweep")));
     assert_eq!(first_seeds.len(), 5000);
 
-    checkout.expect("tools/soak", PASSED);
+    checkout.expect("tools/checks/soak", PASSED);
     assert_eq!(take_calls(&checkout, ""), [""; 0]);
 
     commit(&checkout);
-    checkout.expect("tools/soak seeds-0000", PASSED);
+    checkout.expect("tools/checks/soak seeds-0000", PASSED);
     let next_seeds = seeds(&take_calls(&checkout, "sweep"));
     assert!(!first_seeds.contains(&next_seeds[0]));
-    checkout.expect("tools/soak --check", INCOMPLETE);
+    checkout.expect("tools/checks/soak --check", INCOMPLETE);
 }
 
 #[test]
 #[ignore = "needs python3 and git"]
 fn an_interrupted_soak_ends_its_piece_and_the_next_one_repeats_only_that() {
     let checkout = checkout();
-    let pieces = "tools/soak --jobs=1 seeds-0000 seeds-0250 seeds-0500";
-    checkout.expect("tools/soak seeds-0000", PASSED);
+    let pieces = "tools/checks/soak --jobs=1 seeds-0000 seeds-0250 seeds-0500";
+    checkout.expect("tools/checks/soak seeds-0000", PASSED);
     checkout.expect("mkfifo target/pipe", 0);
     instead(&checkout, "sweep*", "exec cat target/pipe");
     let soak = checkout.command(pieces).stdout(Stdio::null()).spawn().unwrap();
@@ -130,7 +131,7 @@ fn pieces_run_side_by_side_and_an_interruption_ends_them_all_without_a_result() 
     checkout.expect("mkfifo target/raft_scripts target/fuzzing", 0);
     // The sixth argument is the name after `--test`.
     instead(&checkout, "test*", "echo 'running 1 test'; exec cat target/$6");
-    let mut soak = checkout.command("tools/soak --jobs=2 tests-consensus tests-parsers");
+    let mut soak = checkout.command("tools/checks/soak --jobs=2 tests-consensus tests-parsers");
     let soak = soak.stdout(Stdio::null()).spawn().unwrap();
     let open = |name| fs::File::options().write(true).open(checkout.path(name)).unwrap();
     let pipes = ["target/raft_scripts", "target/fuzzing"].map(open);
@@ -138,7 +139,7 @@ fn pieces_run_side_by_side_and_an_interruption_ends_them_all_without_a_result() 
     for mut pipe in pipes {
         assert!(pipe.write_all(b"?").is_err(), "a piece still runs");
     }
-    checkout.expect("tools/soak --check", INCOMPLETE);
+    checkout.expect("tools/checks/soak --check", INCOMPLETE);
 }
 
 #[test]
@@ -167,11 +168,11 @@ fn a_miss_or_a_finding_fails_the_soak_for_good() {
     ] {
         instead(&checkout, call, &format!("echo {output}; exit 1"));
         let failure = format!("FAILED {piece}: {text}\n");
-        assert_contains(&checkout.expect(&format!("tools/soak {piece}"), FAILED), &failure);
+        assert_contains(&checkout.expect(&format!("tools/checks/soak {piece}"), FAILED), &failure);
     }
     checkout.write("target/instead", "");
-    assert_eq!(checkout.expect("tools/soak", FAILED).matches("\nFAILED ").count(), 8);
-    checkout.expect("tools/soak --check", FAILED);
+    assert_eq!(checkout.expect("tools/checks/soak", FAILED).matches("\nFAILED ").count(), 8);
+    checkout.expect("tools/checks/soak --check", FAILED);
 }
 
 #[test]
@@ -186,21 +187,24 @@ fn a_piece_that_couldnt_run_has_no_result_and_is_tried_again() {
         ("tests-etcd", "test*", "echo 'test result: ok. 0 passed'; exit 0"),
         ("fuzz-wire", "fuzz*", "echo 'error: could not compile' >&2; exit 1"),
     ] {
-        let line = format!("tools/soak {piece}");
+        let line = format!("tools/checks/soak {piece}");
         instead(&checkout, call, action);
         assert_contains(&checkout.expect(&line, INCOMPLETE), "NO RESULT");
         checkout.write("target/instead", "");
         checkout.expect(&line, PASSED);
     }
-    assert_contains(&checkout.expect("tools/soak fuzz-wrie", INCOMPLETE), "no piece has a name");
+    assert_contains(
+        &checkout.expect("tools/checks/soak fuzz-wrie", INCOMPLETE),
+        "no piece has a name",
+    );
 }
 
 #[test]
 #[ignore = "needs python3 and git"]
 fn a_resumed_soak_keeps_its_time_for_fuzzing() {
     let checkout = checkout();
-    checkout.expect("tools/soak --fuzz-seconds=7 seeds-0000", PASSED);
-    checkout.expect("tools/soak fuzz-wire", PASSED);
+    checkout.expect("tools/checks/soak --fuzz-seconds=7 seeds-0000", PASSED);
+    checkout.expect("tools/checks/soak fuzz-wire", PASSED);
     assert_contains(&take_calls(&checkout, "fuzz")[0], " -max_total_time=7 ");
 }
 
@@ -209,7 +213,7 @@ fn a_resumed_soak_keeps_its_time_for_fuzzing() {
 fn no_variable_of_the_caller_narrows_a_piece() {
     let checkout = checkout();
     instead(&checkout, "test*", r#"[ -z "$FUZZ_TARGET" ] || exit 1"#);
-    let mut soak = checkout.command("tools/soak tests-parsers");
+    let mut soak = checkout.command("tools/checks/soak tests-parsers");
     assert!(soak.env("FUZZ_TARGET", "rdb").output().unwrap().status.success());
 }
 
@@ -218,9 +222,9 @@ fn no_variable_of_the_caller_narrows_a_piece() {
 fn nothing_is_recorded_for_sources_that_differ_from_the_commit() {
     let checkout = checkout();
     instead(&checkout, "sweep*", "touch edit.rs");
-    assert_contains(&checkout.expect("tools/soak seeds-0000", INCOMPLETE), "edit.rs");
+    assert_contains(&checkout.expect("tools/checks/soak seeds-0000", INCOMPLETE), "edit.rs");
     fs::remove_file(checkout.path("edit.rs")).unwrap();
-    checkout.expect("tools/soak --check seeds-0000", INCOMPLETE);
+    checkout.expect("tools/checks/soak --check seeds-0000", INCOMPLETE);
 }
 
 #[test]
@@ -230,16 +234,19 @@ fn a_release_is_built_only_after_a_whole_soak_of_its_commit() {
     const BUILDS: i32 = 42;
     let checkout = checkout();
     let assert_refused = |line| assert_contains(&checkout.expect(line, 1), "soak hasn't passed");
-    assert_refused("tools/release");
-    assert_eq!(checkout.expect("tools/release debug", BUILDS), "builds debug\n");
-    assert_eq!(checkout.expect("tools/release --no-soak release", BUILDS), "builds release\n");
-    checkout.expect("tools/soak bug-*", PASSED);
-    assert_refused("tools/release release");
+    assert_refused("tools/packaging/release");
+    assert_eq!(checkout.expect("tools/packaging/release debug", BUILDS), "builds debug\n");
+    assert_eq!(
+        checkout.expect("tools/packaging/release --no-soak release", BUILDS),
+        "builds release\n"
+    );
+    checkout.expect("tools/checks/soak bug-*", PASSED);
+    assert_refused("tools/packaging/release release");
 
-    checkout.expect("tools/soak", PASSED);
-    checkout.expect("tools/release", BUILDS);
+    checkout.expect("tools/checks/soak", PASSED);
+    checkout.expect("tools/packaging/release", BUILDS);
     checkout.write("edit.rs", "");
-    assert_refused("tools/release");
+    assert_refused("tools/packaging/release");
     commit(&checkout);
-    assert_refused("tools/release");
+    assert_refused("tools/packaging/release");
 }

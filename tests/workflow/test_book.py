@@ -1,4 +1,4 @@
-"""Tests that tools/book reports what is wrong with a small manual. It needs mdbook on the PATH."""
+"""Tests that tools/checks/book reports what is wrong with a small manual. It needs mdbook on the PATH."""
 
 import shutil
 import subprocess
@@ -29,13 +29,13 @@ class Book(unittest.TestCase):
     def build(self, changes: dict[str, str], finding: str = "") -> Path:
         root = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, root)
-        real = {name: (ROOT / name).read_text() for name in ("tools/book", "docs/book.toml")}
+        real = {name: (ROOT / name).read_text() for name in ("tools/checks/book", "docs/book.toml")}
         for name, text in (FILES | real | changes).items():
-            (root / name).parent.mkdir(exist_ok=True)
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
             (root / name).write_text(text)
             (root / name).chmod(0o755)
         subprocess.run(["git", "init", "--quiet", root], check=True)
-        command = [root / "tools/book", root / "bin"]
+        command = [root / "tools/checks/book", root / "bin"]
         ran = subprocess.run(command, capture_output=True, text=True, check=False)
         self.assertEqual(ran.returncode, 1 if finding else 0, ran.stderr)
         self.assertIn(finding, ran.stderr)

@@ -20,10 +20,14 @@ const TESTS: [(&str, &str); 4] = [
 
 /// A checkout whose folder `bin` has a mock of each program, except these. The user is root.
 fn checkout_without(missing: &[&str]) -> Checkout {
-    let scripts =
-        ["tools/test", "tools/test-needs", "tools/install-test-tools", "tools/conda-install"];
+    let scripts = [
+        "tools/test",
+        "tools/setup/test-needs",
+        "tools/setup/install-test-tools",
+        "tools/setup/conda-install",
+    ];
     let checkout = Checkout::with_scripts(&scripts);
-    let table = fs::read_to_string(checkout.path("tools/test-needs")).unwrap();
+    let table = fs::read_to_string(checkout.path("tools/setup/test-needs")).unwrap();
     let programs = table.split("| command -v ").skip(1).filter_map(|rest| rest.split(' ').next());
     for name in programs.chain(["cc", "node", "apt-get"]).filter(|name| !missing.contains(name)) {
         mock(&checkout, &format!("bin/{name}"), "");
@@ -40,7 +44,7 @@ fn checkout_without(missing: &[&str]) -> Checkout {
     mock(&checkout, "bin/unshare", "[ $(id) = 0 ] || [ $SUDO_USER ]");
     mock(&checkout, "bin/valkey-server", "echo Valkey server v=9.1.0");
     mock(&checkout, "target/python/bin/pip", "");
-    mock(&checkout, "tools/apt-install", "cp bin/jq bin/$1");
+    mock(&checkout, "tools/setup/apt-install", "cp bin/jq bin/$1");
     let tests =
         TESTS.map(|(name, needs)| format!("#[ignore = \"needs {needs}\"]\nfn {name}() {{}}\n"));
     checkout.write("tests/some.rs", &tests.concat());
@@ -104,7 +108,7 @@ fn a_user_who_asks_installs_through_sudo_and_runs_only_the_tests_that_need_root_
     let of_root = output.lines().find(|line| line.ends_with("-- --ignored mounts")).unwrap();
     assert_contains(of_root, "sudo");
     let log = fs::read_to_string(checkout.path("sudo.log")).unwrap();
-    assert_contains(&log, "tools/apt-install strace\n");
+    assert_contains(&log, "tools/setup/apt-install strace\n");
 }
 
 #[test]
@@ -115,18 +119,18 @@ fn kube_apiserver_is_installed_once_and_without_conda_the_other_tests_run() {
     assert_contains(&output, "--ignored mounts parses\n");
 
     mock(&checkout, "bin/conda", "exit 1");
-    let output = run(&checkout, "install-test-tools", FAILED);
+    let output = run(&checkout, "setup/install-test-tools", FAILED);
     assert_contains(&output, "still missing, from conda: kubernetes-server");
 
     mock(&checkout, "bin/micromamba", "mkdir -p \"$5/bin\" && cp bin/jq \"$5/bin/kube-apiserver\"");
     run(&checkout, "test --install", PASSED);
     mock(&checkout, "bin/micromamba", "exit 1");
-    assert_eq!(run(&checkout, "install-test-tools", PASSED), "");
+    assert_eq!(run(&checkout, "setup/install-test-tools", PASSED), "");
 }
 
 #[test]
 fn no_new_service_starts_or_stays_enabled_even_if_the_installation_fails() {
-    let checkout = Checkout::with_scripts(&["tools/apt-install"]);
+    let checkout = Checkout::with_scripts(&["tools/setup/apt-install"]);
     let wants = "etc/systemd/system/multi-user.target.wants";
     checkout.expect(&format!("mkdir -p {wants} etc/rc2.d usr/sbin"), 0);
     checkout.expect(&format!("ln -s unit {wants}/ssh.service"), 0);
@@ -139,7 +143,10 @@ fn no_new_service_starts_or_stays_enabled_even_if_the_installation_fails() {
          exit 100"
     );
     mock(&checkout, "bin/apt-get", &install);
-    assert_eq!(checkout.expect("DPKG_ROOT=. tools/apt-install etcd-server", 100), "policy 101\n");
+    assert_eq!(
+        checkout.expect("DPKG_ROOT=. tools/setup/apt-install etcd-server", 100),
+        "policy 101\n"
+    );
     let left = checkout.expect("find etc/rc2.d etc/systemd usr ! -type d", 0);
     assert_eq!(left, format!("etc/rc2.d/K01etcd\n{wants}/ssh.service\n"));
 }

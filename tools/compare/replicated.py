@@ -5,7 +5,7 @@
     tools/compare/replicated.py --only set,queues --costs  one work and one row, with processor times
     tools/compare/replicated.py --programs NEW --baseline OLD --systems raft --only bullmq
 
-It needs what tools/install-test-tools installs, and Debian's zookeeper and ruby-sidekiq.
+It needs what tools/setup/install-test-tools installs, and Debian's zookeeper and ruby-sidekiq.
 """
 
 # compare.py and systems.py have no annotations.

@@ -12,7 +12,7 @@ from contenders import Contender
 from systems import NODES, PATIENCE, ROOT, Load, free_ports, listens, run, until
 
 REPLICAS = NODES - 1
-# tools/install-test-tools puts it into the first place.
+# tools/setup/install-test-tools puts it into the first place.
 SERVER = shutil.which(ROOT / "target/valkey/bin/valkey-server") or shutil.which("valkey-server")
 
 
@@ -22,7 +22,7 @@ class Valkey(Contender):
 
     def installed_version(self) -> str:
         if not SERVER:
-            raise SystemExit("valkey-server is missing: run tools/install-test-tools")
+            raise SystemExit("valkey-server is missing: run tools/setup/install-test-tools")
         return re.sub(r".*v=(\S+).*", r"Valkey \1", run([SERVER, "--version"]).strip())
 
     def start(self) -> None:

@@ -130,7 +130,7 @@ fn read_by_python(files: &[String]) -> Vec<Option<Content>> {
     let output = Command::new("python3")
         .args(["-c", PYTHON, directory.path().to_str().unwrap(), &count])
         .output()
-        .expect("this test needs python3; tools/install-test-tools installs it");
+        .expect("this test needs python3; tools/setup/install-test-tools installs it");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let mut contents: Vec<Option<Content>> = vec![None; files.len()];
     for line in String::from_utf8(output.stdout).unwrap().lines() {

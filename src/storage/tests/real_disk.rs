@@ -129,7 +129,8 @@ fn cached_bytes(path: &Path) -> u64 {
     crate::deadline::start();
     let arguments = ["--bytes", "--noheadings", "--output", "RES"];
     let output = Command::new("fincore").args(arguments).arg(path).output();
-    let output = output.expect("this test needs fincore; tools/install-test-tools installs it");
+    let output =
+        output.expect("this test needs fincore; tools/setup/install-test-tools installs it");
     let text = String::from_utf8_lossy(&output.stdout);
     text.trim().parse().unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }

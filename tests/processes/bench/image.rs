@@ -29,7 +29,7 @@ impl Image {
         let image = File::create(&file).expect("a file can be made");
         image.set_len(mebibytes << 20).expect("it can be given its length");
         let made = quietly(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&file));
-        assert!(made, "this test needs mkfs.ext4; tools/install-test-tools installs it");
+        assert!(made, "this test needs mkfs.ext4; tools/setup/install-test-tools installs it");
         let image = Image { mounted: path.to_owned() };
         assert!(image.try_mount(), "this test needs root, with the right to mount a loop device");
         image

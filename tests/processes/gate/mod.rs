@@ -184,7 +184,7 @@ fn python() -> PathBuf {
     let python = if own.exists() { own } else { "python3".into() };
     let has_client = Command::new(&python).args(["-c", "import redis"]).output();
     let has_client = has_client.is_ok_and(|output| output.status.success());
-    assert!(has_client, "this test needs redis-py; tools/install-test-tools installs it");
+    assert!(has_client, "this test needs redis-py; tools/setup/install-test-tools installs it");
     python
 }
 

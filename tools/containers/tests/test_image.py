@@ -35,11 +35,11 @@ class Image(EngineTest):
         self.assertEqual(retry("a read", lambda: redis(second, "get", "answer")), "42")
         self.assertEqual(redis(second, "get", "greeting"), "hello")
 
-    def test_it_becomes_an_archive_for_docker_load(self):
+    def test_it_becomes_a_tarball_for_docker_load(self):
         path = self.directory / "raft.tar"
         run("skopeo", "copy", f"oci:{IMAGE}:latest", f"docker-archive:{path}:localhost/raft:latest")
-        with tarfile.open(path) as archive:
-            [manifest] = json.load(archive.extractfile("manifest.json"))
+        with tarfile.open(path) as tarball:
+            [manifest] = json.load(tarball.extractfile("manifest.json"))
         self.assertEqual(manifest["RepoTags"], ["localhost/raft:latest"])
 
 

@@ -41,7 +41,7 @@ from scenarios import (
 )
 from scenarios.store import Etcd, Raft, Store
 
-# Where tools/install-test-tools puts kube-apiserver.
+# Where tools/setup/install-test-tools puts kube-apiserver.
 INSTALLED = Path(__file__).resolve().parents[3] / "target/kubernetes/bin"
 KUBERNETES = "kube-apiserver kube-controller-manager openssl"
 UNCACHED = "--watch-cache=false"

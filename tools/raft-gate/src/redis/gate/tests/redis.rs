@@ -29,8 +29,8 @@ impl Redis {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let arguments = ["--port", &port.to_string(), "--save", "", "--bind", "127.0.0.1"];
         let child = Program::new("redis-server").args(arguments).stdout(Stdio::null()).spawn();
-        let child =
-            child.expect("this test needs redis-server; tools/install-test-tools installs it");
+        let child = child
+            .expect("this test needs redis-server; tools/setup/install-test-tools installs it");
         let deadline = Instant::now() + Duration::from_secs(20);
         let stream = loop {
             match connect_and_ping(port) {
