@@ -57,7 +57,15 @@ const INTRODUCTION: &str = "\
 
 This file configures `raft`, `raft-ctl` and `raft-gate`. Use the same one on every host. Once a
 cluster has formed, its log says who is a member, and the file only gives addresses and settings.
-`raft --check-config` prints each effective value with its origin, or every error.
+`raft --check-config` prints each effective value with its origin, or every error:
+
+```console
+$ raft -c raft.ini --check-config
+[Cluster]
+; raft.ini:22
+Debug = False
+...
+```
 
 This page is generated from `src/config/`. Each key is followed by its allowed values and its default.
 

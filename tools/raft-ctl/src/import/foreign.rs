@@ -50,8 +50,8 @@ const BINARY_FORMATS: &[BinaryFormat] = &[
     ),
     starts_with(b"\xfd7zXZ\0", "compressed with xz: use `xz -dc FILE | raft-ctl import -`"),
     starts_with(b"BZh", "compressed with bzip2: use `bzip2 -dc FILE | raft-ctl import -`"),
-    starts_with(b"PK\x03\x04", "a zip archive: unpack it first"),
-    BinaryFormat { offset: 256, magic: b"\0ustar", description: "a tar archive: unpack it first" },
+    starts_with(b"PK\x03\x04", "a zip file: unpack it first"),
+    BinaryFormat { offset: 256, magic: b"\0ustar", description: "a tarball: unpack it first" },
 ];
 
 /// The fields by which the exports of other stores are recognized.

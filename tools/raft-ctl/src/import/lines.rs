@@ -152,7 +152,7 @@ impl<R: BufRead> Lines<R> {
             if self.number == 1
                 && let Some(reason) = foreign::binary_file(&self.buffer)
             {
-                // What follows aren't lines, even where an archive has some.
+                // What follows aren't lines, even where a tarball has some.
                 self.ended = true;
                 return Ok(Some(Err(WrongLine { number: 1, reason })));
             }
@@ -364,7 +364,7 @@ mod tests {
             (&bolt[..], "database of etcd"),
             (b"\x1f\x8b\x08\0\0\0", "gzip"),
             (b"RAFTSNAP\x01\0", "a snapshot"),
-            (&tar, "tar archive"),
+            (&tar, "tarball"),
         ] {
             let file = [start, b"\n{\"key\":\"a\",\"value\":\"1\"}\n"].concat();
             let mut lines = Lines::new(io::BufReader::with_capacity(7, &file[..]));
