@@ -151,7 +151,7 @@ fn ended_early(
     let error = match &stopped.why {
         StopReason::Input(error) => CliError::file(args.input(), "read", error),
         StopReason::TooManyWrong => {
-            CliError::new(Code::BadInput, "too many lines are wrong: the import has stopped")
+            CliError::new(Code::BadInput, "too many lines have failed: the import has stopped")
         }
         StopReason::Cluster(failure) => {
             let code = explain::failed(failure, context).code();
