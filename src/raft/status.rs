@@ -222,6 +222,13 @@ impl Raft {
         }
     }
 
+    /// The first entry that can be sent without a read from disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_in_memory(&self) -> Index {
+        self.log.memory_first()
+    }
+
     /// What the entries in memory take, roughly: their bytes and some overhead for each.
     #[must_use]
     pub fn taken_memory(&self) -> u64 {

@@ -20,6 +20,7 @@ pub(super) const MARKERS: &[&str] = &[
     "has an applicant that knows no address",
     "has transfers while an applicant waits",
     "can't take over because of a long job",
+    "needs an entry from the disk of a leader that replays",
     "refuses a put of etcd for lack of space",
     "has moved and missed a change of members",
     "has committed only the founding entry",

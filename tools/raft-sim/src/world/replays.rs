@@ -104,7 +104,7 @@ impl World {
         driver.is_some_and(|driver| driver.raft().leads() == Some(driver.state().applied().term))
     }
 
-    /// A node that has applied all that any running node has to replay, if a majority runs. So it needs
+    /// A node that has applied all that any running node has to replay, if a majority runs. It must need
     /// no entry from a disk that is busy with a replay. There is none while a node stops, since a leader
     /// may then take its time to answer requests.
     fn node_that_could_serve(&self) -> Option<usize> {
@@ -122,8 +122,20 @@ impl World {
             if has_long_job {
                 journal::mark_case("can't take over because of a long job");
             }
-            is_free && applied(host) >= replay_end
+            is_free && applied(host) >= replay_end && !self.needs_disk_of_replaying_leader(host)
         })
+    }
+
+    /// Whether a node lacks an entry that the leader got after its start, but has dropped from memory since.
+    fn needs_disk_of_replaying_leader(&self, host: &Host) -> bool {
+        let leader = self.leader().map(|machine| &self.hosts[machine]);
+        let replaying = leader.filter(|leader| replays(leader)).and_then(Host::raft);
+        let Some((leader, node)) = replaying.zip(host.raft()) else { return false };
+        let needs_disk = node.last().index.next() < leader.first_in_memory();
+        if needs_disk {
+            journal::mark_case("needs an entry from the disk of a leader that replays");
+        }
+        needs_disk
     }
 }
 
