@@ -472,8 +472,17 @@ fn the_core_uses_no_clock_randomness_file_socket_or_thread() {
 
 #[test]
 fn the_rules_of_the_archive_reach_the_world_only_through_their_traits() {
-    let banned =
-        ["std::fs", "std::net", "thread::", "Instant", "Time::now", "HashMap", "HashSet", "rand::"];
+    let banned = [
+        "std::fs",
+        "std::net",
+        "thread::",
+        "Instant",
+        "Time::now",
+        ".elapsed()",
+        "HashMap",
+        "HashSet",
+        "rand::",
+    ];
     let mut findings = Vec::new();
     for source in sources().iter().filter(|source| source.module == "archive") {
         let lines =

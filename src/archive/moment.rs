@@ -27,11 +27,6 @@ pub enum Point {
 }
 
 impl WallTime {
-    /// Rounded up, so that no entry seems older than it is.
-    pub fn now() -> WallTime {
-        WallTime(WallTime::from(SystemTime::now()).0 + 1)
-    }
-
     pub const fn of_nanos(nanoseconds: u64) -> WallTime {
         WallTime(nanoseconds / NANOS_PER_MILLISECOND)
     }

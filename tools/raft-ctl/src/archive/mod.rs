@@ -1,12 +1,19 @@
-//! The real files and keys for the rules in [`raft_node::archive`].
+//! The real files, keys and clock for the rules in [`raft_node::archive`].
 
 mod base;
 mod errors;
 mod keys;
 mod target;
 
+use std::time::SystemTime;
+
 pub(crate) use raft_node::archive::WallTime;
 
 pub(crate) use self::base::Base;
 pub(crate) use self::keys::{ADD_KEYS, Identities, Recipients};
 pub(crate) use self::target::target_at;
+
+/// The present time, rounded up, so that no entry seems older than it is.
+pub(crate) fn wall_time() -> WallTime {
+    WallTime(WallTime::from(SystemTime::now()).0 + 1)
+}

@@ -9,6 +9,7 @@ use raft_node::redis::{DATABASES, Database};
 
 use super::Archive;
 use super::restore::replay;
+use crate::archive::wall_time;
 use crate::cli::ArchivedKeysArgs;
 use crate::commands::scan::{RecordObject, scan_of};
 use crate::commands::snapshot::state::each_record;
@@ -59,7 +60,7 @@ pub(super) fn run(args: &ArchivedKeysArgs, out: &mut Output) -> Result<Exit, Cli
     let archive = Archive::open(&args.archive)?;
     let (replayer, Restored { moment, .. }) = replay(&archive, args.end.until, None)?;
     let state = replayer.machine.store().expect("it has replayed the store");
-    let past = Past { state, moment, now: WallTime::now(), new_lifetime: args.expired };
+    let past = Past { state, moment, now: wall_time(), new_lifetime: args.expired };
     let mut counts = Counts::default();
     past.print(scan, &mut counts, out)?;
     for prefix in prefixes_in_other_databases(scan) {

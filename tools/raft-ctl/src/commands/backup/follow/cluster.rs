@@ -12,7 +12,7 @@ use raft_node::wire::{ArchiverStatus, KeptSnapshot};
 
 use super::leader::Leader;
 use super::reports;
-use crate::archive::Recipients;
+use crate::archive::{Recipients, wall_time};
 use crate::commands::nodes::Nodes;
 use crate::commands::snapshot::{chunks, kept::Kept, trigger};
 use crate::context::Context;
@@ -60,7 +60,7 @@ impl Outside for Cluster {
     }
 
     fn wall_time(&self) -> WallTime {
-        WallTime::now()
+        wall_time()
     }
 
     fn sleep(&self, time: Duration) -> Result<(), Error> {

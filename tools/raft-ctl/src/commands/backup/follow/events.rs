@@ -4,6 +4,7 @@ use raft_node::archive::WallTime;
 use raft_node::archive::archiver::{Event, Settings};
 use serde::Serialize;
 
+use crate::archive::wall_time;
 use crate::error::CliError;
 use crate::output::{self, BAD, Output, Seconds, VERSION, styled};
 
@@ -32,7 +33,7 @@ struct EventObject {
 
 impl Printer<'_> {
     pub(super) fn print(&self, event: Event, out: &mut Output) -> Result<(), CliError> {
-        let time = WallTime::now();
+        let time = wall_time();
         match out.is_json() {
             true => out.json(&EventObject { v: VERSION, time, fields: self.fields(event) })?,
             false => out.line(format!("{time} {}", self.text(event)))?,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_node::archive::archiver::{self, Front};
-use raft_node::archive::{Error, Lineage, Moment, WallTime};
+use raft_node::archive::{Error, Lineage, Moment};
 use raft_node::client::{Client, Failure, Reason};
 use raft_node::kv::CheckpointReport;
 use raft_node::model::{Index, LogId, Member, Term};
@@ -11,6 +11,7 @@ use raft_node::storage::SnapshotHead;
 use raft_node::wire::{HelloRefusal, LogPart, LogQuestion, StatusRole};
 
 use super::followers::Followers;
+use crate::archive::wall_time;
 use crate::codes::Code;
 use crate::commands::nodes::Nodes;
 use crate::context::Context;
@@ -61,7 +62,7 @@ impl archiver::Leader for Leader {
 
     fn front(&mut self) -> Result<Front, Error> {
         let status = self.connection.request(Client::status)?;
-        let moment = Moment::new(WallTime::now(), status.log_time);
+        let moment = Moment::new(wall_time(), status.log_time);
         if status.role != StatusRole::Leader || status.node != self.member {
             return Err(Error::NoLeader);
         }
