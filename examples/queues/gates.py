@@ -38,6 +38,13 @@ STEP_SECONDS = 0.1
 # A client works if so many new jobs run. That takes longer than a gate's checks of its clients.
 PROOF_JOBS = 20
 PATIENCE_SECONDS = 120
+# Enough for Celery's chained tracebacks.
+TAIL_LINES = 200
+
+
+def print_tail(log: Path) -> None:
+    lines = log.read_text(errors="replace").splitlines()
+    print(f"--- The end of {log}", *lines[-TAIL_LINES:], sep="\n", file=sys.stderr)
 
 
 class Library:
@@ -46,12 +53,17 @@ class Library:
     def __init__(self, name: str, database: int, urls: list[str], parent: Host) -> None:
         self.name = name
         self.database = database
-        (parent.directory / name).mkdir()
-        host = Host(parent.directory / name, parent.stack)
-        self.record = Record(host.directory)
+        directory = parent.directory / name
+        directory.mkdir()
+        self.record = Record(directory)
         url = ";".join(f"{url}/{database}" for url in urls)
-        self.worker = ProcessGroup(host, "work", *LIBRARIES[name], "work", url)
-        self.producer = ProcessGroup(host, "produce", *LIBRARIES[name], "produce", url)
+
+        def start(role: str) -> ProcessGroup:
+            host = Host(directory, parent.stack, f"{role}.log")
+            return ProcessGroup(host, role, *LIBRARIES[name], role, url)
+
+        self.worker = start("work")
+        self.producer = start("produce")
         self.sent = 0
         self.begin_round()
 
@@ -64,10 +76,20 @@ class Library:
         """Returns the jobs of this round that have had this event."""
         return {job for job in self.record.jobs[event] if job >= self.first}
 
+    def check_processes(self) -> None:
+        for role, program in ("worker", self.worker), ("producer", self.producer):
+            if not program.runs():
+                print_tail(Path(program.log.name))
+                code = program.process.returncode
+                raise ChildProcessError(f"the {role} of {self.name} has exited with code {code}")
+
+    def print_logs(self) -> None:
+        for program in self.worker, self.producer:
+            print_tail(Path(program.log.name))
+
     def step(self) -> None:
         """Gives the producer another job once the last one is acknowledged or has failed."""
-        if not (self.worker.runs() and self.producer.runs()):
-            raise ChildProcessError(f"{self.name} has exited")
+        self.check_processes()
         seen = self.record.jobs
         ran_before = len(seen["ran"])
         self.record.read()
@@ -170,6 +192,8 @@ class Trial:
             is_fine &= verdict == "ok"
             figures = f"pause {library.longest_pause:.1f} s, errors {len(library.jobs('error'))}"
             print(f"{fault} {library.name}: {verdict}, {figures}", flush=True)
+            if verdict != "ok":
+                library.print_logs()
         return is_fine
 
 
@@ -181,6 +205,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--libraries", nargs="+", choices=list(LIBRARIES), default=list(LIBRARIES))
     add("--timeouts", action="store_true", help="set those that docs/gates.md names")
     add("--channel-error-retry", action="store_true", help="let Celery's worker survive UNKNOWN")
+    add("--celery-workarounds", action="store_true", help="avoid its bugs in reconnecting")
     add("--binaries", type=Path, default=HERE.parents[1] / "target/release", help="where raft is")
     return parser.parse_args()
 
@@ -192,13 +217,22 @@ def main() -> int:
         os.environ["WITH_TIMEOUTS"] = "1"
     if arguments.channel_error_retry:
         os.environ["WITH_CHANNEL_ERROR_RETRY"] = "1"
+    if arguments.celery_workarounds:
+        os.environ["WITH_CELERY_WORKAROUNDS"] = "1"
+    # Otherwise a fault only rarely finds Celery's worker with an unacknowledged job.
+    os.environ["WITH_DELAYED_JOBS"] = "1"
     directory = Path(tempfile.mkdtemp(prefix="gates-"))
     print(f"After a failure, the logs stay in {directory}", file=sys.stderr)
     with ExitStack() as stack:
         host = Host(directory, stack)
         trial = Trial(host, arguments.binaries.resolve(), arguments.way, arguments.libraries)
-        if not all(trial.survives(fault) for fault in arguments.faults):
-            return 1
+        for number, fault in enumerate(arguments.faults, 1):
+            try:
+                if not trial.survives(fault):
+                    raise ChildProcessError("a library hangs or flaps")
+            except (ChildProcessError, TimeoutError) as error:
+                print(f"Round {number} ({fault}): {error}", file=sys.stderr)
+                return 1
     shutil.rmtree(directory)
     return 0
 

@@ -18,12 +18,12 @@ from programs import Cluster, Program, free_ports, is_served, wait_for
 
 
 class Host:
-    """Runs programs in a directory, until the stack ends them. All write to the file `log`."""
+    """Runs programs in a directory, until the stack ends them. All write to one log."""
 
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, directory: Path, stack: ExitStack, log_name: str = "log") -> None:
         self.directory = directory
         self.stack = stack
-        self.log = stack.enter_context((directory / "log").open("ab", buffering=0))
+        self.log = stack.enter_context((directory / log_name).open("ab", buffering=0))
 
 
 class ProcessGroup(Program):

@@ -8,6 +8,9 @@ from celery import Celery  # type: ignore[import-untyped]
 from record import work, write
 
 RESULT_SECONDS = 30
+# A worker holds a delayed job without acknowledging it. These are never due during a run.
+DELAY_SECONDS = 3000
+JOBS_PER_DELAYED_JOB = 10
 
 
 def main(role: str, url: str) -> None:
@@ -16,13 +19,23 @@ def main(role: str, url: str) -> None:
     app.conf.broker_transport_options = options
     app.conf.result_backend_transport_options = options
     app.conf.broker_channel_error_retry = "WITH_CHANNEL_ERROR_RETRY" in os.environ
+    arguments = ["worker", "--concurrency=1", f"--hostname={os.environ['PROGRAM']}"]
+    if "WITH_CELERY_WORKAROUNDS" in os.environ:
+        # Without a broker, kombu fails to close the channels of these two, and skips that of the
+        # jobs. Celery then closes it without a transport, and exits if a job is unacknowledged.
+        app.conf.worker_enable_remote_control = False
+        arguments.append("--without-gossip")
+        # The default pool drops a half-read reply of its child when it reconnects, and then hangs.
+        arguments.append("--pool=solo")
     task = app.task(work)
     if role == "work":
-        app.worker_main(["worker", "--concurrency=1", f"--hostname={os.environ['PROGRAM']}"])
+        app.worker_main(arguments)
         return
     for job in map(int, sys.stdin):
         failure = "error"
         try:
+            if "WITH_DELAYED_JOBS" in os.environ and job % JOBS_PER_DELAYED_JOB == 0:
+                task.apply_async([job], countdown=DELAY_SECONDS, ignore_result=True)
             result = task.delay(job)
             write("acknowledged", job)
             # The result comes through pub/sub.

@@ -14,6 +14,8 @@ fn survive(way: &str, libraries: &[&str], faults: &[&str]) {
     trial.arg("--faults").args(faults);
     // Otherwise Celery's worker exits if its gate is cut off during a write.
     trial.arg("--channel-error-retry");
+    // Otherwise it can exit or hang when it reconnects, as it does with Redis.
+    trial.arg("--celery-workarounds");
     trial.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
     let verdicts = run(&mut trial).expect(0);
     assert_eq!(verdicts.matches(": ok,").count(), libraries.len() * faults.len(), "{verdicts}");
