@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use super::entry::seal;
 use super::{ENTRY_HEADER_BYTES, EntryError, EntryHeader, EntryKind, EntryRef, Index, LogId};
 
 /// What a [`Batch`] knows of an entry without reading its bytes.
@@ -249,7 +250,7 @@ impl BatchBuilder {
         if self.buffer.is_empty() && self.buffer.capacity() < needed {
             self.change_buffer(needed);
         }
-        header.encode(payload, &mut self.buffer);
+        header.encode_unsealed(payload, &mut self.buffer);
         let end = u32::try_from(self.buffer.len()).expect("batches are cut far below 4 GiB");
         self.marks.push(EntryMark { id: header.id, kind: header.kind, end });
     }
@@ -285,6 +286,12 @@ impl BatchBuilder {
     pub fn take(&mut self) -> Option<Batch> {
         if self.marks.is_empty() {
             return None;
+        }
+        // Right after `push`, each checksum would wait until the processor has stored the entry.
+        let mut start = 0;
+        for mark in &self.marks {
+            seal(&mut self.buffer[start..mark.end as usize]);
+            start = mark.end as usize;
         }
         let buffer = self.buffer.split().freeze();
         let marks: Arc<[EntryMark]> = self.marks.as_slice().into();

@@ -78,67 +78,72 @@ impl Malformed {
 /// ```
 #[derive(Clone, Debug)]
 pub struct ByteReader<'a> {
-    bytes: &'a [u8],
-    offset: usize,
+    unread: &'a [u8],
+    /// The length of all bytes.
+    length: usize,
 }
 
 impl<'a> ByteReader<'a> {
     /// A reader at the first byte of `bytes`.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> ByteReader<'a> {
-        ByteReader { bytes, offset: 0 }
+        ByteReader { unread: bytes, length: bytes.len() }
     }
 
     /// How many bytes were read so far.
     #[must_use]
     pub const fn offset(&self) -> usize {
-        self.offset
+        self.length - self.unread.len()
     }
 
     /// How many bytes are left.
     #[must_use]
     pub const fn left(&self) -> usize {
-        self.bytes.len() - self.offset
+        self.unread.len()
     }
 
     /// The next `length` bytes.
+    #[inline]
     pub fn take(&mut self, field: &'static str, length: usize) -> Result<&'a [u8], Malformed> {
-        if length > self.left() {
+        let Some((taken, unread)) = self.unread.split_at_checked(length) else {
             return Err(Malformed::Short {
                 field,
-                offset: self.offset,
+                offset: self.offset(),
                 needed: length,
                 left: self.left(),
             });
-        }
-        let taken = &self.bytes[self.offset..self.offset + length];
-        self.offset += length;
+        };
+        self.unread = unread;
         Ok(taken)
     }
 
     /// All bytes that are left.
     pub fn rest(&mut self) -> &'a [u8] {
-        let rest = &self.bytes[self.offset..];
-        self.offset = self.bytes.len();
+        let (rest, nothing) = self.unread.split_at(self.left());
+        self.unread = nothing;
         rest
     }
 
     /// One byte.
+    #[inline]
     pub fn u8(&mut self, field: &'static str) -> Result<u8, Malformed> {
         Ok(self.take(field, 1)?[0])
     }
 
     /// Two bytes.
+    #[inline]
     pub fn u16(&mut self, field: &'static str) -> Result<u16, Malformed> {
         Ok(LittleEndian::read_u16(self.take(field, 2)?))
     }
 
     /// Four bytes.
+    #[inline]
     pub fn u32(&mut self, field: &'static str) -> Result<u32, Malformed> {
         Ok(LittleEndian::read_u32(self.take(field, 4)?))
     }
 
     /// Eight bytes.
+    #[inline]
     pub fn u64(&mut self, field: &'static str) -> Result<u64, Malformed> {
         Ok(LittleEndian::read_u64(self.take(field, 8)?))
     }
@@ -172,6 +177,7 @@ impl<'a> ByteReader<'a> {
     }
 
     /// Reads a four-byte length, which must be at most `bound`, and as many bytes.
+    #[inline(always)]
     pub fn long_bytes(&mut self, field: &'static str, bound: u32) -> Result<&'a [u8], Malformed> {
         let length = self.u32(field)?;
         self.bounded(field, 4, u64::from(length), u64::from(bound))?;
@@ -191,7 +197,7 @@ impl<'a> ByteReader<'a> {
         self.bounded(field, 4, u64::from(count), u64::from(bound))?;
         let needed = (count as usize).saturating_mul(least_bytes);
         if needed > self.left() {
-            let (offset, left) = (self.offset, self.left());
+            let (offset, left) = (self.offset(), self.left());
             return Err(Malformed::Short { field, offset, needed, left });
         }
         Ok(count as usize)
@@ -199,7 +205,7 @@ impl<'a> ByteReader<'a> {
 
     /// Reads a text with a one-byte length, which must be at most `bound`; see [`printable`].
     pub fn short_text(&mut self, field: &'static str, bound: u8) -> Result<&'a str, Malformed> {
-        let start = self.offset + 1;
+        let start = self.offset() + 1;
         let bytes = self.short_bytes(field, bound)?;
         printable(bytes, field, start)
     }
@@ -207,17 +213,19 @@ impl<'a> ByteReader<'a> {
     /// The error for a field of `width` bytes that was just read and can't have the value `found`.
     #[must_use]
     pub const fn invalid(&self, field: &'static str, width: usize, found: u64) -> Malformed {
-        Malformed::Invalid { field, offset: self.offset - width, found }
+        Malformed::Invalid { field, offset: self.offset() - width, found }
     }
 
     /// Ends reading. Bytes after the last field are an error.
+    #[inline]
     pub fn finish(self) -> Result<(), Malformed> {
         match self.left() {
             0 => Ok(()),
-            left => Err(Malformed::Trailing { offset: self.offset, left }),
+            left => Err(Malformed::Trailing { offset: self.offset(), left }),
         }
     }
 
+    #[inline]
     fn bounded(
         &self,
         field: &'static str,
@@ -228,7 +236,7 @@ impl<'a> ByteReader<'a> {
         if found <= bound {
             return Ok(());
         }
-        Err(Malformed::TooLarge { field, offset: self.offset - width, found, bound })
+        Err(Malformed::TooLarge { field, offset: self.offset() - width, found, bound })
     }
 }
 

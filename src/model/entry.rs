@@ -97,23 +97,35 @@ impl EntryHeader {
     /// If the entry would be longer than [`MAX_ENTRY_BYTES`]. The length of the payload was checked
     /// when it arrived.
     pub fn encode(&self, payload: &[u8], out: &mut BytesMut) {
+        let start = out.len();
+        self.encode_unsealed(payload, out);
+        seal(&mut out[start..]);
+    }
+
+    /// Like [`EntryHeader::encode`], but leaves the checksum to [`seal`].
+    #[inline]
+    pub(super) fn encode_unsealed(&self, payload: &[u8], out: &mut BytesMut) {
         let length = ENTRY_HEADER_BYTES + payload.len();
         assert!(length <= MAX_ENTRY_BYTES, "an entry of {length} bytes is too long");
-        let start = out.len();
+        // In an array, the fields need no checks of capacity.
+        let mut header = [0; ENTRY_HEADER_BYTES];
+        let mut fields = &mut header[..];
+        fields.put_u32_le(length as u32);
+        fields.put_u32_le(0);
+        fields.put_slice(&[ENTRY_FORMAT, 0, self.kind.0, 0]);
+        fields.put_u64_le(self.id.index.0);
+        fields.put_u64_le(self.id.term.0);
+        fields.put_u64_le(self.time.0);
         out.reserve(length);
-        out.put_u32_le(length as u32);
-        out.put_u32_le(0);
-        out.put_u8(ENTRY_FORMAT);
-        out.put_u8(0);
-        out.put_u8(self.kind.0);
-        out.put_u8(0);
-        out.put_u64_le(self.id.index.0);
-        out.put_u64_le(self.id.term.0);
-        out.put_u64_le(self.time.0);
+        out.put_slice(&header);
         out.put_slice(payload);
-        let crc = crc32fast::hash(&out[start + CHECKED_FROM..]);
-        out[start + 4..start + CHECKED_FROM].copy_from_slice(&crc.to_le_bytes());
     }
+}
+
+/// Writes the checksum into an encoded entry.
+pub(super) fn seal(entry: &mut [u8]) {
+    let crc = crc32fast::hash(&entry[CHECKED_FROM..]);
+    entry[4..CHECKED_FROM].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Why an entry can't be read.
@@ -181,6 +193,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Reads the entry at the start of `bytes`, whose checksum was verified earlier.
+    #[inline(always)]
     pub(super) fn read_unchecked(bytes: &'a [u8]) -> Result<EntryRef<'a>, Malformed> {
         let mut reader = ByteReader::new(bytes);
         let length = reader.u32("length")?;

@@ -60,24 +60,26 @@ impl Hash128 {
 
     /// Feeds any number of bytes.
     #[must_use]
-    #[inline]
-    pub fn bytes(mut self, mut bytes: &[u8]) -> Hash128 {
-        if bytes.len() >= 16 {
-            // First complete the block that has begun. Whole blocks then need no buffer.
-            let (head, tail) = bytes.split_at((16 - self.length % 16) as usize % 16);
-            self = self.feed(number(head), head.len());
-            let (blocks, rest) = tail.as_chunks::<16>();
-            for block in blocks {
-                self.mix(u128::from_le_bytes(*block));
-            }
-            self.length += 16 * blocks.len() as u64;
-            bytes = rest;
+    #[inline(always)]
+    pub fn bytes(mut self, bytes: &[u8]) -> Hash128 {
+        let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk()) else {
+            return self.feed(little_endian(bytes), bytes.len());
+        };
+        // The first bytes complete the block that has begun. Whole blocks then need no buffer.
+        let filled = (self.length % 16) as usize;
+        self.mix(self.rest | u128::from_le_bytes(*first) << (8 * filled));
+        let (blocks, rest) = bytes[16 - filled..].as_chunks::<16>();
+        for block in blocks {
+            self.mix(u128::from_le_bytes(*block));
         }
-        self.feed(number(bytes), bytes.len())
+        self.rest = u128::from_le_bytes(*last).unbounded_shr(8 * (16 - rest.len() as u32));
+        self.length += bytes.len() as u64;
+        self
     }
 
     /// The 128-bit hash. Its first 64 bits are the lower half.
     #[must_use]
+    #[inline]
     pub fn finish(mut self) -> u128 {
         // Zero bytes change nothing here.
         self.h2 ^= mix_second((self.rest >> 64) as u64);
@@ -117,9 +119,9 @@ impl Hash128 {
     }
 }
 
-/// Fewer than 16 bytes as a number, the first one lowest. The two reads may overlap.
-#[inline]
-fn number(bytes: &[u8]) -> u128 {
+/// At most 16 bytes as a number, the first one lowest. The two reads may overlap.
+#[inline(always)]
+pub(crate) fn little_endian(bytes: &[u8]) -> u128 {
     match bytes.len() {
         len @ 8.. => {
             let last = u128::from(LittleEndian::read_u64(&bytes[len - 8..]));

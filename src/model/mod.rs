@@ -37,6 +37,7 @@ pub use configuration::{
     Configuration, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REMOVED, MemberInfo, MemberRole,
 };
 pub use entry::{EntryError, MAX_ENTRY_BYTES};
+pub(crate) use hash::little_endian;
 pub use ids::{
     Boot, ClusterId, Epoch, Incarnation, Index, LogId, Member, NodeId, StartNumber, Term,
 };
