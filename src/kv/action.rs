@@ -154,6 +154,7 @@ impl<'a> Action<'a> {
     }
 
     /// Reads an action. The lists of a nested transaction aren't checked yet.
+    #[inline(always)]
     pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Action<'a>, Malformed> {
         Ok(match reader.u8("step")? {
             GET => Action::Get { key: read_key(reader)? },
@@ -181,6 +182,7 @@ impl<'a> Action<'a> {
     }
 }
 
+#[inline(always)]
 fn read_operation<'a>(kind: u8, reader: &mut ByteReader<'a>) -> Result<Operation<'a>, Malformed> {
     match Operation::is_kind(kind) {
         true => Operation::decode(kind, reader),

@@ -14,6 +14,7 @@ use super::fields::TOLD_VALUE_BYTES;
 use super::item::{Found, Item};
 use super::lifetime::{KeyEnd, Lifetime};
 use super::operation::{Expected, Operation};
+use super::requirements::Requirements;
 use super::store::{Store, Typed};
 use super::transaction::Transaction;
 use crate::machine::Context;
@@ -38,11 +39,12 @@ impl Store {
     pub(super) fn transact(
         &mut self,
         transaction: &Transaction<'_>,
+        required: &Requirements,
         context: &Context<'_>,
         out: &mut BytesMut,
     ) {
         let mut value_budget = TOLD_VALUE_BYTES as usize;
-        self.carry_out_whole(transaction, context, &mut value_budget, out);
+        self.carry_out_whole(transaction, required, context, &mut value_budget, out);
     }
 
     /// Applies a transaction, which may be nested in another one, and appends the answer. If a
@@ -50,6 +52,7 @@ impl Store {
     fn carry_out_whole(
         &mut self,
         transaction: &Transaction<'_>,
+        required: &Requirements,
         context: &Context<'_>,
         value_budget: &mut usize,
         out: &mut BytesMut,
@@ -60,7 +63,7 @@ impl Store {
         let matched = conditions.try_fold(true, |all, one| Ok(all && self.holds(&one, context)?));
         let done = matched.and_then(|matched| {
             put_transacted_head(matched, 0, out);
-            self.carry_out_all(transaction.actions(matched), context, value_budget, out)
+            self.carry_out_all(transaction.actions(matched), required, context, value_budget, out)
         });
         match done {
             Ok(count) => out[start + TRANSACTED_COUNT_AT] = count,
@@ -149,13 +152,14 @@ impl Store {
     fn carry_out_all<'a>(
         &mut self,
         actions: impl Iterator<Item = Action<'a>> + Clone,
+        required: &Requirements,
         context: &Context<'_>,
         value_budget: &mut usize,
         out: &mut BytesMut,
     ) -> Result<u8, CommandRefusal> {
         // A clone takes no time, but while it lives, each change copies what it shares. So only a
         // list that may have to be undone makes one.
-        let before = may_be_undone(actions.clone()).then(|| self.clone());
+        let before = (required.may_undo && may_be_undone(actions.clone())).then(|| self.clone());
         let mut count = 0;
         for action in actions {
             let done = match action {
@@ -194,7 +198,7 @@ impl Store {
                     Ok(())
                 }
                 Action::Nested(transaction) => {
-                    self.carry_out_whole(&transaction, context, value_budget, out);
+                    self.carry_out_whole(&transaction, required, context, value_budget, out);
                     Ok(())
                 }
             };
@@ -225,6 +229,8 @@ impl Store {
             }
             Operation::PutFor { key, value, lifetime } => {
                 let end = self.end_of_lifetime(key, lifetime, context)?;
+                // The expiry is as much work as the value, also when a restart replays it.
+                context.count_steps(usize::from(end != KeyEnd::Never));
                 let version = self.put(key, value, Some(end), index);
                 Answer::Put { version }.encode(out);
             }
@@ -330,7 +336,7 @@ fn may_be_undone<'a>(mut actions: impl Iterator<Item = Action<'a>>) -> bool {
 
 impl Action<'_> {
     /// Whether a refusal of the action undoes those before it.
-    const fn may_be_refused(&self) -> bool {
+    pub(super) const fn may_be_refused(&self) -> bool {
         match self {
             Action::Change(Operation::Increment { .. }) => true,
             Action::Change(operation) => matches!(operation.lifetime(), Some(Lifetime::Session)),

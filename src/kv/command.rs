@@ -132,6 +132,7 @@ impl<'a> Command<'a> {
         Command::read(bytes).map(|(command, _)| command)
     }
 
+    #[inline(always)]
     pub(super) fn read(bytes: &'a [u8]) -> Result<(Command<'a>, Requirements), Malformed> {
         let mut required = Requirements::default();
         match Envelope::is_whole(bytes).then(|| Envelope::of(bytes)).transpose()? {

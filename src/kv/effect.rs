@@ -215,6 +215,7 @@ fn effects(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
 
 /// Reads an effect, and returns it with its key. `key` is the key of the previous effect. It also applies to this
 /// one, unless a [`KEY`] tag comes first and replaces it.
+#[inline(always)]
 fn read_effect<'a>(
     reader: &mut ByteReader<'a>,
     key: &mut &'a [u8],

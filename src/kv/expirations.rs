@@ -4,8 +4,9 @@ use std::ops::Bound;
 
 use super::KeyRange;
 use super::lifetime::KeyEnd;
-use crate::machine::key::Key;
-use crate::machine::tree::{Tree, Value};
+use crate::machine::key::{Key, Sought};
+use crate::machine::prefetch::prefetch_start;
+use crate::machine::tree::{Tree, TreeBuilder, Value};
 use crate::model::{Hash128, LogTime};
 
 /// The tags of both kinds in the state hash.
@@ -42,35 +43,41 @@ impl Value for Tree<Key, ()> {}
 impl Expirations {
     /// The expiry of a key. The caller must know that the key exists: an absent one counts as permanent.
     pub(super) fn get(&self, key: &[u8]) -> KeyEnd<'_> {
-        self.by_key.get(key).map_or(KeyEnd::Never, Expiration::key_end)
+        if self.len() == 0 {
+            return KeyEnd::Never;
+        }
+        self.by_key.get(&Sought::new(key)).map_or(KeyEnd::Never, Expiration::key_end)
     }
 
     /// Sets when `key` expires, whatever was set before.
     #[inline]
     pub(super) fn set(&mut self, key: &[u8], end: KeyEnd<'_>) {
-        self.clear(key);
-        if let Some(expiration) = Expiration::of(end) {
-            self.insert(Key::new(key), expiration);
+        match Expiration::of(end) {
+            Some(expiration) => self.insert(key, expiration),
+            None => self.clear(key),
         }
     }
 
-    fn insert(&mut self, key: Key, expiration: Expiration) {
-        match &expiration {
-            Expiration::Time(at) => self.by_time.insert((*at, key.clone()), ()),
-            Expiration::Session(name) => {
-                if self.by_session.get(name).is_none() {
-                    self.by_session.insert(name.clone(), Tree::default());
-                    self.changed.push(name.clone());
-                }
-                self.by_session.get_mut(name).expect("it is there now").insert(key.clone(), ());
-            }
+    fn insert(&mut self, key: &[u8], expiration: Expiration) {
+        let owned_key = Key::new(key);
+        if let Some(old) =
+            self.by_key.replace(&Sought::new(key), owned_key.clone(), expiration.clone())
+        {
+            self.unlist(key, old);
         }
-        self.insert_by_key(key, expiration);
+        self.sum = self.sum.wrapping_add(element(key, expiration.key_end()));
+        match expiration {
+            Expiration::Time(at) => self.by_time.insert((at, owned_key), ()),
+            Expiration::Session(name) => self.add_to_session(&name, owned_key),
+        }
     }
 
-    fn insert_by_key(&mut self, key: Key, expiration: Expiration) {
-        self.sum = self.sum.wrapping_add(element(key.bytes(), expiration.key_end()));
-        self.by_key.insert(key, expiration);
+    fn add_to_session(&mut self, name: &Key, key: Key) {
+        if self.by_session.get(name).is_none() {
+            self.by_session.insert(name.clone(), Tree::default());
+            self.changed.push(name.clone());
+        }
+        self.by_session.get_mut(name).expect("it is there now").insert(key, ());
     }
 
     /// Makes `key` permanent, or removes it if it was deleted.
@@ -78,10 +85,16 @@ impl Expirations {
         if self.by_key.len() == 0 {
             return;
         }
-        let Some(end) = self.by_key.remove(key) else { return };
+        if let Some(old) = self.by_key.remove(&Sought::new(key)) {
+            self.unlist(key, old);
+        }
+    }
+
+    /// Takes the former expiry of a key out of the hash, and out of `by_time` or `by_session`.
+    fn unlist(&mut self, key: &[u8], end: Expiration) {
         self.sum = self.sum.wrapping_sub(element(key, end.key_end()));
         match end {
-            Expiration::Time(at) => drop(self.by_time.remove(&(at, Key::new(key)))),
+            Expiration::Time(at) => drop(self.by_time.remove_present(&(at, Key::new(key)))),
             Expiration::Session(name) => {
                 let keys = self.by_session.get_mut(&name).expect("the key belongs to it");
                 keys.remove(key);
@@ -199,28 +212,24 @@ impl Expirations {
     }
 }
 
-/// A [`Builder`] sorts so many times at once. They take 16 MiB.
-const SORTED_TIMES: usize = 1 << 19;
-
-/// Builds [`Expirations`] from a snapshot. That has the keys in order, and so their times in none. Inserting
-/// each time at once would wait for memory at every level of the tree.
+/// Builds [`Expirations`] from a snapshot. That has the keys in order, and so their times in none.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Builder {
+    /// It lacks `by_key` and `by_time`.
     expirations: Expirations,
-    /// These aren't in [`Expirations::by_time`] yet.
-    times: Vec<(LogTime, Key)>,
+    by_key: TreeBuilder<Key, Expiration>,
 }
 
 impl Builder {
-    /// Adds a key that wasn't added before.
+    /// Adds a key that is greater than all before.
     pub(super) fn push(&mut self, key: &[u8], end: KeyEnd<'_>) {
-        let KeyEnd::At(time) = end else { return self.expirations.set(key, end) };
+        let Some(expiration) = Expiration::of(end) else { return };
+        self.expirations.sum = self.expirations.sum.wrapping_add(element(key, end));
         let key = Key::new(key);
-        self.times.push((time, key.clone()));
-        self.expirations.insert_by_key(key, Expiration::Time(time));
-        if self.times.len() == SORTED_TIMES {
-            self.insert_times();
+        if let Expiration::Session(name) = &expiration {
+            self.expirations.add_to_session(name, key.clone());
         }
+        self.by_key.push(key, expiration);
     }
 
     /// How many keys belong to this session so far.
@@ -228,17 +237,33 @@ impl Builder {
         self.expirations.count(session)
     }
 
-    pub(super) fn finish(mut self) -> Expirations {
-        self.insert_times();
-        self.expirations
+    pub(super) fn finish(self) -> Expirations {
+        let by_key = self.by_key.finish();
+        Expirations { by_time: ordered_by_time(&by_key), by_key, ..self.expirations }
     }
+}
 
-    fn insert_times(&mut self) {
-        self.times.sort_unstable();
-        for time_and_key in self.times.drain(..) {
-            self.expirations.by_time.insert(time_and_key, ());
+/// In the order of their times, keys are anywhere in memory. So many are on their way at once.
+const PREFETCHED_KEYS: usize = 16;
+
+/// The sorted list takes 16 bytes for each key. The full nodes of a new tree save more than that.
+fn ordered_by_time(by_key: &Tree<Key, Expiration>) -> Tree<(LogTime, Key), ()> {
+    let mut times = Vec::with_capacity(by_key.len());
+    for (key, expiration) in by_key.iter() {
+        if let Expiration::Time(time) = expiration {
+            times.push((*time, key));
         }
     }
+    // The sort is stable, so the keys of one time stay in order.
+    times.sort_by_key(|(time, _)| *time);
+    let mut by_time = TreeBuilder::default();
+    for (position, (time, key)) in times.iter().enumerate() {
+        if let Some((_, later_key)) = times.get(position + PREFETCHED_KEYS) {
+            prefetch_start(*later_key);
+        }
+        by_time.push((*time, Key::clone(key)), ());
+    }
+    by_time.finish()
 }
 
 /// The first place in [`Expirations::by_time`] after this time.

@@ -29,6 +29,7 @@ const _: () = assert!(
 );
 
 /// A key: 1 to [`MAX_KEY_BYTES`] bytes after a four-byte length.
+#[inline(always)]
 pub(super) fn read_key<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], Malformed> {
     let key = reader.long_bytes("key", MAX_KEY_BYTES)?;
     if key.is_empty() {

@@ -54,8 +54,8 @@ impl Native for Store {
                 }
                 self.change(operation, context, out);
             }
-            Decoded::Plain(Command::Transact { transaction, .. }, _) => {
-                self.transact(transaction, context, out);
+            Decoded::Plain(Command::Transact { transaction, .. }, required) => {
+                self.transact(transaction, required, context, out);
             }
             Decoded::Executed(executed) => {
                 put_answer(executed.session.as_ref(), executed.answer, out);

@@ -156,6 +156,7 @@ impl<'a> Operation<'a> {
         }
     }
 
+    #[inline(always)]
     pub(super) fn decode(
         kind: u8,
         reader: &mut ByteReader<'a>,

@@ -19,6 +19,8 @@ pub struct Requirements {
     pub(super) is_in_session: bool,
     /// Whether a step names the session that a key is to belong to.
     pub(super) puts_with_session: bool,
+    /// Whether a step may be refused, which undoes those before it.
+    pub(super) may_undo: bool,
     /// How many comparisons a transaction has, with those of nested ones.
     pub(super) comparisons: usize,
     /// How many keys the conditions on ranges have together.
@@ -38,6 +40,7 @@ impl Requirements {
     }
 
     /// Adds what an action requires, but not what a nested transaction consists of.
+    #[inline(always)]
     pub(super) fn add(&mut self, action: &Action<'_>) {
         self.feature_level = self.feature_level.max(action.feature_level());
         self.longest_value = self.longest_value.max(action.value().map_or(0, <[u8]>::len));
@@ -49,6 +52,7 @@ impl Requirements {
         self.sets_values |= increments || action.value().is_some();
         self.is_in_session |= action.lifetime() == Some(Lifetime::Session);
         self.puts_with_session |= matches!(action, Action::PutWithSession { .. });
+        self.may_undo |= action.may_be_refused();
         if let Action::DeleteRange { most, .. } = action {
             self.deleted_keys += *most as usize;
         }

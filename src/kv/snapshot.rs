@@ -165,13 +165,15 @@ fn put_keys(
         let next_field = put_fields(map, rank, chunk, sum);
         return Some(Position { next_field, ..from });
     }
+    let mut ends = store.expirations.from(&from.key).peekable();
+    // The previous chunk has this one.
+    ends.next_if(|(key, _)| *key == from.key);
     let mut last = None;
     let mut count = 0;
     let mut next_field = None;
     for (key, stored, map) in store.with_maps(Bound::Excluded(&from.key)) {
         Part::Key(key, stored).encode(chunk);
-        let end = store.expirations.get(key);
-        if end != KeyEnd::Never {
+        if let Some((_, end)) = ends.next_if(|(expiring, _)| *expiring == key) {
             *sum = sum.wrapping_add(expirations::element(key, end));
             Part::KeyEnd(end).encode(chunk);
         }

@@ -15,8 +15,13 @@ use super::store::Store;
 use super::{EventKind, Image, Permissions, SessionState, Settings};
 use crate::machine::apply::{Applied, ApplyError};
 use crate::machine::key::Key;
+use crate::machine::prefetch::prefetch;
 use crate::machine::state::Replicated;
 use crate::model::{EntryRef, Index, LogId, LogTime, Malformed};
+
+/// So much of an entry is prefetched, and so much of the next one, which follows it in memory.
+const MAX_PREFETCHED_BYTES: usize = 64 << 10;
+const NEXT_ENTRY_BYTES: usize = 384;
 
 /// The state after one entry.
 ///
@@ -238,6 +243,9 @@ impl Machine {
         entry: EntryRef<'_>,
         out: &mut BytesMut,
     ) -> Result<Applied, ApplyError> {
+        // While the entry waited for its commit, it has left the processor's cache.
+        let bytes = entry.bytes();
+        prefetch(bytes, bytes.len().min(MAX_PREFETCHED_BYTES) + NEXT_ENTRY_BYTES);
         // Drop what was cached for the previous entry.
         self.rewritten.take();
         self.store_mut().begin_entry(entry.id().index, entry.payload());
@@ -281,9 +289,9 @@ impl Machine {
     }
 
     /// How much work the last entry was, for callers that limit how long they apply entries. An
-    /// entry counts 1, and so does each comparison and step of its transaction, each key of a range
-    /// that it compares or deletes, each key, session and remembered answer that was removed automatically, and
-    /// each user, role and token that a change of them has copied.
+    /// entry counts 1, and so does each comparison and step of its transaction, each lifetime of a put, each key
+    /// of a range that it compares or deletes, each key, session and remembered answer that was removed automatically,
+    /// and each user, role and token that a change of them has copied.
     #[must_use]
     pub const fn steps(&self) -> usize {
         self.state.0.steps

@@ -9,9 +9,6 @@ mod recording;
 use std::convert::Infallible;
 use std::ops::Bound;
 
-use arrayvec::ArrayVec;
-use byteorder::{ByteOrder, LittleEndian};
-
 pub use self::effects::Typed;
 use self::journal::{Before, Journal};
 pub(crate) use self::prepared::Prepared;
@@ -365,9 +362,6 @@ impl Builder {
     }
 }
 
-/// An element of at most this many bytes is copied into one slice before it is hashed.
-const TOGETHER_BYTES: usize = 512;
-
 /// The hash of the element of a key, which may have a map.
 pub(super) fn element_of(key: &[u8], item: Item<'_>, map: Option<Map<'_>>) -> u128 {
     let Some(map) = map else { return element(key, item) };
@@ -377,19 +371,8 @@ pub(super) fn element_of(key: &[u8], item: Item<'_>, map: Option<Map<'_>>) -> u1
 
 /// The hash of the element of a key with a plain value.
 fn element(key: &[u8], item: Item<'_>) -> u128 {
-    // The tag (1 byte), the version (8), the modification index (8), and the length of the key (4).
-    let mut head = [ELEMENT; 21];
-    LittleEndian::write_u64(&mut head[1..9], item.version);
-    LittleEndian::write_u64(&mut head[9..17], item.mod_index.0);
-    LittleEndian::write_u32(&mut head[17..21], key.len() as u32);
-    // Hashing one slice takes half the time of hashing three, and hashing is most of the work of a
-    // start.
-    let mut whole = ArrayVec::<u8, TOGETHER_BYTES>::new();
-    let slices = [&head, key, item.value];
-    match slices.iter().try_for_each(|slice| whole.try_extend_from_slice(slice)) {
-        Ok(()) => Hash128::new().bytes(&whole).finish(),
-        Err(_) => slices.iter().fold(Hash128::new(), |hash, slice| hash.bytes(slice)).finish(),
-    }
+    let head = Hash128::element(ELEMENT).u64(item.version).u64(item.mod_index.0);
+    head.u32(key.len() as u32).bytes(key).bytes(item.value).finish()
 }
 
 /// The hash of the element with a key's creation index. If that isn't known or follows from the

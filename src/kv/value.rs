@@ -7,6 +7,7 @@ use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
 use super::map::{Branch, Map, MapKind, Node, Packed};
+use crate::machine::prefetch::prefetch_start;
 
 /// An owned value: plain bytes, or a map of fields. Clones share its bytes.
 #[derive(Clone, Default)]
@@ -171,13 +172,12 @@ impl Value {
         }
     }
 
-    /// Reads the reference count, if there is one. Callers do that only to load it into the processor's cache
-    /// before they clone the value.
-    pub(super) fn count(&self) -> usize {
+    /// Prefetches the reference count, if there is one.
+    pub(super) fn prefetch_count(&self) {
         match self {
-            Value::Empty => 0,
-            Value::Plain(bytes) | Value::SmallMap(_, bytes) => ThinArc::strong_count(bytes),
-            Value::LargeMap(_, branch) => Arc::strong_count(branch),
+            Value::Empty => {}
+            Value::Plain(bytes) | Value::SmallMap(_, bytes) => prefetch_start(&bytes.header),
+            Value::LargeMap(_, branch) => prefetch_start(&**branch),
         }
     }
 }

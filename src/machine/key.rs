@@ -5,9 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::tree::Seek;
+use crate::model::little_endian;
 
 /// A key of at most this many bytes is stored in the map's node itself.
 const INLINE_BYTES: usize = 22;
+
+/// The first bytes of a key, which are compared as one number.
+const HEAD_BYTES: usize = size_of::<u128>();
 
 /// A key, ordered by its bytes.
 ///
@@ -36,6 +40,14 @@ impl Key {
             Key::Long(bytes) => bytes,
         }
     }
+
+    /// The first 16 bytes of a short key, as a number. They decide most comparisons.
+    #[inline(always)]
+    fn short_head(&self) -> Option<u128> {
+        let Key::Short { bytes, .. } = self else { return None };
+        let (head, _) = numbers(bytes);
+        Some(head)
+    }
 }
 
 impl Seek<Key> for [u8] {
@@ -49,35 +61,72 @@ impl Seek<Key> for [u8] {
 #[derive(Debug)]
 pub(crate) struct Sought<'a> {
     bytes: &'a [u8],
-    start: (u128, u64),
+    /// The [`numbers`] of its first bytes.
+    head: u128,
+    tail: u64,
 }
 
 impl<'a> Sought<'a> {
+    #[inline]
     pub(crate) fn new(key: &'a [u8]) -> Sought<'a> {
-        let mut start = [0; INLINE_BYTES];
-        let length = key.len().min(INLINE_BYTES);
-        start[..length].copy_from_slice(&key[..length]);
-        Sought { bytes: key, start: numbers(&start) }
+        let (head, tail) = numbers(&key[..key.len().min(INLINE_BYTES)]);
+        Sought { bytes: key, head, tail }
     }
 }
 
 impl Seek<Key> for Sought<'_> {
+    #[inline(never)]
     fn order(&self, key: &Key) -> Ordering {
         match key {
             // Zero bytes fill up a short key. If the numbers are equal, one of both keys is the
             // beginning of the other, but for such bytes: the shorter one comes first.
             Key::Short { length, bytes } => {
                 let length = usize::from(*length);
-                numbers(bytes).cmp(&self.start).then_with(|| length.cmp(&self.bytes.len()))
+                numbers(bytes)
+                    .cmp(&(self.head, self.tail))
+                    .then_with(|| length.cmp(&self.bytes.len()))
             }
             Key::Long(bytes) => (**bytes).cmp(self.bytes),
         }
     }
+
+    #[inline(always)]
+    fn is_at_least(&self, key: &Key) -> bool {
+        match key.short_head() {
+            Some(head) if head != self.head => head < self.head,
+            _ => self.order(key).is_le(),
+        }
+    }
+}
+
+/// The position of `sought` among `len` ordered keys, or as the error, the position where it would be inserted.
+#[inline(always)]
+pub(crate) fn search<'a>(
+    len: usize,
+    sought: &[u8],
+    key_at: impl Fn(usize) -> &'a [u8],
+) -> Result<usize, usize> {
+    let mut low = 0;
+    let mut high = len;
+    while low < high {
+        let middle = low.midpoint(high);
+        match order(key_at(middle), sought) {
+            Ordering::Less => low = middle + 1,
+            Ordering::Equal => return Ok(middle),
+            Ordering::Greater => high = middle,
+        }
+    }
+    Err(low)
 }
 
 /// Compares as `cmp` does. Most keys are short or differ early, so the call of `memcmp` would cost more.
 #[inline(always)]
-pub(crate) fn order(one: &[u8], other: &[u8]) -> Ordering {
+fn order(one: &[u8], other: &[u8]) -> Ordering {
+    if let (Some(head), Some(other_head)) = (one.first_chunk(), other.first_chunk())
+        && head != other_head
+    {
+        return u128::from_be_bytes(*head).cmp(&u128::from_be_bytes(*other_head));
+    }
     let common = one.len().min(other.len());
     if !(8..=64).contains(&common) {
         return one.cmp(other);
@@ -94,12 +143,11 @@ pub(crate) fn order(one: &[u8], other: &[u8]) -> Ordering {
     word(one, at).cmp(&word(other, at)).then(one.len().cmp(&other.len()))
 }
 
-/// Two numbers that are ordered as the bytes are. They share two bytes, which changes nothing: the
-/// second one only counts if the first ones are equal.
-fn numbers(bytes: &[u8; INLINE_BYTES]) -> (u128, u64) {
-    let first = bytes.first_chunk().expect("there are 22 bytes");
-    let last = bytes.last_chunk().expect("there are 22 bytes");
-    (u128::from_be_bytes(*first), u64::from_be_bytes(*last))
+/// Two numbers that are ordered as the bytes of a short key are, if zeros fill those up.
+#[inline(always)]
+fn numbers(bytes: &[u8]) -> (u128, u64) {
+    let (head, tail) = bytes.split_at(bytes.len().min(HEAD_BYTES));
+    (little_endian(head).swap_bytes(), (little_endian(tail) as u64).swap_bytes())
 }
 
 impl PartialEq for Key {
@@ -117,8 +165,12 @@ impl PartialOrd for Key {
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
-        order(self.bytes(), other.bytes())
+        match (self.short_head(), other.short_head()) {
+            (Some(head), Some(other_head)) if head != other_head => head.cmp(&other_head),
+            _ => self.bytes().cmp(other.bytes()),
+        }
     }
 }
 
@@ -152,6 +204,8 @@ mod tests {
             for other in &keys {
                 let order = Sought::new(other).order(&Key::new(one));
                 assert_eq!(order, one.cmp(other), "{one:?} and {other:?}");
+                assert_eq!(Sought::new(other).is_at_least(&Key::new(one)), order.is_le());
+                assert_eq!(Key::new(one).cmp(&Key::new(other)), order, "{one:?} and {other:?}");
                 assert_eq!(super::order(one, other), order, "{one:?} and {other:?}");
             }
         }

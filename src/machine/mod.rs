@@ -16,6 +16,7 @@ pub(crate) mod key;
 mod native;
 #[doc(hidden)]
 pub mod own;
+pub(crate) mod prefetch;
 #[cfg(feature = "serde")]
 mod serde_machine;
 pub(crate) mod sessions;

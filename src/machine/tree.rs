@@ -7,20 +7,23 @@
 //! Each value has a *weight*, which is 1 unless it stands for several items, as a page of the store's
 //! keys does. Each node knows the weight below it, which gives lengths and [`ranks`].
 
+mod builder;
 mod difference;
 mod floor;
 mod ranks;
 
 use std::cmp::Ordering;
-use std::hint::black_box;
+use std::hint::select_unpredictable;
 use std::ops::Bound;
 use std::slice;
 
 use arrayvec::ArrayVec;
 use triomphe::Arc;
 
+pub(crate) use self::builder::TreeBuilder;
 pub(crate) use self::difference::Versions;
 use self::ranks::{weight_of_children, weight_of_items};
+use super::prefetch::{prefetch, prefetch_start};
 
 /// The most items of a leaf, and children of a branch. With the store's items of 40 bytes, a node just fits
 /// into the 640 bytes that the allocator has for it.
@@ -34,9 +37,6 @@ const MIN_LEN: usize = WIDTH / 3;
 /// nearly as well as if nodes were split in the middle.
 const MIN_SPLIT_INDEX: usize = 5;
 const MAX_SPLIT_INDEX: usize = 10;
-
-/// A search in a node first compares with the last item of each group of this many.
-const SEARCH_GROUP: usize = 4;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Tree<K, V> {
@@ -72,11 +72,8 @@ enum Edge {
 
 /// What a node contains beside the keys: values or children.
 pub(crate) trait Value: Clone {
-    /// Reads the reference count, if there is one. [`make_mut`] does that only to load it into the processor's
-    /// cache before it clones the value.
-    fn count(&self) -> usize {
-        0
-    }
+    /// Prefetches the reference count, if there is one.
+    fn prefetch_count(&self) {}
 
     /// How many items it counts for in lengths and ranks.
     fn weight(&self) -> u32 {
@@ -85,10 +82,10 @@ pub(crate) trait Value: Clone {
 }
 
 impl<K, V> Value for Node<K, V> {
-    fn count(&self) -> usize {
+    fn prefetch_count(&self) {
         match self {
-            Node::Leaf(_, leaf) => Arc::strong_count(leaf),
-            Node::Branch(_, branch) => Arc::strong_count(branch),
+            Node::Leaf(_, leaf) => prefetch_start(&**leaf),
+            Node::Branch(_, branch) => prefetch_start(&**branch),
         }
     }
 }
@@ -96,27 +93,40 @@ impl<K, V> Value for Node<K, V> {
 /// The items of a node, to be changed. If a clone of the tree shares the node, it is copied first.
 ///
 /// A copy increments the reference count of each item, one after the other, and each count may be
-/// anywhere in memory. Reading all of them first lets the processor fetch them at the same time, so
-/// that a copy takes a third less (`cargo bench --bench state_size`).
+/// anywhere in memory. So all of them are prefetched first.
 ///
 /// `Arc` is that of triomphe, which has no weak references. So a plain read tells that nobody shares the
 /// node. The standard one needs atomic writes for that, which wait until the memory has answered.
+#[inline(always)]
 fn make_mut<K: Clone, V: Value>(
     node: &mut Arc<ArrayVec<(K, V), WIDTH>>,
 ) -> &mut ArrayVec<(K, V), WIDTH> {
-    if Arc::strong_count(node) > 1 {
-        black_box(node.iter().map(|(_, value)| value.count()).sum::<usize>());
+    if !node.is_unique() {
+        *node = copy_of(node);
     }
-    Arc::make_mut(node)
+    Arc::get_mut(node).expect("no clone shares it")
+}
+
+#[inline(never)]
+fn copy_of<K: Clone, V: Value>(node: &ArrayVec<(K, V), WIDTH>) -> Arc<ArrayVec<(K, V), WIDTH>> {
+    node.iter().for_each(|(_, value)| value.prefetch_count());
+    Arc::new(node.clone())
 }
 
 /// A type that can be used to look up keys of type `K`, such as a byte slice for an owned key.
 pub(crate) trait Seek<K> {
     /// How `key` compares with the one that is sought.
     fn order(&self, key: &K) -> Ordering;
+
+    /// Whether the one that is sought is at least `key`. A search asks only this, until its last step.
+    #[inline(always)]
+    fn is_at_least(&self, key: &K) -> bool {
+        self.order(key).is_le()
+    }
 }
 
 impl<K: Ord> Seek<K> for K {
+    #[inline(always)]
     fn order(&self, key: &K) -> Ordering {
         key.cmp(self)
     }
@@ -128,6 +138,16 @@ type Child<K, V> = (K, Node<K, V>);
 impl<K, V> Default for Tree<K, V> {
     fn default() -> Tree<K, V> {
         Tree { root: None }
+    }
+}
+
+impl<K, V> Node<K, V> {
+    #[inline(always)]
+    fn prefetch(&self) {
+        match self {
+            Node::Leaf(_, leaf) => prefetch(leaf, WIDTH),
+            Node::Branch(_, branch) => prefetch(branch, WIDTH),
+        }
     }
 }
 
@@ -180,17 +200,25 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
 
     /// Inserts an item, or replaces the value of its key.
     pub(crate) fn insert(&mut self, key: K, value: V) {
-        self.alter_leaf(&key.clone(), |leaf_weight, leaf| {
+        self.replace(&key.clone(), key, value);
+    }
+
+    /// Like [`Tree::insert`], but returns the old value. `sought` is the same key.
+    pub(crate) fn replace(&mut self, sought: &impl Seek<K>, key: K, value: V) -> Option<V> {
+        let mut replaced = None;
+        self.alter_leaf(sought, |leaf_weight, leaf| {
             *leaf_weight += value.weight();
-            match find(leaf, &key) {
+            match find(leaf, sought) {
                 Err(index) => Some(Insertion { index, item: (key, value) }),
                 Ok(index) => {
                     let old_value = std::mem::replace(&mut leaf[index].1, value);
                     *leaf_weight -= old_value.weight();
+                    replaced = Some(old_value);
                     None
                 }
             }
         });
+        replaced
     }
 
     /// Lets `alter` change the leaf that `key` belongs to. It may return an item to insert, for
@@ -332,6 +360,7 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
                 // The child is rightmost if it is the last one of a rightmost branch.
                 let edge = if index + 1 == branch.len() { edge } else { Edge::Inner };
                 let (_, child) = &mut branch[index];
+                child.prefetch();
                 *weight -= child.total_weight();
                 let new_child = child.alter_leaf(key, edge, alter);
                 *weight += child.total_weight();
@@ -357,6 +386,7 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
                 let branch = make_mut(branch);
                 let index = child_index(branch, key);
                 let (least_key, child) = &mut branch[index];
+                child.prefetch();
                 let removed = child.remove(key)?;
                 let child_len = child.len();
                 // The search for a floor relies on each child's key being exactly its least one.
@@ -409,34 +439,36 @@ fn branch_as_child<K: Clone, V: Value>(children: Branch<K, V>) -> Child<K, V> {
 
 /// The position of `key` in a leaf, or the one where it would be inserted.
 fn find<K, V, Q: Seek<K> + ?Sized>(leaf: &Leaf<K, V>, key: &Q) -> Result<usize, usize> {
-    let index = partition_point(leaf, |(other, _)| key.order(other).is_lt());
-    match leaf.get(index) {
-        Some((other, _)) if key.order(other).is_eq() => Ok(index),
-        _ => Err(index),
+    let not_greater = partition_point(leaf, |(other, _)| key.is_at_least(other));
+    match leaf[..not_greater].last() {
+        Some((other, _)) if key.order(other).is_eq() => Ok(not_greater - 1),
+        _ => Err(not_greater),
     }
 }
 
 /// The index of the child that `key` belongs to.
 fn child_index<K, V, Q: Seek<K> + ?Sized>(branch: &Branch<K, V>, key: &Q) -> usize {
-    partition_point(&branch[1..], |(least_key, _)| key.order(least_key).is_le())
+    partition_point(&branch[1..], |(least_key, _)| key.is_at_least(least_key))
 }
 
 fn child_for<'a, K, V, Q: Seek<K> + ?Sized>(branch: &'a Branch<K, V>, key: &Q) -> &'a Node<K, V> {
     let (_, child) = &branch[child_index(branch, key)];
+    child.prefetch();
     child
 }
 
-/// How many items are on the left side: those for which `is_left` is true, which come first.
+/// How many items of a node are on the left side: those for which `is_left` is true, which come first.
 ///
-/// Nodes are seldom in the processor's cache. A binary search would wait for memory up to four
-/// times, each time for one item. This one waits twice: for the last item of each group, and for
-/// the other items of one group.
+/// This binary search always takes the same steps, so the processor has no branch to mispredict.
+#[inline(always)]
 fn partition_point<T>(items: &[T], is_left: impl Fn(&T) -> bool) -> usize {
-    let groups = items.chunks_exact(SEARCH_GROUP);
-    let left_groups = groups.filter(|group| is_left(&group[SEARCH_GROUP - 1])).count();
-    let start = left_groups * SEARCH_GROUP;
-    let end = items.len().min(start + SEARCH_GROUP - 1);
-    start + items[start..end].iter().filter(|item| is_left(item)).count()
+    let Some(last) = items.len().checked_sub(1) else { return 0 };
+    let mut left = 0;
+    for bit in (0..=WIDTH.ilog2()).rev() {
+        let tried = left | 1 << bit;
+        left = select_unpredictable(is_left(&items[last.min(tried - 1)]), tried, left);
+    }
+    left.min(items.len())
 }
 
 /// Inserts into a node. If there is no room, splits it and returns the items of its new right

@@ -17,8 +17,6 @@
 //! Only [`try_overwrite`] changes a leaf in place. Every other change describes the result as a list
 //! of [`Segment`]s, from which [`pack`] builds a new leaf.
 
-use std::cmp::Ordering;
-use std::hint::black_box;
 use std::mem;
 use std::ops::Range;
 
@@ -26,14 +24,12 @@ use arrayvec::ArrayVec;
 use triomphe::{Arc, ThinArc};
 
 use super::field_hash;
-use crate::machine::key::order;
+use crate::machine::key::search;
 
 /// The most bytes and items of a leaf. A single item may be longer. Leaves are small, because a
 /// change of an item's length copies the whole leaf.
 pub(super) const MAX_BYTES: usize = 1000;
 const MAX_ITEMS: usize = 100;
-
-const CACHE_LINE_BYTES: usize = 64;
 
 const HASH_SUM_BYTES: usize = size_of::<u64>();
 const HEAD_BYTES: usize = HASH_SUM_BYTES + 1;
@@ -99,21 +95,7 @@ impl<'a> Leaf<'a> {
 
     /// The position of a field, or as the error, the position where it would be inserted.
     pub(super) fn find(self, field: &[u8]) -> Result<usize, usize> {
-        // Each step of the search would wait for memory. Reading all cache lines first lets these
-        // waits overlap.
-        black_box(touch(&self.0[..self.0.len().min(MAX_BYTES)]));
-        let mut low = 0;
-        let mut high = self.len();
-        while low < high {
-            let middle = low.midpoint(high);
-            let (middle_field, _) = self.item(middle);
-            match order(middle_field, field) {
-                Ordering::Less => low = middle + 1,
-                Ordering::Equal => return Ok(middle),
-                Ordering::Greater => high = middle,
-            }
-        }
-        Err(low)
+        search(self.len(), field, |position| self.item(position).0)
     }
 
     /// The sum of the hashes of the items at these positions.
@@ -197,17 +179,20 @@ pub(super) fn with_item(
 }
 
 /// Replaces the value at a position in place, and returns whether that was possible: the value must
-/// keep its length, and no clone may share the leaf.
+/// keep its length. If a clone shares the leaf, it is copied first.
 pub(super) fn try_overwrite(packed: &mut Packed, position: usize, value: &[u8]) -> bool {
     let leaf = Leaf(&packed.slice);
     let (field, old_value) = leaf.item(position);
-    if old_value.len() != value.len() || Packed::strong_count(packed) > 1 {
+    if old_value.len() != value.len() {
         return false;
     }
     let kept_sum = leaf.hash_sum().wrapping_sub(field_hash(field, old_value));
     let hash_sum = kept_sum.wrapping_add(field_hash(field, value));
     let items_start = leaf.0.len() - leaf.item_bytes().len();
     let value_end = items_start + leaf.offset(position + 1);
+    if Packed::strong_count(packed) > 1 {
+        *packed = ThinArc::from_header_and_slice((), &packed.slice);
+    }
     packed.with_arc_mut(|packed| {
         let bytes = Arc::get_mut(packed).expect("no clone shares it").slice_mut();
         bytes[..HASH_SUM_BYTES].copy_from_slice(&hash_sum.to_le_bytes());
@@ -374,12 +359,4 @@ fn put_offsets(segments: &[Segment<'_>], out: &mut Vec<u8>) {
         }
         segment_offset += size.item_bytes;
     }
-}
-
-/// Reads a byte of each cache line of these bytes, so that the processor loads them all at once.
-/// The caller passes the meaningless result to [`black_box`], or the compiler would remove the
-/// reads.
-fn touch(bytes: &[u8]) -> usize {
-    let one_per_line = bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last());
-    one_per_line.map(|byte| usize::from(*byte)).sum()
 }

@@ -5,7 +5,6 @@
 //! removing any range of fields, take logarithmic time. Nodes are reference-counted: a change
 //! copies those on its path that a clone of the map shares.
 
-use std::hint::black_box;
 use std::ops::Range;
 
 use triomphe::Arc;
@@ -13,6 +12,7 @@ use triomphe::Arc;
 use super::leaf::{self, Leaf, MAX_BYTES, Packed};
 use crate::kv::records::shortest_separator;
 use crate::machine::key::{Key, Sought};
+use crate::machine::prefetch::{prefetch, prefetch_start};
 use crate::machine::tree::Seek;
 
 /// The most children of a branch.
@@ -225,10 +225,28 @@ fn children_after_first(leaves: &[Packed]) -> impl Iterator<Item = Child> {
 impl Branch {
     /// The index of the child that has this field, or would get it.
     fn child_for_field(&self, field: &Sought<'_>) -> usize {
-        // Each step of the search would wait for memory. Reading all children first lets these
-        // waits overlap.
-        black_box(self.children.iter().map(|child| child.summary.len).fold(0, usize::wrapping_add));
-        self.children[1..].partition_point(|child| field.order(&child.lower_bound).is_le())
+        self.prefetch_children();
+        let index =
+            self.children[1..].partition_point(|child| field.is_at_least(&child.lower_bound));
+        if let Child { node: Node::Leaf(packed), summary, .. } = &self.children[index] {
+            prefetch(&packed.slice, MAX_BYTES.min(summary.bytes as usize));
+        }
+        index
+    }
+
+    fn prefetch_children(&self) {
+        prefetch(&self.children, self.children.len());
+    }
+
+    /// Copying or dropping a branch changes the reference count of each child, which may be anywhere in memory.
+    fn prefetch_counts(&self) {
+        self.prefetch_children();
+        for child in &self.children {
+            match &child.node {
+                Node::Leaf(packed) => prefetch_start(&packed.header),
+                Node::Branch(branch) => prefetch_start(&**branch),
+            }
+        }
     }
 
     /// The index of the child with the field of this rank, which must exist, and the rank of that
@@ -348,6 +366,12 @@ impl Branch {
     }
 }
 
+impl Drop for Branch {
+    fn drop(&mut self) {
+        self.prefetch_counts();
+    }
+}
+
 impl Child {
     fn new(lower_bound: Key, node: Node) -> Child {
         let summary = summary_as_child(&node);
@@ -406,13 +430,7 @@ fn summary_as_child(node: &Node) -> Summary {
 /// Makes a branch changeable. If a clone shares it, it is copied first.
 fn make_mut(branch: &mut Arc<Branch>) -> &mut Branch {
     if !branch.is_unique() {
-        // The copy increments the reference count of each child, and would wait for memory each
-        // time. Reading all counts first lets these waits overlap.
-        let reference_count = |child: &Child| match &child.node {
-            Node::Leaf(packed) => Packed::strong_count(packed),
-            Node::Branch(branch) => Arc::strong_count(branch),
-        };
-        black_box(branch.children.iter().map(reference_count).sum::<usize>());
+        branch.prefetch_counts();
     }
     Arc::make_mut(branch)
 }

@@ -3,7 +3,7 @@
 //! They are packed into [pages](page), which are the items of a [`Tree`]. Each page is stored under
 //! its *lower bound*: it has the keys from that bound up to the bound of the next page.
 //!
-//! A page has exactly the size of its contents, and short values are inside it. So a key costs little more than its
+//! A page takes the smallest block that holds its contents, and short values are inside it. So a key costs little more than its
 //! bytes, and copying a page that a clone shares seldom touches other memory.
 
 mod page;
@@ -15,7 +15,7 @@ use std::ops::Bound;
 use self::page::{Page, PageBuilder};
 use super::value::{Value, ValueRef};
 use crate::machine::key::{Key, Sought};
-use crate::machine::tree::Tree;
+use crate::machine::tree::{Tree, TreeBuilder};
 use crate::model::Index;
 
 /// Finding a page takes about as long as copying this many bytes.
@@ -68,6 +68,7 @@ pub(super) struct Slot<'a> {
 }
 
 impl Slot<'_> {
+    #[inline(always)]
     pub(super) fn record(&self) -> Option<RecordRef<'_>> {
         self.place.ok().map(|position| self.page.record(position))
     }
@@ -113,6 +114,7 @@ impl Records {
     pub(super) fn alter<T>(&mut self, key: &[u8], alter: impl FnOnce(Slot<'_>) -> T) -> T {
         self.alter_page(key, |_, page| {
             let place = page.find(key);
+            page.prefetch_place(place);
             alter(Slot { page, key, place })
         })
     }
@@ -161,12 +163,11 @@ impl Records {
     /// from which a snapshot is written, which no longer needs the keys before this one.
     pub(super) fn release_before(&mut self, key: &[u8]) {
         let (kept_bound, _) = self.page_for(key);
-        let kept_bound = kept_bound.clone();
-        let first_bound = Key::new(FIRST_BOUND);
-        while let Some((second_bound, _)) = self.pages.from(Bound::Excluded(&first_bound)).next()
-            && *second_bound < kept_bound
-        {
-            self.pages.remove_present(&second_bound.clone());
+        let later_bounds = self.pages.iter().skip(1).map(|(bound, _)| bound);
+        let released: Vec<Key> =
+            later_bounds.take_while(|bound| *bound < kept_bound).cloned().collect();
+        for bound in released {
+            self.pages.remove_present(&Sought::new(bound.bytes()));
         }
     }
 
@@ -186,6 +187,7 @@ impl Records {
         };
         let pages = self.pages.from(Bound::Included(&Sought::new(lower_bound.bytes())));
         pages.flat_map(move |(_, page)| {
+            page.prefetch();
             // Only the first page skips keys.
             let start = mem::take(&mut skipped);
             (start..page.len()).map(|position| (page.key(position), page.record(position)))
@@ -254,7 +256,7 @@ pub(super) fn shortest_separator(left: &[u8], right: &[u8]) -> Key {
 /// Builds [`Records`] from keys that arrive in order. It fills the pages without a search.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Builder {
-    pages: Tree<Key, Page>,
+    pages: TreeBuilder<Key, Page>,
     next_page: PageBuilder,
 }
 
@@ -266,14 +268,14 @@ impl Builder {
     }
 
     fn add_page(&mut self, page: Page) {
-        let lower_bound = if self.pages.len() == 0 { FIRST_BOUND } else { page.key(0) };
-        self.pages.insert(Key::new(lower_bound), page);
+        let lower_bound = if self.pages.is_empty() { FIRST_BOUND } else { page.key(0) };
+        self.pages.push(Key::new(lower_bound), page);
     }
 
     pub(super) fn finish(mut self) -> Records {
         let last_page = self.next_page.finish();
         self.add_page(last_page);
-        Records { pages: self.pages }
+        Records { pages: self.pages.finish() }
     }
 }
 

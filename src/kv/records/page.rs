@@ -1,7 +1,7 @@
 //! A page: some neighbouring keys with their [records](super::record), packed into one allocation.
 //!
 //! ```text
-//! n (1) | 2n ends of cells (2 each) | key 0 | ... | key n-1 | record 0 | ... | record n-1
+//! n (1) | 2n ends of cells (2 each) | key 0 | ... | key n-1 | record 0 | ... | record n-1 | room
 //! ```
 //!
 //! Each key and each record is a *cell*. The table after `n` says where each cell ends, counted
@@ -11,21 +11,24 @@
 //! A short value is *inline*, within its record. Any other is *outside*: it has its own allocation,
 //! which the page refers to. This layout exists only in memory.
 
-use std::cmp::Ordering;
-use std::hint::black_box;
+mod builder;
+mod splice;
+
 use std::ops::Range;
 use std::{fmt, mem};
 
 use triomphe::{Arc, ThinArc};
 
+pub(super) use self::builder::PageBuilder;
 use super::RecordRef;
 use super::record::{self, EncodedRecord};
 use crate::kv::value::{Value, ValueRef};
-use crate::machine::key::order;
+use crate::machine::key::search;
+use crate::machine::prefetch::{prefetch, prefetch_start};
 use crate::machine::tree;
 
 /// A page with more bytes or keys is split. Pages are small, because a change of a record's length
-/// copies the page.
+/// moves the later ones, and any change copies a page that a clone shares.
 const MAX_BYTES: usize = 2000;
 const MAX_KEYS: usize = 32;
 
@@ -42,6 +45,19 @@ const END_BYTES: usize = size_of::<u16>();
 
 /// What a key takes in the table: the end of its own cell, and that of its record.
 const TABLE_BYTES_PER_KEY: usize = 2 * END_BYTES;
+
+/// What an allocation has before the page's bytes: the reference count, the list of values outside, and the length.
+const ALLOCATION_HEAD_BYTES: usize = 2 * size_of::<usize>() + size_of::<Vec<Value>>();
+
+/// The allocator has so many sizes of blocks from one power of two to the next.
+const SIZES_PER_DOUBLING: usize = 4;
+
+/// How many bytes fit into the block that a page of this length gets anyway. So its room costs no memory.
+fn capacity_for(byte_len: usize) -> usize {
+    let needed = ALLOCATION_HEAD_BYTES + byte_len;
+    let step = (1 << needed.ilog2()) / SIZES_PER_DOUBLING;
+    needed.next_multiple_of(step) - ALLOCATION_HEAD_BYTES
+}
 
 /// Where the first cell of a page with so many keys begins.
 const fn head_bytes(keys: usize) -> usize {
@@ -68,8 +84,8 @@ impl<'a> Cells<'a> {
         if cell == 0 {
             return head_bytes(self.key_count());
         }
-        let stored_at = COUNT_BYTES + END_BYTES * (cell - 1);
-        u16::from_le_bytes([self.0[stored_at], self.0[stored_at + 1]]).into()
+        let (ends, _) = self.0[COUNT_BYTES..].as_chunks();
+        u16::from_le_bytes(ends[cell - 1]).into()
     }
 
     /// The part of the table with the ends of these cells.
@@ -98,7 +114,10 @@ type Segment<'a> = (Cells<'a>, Range<usize>);
 pub(super) struct Page {
     /// The number of keys. The bytes have it too, but counting the keys below a branch shouldn't
     /// have to load those.
-    len: usize,
+    len: u8,
+    /// Where the last key and the last record end. So the page can be prefetched before any of it is read.
+    keys_end: u16,
+    byte_len: u16,
     /// The slice has the bytes. The header has the values outside, by position. It is empty if there are none,
     /// and otherwise has [`Value::Empty`] in the place of each inline value.
     packed: ThinArc<Vec<Value>, u8>,
@@ -107,7 +126,7 @@ pub(super) struct Page {
 /// Reading.
 impl Page {
     pub(super) const fn len(&self) -> usize {
-        self.len
+        self.len as usize
     }
 
     fn cells(&self) -> Cells<'_> {
@@ -115,7 +134,21 @@ impl Page {
     }
 
     fn byte_len(&self) -> usize {
-        self.packed.slice.len()
+        self.byte_len as usize
+    }
+
+    /// Prefetches what a write at this place touches: one record, or for a new key all of them.
+    #[inline]
+    pub(super) fn prefetch_place(&self, place: Result<usize, usize>) {
+        let bytes = match place {
+            Ok(position) => self.cells().cell(self.record_cell(position)),
+            Err(_) => &self.packed.slice[self.keys_end.into()..],
+        };
+        prefetch(bytes, bytes.len());
+    }
+
+    pub(super) fn prefetch(&self) {
+        prefetch(&self.packed.slice, self.byte_len());
     }
 
     fn outside(&self) -> &[Value] {
@@ -128,7 +161,7 @@ impl Page {
 
     /// The number of the cell with the record at this position.
     const fn record_cell(&self, position: usize) -> usize {
-        self.len + position
+        self.len() + position
     }
 
     pub(super) fn key(&self, position: usize) -> &[u8] {
@@ -136,10 +169,10 @@ impl Page {
     }
 
     pub(super) fn last_key(&self) -> &[u8] {
-        self.key(self.len - 1)
+        self.key(self.len() - 1)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn record(&self, position: usize) -> RecordRef<'_> {
         let bytes = self.cells().cell(self.record_cell(position));
         record::decode(bytes, || &self.outside()[position])
@@ -147,18 +180,9 @@ impl Page {
 
     /// The position of a key, or as the error, the position where it would be inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
+        prefetch(&self.packed.slice, self.keys_end.into());
         let cells = self.cells();
-        let mut low = 0;
-        let mut high = self.len;
-        while low < high {
-            let middle = low.midpoint(high);
-            match order(cells.cell(middle), key) {
-                Ordering::Less => low = middle + 1,
-                Ordering::Equal => return Ok(middle),
-                Ordering::Greater => high = middle,
-            }
-        }
-        Err(low)
+        search(self.len(), key, |position| cells.cell(position))
     }
 
     /// How many of its keys are less than this one.
@@ -169,11 +193,11 @@ impl Page {
 
     /// Whether it should become part of its left neighbour.
     pub(super) fn is_sparse(&self) -> bool {
-        self.len < SPARSE_KEYS && self.byte_len() < SPARSE_BYTES
+        self.len() < SPARSE_KEYS && self.byte_len() < SPARSE_BYTES
     }
 }
 
-/// Changing. Most changes build a new page.
+/// Changing.
 impl Page {
     pub(super) fn empty() -> Page {
         Page::pack(&[], Vec::new())
@@ -182,53 +206,59 @@ impl Page {
     /// Replaces a record, or inserts one with its key. `place` is the result of [`Page::find`].
     pub(super) fn set(&mut self, place: Result<usize, usize>, key: &[u8], record: RecordRef<'_>) {
         let encoded = EncodedRecord::new(record);
-        let replaced = match place {
-            Ok(position) => {
-                let is_overwritten = self.try_overwrite(position, &encoded);
-                if is_overwritten {
-                    return;
-                }
-                position..position + 1
-            }
-            Err(position) => position..position,
+        let kept_bytes = match place {
+            Ok(position) => self.byte_len() - self.cells().cell(self.record_cell(position)).len(),
+            Err(_) => self.byte_len() + TABLE_BYTES_PER_KEY + key.len(),
         };
-        // The page is rebuilt. If it has any value outside, that list needs an element for each position.
-        let mut outside = self.take_outside();
-        if encoded.outside.is_some() || !outside.is_empty() {
-            outside.resize(self.len, Value::Empty);
-            let new_value = encoded.outside.map_or(Value::Empty, ValueRef::to_owned);
-            outside.splice(replaced.clone(), [new_value]);
+        let old_len = self.len();
+        self.rewrite(kept_bytes + encoded.len(), |bytes, outside| {
+            let cell = match place {
+                Ok(position) => splice::resize_record(bytes, position, encoded.len()),
+                Err(position) => splice::insert(bytes, position, key, encoded.len()),
+            };
+            encoded.write_to(&mut bytes[cell]);
+            if encoded.outside.is_some() || !outside.is_empty() {
+                set_outside(outside, old_len, place, encoded.outside);
+            }
+        });
+        if place.is_err() {
+            self.len += 1;
+            self.keys_end = self.cells().start(self.len()) as u16;
         }
-        let mut single = Vec::new();
-        put_single_page(key, &encoded, &mut single);
-        let segments = [
-            self.segment(0..replaced.start),
-            (Cells(&single), 0..1),
-            self.segment(replaced.end..self.len),
-        ];
-        *self = Page::pack(&segments, outside);
     }
 
-    /// Replaces a record in place, and returns whether that was possible: the record must keep its
-    /// length and the place of its value, and no clone may share the page.
-    fn try_overwrite(&mut self, position: usize, new: &EncodedRecord<'_>) -> bool {
-        let cells = self.cells();
-        let cell = self.record_cell(position);
-        let old_bytes = cells.start(cell)..cells.start(cell + 1);
-        let was_outside = record::is_outside(cells.0[old_bytes.start]);
-        if old_bytes.len() != new.len() || was_outside != new.outside.is_some() {
-            return false;
+    /// Lets `change` give the page this length, in place. The page is moved only if a clone shares it, or if it
+    /// needs a block of another size.
+    fn rewrite(&mut self, byte_len: usize, change: impl FnOnce(&mut [u8], &mut Vec<Value>)) {
+        let has_shrunk = byte_len < self.byte_len();
+        if byte_len > self.packed.slice.len() || ThinArc::strong_count(&self.packed) > 1 {
+            self.reallocate(byte_len.max(self.byte_len()));
         }
         self.packed.with_arc_mut(|packed| {
-            let Some(unshared) = Arc::get_mut(packed) else { return false };
-            let (head, inline) = unshared.slice_mut()[old_bytes].split_at_mut(new.head().len());
-            head.copy_from_slice(new.head());
-            inline.copy_from_slice(new.inline);
-            if let Some(value) = new.outside {
-                unshared.header_mut()[position].set(value);
-            }
-            true
-        })
+            let unshared = Arc::get_mut(packed).expect("no clone shares it");
+            let mut outside = mem::take(unshared.header_mut());
+            change(unshared.slice_mut(), &mut outside);
+            *unshared.header_mut() = outside;
+        });
+        self.byte_len = u16::try_from(byte_len).expect("a page is split in time");
+        if has_shrunk && capacity_for(byte_len) < self.packed.slice.len() {
+            self.reallocate(byte_len);
+        }
+    }
+
+    /// Moves the page to a block that holds so many bytes.
+    #[inline(never)]
+    fn reallocate(&mut self, byte_len: usize) {
+        let capacity = capacity_for(byte_len);
+        let outside = self.take_outside();
+        let mut padded = Vec::new();
+        let bytes = self.packed.slice.get(..capacity).unwrap_or_else(|| {
+            padded.reserve_exact(capacity);
+            padded.extend_from_slice(&self.packed.slice);
+            padded.resize(capacity, 0);
+            &padded
+        });
+        self.packed = ThinArc::from_header_and_slice(outside, bytes);
     }
 
     /// Takes the value at a position. The caller must set or remove that record next.
@@ -252,9 +282,7 @@ impl Page {
         if let Some(outside) = self.change_outside_if_unshared(mem::take) {
             return outside;
         }
-        // Each clone would wait for the memory of its reference count. Reading all first lets these
-        // waits overlap.
-        black_box(self.outside().iter().map(Value::count).sum::<usize>());
+        self.outside().iter().for_each(Value::prefetch_count);
         self.outside().to_vec()
     }
 
@@ -275,8 +303,10 @@ impl Page {
         if !outside.is_empty() {
             outside.remove(position);
         }
-        *self =
-            Page::pack(&[self.segment(0..position), self.segment(position + 1..self.len)], outside);
+        *self = Page::pack(
+            &[self.segment(0..position), self.segment(position + 1..self.len())],
+            outside,
+        );
     }
 
     /// Adds the keys of its right neighbour.
@@ -284,26 +314,33 @@ impl Page {
         let mut outside = self.take_outside();
         if !outside.is_empty() || !right.outside().is_empty() {
             // Either list may be empty, but together they need a value for each position.
-            outside.resize(self.len, Value::Empty);
+            outside.resize(self.len(), Value::Empty);
             outside.append(&mut right.take_outside());
-            outside.resize(self.len + right.len, Value::Empty);
+            outside.resize(self.len() + right.len(), Value::Empty);
         }
-        *self = Page::pack(&[self.segment(0..self.len), right.segment(0..right.len)], outside);
+        *self = Page::pack(&[self.segment(0..self.len()), right.segment(0..right.len())], outside);
     }
 
     /// Splits the right half of the keys off, if the page has grown too large. A half with long
     /// keys may still be too large, but only by a few of them, since each change halves it again.
+    #[inline]
     pub(super) fn split_if_too_large(&mut self) -> Option<Page> {
         let has_outside = !self.outside().is_empty();
-        if fits_one_page(self.len, self.byte_len(), has_outside) {
+        if fits_one_page(self.len(), self.byte_len(), has_outside) {
             return None;
         }
-        let half = self.len / 2;
+        Some(self.split())
+    }
+
+    #[inline(never)]
+    fn split(&mut self) -> Page {
+        let has_outside = !self.outside().is_empty();
+        let half = self.len() / 2;
         let mut left_outside = self.take_outside();
         let right_outside = if has_outside { left_outside.split_off(half) } else { Vec::new() };
-        let right = Page::pack(&[self.segment(half..self.len)], right_outside);
+        let right = Page::pack(&[self.segment(half..self.len())], right_outside);
         *self = Page::pack(&[self.segment(0..half)], left_outside);
-        Some(right)
+        right
     }
 
     /// Copies the page and its values to new allocations, to defragment memory. Returns about how
@@ -311,13 +348,13 @@ impl Page {
     pub(super) fn relocate(&mut self) -> usize {
         let outside: Vec<Value> = self.outside().iter().map(Value::relocated).collect();
         let outside_bytes: usize = outside.iter().map(|value| value.as_ref().bytes().len()).sum();
-        *self = Page::pack(&[self.segment(0..self.len)], outside);
+        *self = Page::pack(&[self.segment(0..self.len())], outside);
         outside_bytes + self.byte_len()
     }
 
     /// Builds a page from segments of other pages. `outside` has a value for each of their keys, or
     /// is empty.
-    fn pack(segments: &[Segment<'_>], mut outside: Vec<Value>) -> Page {
+    fn pack(segments: &[Segment<'_>], outside: Vec<Value>) -> Page {
         let len: usize = segments.iter().map(|(_, positions)| positions.len()).sum();
         // A key's position is also the number of its cell. The records' cells follow those of all keys.
         let key_cells = segments.iter().cloned();
@@ -340,41 +377,56 @@ impl Page {
             table_offset += END_BYTES * cells.len();
             out.extend_from_slice(source.bytes(cells));
         }
-        assert!(u16::try_from(out.len()).is_ok(), "a page is split in time");
+        Page::of_bytes(&mut out, outside)
+    }
 
-        // A page without values outside has an empty list.
-        if outside.iter().all(|value| matches!(value, Value::Empty)) {
-            outside.clear();
-        }
-        outside.shrink_to_fit();
-        Page { len, packed: ThinArc::from_header_and_slice(outside, &out) }
+    /// Makes a page of a copy of `out`, which this pads with the room.
+    fn of_bytes(out: &mut Vec<u8>, mut outside: Vec<Value>) -> Page {
+        let len = out[0];
+        let keys_end = Cells(out).start(len.into()) as u16;
+        let byte_len = u16::try_from(out.len()).expect("a page is split in time");
+        out.resize(capacity_for(out.len()), 0);
+        trim_outside(&mut outside);
+        Page { len, keys_end, byte_len, packed: ThinArc::from_header_and_slice(outside, out) }
     }
 }
 
-/// Appends the bytes of a page with one key. In that form, [`Page::pack`] takes a new record like
-/// any other.
-fn put_single_page(key: &[u8], record: &EncodedRecord<'_>, out: &mut Vec<u8>) {
-    let key_end = head_bytes(1) + key.len();
-    let record_end = key_end + record.len();
-    out.reserve(record_end);
-    out.push(1);
-    for end in [key_end, record_end] {
-        out.extend(u16::try_from(end).expect("keys are bounded").to_le_bytes());
+/// Sets or inserts a value in the list of a page that had `len` keys. `None` stands for an inline value.
+fn set_outside(
+    outside: &mut Vec<Value>,
+    len: usize,
+    place: Result<usize, usize>,
+    value: Option<ValueRef<'_>>,
+) {
+    let (Ok(position) | Err(position)) = place;
+    outside.reserve_exact(len + usize::from(place.is_err()) - outside.len());
+    outside.resize(len, Value::Empty);
+    if place.is_err() {
+        outside.insert(position, Value::Empty);
     }
-    out.extend_from_slice(key);
-    out.extend_from_slice(record.head());
-    out.extend_from_slice(record.inline);
+    if let Some(value) = value {
+        return outside[position].set(value);
+    }
+    outside[position] = Value::Empty;
+    trim_outside(outside);
+}
+
+/// A page without values outside has an empty list.
+fn trim_outside(outside: &mut Vec<Value>) {
+    if outside.iter().all(|value| matches!(value, Value::Empty)) {
+        outside.clear();
+    }
+    outside.shrink_to_fit();
 }
 
 impl tree::Value for Page {
-    /// The reference count. The tree reads it only to load it into the processor's cache.
-    fn count(&self) -> usize {
-        ThinArc::strong_count(&self.packed)
+    fn prefetch_count(&self) {
+        prefetch_start(&self.packed.header);
     }
 
     /// With this weight, the tree's lengths and ranks count keys instead of pages.
     fn weight(&self) -> u32 {
-        self.len as u32
+        self.len.into()
     }
 }
 
@@ -382,49 +434,6 @@ impl fmt::Debug for Page {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let entry =
             |position| (self.key(position).escape_ascii().to_string(), self.record(position));
-        f.debug_map().entries((0..self.len).map(entry)).finish()
-    }
-}
-
-/// Fills pages with keys that arrive in order.
-#[derive(Clone, Debug, Default)]
-pub(super) struct PageBuilder {
-    /// The keys so far, each as a page of its own, and where each of those pages begins.
-    singles: Vec<u8>,
-    starts: Vec<usize>,
-    /// Their values outside, up to the last key that has one.
-    outside: Vec<Value>,
-}
-
-impl PageBuilder {
-    /// Adds a key. If it has to begin a new page, returns the one that is full.
-    pub(super) fn push(&mut self, key: &[u8], record: RecordRef<'_>) -> Option<Page> {
-        let encoded = EncodedRecord::new(record);
-        // The size of the page with this key. `bytes` is slightly too high, as each single page has a count.
-        let keys = self.starts.len() + 1;
-        let bytes = self.singles.len() + head_bytes(1) + key.len() + encoded.len();
-        let has_outside = encoded.outside.is_some() || !self.outside.is_empty();
-        let full_page =
-            if fits_one_page(keys, bytes, has_outside) { None } else { Some(self.finish()) };
-
-        if let Some(value) = encoded.outside {
-            self.outside.resize(self.starts.len(), Value::Empty);
-            self.outside.push(value.to_owned());
-        }
-        self.starts.push(self.singles.len());
-        put_single_page(key, &encoded, &mut self.singles);
-        full_page
-    }
-
-    /// Returns the page with the keys so far, and begins an empty one.
-    pub(super) fn finish(&mut self) -> Page {
-        if !self.outside.is_empty() {
-            self.outside.resize(self.starts.len(), Value::Empty);
-        }
-        let segments: Vec<Segment<'_>> =
-            self.starts.drain(..).map(|start| (Cells(&self.singles[start..]), 0..1)).collect();
-        let page = Page::pack(&segments, mem::take(&mut self.outside));
-        self.singles.clear();
-        page
+        f.debug_map().entries((0..self.len()).map(entry)).finish()
     }
 }

@@ -16,7 +16,7 @@
 use super::{Record, RecordRef};
 use crate::kv::map::MapKind;
 use crate::kv::value::{Value, ValueRef};
-use crate::model::Index;
+use crate::model::{Index, little_endian};
 
 /// A longer value stays outside.
 const MAX_INLINE_BYTES: usize = 400;
@@ -31,11 +31,6 @@ const NUMBERS: usize = 3;
 const NARROW_BYTES: usize = 5;
 const WIDE_BYTES: usize = 8;
 const MAX_HEAD_BYTES: usize = TAG_BYTES + NUMBERS * WIDE_BYTES;
-
-/// Whether the record that begins with this tag has its value outside.
-pub(super) const fn is_outside(tag: u8) -> bool {
-    tag & !WIDE == OUTSIDE
-}
 
 /// Reads a record. `outside_value` is called if its value isn't inline.
 #[inline(always)]
@@ -61,11 +56,7 @@ pub(super) fn decode<'a>(
 #[inline(always)]
 fn read_numbers<const WIDTH: usize>(bytes: &[u8]) -> ([u64; NUMBERS], &[u8]) {
     let (numbers, rest) = bytes.split_at(NUMBERS * WIDTH);
-    let number = |index: usize| {
-        let mut padded = [0; WIDE_BYTES];
-        padded[..WIDTH].copy_from_slice(&numbers[index * WIDTH..][..WIDTH]);
-        u64::from_le_bytes(padded)
-    };
+    let number = |index: usize| little_endian(&numbers[index * WIDTH..][..WIDTH]) as u64;
     ([number(0), number(1), number(2)], rest)
 }
 
@@ -106,6 +97,13 @@ impl<'a> EncodedRecord<'a> {
 
     pub(super) fn head(&self) -> &[u8] {
         &self.head[..self.head_len]
+    }
+
+    /// Fills a cell of its length.
+    pub(super) fn write_to(&self, cell: &mut [u8]) {
+        let (head, inline) = cell.split_at_mut(self.head_len);
+        head.copy_from_slice(self.head());
+        inline.copy_from_slice(self.inline);
     }
 
     pub(super) const fn len(&self) -> usize {

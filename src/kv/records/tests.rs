@@ -196,3 +196,21 @@ fn a_value_of_the_same_length_is_written_in_place_unless_a_clone_has_it() {
         assert_eq!(value(&records), vec![2; length]);
     }
 }
+
+#[test]
+fn a_page_moves_only_when_it_needs_a_block_of_another_size() {
+    let mut records = filled((0..20).map(|byte| vec![1, byte]), &[0; 50]);
+    let without_value = records.get(&[1, 0]).unwrap().with(());
+    let mut count_moves = |lengths: &mut dyn Iterator<Item = usize>| {
+        let moves = lengths.filter(|length| {
+            let address = records.nth(0).unwrap().as_ptr();
+            let value = vec![1; *length];
+            records.alter(&[1, 7], |slot| slot.set(without_value.with(ValueRef::Plain(&value))));
+            records.nth(0).unwrap().as_ptr() != address
+        });
+        moves.count()
+    };
+    // The page needs 1,481 to 1,831 bytes. Blocks have 1,536, 1,792 or 2,048.
+    assert_eq!(count_moves(&mut (50..=400)), 2);
+    assert_eq!(count_moves(&mut (50..=400).rev()), 2);
+}

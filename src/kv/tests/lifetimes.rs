@@ -217,3 +217,30 @@ fn many_sessions_whose_time_is_over_are_forgotten_at_several_entries() {
     });
     assert_eq!(counts, [1476, 452, 0]);
 }
+
+#[test]
+fn the_lifetime_of_a_put_counts_as_a_further_step() {
+    let mut fed = Fed::at(SECOND);
+    for (lifetime, steps) in [(seconds(5), 2), (Lifetime::Permanent, 1)] {
+        fed.apply(put_for(b"k", lifetime));
+        assert_eq!(fed.machine.steps(), steps);
+    }
+}
+
+#[test]
+fn keys_from_a_snapshot_of_many_chunks_expire_in_the_same_order() {
+    let mut fed = Fed::at(SECOND);
+    for number in 0..5000_u64 {
+        let lifetime = if number % 5 == 0 { Lifetime::Permanent } else { seconds(1 + number % 13) };
+        fed.apply(put_for(&number.to_le_bytes(), lifetime));
+    }
+    let mut content = bytes::BytesMut::new();
+    let mut image = fed.machine.image();
+    while image.next(&mut content, 1 << 20) {}
+    let mut loader = crate::kv::Loader::new();
+    loader.take(&content).unwrap();
+    let loaded = loader.finish().unwrap();
+    assert_eq!(loaded.expiring_keys(), 4000);
+    let [original, loaded] = [&fed.machine, &loaded].map(|state| &state.machine.expirations);
+    assert!(loaded.after(LogTime(0)).eq(original.after(LogTime(0))));
+}

@@ -19,6 +19,7 @@ use super::{ANSWER_OVERHEAD, SESSION_WINDOW};
 use crate::machine::command::{SessionId, SessionPart};
 use crate::machine::fields::MAX_REMEMBERED_BYTES;
 use crate::machine::key::Key;
+use crate::machine::prefetch::prefetch;
 use crate::machine::settings::{MIN_ANSWER_BYTES, Settings};
 use crate::machine::snapshot::{AnswerRecord, SessionRecord};
 use crate::machine::tree::{Tree, Value};
@@ -82,8 +83,9 @@ impl Value for Session {}
 impl Value for Key {}
 
 impl Value for RememberedAnswer {
-    fn count(&self) -> usize {
-        Arc::strong_count(&self.answer)
+    fn prefetch_count(&self) {
+        // The count lies just before the bytes.
+        prefetch(&self.answer, 1);
     }
 }
 
@@ -242,7 +244,8 @@ impl Sessions {
         has_lease_limits: bool,
         now: LogTime,
     ) -> bool {
-        if self.due(settings, has_lease_limits).is_none_or(|due| due > now) {
+        if self.table.len() == 0 || self.due(settings, has_lease_limits).is_none_or(|due| due > now)
+        {
             return false;
         }
         let name = match self.by_due.first() {

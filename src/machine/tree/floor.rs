@@ -43,6 +43,6 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
 }
 
 fn floor_index<K, V, Q: Seek<K> + ?Sized>(leaf: &Leaf<K, V>, key: &Q) -> Option<usize> {
-    let not_greater = partition_point(leaf, |(item_key, _)| key.order(item_key).is_le());
+    let not_greater = partition_point(leaf, |(item_key, _)| key.is_at_least(item_key));
     not_greater.checked_sub(1)
 }

@@ -199,3 +199,21 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_built_tree_has_full_leaves_and_can_be_emptied_from_its_thin_end() {
+    // Around the lengths at which a tree needs another level.
+    for count in (0..260).chain(3370..3400) {
+        let mut builder = TreeBuilder::default();
+        (0..count).for_each(|key| builder.push(key, key));
+        let mut tree = builder.finish();
+        let fill = tree.check();
+        assert!(count < 225 || fill > 0.93);
+        assert!(tree.iter().map(|(key, _)| *key).eq(0..count));
+        for key in (0..count).rev() {
+            assert_eq!(tree.replace(&key, key, key + 1), Some(key));
+            assert_eq!(tree.remove(&key), Some(key + 1));
+        }
+        assert!(tree.root.is_none());
+    }
+}

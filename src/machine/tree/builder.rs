@@ -1,0 +1,58 @@
+//! Builds a tree from the bottom up, without a search. Only the last node of each level isn't full.
+
+use std::mem;
+
+use super::{Branch, Child, Leaf, Tree, Value, branch_as_child, leaf_as_child};
+
+#[derive(Clone, Debug)]
+pub(crate) struct TreeBuilder<K, V> {
+    leaf: Leaf<K, V>,
+    /// The branch that is being filled on each level, the lowest first. None is empty.
+    branches: Vec<Branch<K, V>>,
+}
+
+impl<K, V> Default for TreeBuilder<K, V> {
+    fn default() -> TreeBuilder<K, V> {
+        TreeBuilder { leaf: Leaf::new(), branches: Vec::new() }
+    }
+}
+
+impl<K: Ord + Clone, V: Value> TreeBuilder<K, V> {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.leaf.is_empty()
+    }
+
+    /// Adds an item whose key is greater than all before.
+    pub(crate) fn push(&mut self, key: K, value: V) {
+        debug_assert!(self.leaf.last().is_none_or(|(last, _)| *last < key));
+        if self.leaf.is_full() {
+            let full_leaf = leaf_as_child(self.leaf.take());
+            self.push_child(full_leaf);
+        }
+        self.leaf.push((key, value));
+    }
+
+    /// Adds a child to the lowest branch. A full branch first moves into the one above it.
+    fn push_child(&mut self, mut child: Child<K, V>) {
+        for branch in &mut self.branches {
+            if !branch.is_full() {
+                return branch.push(child);
+            }
+            child = branch_as_child(mem::replace(branch, Branch::from_iter([child])));
+        }
+        self.branches.push(Branch::from_iter([child]));
+    }
+
+    pub(crate) fn finish(mut self) -> Tree<K, V> {
+        if self.is_empty() {
+            return Tree::default();
+        }
+        let mut last = leaf_as_child(self.leaf.take());
+        while !self.branches.is_empty() {
+            self.push_child(last);
+            last = branch_as_child(self.branches.remove(0));
+        }
+        let (_, root) = last;
+        Tree { root: Some(root) }
+    }
+}
