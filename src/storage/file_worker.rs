@@ -122,7 +122,8 @@ impl<D: Disk> FileWorker<D> {
         if extents.is_empty() {
             return Ok(None);
         }
-        let mut bytes = BytesMut::new();
+        let extent_bytes: u64 = extents.iter().map(|(extent, _)| extent.end - extent.offset).sum();
+        let mut bytes = BytesMut::with_capacity(extent_bytes.min(max_bytes) as usize);
         for (extent, head) in &extents {
             let (disk, layout) = (&self.shared.disk, &self.shared.layout);
             let flow = self.reader.read(disk, layout, head, extent, &mut |entry| {

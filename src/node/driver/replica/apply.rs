@@ -3,7 +3,6 @@
 use std::mem;
 
 use super::Replica;
-use super::applying::Next;
 use super::pending_writes::DecidedWrite;
 use crate::machine::apply::Applied;
 use crate::model::{Batch, EntryRef, Index, Span};
@@ -54,16 +53,12 @@ impl Replica {
         !self.runs_own_machine() && !self.is_loading_in_place() && self.unprepared_entry().is_none()
     }
 
-    /// The next entries to apply. If they are only on disk, this has them read for a later call.
+    /// The next entries to apply. This also has those that are only on disk read for a later call.
     pub(crate) fn next_batch(&mut self, log: &mut Log, max_entries: usize) -> Option<Batch> {
-        match self.applying.next(log.recent(), max_entries) {
-            Next::Entries(entries) => Some(entries),
-            Next::OnDisk(read) => {
-                log.files().read(read);
-                None
-            }
-            Next::Nothing => None,
+        if let Some(read) = self.applying.next_read(log.recent()) {
+            log.files().read(read);
         }
+        self.applying.next(log.recent(), max_entries)
     }
 
     pub(crate) fn entries_read(&mut self, batch: Batch) {
@@ -95,7 +90,7 @@ impl Replica {
     }
 
     /// Moves on after an entry that the event loop or a job has applied. Returns the write that waited for its index.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn advance(&mut self, core: &Core, entry: EntryRef<'_>) -> Option<DecidedWrite> {
         let id = entry.id();
         self.applying.applied_to(id.index);

@@ -1,10 +1,15 @@
 //! The committed entries on their way to the state machine, from memory or disk.
 
+use std::collections::VecDeque;
+
 use crate::model::{Batch, Index, Span};
 use crate::node::driver::log::{DiskRead, Reader, Recent, Source};
 
 /// How many bytes of entries are read from disk at a time.
 const READ_BYTES: u64 = 4 << 20;
+
+/// While one batch is applied, the next one is read.
+const MAX_FETCHED: usize = 2;
 
 /// The committed entries that the state machine hasn't applied yet.
 #[derive(Debug, Default)]
@@ -13,23 +18,12 @@ pub(super) struct Applying {
     applied: Index,
     /// The last entry that may be applied.
     committed: Index,
-    /// Entries that were read from disk.
-    fetched: Option<Batch>,
+    /// Entries that were read from disk, in order.
+    fetched: VecDeque<Batch>,
     /// Whether entries are being read from disk.
     is_reading: bool,
     /// The last entry of the log when the node started, or the lowest that the log was cut to since.
     last_at_start: Index,
-}
-
-/// Where the next entries are.
-#[derive(Debug)]
-pub(super) enum Next {
-    /// In memory.
-    Entries(Batch),
-    /// On disk, to be read by this.
-    OnDisk(DiskRead),
-    /// There are none, or they are being read.
-    Nothing,
 }
 
 impl Applying {
@@ -43,28 +37,34 @@ impl Applying {
         self.committed = span.last;
     }
 
-    /// The next entries to apply, at most `most` of them.
-    pub(super) fn next(&mut self, recent: &Recent, most: usize) -> Next {
+    /// The next entries to apply, at most `most` of them, if they are in memory.
+    pub(super) fn next(&self, recent: &Recent, most: usize) -> Option<Batch> {
         if self.applied == self.committed || most == 0 {
-            return Next::Nothing;
+            return None;
         }
         let first = self.applied.next();
         let last = self.committed.min(self.applied + most as u64);
         if recent.holds(first) {
-            let entries = recent.slices(Span { first, last }).next();
-            return Next::Entries(entries.expect("the first entry is in memory"));
+            return recent.slices(Span { first, last }).next();
         }
-        if let Some(entries) = self.fetched.as_ref().and_then(|batch| batch.slice(first, last)) {
-            return Next::Entries(entries);
+        self.fetched.iter().find_map(|batch| batch.slice(first, last))
+    }
+
+    /// The read that should begin now, if committed entries are only on disk.
+    pub(super) fn next_read(&mut self, recent: &Recent) -> Option<DiskRead> {
+        self.fetched.retain(|batch| batch.last().index > self.applied);
+        if self.is_reading || self.fetched.len() >= MAX_FETCHED {
+            return None;
         }
-        self.fetched = None;
-        if self.is_reading {
-            return Next::Nothing;
+        let first = self.fetched.back().map_or(self.applied, |batch| batch.last().index).next();
+        let last =
+            recent.first().map_or(self.committed, |memory| memory.previous().min(self.committed));
+        if first > last {
+            return None;
         }
         self.is_reading = true;
-        let last = recent.first().map_or(self.committed, |memory| memory.previous());
-        let source = Source::Entries { first, last: last.min(self.committed) };
-        Next::OnDisk(DiskRead { reader: Reader::Machine, source, max_bytes: READ_BYTES })
+        let source = Source::Entries { first, last };
+        Some(DiskRead { reader: Reader::Machine, source, max_bytes: READ_BYTES })
     }
 
     pub(super) fn applied_to(&mut self, index: Index) {
@@ -75,7 +75,7 @@ impl Applying {
     /// Entries were read from disk.
     pub(super) fn fetched(&mut self, batch: Batch) {
         self.is_reading = false;
-        self.fetched = Some(batch);
+        self.fetched.push_back(batch);
     }
 
     /// The entries won't be read from disk, because the log no longer holds them.
@@ -105,7 +105,7 @@ impl Applying {
         let first = self.applied.next();
         self.applied < self.committed
             && (recent.holds(first)
-                || self.fetched.as_ref().is_some_and(|batch| batch.entry(first).is_some())
+                || self.fetched.iter().any(|batch| batch.entry(first).is_some())
                 || !self.is_reading)
     }
 
@@ -121,5 +121,62 @@ impl Applying {
     /// Whether entries are left that were in the log when the node started.
     pub(super) fn is_replaying(&self) -> bool {
         self.applied < self.last_at_start
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::RangeInclusive;
+
+    use super::*;
+    use crate::model::{BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
+
+    fn batch(indexes: RangeInclusive<u64>) -> Batch {
+        let mut builder = BatchBuilder::default();
+        for id in indexes.map(|index| LogId::new(Term(1), Index(index))) {
+            builder.push(EntryHeader { kind: EntryKind::NOOP, id, time: LogTime(0) }, b"");
+        }
+        builder.take().unwrap()
+    }
+
+    fn next_read(applying: &mut Applying) -> Option<RangeInclusive<u64>> {
+        let Source::Entries { first, last } = applying.next_read(&Recent::default())?.source else {
+            panic!("it reads no entries");
+        };
+        Some(first.0..=last.0)
+    }
+
+    /// Nine entries are committed. The first two were fetched, and the next read is under way.
+    fn reading_ahead() -> Applying {
+        let mut applying = Applying::new(Index(0), Index(9));
+        applying.commit(Span { first: Index(1), last: Index(9) });
+        assert_eq!(next_read(&mut applying), Some(1..=9));
+        assert_eq!(next_read(&mut applying), None);
+        applying.fetched(batch(1..=2));
+        assert_eq!(next_read(&mut applying), Some(3..=9));
+        applying
+    }
+
+    #[test]
+    fn a_replay_reads_one_batch_ahead() {
+        let mut applying = reading_ahead();
+        applying.fetched(batch(3..=5));
+        for index in 1..=2 {
+            assert_eq!(next_read(&mut applying), None);
+            assert_eq!(applying.next(&Recent::default(), 9), Some(batch(index..=2)));
+            applying.applied_to(Index(index));
+        }
+        assert_eq!(next_read(&mut applying), Some(6..=9));
+        assert_eq!(applying.next(&Recent::default(), 9), Some(batch(3..=5)));
+    }
+
+    #[test]
+    fn a_read_that_a_snapshot_has_overtaken_is_dropped() {
+        let mut applying = reading_ahead();
+        applying.jump_to(Index(20));
+        applying.commit(Span { first: Index(21), last: Index(22) });
+        applying.fetched(batch(3..=5));
+        assert_eq!(next_read(&mut applying), Some(21..=22));
+        assert_eq!(applying.next(&Recent::default(), 9), None);
     }
 }
