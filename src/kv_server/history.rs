@@ -61,6 +61,7 @@ impl History {
     }
 
     /// Applies the next entry to `machine`, and takes over its changes.
+    #[inline(always)]
     pub(crate) fn apply(
         &mut self,
         machine: &mut Machine,

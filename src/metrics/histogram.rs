@@ -37,6 +37,7 @@ pub struct Histogram {
 }
 
 impl Histogram {
+    #[inline]
     pub fn record(&mut self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         let place = BOUNDS.partition_point(|bound| *bound < nanos);

@@ -68,6 +68,7 @@ impl LogView {
     }
 
     /// The term of the entry at `index`, which may be the base.
+    #[inline(always)]
     pub(super) fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -85,11 +86,13 @@ impl LogView {
     }
 
     /// The id of the entry at `index`, which may be the base.
+    #[inline]
     pub(super) fn id(&self, index: Index) -> Option<LogId> {
         self.term(index).map(|term| LogId::new(term, index))
     }
 
     /// Whether the log holds the entry `id`. The base counts.
+    #[inline]
     pub(super) fn holds(&self, id: LogId) -> bool {
         self.term(id.index) == Some(id.term)
     }
@@ -166,6 +169,7 @@ impl LogView {
     }
 
     /// The encoded length of the entries above `index`, counting those in memory.
+    #[inline]
     pub(super) fn bytes_above(&self, index: Index) -> u64 {
         self.memory.end(self.last) - self.memory.end(index.min(self.last))
     }

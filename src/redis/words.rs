@@ -192,12 +192,8 @@ impl<'a> Words<'a> {
 
     /// The next word, which is a key.
     pub fn key(&mut self) -> Result<Bytes, Mistake> {
-        let name = self.next()?;
-        if self.checks_keys {
-            self.database.key(&name)
-        } else {
-            Ok(self.database.lookup_key(&name))
-        }
+        let name = self.rest.split_off_first().ok_or(Mistake::Syntax)?;
+        if self.checks_keys { self.database.key(name) } else { Ok(self.database.lookup_key(name)) }
     }
 
     /// All words that are left, which are keys.

@@ -46,6 +46,7 @@ pub(super) fn log_id_up_to(
     Ok(id)
 }
 
+#[inline]
 pub(super) fn put_log_id(id: LogId, out: &mut BytesMut) {
     out.put_u64_le(id.term.0);
     out.put_u64_le(id.index.0);

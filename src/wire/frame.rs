@@ -165,12 +165,12 @@ pub struct OpenFrame {
 
 impl OpenFrame {
     /// Begins a frame. The caller appends its body to `out`.
+    #[inline]
     pub(super) fn begin(kind: Kind, out: &mut BytesMut) -> OpenFrame {
         let start = out.len();
-        out.put_u32_le(0);
-        out.put_u32_le(0);
-        out.put_u8(kind as u8);
-        out.put_u8(0);
+        let mut header = [0; FRAME_HEADER_BYTES];
+        header[CHECKED_FROM] = kind as u8;
+        out.put_slice(&header);
         OpenFrame { start, kind }
     }
 
@@ -186,6 +186,7 @@ impl OpenFrame {
 
     /// Completes the frame. The caller must send `bulk` more bytes after it, which have checksums
     /// of their own.
+    #[inline]
     pub(super) fn seal_before(self, bulk: usize, out: &mut BytesMut) {
         let frame = &mut out[self.start..];
         let length = frame.len() + bulk;
@@ -199,6 +200,7 @@ impl OpenFrame {
 
 /// The checksum of a frame. It covers the length, and everything after the checksum up to `covered`
 /// bytes from the start of the frame.
+#[inline(always)]
 fn checksum(frame: &[u8], covered: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&frame[..4]);
@@ -216,6 +218,7 @@ pub(super) struct FrameHeader {
 impl FrameHeader {
     /// Reads the header at the start of `bytes`. `None` if it isn't complete yet. `offset` is the
     /// position of the frame in the stream.
+    #[inline]
     pub(super) fn read(
         bytes: &[u8],
         offset: u64,
@@ -250,6 +253,7 @@ pub struct Frame {
 
 impl Frame {
     /// Verifies the checksum of a frame. `bytes` is the whole frame, at `offset` of the stream.
+    #[inline]
     pub(super) fn verify(
         header: FrameHeader,
         bytes: Bytes,
@@ -323,6 +327,7 @@ impl Frame {
     }
 
     /// A reader at the first field of the body. Its offsets count from the start of the frame.
+    #[inline]
     pub(super) fn reader(&self) -> ByteReader<'_> {
         let mut reader = ByteReader::new(&self.bytes);
         reader.take("header", FRAME_HEADER_BYTES).expect("a frame has a header");
@@ -330,6 +335,7 @@ impl Frame {
     }
 
     /// The bytes that `reader` hasn't read yet. They share the frame's buffer.
+    #[inline]
     pub(super) fn rest(&self, reader: &mut ByteReader<'_>) -> Bytes {
         let start = reader.offset();
         reader.rest();

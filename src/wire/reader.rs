@@ -247,6 +247,7 @@ impl FrameReader {
     /// # Panics
     ///
     /// If the hello or its answer wasn't taken yet.
+    #[inline(always)]
     pub fn frame(&mut self) -> Result<Option<Frame>, WireError> {
         assert!(self.handshake.is_none(), "frames follow the handshake");
         let offset = self.taken;
@@ -300,6 +301,7 @@ impl FrameReader {
         Ok(Some(self.take(length)))
     }
 
+    #[inline(always)]
     fn take(&mut self, length: usize) -> BytesMut {
         self.filled -= length;
         self.taken += length as u64;

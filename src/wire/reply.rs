@@ -247,6 +247,7 @@ pub fn encode_done(id: u64, at: LogId, answer: &[u8], out: &mut BytesMut) {
 /// encode_done(1, at, b"made in place", &mut same);
 /// assert_eq!(out, same);
 /// ```
+#[inline]
 pub fn open_done(id: u64, at: LogId, out: &mut BytesMut) -> OpenFrame {
     let frame = begin(id, DONE, out);
     fields::put_log_id(at, out);
@@ -378,6 +379,7 @@ pub fn encode_refused(
     frame.seal(out);
 }
 
+#[inline]
 fn begin(id: u64, outcome: u8, out: &mut BytesMut) -> OpenFrame {
     let frame = OpenFrame::begin(Kind::Reply, out);
     out.put_u64_le(id);

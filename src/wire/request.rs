@@ -207,6 +207,7 @@ fn begin(id: u64, timeout_ms: u32, operation: u8, out: &mut BytesMut) -> OpenFra
 }
 
 /// Reads the body of a request's frame.
+#[inline(always)]
 pub(super) fn decode(frame: &Frame) -> Result<Request, Malformed> {
     let mut reader = frame.reader();
     let id = reader.u64("request id")?;

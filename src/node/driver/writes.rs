@@ -98,6 +98,7 @@ impl Driver {
         }
     }
 
+    #[inline(always)]
     fn append(&mut self, header: EntryHeader, executed_at: Option<LogTime>, payload: &[u8]) {
         self.access.append(header, payload);
         self.log.append(self.core.now(), header, executed_at, payload);

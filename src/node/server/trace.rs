@@ -23,7 +23,7 @@ fn is_on() -> bool {
 }
 
 /// Takes the next frame that has arrived on a connection, and traces it.
-#[inline]
+#[inline(always)]
 pub(super) fn next_frame<S: Read + Write>(
     connection: &mut Connection<S>,
     journal: &Journal,

@@ -60,6 +60,8 @@ const MAX_DOUBLINGS: u32 = 7;
 #[derive(Debug, Default)]
 pub(super) struct Memory {
     others: BTreeMap<Member, MemberMemory>,
+    /// The lowest [room](MemberMemory::room) among these, even if its node is no member.
+    least_of_others: Option<u64>,
     /// Whether a notice says that this node has no memory for more data.
     pub(super) reported_full: bool,
     baseline: Baseline,
@@ -85,6 +87,30 @@ struct MemberMemory {
     has_excess: bool,
 }
 
+impl MemberMemory {
+    fn own(core: &Core) -> MemberMemory {
+        let limit = core.limits().max_memory;
+        MemberMemory { limit, has_excess: limit.is_some() && core.limits().excess_memory.is_some() }
+    }
+
+    /// The limit, or 0 while the process takes too much.
+    const fn room(self) -> Option<u64> {
+        if self.has_excess { Some(0) } else { self.limit }
+    }
+}
+
+impl Memory {
+    fn update_least(&mut self) {
+        self.least_of_others = self.others.values().filter_map(|memory| memory.room()).min();
+    }
+
+    /// Whether every known node has room for so many bytes. That is quicker to tell than who is a member.
+    fn fits_everywhere(&self, core: &Core, bytes: u64) -> bool {
+        let fits = |room: Option<u64>| room.is_none_or(|room| bytes < room);
+        fits(self.least_of_others) && fits(MemberMemory::own(core).room())
+    }
+}
+
 impl Capacity {
     /// Notes how much memory another member may take; 0 if its process takes more than it may.
     pub(crate) fn note_limit(&mut self, core: &Core, member: Member, max_memory: Option<u64>) {
@@ -98,6 +124,7 @@ impl Capacity {
         if !told.has_excess {
             told.limit = max_memory.map(|limit| limit.min(UNLIMITED_BYTES));
         }
+        self.memory.update_least();
     }
 
     /// Another member has gone, perhaps because the system has killed its process for lack of memory. The
@@ -106,6 +133,7 @@ impl Capacity {
         if let Some(told) = self.memory.others.get_mut(&member) {
             told.has_excess = false;
         }
+        self.memory.update_least();
     }
 
     /// Measures the process for scripts, which is possible only between two jobs.
@@ -235,10 +263,13 @@ impl Capacity {
         command: &[u8],
     ) -> Option<RequestRefusal> {
         let needed = self.needed_memory(core, replica);
-        let (node, limit) = self.least_memory(core)?;
         // Replies that take more than their reserve have borrowed memory that was free for data.
         let borrowed = (reply_bytes as u64).saturating_sub(reserve_for_replies(core));
         let awaited = self.awaited_memory(core, log, replica, snapshots) + borrowed;
+        if self.memory.fits_everywhere(core, needed + awaited) {
+            return None;
+        }
+        let (node, limit) = self.least_memory(core)?;
         let growth = (needed + awaited >= limit).then(|| replica.machine().growth(command))??;
         // While a snapshot is written, the values that are replaced are there twice.
         if awaited <= needed / RESERVED_PART && growth.replaces {
@@ -318,18 +349,14 @@ impl Capacity {
 
     /// The lowest limit of all members, and whose it is. That of a process that takes too much is 0.
     fn least_memory(&self, core: &Core) -> Option<(NodeId, u64)> {
-        let limits = self.memories(core).filter_map(|(node, memory)| {
-            Some((node, if memory.has_excess { 0 } else { memory.limit? }))
-        });
+        let limits = self.memories(core).filter_map(|(node, memory)| Some((node, memory.room()?)));
         limits.min_by_key(|(_, limit)| *limit)
     }
 
     /// What this node knows of the memory of each member.
     fn memories(&self, core: &Core) -> impl Iterator<Item = (NodeId, MemberMemory)> {
         let (_, configuration) = core.raft().configuration();
-        let limit = core.limits().max_memory;
-        let has_excess = limit.is_some() && core.limits().excess_memory.is_some();
-        let own = (core.me().id, MemberMemory { limit, has_excess });
+        let own = (core.me().id, MemberMemory::own(core));
         let others = self.memory.others.iter();
         let members = others.filter(|(member, _)| configuration.member(**member).is_some());
         iter::once(own).chain(members.map(|(member, memory)| (member.id, *memory)))

@@ -22,14 +22,19 @@ const CUT_OFF_TIMEOUTS: u32 = 4;
 
 impl Core {
     /// Sets the time, and notes a pause if the driver is called much too late.
+    #[inline]
     pub(crate) fn advance_to(&mut self, now: Time) {
+        // Most inputs have the time of the one before.
+        if now <= self.now {
+            return;
+        }
         let timeout = self.election_timeout();
         let is_long_past = |time: Time| now.since(time) > timeout / 2;
         // A long time since the last turn is no pause by itself: there may have been nothing to do.
         if is_long_past(self.now) && self.raft.deadline().is_some_and(is_long_past) {
             self.pause = Some(Pause { last_heard: self.heard_at(), caught_up_at: now + timeout });
         }
-        self.now = self.now.max(now);
+        self.now = now;
     }
 
     /// How long ago this node heard a leader, not counting messages that waited during a pause. Zero on

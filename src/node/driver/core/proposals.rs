@@ -67,6 +67,7 @@ impl Core {
     }
 
     /// The core has answered the proposal with this number.
+    #[inline]
     pub(crate) fn take_proposal(&mut self, number: u64) -> Proposal {
         let first = self.proposals.next_number - self.unanswered_proposals() as u64;
         assert!(number == first, "the core answered proposal {number} before {first}");

@@ -33,6 +33,7 @@ impl Replica {
     }
 
     /// The client's write has become the entry `id`.
+    #[inline]
     pub(crate) fn await_entry(&mut self, id: LogId, waiter: Waiter) {
         self.writes.appended(id, waiter);
     }
