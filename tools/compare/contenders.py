@@ -62,18 +62,22 @@ class OneRedis(Contender, Redis):
 class ThroughGate(Contender, Gate):
     """Three nodes and a gate of one build."""
 
-    def __init__(self, directory: Path, name: str, programs: Path) -> None:
+    def __init__(
+        self, directory: Path, name: str, programs: Path, control_from: Path | None = None
+    ) -> None:
+        """With `control_from`, two builds get their load from the same raft-ctl."""
         self.name = name
         self.programs = programs
+        self.control_from = control_from or programs
         super().__init__(directory)
 
     def program(self, name: str) -> Path:
-        return self.programs / name
+        return (self.control_from if name == "raft-ctl" else self.programs) / name
 
     def installed_version(self) -> str:
         for name in ("raft", "raft-ctl", "raft-gate"):
             if not self.program(name).exists():
-                raise SystemExit(f"there is no {name} in {self.programs}")
+                raise SystemExit(f"there is no {self.program(name)}")
         return str(run([self.program("raft"), "--version"])).strip()
 
     def leader_position(self) -> int:

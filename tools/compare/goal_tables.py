@@ -6,6 +6,7 @@ from statistics import median
 
 from goals import RIVALS, Work
 from measurement import Figures
+from pairs import ratio_text
 
 # The figures of each round, by work and by system.
 Results = dict[Work, dict[str, list[Figures]]]
@@ -53,7 +54,7 @@ def ratios(results: Results) -> Iterator[str]:
                 f"{median(own):,.0f}",
                 TITLES[name],
                 f"{median(other):,.0f}",
-                f"**{median(each):.2f}** ({min(each):.2f} to {max(each):.2f})",
+                ratio_text(own, other),
                 verdict(work, median(each)) if name in RIVALS else "",
             )
 

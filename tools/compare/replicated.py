@@ -14,9 +14,7 @@ It needs what tools/setup/install-test-tools installs, and Debian's zookeeper an
 import argparse
 import json
 import os
-import signal
 import subprocess
-import sys
 import time
 from contextlib import ExitStack
 from dataclasses import asdict, replace
@@ -30,20 +28,13 @@ from contenders import Contender, OneRedis, OwnProtocol, ThroughGate
 from goal_tables import Results
 from goals import ROWS, Row
 from measurement import await_quiet
+from pairs import absolute, exit_on_sigterm, some_of
 from systems import BUILT, ROOT, TARGET
 from valkey_servers import PromptedValkey, Valkey
 from zookeeper_servers import ZooKeeper
 
 OTHERS = {kind.name: kind for kind in (Valkey, PromptedValkey, OneRedis, ZooKeeper)}
 SYSTEMS = ["raft", *OTHERS]
-
-
-def names(text: str) -> list[str]:
-    return text.split(",")
-
-
-def absolute(text: str) -> Path:
-    return Path(text).absolute()
 
 
 def arguments() -> argparse.Namespace:
@@ -53,9 +44,9 @@ def arguments() -> argparse.Namespace:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--only", type=names, default=rows, metavar="NAME,...",
+    add("--only", type=some_of(rows + works), default=rows, metavar="NAME,...",
         help=f"measure only these rows ({', '.join(rows)}) or works ({', '.join(works)})")
-    add("--systems", type=names, default=SYSTEMS, metavar="NAME,...",
+    add("--systems", type=some_of(SYSTEMS), default=SYSTEMS, metavar="NAME,...",
         help=f"start only these of {', '.join(SYSTEMS)}")
     add("--programs", type=absolute, metavar="DIR",
         help="take raft, raft-ctl and raft-gate from here instead of building them")
@@ -69,10 +60,6 @@ def arguments() -> argparse.Namespace:
     add("--directory", type=absolute, default=(TARGET / "compare" / "data").absolute(),
         metavar="DIR", help="keep the data of all systems here")
     args = parser.parse_args()
-    if unknown := set(args.only) - {*rows, *works}:
-        parser.error(f"no such row or work: {', '.join(sorted(unknown))}")
-    if unknown := set(args.systems) - set(SYSTEMS):
-        parser.error(f"no such system: {', '.join(sorted(unknown))}")
     if args.link_delay < 0:
         parser.error("a delay can't be negative")
     return args
@@ -157,7 +144,7 @@ def report(results: Results, installed: list[str], args: argparse.Namespace) -> 
 
 def main() -> None:
     args = arguments()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
+    exit_on_sigterm()
     # With a delay, the script starts a second time, without a way to a registry.
     if delays.MARK not in os.environ:
         generators.build()
