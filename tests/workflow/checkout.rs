@@ -36,6 +36,11 @@ impl Checkout {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
+    pub(crate) fn commit(&self) {
+        self.expect("git add --all", 0);
+        self.expect("git -c user.name=a -c user.email=a commit --allow-empty --message=a", 0);
+    }
+
     /// The words of this line as a command, which finds the mocks in `bin` first.
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new("env");

@@ -7,5 +7,6 @@ mod ci;
 #[path = "../deadline/mod.rs"]
 mod deadline;
 mod features;
+mod instructions;
 mod soak;
 mod test_command;

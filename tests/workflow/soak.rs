@@ -37,17 +37,13 @@ fn checkout() -> Checkout {
     checkout.write("target/instead", "");
     checkout.write("tools/setup/install-test-tools", "#!/bin/sh\n");
     checkout.write("tools/packaging/build-for-packages", "#!/bin/sh\necho builds \"$@\"\nexit 42");
+    checkout.write("tools/compare/instructions.py", "#!/bin/sh\n");
     checkout.write("tools/raft-sim/mutants/C1-vote.patch", "");
     checkout.write("tools/raft-sim/mutants/G1-retry.patch", "");
     checkout.write("fuzz/fuzz_targets/wire.rs", "");
     checkout.expect("git init --quiet", 0);
-    commit(&checkout);
+    checkout.commit();
     checkout
-}
-
-fn commit(checkout: &Checkout) {
-    checkout.expect("git add --all", 0);
-    checkout.expect("git -c user.name=a -c user.email=a commit --allow-empty --message=a", 0);
 }
 
 /// Has the mock do something else for calls that match a pattern of the shell.
@@ -93,7 +89,7 @@ fn a_soak_runs_each_piece_once_for_a_commit_and_has_fresh_seeds_for_the_next() {
     checkout.expect("tools/checks/soak", PASSED);
     assert_eq!(take_calls(&checkout, ""), [""; 0]);
 
-    commit(&checkout);
+    checkout.commit();
     checkout.expect("tools/checks/soak seeds-0000", PASSED);
     let next_seeds = seeds(&take_calls(&checkout, "sweep"));
     assert!(!first_seeds.contains(&next_seeds[0]));
@@ -247,6 +243,6 @@ fn a_release_is_built_only_after_a_whole_soak_of_its_commit() {
     checkout.expect("tools/packaging/release", BUILDS);
     checkout.write("edit.rs", "");
     assert_refused("tools/packaging/release");
-    commit(&checkout);
+    checkout.commit();
     assert_refused("tools/packaging/release");
 }

@@ -1,0 +1,123 @@
+"""Counts the leader's instructions outside the kernel, without hardware counters.
+
+The leader and its Lua process run unchanged in QEMU's user mode. To them, QEMU looks like a kernel
+without seccomp filters. Valgrind won't do: the Lua process would confine Valgrind with itself.
+"""
+
+# systems.py has no annotations.
+# mypy: allow-untyped-calls
+
+import platform
+import re
+import shlex
+import shutil
+import tempfile
+from array import array
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from contenders import ThroughGate
+from cost_loads import LOADS, CostLoad
+from measurement import await_quiet
+from pairs import in_turns
+from systems import PATIENCE, TARGET, run
+from thread_times import children_of
+
+# An emulated node is slow, so it gets this share of a load's requests. They cause no snapshot.
+SHARE = 0.1
+KEYS = 2000
+ROUNDS = 5
+
+
+def find_emulator() -> str:
+    """Exits with advice if a program is missing."""
+    emulator = shutil.which(f"qemu-{platform.machine()}")
+    if not emulator or not shutil.which("redis-benchmark"):
+        raise SystemExit("a program is missing: install Debian's qemu-user and redis-tools")
+    return emulator
+
+
+def build_library(name: str, directory: Path, *options: str) -> Path:
+    source = Path(__file__).with_name(f"{name}.c")
+    library = directory / f"{name}.so"
+    run(["cc", "-O2", "-shared", "-fPIC", *options, source, "-o", library])
+    return library
+
+
+def emulator_command(directory: Path, counters: Path) -> list[str]:
+    """Returns the words to put before a program."""
+    emulator = find_emulator()
+    major = int(re.findall(r"version (\d+)", run([emulator, "--version"]))[0])
+    api_version = 1 if major < 9 else 2
+    plugin = build_library("instructions", directory, f"-DAPI_VERSION={api_version}")
+    clock = ["-E", f"LD_PRELOAD={build_library('slow_clock', directory)}"]
+    # With ERMS, glibc copies by `rep movsb`, which would count once for each byte.
+    processor = "max,-erms,-fsrm" if platform.machine() == "x86_64" else "max"
+    return [emulator, "-cpu", processor, *clock, "-plugin", f"{plugin},directory={counters}"]
+
+
+class EmulatedLeader(ThroughGate):
+    """Node 1 leads, and only its instructions are counted."""
+
+    settings = f"[Client]\nRequestTimeout = {PATIENCE}s\n[Gate]\nTimeout = {PATIENCE}s\n"
+
+    def start(self) -> None:
+        self.counters = self.directory / "counters"
+        self.counters.mkdir()
+        self.emulator = emulator_command(self.directory, self.counters)
+        self.emulated = Path(shutil.copy(self.program("raft"), self.directory))
+        super().start()
+        self.control("-t", f"{PATIENCE}s", "transfer-leader", 1)
+        self.emulate_children()
+
+    def spawn(self, command: Sequence[object]) -> None:
+        program, *words = command
+        if program == self.program("raft"):
+            # The leader's slow clock makes its heartbeats rare.
+            words += ["--set", "Cluster.ElectionTimeout=10s"]
+        start = [program] if self.processes else [*self.emulator, self.emulated]
+        super().spawn([*start, *words])
+
+    def emulate_children(self) -> None:
+        """For /proc/self/exe, QEMU natively starts whatever is at the path of its program."""
+        command = shlex.join([*self.emulator, str(self.program("raft"))])
+        self.emulated.unlink()
+        self.emulated.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+        self.emulated.chmod(0o755)
+
+    def instructions(self) -> int:
+        """Those of the leader and its children so far, once they are idle."""
+        leader = self.processes[0].pid
+        await_quiet({leader: "leader"})
+        if not all((self.counters / str(child)).exists() for child in children_of(leader)):
+            raise SystemExit("the Lua process runs outside of QEMU, so it can't be counted")
+        return sum(sum(array("Q", path.read_bytes())) for path in self.counters.iterdir())
+
+    def count_round(self, load: CostLoad) -> int:
+        """The instructions for a request."""
+        requests = load.whole_pipelines(SHARE)
+        before = self.instructions()
+        load.send(self, requests, KEYS)
+        spent = self.instructions() - before
+        if self.leader() != 1:
+            raise SystemExit("the leader has changed, so the machine is too busy")
+        return spent // requests
+
+
+def count(load: str, programs: Path, baseline: Path) -> dict[str, list[int]]:
+    """The instructions for a request in each round, by build. The first round creates the keys."""
+    TARGET.mkdir(exist_ok=True)
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=TARGET.absolute())))
+        clusters = [
+            EmulatedLeader(directory, "programs", programs),
+            EmulatedLeader(directory, "baseline", baseline, control_from=programs),
+        ]
+        for cluster in clusters:
+            cluster.installed_version()
+            stack.enter_context(cluster)
+        rounds: dict[str, list[int]] = {cluster.name: [] for cluster in clusters}
+        for cluster in in_turns(clusters, ROUNDS):
+            rounds[cluster.name].append(cluster.count_round(LOADS[load]))
+    return rounds
