@@ -21,7 +21,7 @@ from systems import Gate, free_ports
 
 # A node that isn't ready after this time ends the run.
 MAX_RESTART_S = 600
-POLL_S = 0.05
+POLL_S = 0.02
 # The last bytes of a snapshot's file begin with this.
 FOOT_MAGIC = b"RAFTFOOT"
 FOOT_BYTES = 64
