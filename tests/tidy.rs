@@ -117,8 +117,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "client",
         ],
     ),
-    // The load generator for etcd: a separate package that uses nothing of this one.
-    ("compare", &[]),
+    // Only its trivial state machine uses this package.
+    ("compare", &["cli", "client", "machine"]),
     (
         "raft-sim",
         &[

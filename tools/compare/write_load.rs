@@ -1,0 +1,92 @@
+//! What the load generators of hiqlite-node and own_machine.rs share, so that both measure alike.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+const KEYS: u32 = 100_000;
+/// It has no factor in common with `KEYS`, so the writes visit all keys, out of order.
+const KEY_STRIDE: u32 = 7919;
+
+/// One measurement.
+#[derive(Clone, Copy)]
+pub struct Plan {
+    pub value_bytes: usize,
+    pub in_flight: usize,
+    pub duration: Duration,
+    /// Writes per second in an open loop. `None` is a closed loop.
+    pub rate: Option<u32>,
+}
+
+impl Plan {
+    pub fn parse(line: &str) -> Result<Plan> {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let [value_bytes, in_flight, seconds, ref rate @ ..] = words[..] else {
+            return Err("expected VALUE_BYTES IN_FLIGHT SECONDS [RATE]".into());
+        };
+        Ok(Plan {
+            value_bytes: value_bytes.parse()?,
+            in_flight: in_flight.parse()?,
+            duration: Duration::from_secs(seconds.parse()?),
+            rate: rate.first().map(|rate| rate.parse()).transpose()?,
+        })
+    }
+
+    pub fn value(&self) -> Vec<u8> {
+        vec![b'v'; self.value_bytes]
+    }
+}
+
+/// A key of 16 bytes.
+pub fn next_key() -> String {
+    static WRITES: AtomicU32 = AtomicU32::new(0);
+    let position = WRITES.fetch_add(1, Ordering::Relaxed) % KEYS;
+    format!("bench:{:010}", position * KEY_STRIDE % KEYS)
+}
+
+/// Gives each client a thread, and returns their results.
+pub fn in_threads<C: Send, T: Send>(
+    clients: Vec<C>,
+    work: impl Fn(C) -> Result<T> + Sync,
+) -> Result<Vec<T>> {
+    thread::scope(|scope| {
+        let spawn = |client| scope.spawn(|| work(client));
+        let threads: Vec<_> = clients.into_iter().map(spawn).collect();
+        threads.into_iter().map(|thread| thread.join().map_err(|_| "a client panicked")?).collect()
+    })
+}
+
+/// Writes on a schedule, and returns the 99th percentile in microseconds, counted from the scheduled times.
+/// It uses threads, because tokio's timers would add up to a millisecond.
+pub fn open_loop<C: Send>(
+    rate: u32,
+    duration: Duration,
+    clients: Vec<C>,
+    write: impl Fn(&mut C) -> Result<()> + Sync,
+) -> Result<u128> {
+    let interval = Duration::from_secs(1).checked_div(rate).ok_or("the rate is 0")?;
+    let scheduled = AtomicU32::new(0);
+    let start = Instant::now();
+    let by_client = in_threads(clients, |mut client| {
+        let mut latencies = Vec::new();
+        loop {
+            let due = start + interval * scheduled.fetch_add(1, Ordering::Relaxed);
+            if due > start + duration {
+                return Ok(latencies);
+            }
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+            write(&mut client)?;
+            latencies.push(due.elapsed());
+        }
+    })?;
+    let mut latencies = by_client.concat();
+    latencies.sort_unstable();
+    let percentile = latencies.get(latencies.len() * 99 / 100).ok_or("nothing was written")?;
+    Ok(percentile.as_micros())
+}
+
+pub fn per_second(writes: u32, start: Instant) -> f64 {
+    f64::from(writes) / start.elapsed().as_secs_f64()
+}
