@@ -7,6 +7,7 @@ without seccomp filters. Valgrind won't do: the Lua process would confine Valgri
 # systems.py has no annotations.
 # mypy: allow-untyped-calls
 
+import os
 import platform
 import re
 import shlex
@@ -53,8 +54,10 @@ def emulator_command(directory: Path, counters: Path) -> list[str]:
     plugin = build_library("instructions", directory, f"-DAPI_VERSION={api_version}")
     clock = ["-E", f"LD_PRELOAD={build_library('slow_clock', directory)}"]
     # With ERMS, glibc copies by `rep movsb`, which would count once for each byte.
-    processor = "max,-erms,-fsrm" if platform.machine() == "x86_64" else "max"
-    return [emulator, "-cpu", processor, *clock, "-plugin", f"{plugin},directory={counters}"]
+    model = "max,-erms,-fsrm" if platform.machine() == "x86_64" else "max"
+    # On two processors, the node and its Lua process may spin while they wait for each other.
+    pinned = ["taskset", "--cpu-list", str(max(os.sched_getaffinity(0)))]
+    return [*pinned, emulator, "-cpu", model, *clock, "-plugin", f"{plugin},directory={counters}"]
 
 
 class EmulatedLeader(ThroughGate):
