@@ -19,7 +19,7 @@ from instruction_counts import count, find_emulator
 from pairs import absolute, exit_on_sigterm, some_of
 from systems import BUILT, ROOT, TARGET, run
 
-# The highest ratio for each load. The sizes of batches depend on timing, so equal builds differ.
+# The highest ratio for each load. Batches depend on timing, so equal builds differ by up to 1.3 %.
 MAX_RATIOS = {"put": 1.03, "set": 1.03, "hset": 1.03, "script": 1.03, "job": 1.03}
 
 DIRECTORY = TARGET.absolute() / "instructions"
