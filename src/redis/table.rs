@@ -94,37 +94,24 @@ pub fn all() -> impl Iterator<Item = (&'static str, &'static Entry)> {
 
 /// Finds a command that nodes execute by its name, in upper or lower case.
 pub fn find(name: &[u8]) -> Option<&'static Entry> {
-    static SORTED: LazyLock<Vec<(FoldedName, &'static Entry)>> = LazyLock::new(|| {
-        let fold = |entry: &Entry| FoldedName::of(entry.name.as_bytes()).expect("names are short");
-        let mut sorted: Vec<_> = all().map(|(_, entry)| (fold(entry), entry)).collect();
-        sorted.sort_by_key(|(name, _)| *name);
-        sorted
+    static BY_NAME: LazyLock<[Vec<&Entry>; BUCKETS]> = LazyLock::new(|| {
+        let mut buckets = [const { Vec::new() }; BUCKETS];
+        for (_, entry) in all() {
+            buckets[bucket_of(entry.name.as_bytes())].push(entry);
+        }
+        buckets
     });
-    let wanted = FoldedName::of(name)?;
-    let at = SORTED.binary_search_by_key(&wanted, |(name, _)| *name).ok()?;
-    let (_, entry) = SORTED[at];
-    Some(entry)
+    let mut candidates = BY_NAME[bucket_of(name)].iter().copied();
+    candidates.find(|entry| name.eq_ignore_ascii_case(entry.name.as_bytes()))
 }
 
-/// A name in lower case, padded with zeros, as numbers. Those compare faster than bytes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct FoldedName {
-    head: u128,
-    tail: u64,
-    /// Without the length, the padding would make `get` equal to `get\0`.
-    length: usize,
-}
+/// The size of the hash table of [`find`]: a prime, and enough for most commands to have a bucket of their own.
+const BUCKETS: usize = 509;
 
-impl FoldedName {
-    /// `None` if no command has such a long name.
-    fn of(name: &[u8]) -> Option<FoldedName> {
-        let mut lower = [0; size_of::<u128>() + size_of::<u64>()];
-        lower.get_mut(..name.len())?.copy_from_slice(name);
-        lower.make_ascii_lowercase();
-        let head = u128::from_le_bytes(*lower.first_chunk()?);
-        let tail = u64::from_le_bytes(*lower.last_chunk()?);
-        Some(FoldedName { head, tail, length: name.len() })
-    }
+/// Hashes the beginning of a name. The table never changes, so no client can cause collisions.
+fn bucket_of(name: &[u8]) -> usize {
+    let head = name.iter().take(size_of::<usize>()).map(u8::to_ascii_lowercase);
+    head.fold(0, |number, byte| number << u8::BITS | usize::from(byte)) % BUCKETS
 }
 
 impl Entry {
