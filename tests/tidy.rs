@@ -179,7 +179,7 @@ const BANNED_IN_CORE: &[&str] = &[
 ];
 
 /// The only files that may contain `unsafe`.
-const UNSAFE_FILES: [&str; 2] = ["src/allocator.rs", "src/storage/mapping.rs"];
+const UNSAFE_FILES: [&str; 3] = ["src/allocator.rs", "src/lua/shared.rs", "src/storage/mapping.rs"];
 
 struct Source {
     path: String,

@@ -1,4 +1,4 @@
-//! `redis.call` and `redis.pcall` in the interpreter. Each sends its command over the pipe to the node, and blocks
+//! `redis.call` and `redis.pcall` in the interpreter. Each sends its command to the node, and blocks
 //! until the reply comes. That time doesn't count toward the script's own limit.
 
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use mlua::{Error, Lua, MultiValue, Result, Value};
 
 use super::errors::Coded;
 use super::limits::Limit;
-use super::link::{CALL, REPLY};
+use super::link::CALL;
 use super::memory::without_limit_if_safe;
 use super::state::State;
 use super::values::{Room, number, to_lua};
@@ -36,14 +36,19 @@ impl Answer {
     }
 
     fn to_lua(&self, lua: &Lua, state: &State) -> Result<Value> {
-        without_limit_if_safe(lua, self.bytes, || to_lua(lua, &self.reply, state.version.get()))
+        let convert = || to_lua(lua, &self.reply, state.version.get());
+        match self.reply {
+            // These take no memory of Lua.
+            Reply::Integer(_) | Reply::Null => convert(),
+            _ => without_limit_if_safe(lua, self.bytes, convert),
+        }
     }
 }
 
 /// `redis.call`, which raises the error of its command.
 pub(super) fn call(lua: &Lua, state: &State, values: MultiValue) -> Result<Value> {
     state.untimed(|| {
-        let answer = ask(lua, state, &values)?;
+        let answer = ask(lua, state, values)?;
         match answer.reply {
             Reply::Error(text) => Err(Error::external(Coded(text.into_owned()))),
             _ => answer.to_lua(lua, state),
@@ -53,11 +58,11 @@ pub(super) fn call(lua: &Lua, state: &State, values: MultiValue) -> Result<Value
 
 /// `redis.pcall`, which returns the error of its command as a table.
 pub(super) fn try_call(lua: &Lua, state: &State, values: MultiValue) -> Result<Value> {
-    state.untimed(|| ask(lua, state, &values)?.to_lua(lua, state))
+    state.untimed(|| ask(lua, state, values)?.to_lua(lua, state))
 }
 
 /// Sends a command to the node, and waits for the answer.
-fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<Answer> {
+fn ask(lua: &Lua, state: &State, values: MultiValue) -> Result<Answer> {
     // A script that was aborted sends no further commands.
     if let Some(limit) = state.aborted_by.get() {
         return Err(state.abort(lua, limit));
@@ -69,14 +74,12 @@ fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<Answer> {
         return Ok(Answer::error("Lua redis lib command arguments must be strings or integers"));
     }
     let mut link = state.link.borrow_mut();
-    link.try_send(CALL, |out| put_command(values, state.message_room(), out))?;
-    if let Ok((REPLY, message)) = link.receive(usize::MAX)
-        && let Some(answer) = Answer::read(&message)
-    {
-        return Ok(answer);
-    }
-    // The node has sent `HALT`, or is gone.
-    Err(state.abort(lua, Limit::Command))
+    put_command(&values, state.message_room(), link.draft())?;
+    link.send_draft(CALL).map_err(|_| state.abort(lua, Limit::Command))?;
+    // Releasing them now overlaps with the node's work.
+    drop(values);
+    let answer = link.receive_reply().and_then(|message| Answer::read(&message.into()));
+    answer.ok_or_else(|| state.abort(lua, Limit::Command))
 }
 
 /// Writes strings and numbers as the words of a command. Fails if they exceed the size of a message.

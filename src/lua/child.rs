@@ -14,7 +14,8 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::instance::{Instance, ScriptOutcome};
 use super::limits::{MAX_MEMORY, MAX_PROCESS_BYTES, STACK_BYTES};
-use super::link::{HALT, Job, NO_MEMORY, Pipes, READY, REPLY, UNKNOWN, put_reply};
+use super::link::{HALT, Job, Link, NO_MEMORY, READY, REPLY, UNKNOWN, put_reply};
+use super::mailbox::{Descriptors, Mailbox};
 use super::sandbox;
 use super::state::State;
 
@@ -43,10 +44,13 @@ pub fn serve_if_child() -> Option<ExitCode> {
 fn serve_parent() -> io::Result<()> {
     // Duplicate the descriptors, to bypass the buffering of Rust's standard streams. This must come first,
     // because a confined process can't create descriptors.
-    let input = io::stdin().as_fd().try_clone_to_owned()?;
-    let output = io::stdout().as_fd().try_clone_to_owned()?;
+    let mailbox = Mailbox::open(Descriptors {
+        input: io::stdin().as_fd().try_clone_to_owned()?.into(),
+        output: io::stdout().as_fd().try_clone_to_owned()?.into(),
+        memory: io::stderr().as_fd().try_clone_to_owned()?.into(),
+    })?;
     confine()?;
-    serve(Pipes { input: input.into(), output: output.into() })
+    serve(mailbox)
 }
 
 /// Ties this process to the node, and limits its resources and system calls.
@@ -77,34 +81,34 @@ fn confine() -> io::Result<()> {
     sandbox::enter()
 }
 
-/// Runs scripts until a pipe fails.
-pub(super) fn serve(pipes: Pipes) -> io::Result<()> {
-    let state = Rc::new(State::new(pipes));
+/// Runs scripts until the node is gone.
+pub(super) fn serve(mailbox: Mailbox) -> io::Result<()> {
+    let state = Rc::new(State::new(mailbox));
     let mut instance = Instance::new(&state).map_err(to_io_error)?;
-    state.link.borrow_mut().send(READY, |_| {});
+    state.link.borrow_mut().send(READY, |_| {})?;
     loop {
         // Between two scripts, the node sends only `RUN`.
-        let (_, message) = state.link.borrow_mut().receive(usize::MAX)?;
-        let outcome = Job::read(&message, |job| -> io::Result<ScriptOutcome> {
-            // The node may have less to spare than for the last script.
-            if instance.holds_too_much_of(job.lua_bytes()) {
-                instance = Instance::new(&state).map_err(to_io_error)?;
-            }
-            Ok(instance.run(job))
-        });
-        match outcome.map_err(io::Error::other)?? {
-            ScriptOutcome::LacksMemory => state.link.borrow_mut().send(NO_MEMORY, |_| {}),
-            ScriptOutcome::NeedsText => state.link.borrow_mut().send(UNKNOWN, |_| {}),
-            ScriptOutcome::Finished(reply) => {
-                state.link.borrow_mut().send(REPLY, |out| put_reply(&reply, out))
-            }
-            ScriptOutcome::Aborted(error) => {
-                state.link.borrow_mut().send(HALT, |out| error.write(out))
-            }
+        let (_, message) = state.link.borrow_mut().mailbox.receive(usize::MAX)?;
+        let job = Job::read(&message).map_err(io::Error::other)?;
+        // The node may have less to spare than for the last script.
+        if instance.holds_too_much_of(job.lua_bytes()) {
+            instance = Instance::new(&state).map_err(to_io_error)?;
         }
+        let outcome = instance.run(&job);
         if instance.holds_too_much_of(MAX_MEMORY) {
             instance = Instance::new(&state).map_err(to_io_error)?;
         }
+        send_outcome(outcome, &mut state.link.borrow_mut())?;
+    }
+}
+
+fn send_outcome(outcome: ScriptOutcome, link: &mut Link) -> io::Result<()> {
+    match outcome {
+        ScriptOutcome::LacksMemory => link.send(NO_MEMORY, |_| {}),
+        ScriptOutcome::NeedsText => link.send(UNKNOWN, |_| {}),
+        // `move` frees the reply before the node allocates its copy.
+        ScriptOutcome::Finished(reply) => link.send(REPLY, move |out| put_reply(&reply, out)),
+        ScriptOutcome::Aborted(error) => link.send(HALT, |out| put_reply(&error, out)),
     }
 }
 

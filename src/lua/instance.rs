@@ -6,7 +6,6 @@
 
 use std::rc::Rc;
 
-use bytes::Bytes;
 use mlua::{Error, Function, Lua, LuaOptions, Result, StdLib, Table, Value};
 
 use super::errors::{PRELUDE, SCRIPT, failed_at, limit_of_error, limit_of_value, reason};
@@ -89,9 +88,13 @@ impl Instance {
 
     /// Compiles the job's text, if it has one, and runs the script.
     fn try_run(&mut self, job: &Job<'_>) -> Result<ScriptOutcome> {
-        let digest = without_limit_if_safe(&self.lua, job.digest.len(), || {
-            self.lua.create_string(job.digest)
-        })?;
+        // The previous script may have left this marker.
+        self.lua.remove_app_data::<UsesCoroutines>();
+        let (digest, keys, arguments) =
+            without_limit_if_safe(&self.lua, job.input_bytes(), || {
+                let digest = self.lua.create_string(job.digest)?;
+                Ok((digest, self.strings(&job.keys)?, self.strings(&job.arguments)?))
+            })?;
         if let Some(text) = job.text {
             // Forget the old script first. If the new text doesn't compile, the digest must not find the old one.
             self.compiled.raw_set(&digest, Value::Nil)?;
@@ -108,24 +111,31 @@ impl Instance {
             // Compiling, or the earlier scripts of the transaction, may have used up the time.
             Some(_) if self.state.is_out_of_time() => Err(self.state.time_limit().into()),
             Some(_) if job.only_compiles => Ok(ScriptOutcome::Finished(Reply::Null)),
-            Some(function) => self.run_script(function, job).map(ScriptOutcome::Finished),
+            Some(function) => {
+                self.run_script(function, keys, arguments, job).map(ScriptOutcome::Finished)
+            }
         }
     }
 
     /// Runs a compiled script. Its own error is a reply; `Err` is for limits and failures of Lua.
-    fn run_script(&self, function: Function, job: &Job<'_>) -> Result<Reply> {
+    fn run_script(
+        &self,
+        function: Function,
+        keys: Table,
+        arguments: Table,
+        job: &Job<'_>,
+    ) -> Result<Reply> {
         self.state.seed(job.seed);
-        // The previous script may have left this marker.
-        self.lua.remove_app_data::<UsesCoroutines>();
-        let keys = self.strings(job.keys)?;
-        let arguments = self.strings(job.arguments)?;
         let (has_succeeded, value): (bool, Value) =
             self.run_compiled.call((function, keys, arguments))?;
         if has_succeeded {
-            // The reply is made in Rust, and takes no memory of Lua.
-            return without_limit_if_safe(&self.lua, 0, || {
-                to_reply(&value, self.state.version.get(), self.state.message_room())
-            });
+            let convert = || to_reply(&value, self.state.version.get(), self.state.message_room());
+            // The reply is made in Rust. Only the names of a table's fields take memory of Lua.
+            return if value.is_table() {
+                without_limit_if_safe(&self.lua, 0, convert)
+            } else {
+                convert()
+            };
         }
         // The prelude's handler of errors has left the failure in the state, and returned nil.
         let failure = self.state.failure.take();
@@ -141,10 +151,7 @@ impl Instance {
     }
 
     /// Makes `KEYS` or `ARGV`.
-    fn strings(&self, texts: &[Bytes]) -> Result<Table> {
-        // The size of these strings in the node's message, where each follows its four-byte length.
-        let bytes = texts.iter().map(|text| size_of::<u32>() + text.len()).sum();
-        let texts = texts.iter().map(|text| mlua::LuaString::wrap(&text[..]));
-        without_limit_if_safe(&self.lua, bytes, || self.lua.create_sequence_from(texts))
+    fn strings(&self, texts: &[&[u8]]) -> Result<Table> {
+        self.lua.create_sequence_from(texts.iter().map(mlua::LuaString::wrap))
     }
 }

@@ -151,7 +151,7 @@ fn log(lua: &Lua, state: &State, (level, texts): (Value, Variadic<Value>)) -> Re
         line.truncate(MAX_LINE_BYTES);
     }
     let mut link = state.link.borrow_mut();
-    link.send(LOG, |out| out.extend(line));
-    // Otherwise the line would be lost if the script hangs or crashes.
-    link.flush().map_err(|_| state.abort(lua, Limit::Command))
+    let sent = link.send(LOG, |out| out.extend(line));
+    let reply = sent.ok().and_then(|()| link.receive_reply());
+    reply.map(drop).ok_or_else(|| state.abort(lua, Limit::Command))
 }

@@ -1,23 +1,25 @@
-//! The messages between a node and its *interpreter*, the child process that runs scripts. Each is a four-byte
-//! length, a one-byte kind, and a payload. Both ends are the same program, so the format can change at any time.
+//! The messages between a node and its *interpreter*, the child process that runs scripts. Each has a kind and
+//! a payload, and the ends take turns. Both ends are the same program, so the format can change at any time.
 //!
 //! ```text
 //! node                      interpreter
 //!      <-- READY ---------  once, at its start
 //!      --- RUN ---------->  a script
 //!      <-- LOG -----------  for each redis.log
+//!      --- REPLY | HALT -->
 //!      <-- CALL ----------  for each redis.call
 //!      --- REPLY | HALT -->
 //!      <-- REPLY | HALT --  the end of the script; or NO_MEMORY; or UNKNOWN, if it needs the script's text
 //! ```
 
-use std::convert::Infallible;
-use std::io::{self, BufReader, PipeReader, PipeWriter, Read, Write};
+use std::convert::identity;
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::limits::MAX_MEMORY;
+use super::mailbox::{CHUNK_BYTES, Mailbox};
 use crate::model::{ByteReader, Malformed, PutBytes};
 use crate::redis::Reply;
 
@@ -34,122 +36,49 @@ pub(super) const NO_MEMORY: u8 = b'M';
 pub(super) const READY: u8 = b'+';
 /// To the node: the words of a command.
 pub(super) const CALL: u8 = b'C';
-/// To the node: the level and the text of `redis.log`. It has no answer.
+/// To the node: the level and the text of `redis.log`. Its reply is empty.
 pub(super) const LOG: u8 = b'L';
 /// To the node: the interpreter has no script with the job's digest. Send the job again, with the text.
 pub(super) const UNKNOWN: u8 = b'?';
 
-const BUFFER_BYTES: usize = 64 << 10;
+/// Each word follows its length.
+const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// A message begins with the length of its payload, and its kind.
-const LENGTH_BYTES: usize = 4;
-const HEAD_BYTES: usize = LENGTH_BYTES + 1;
-
-/// One end of the two pipes.
+/// One end of the mailbox, with a buffer in which it encodes its messages.
 #[derive(Debug)]
-pub(super) struct Link<S>(BufReader<FlushBeforeRead<S>>);
-
-/// Buffers outgoing messages, and writes them before each read. So neither end can wait for the answer to a
-/// message that is still in its buffer.
-#[derive(Debug)]
-struct FlushBeforeRead<S> {
-    stream: S,
-    unsent: Vec<u8>,
+pub(super) struct Link {
+    pub(super) mailbox: Mailbox,
+    payload: Vec<u8>,
 }
 
-impl<S: Write> FlushBeforeRead<S> {
-    fn flush(&mut self) -> io::Result<()> {
-        let sent = self.stream.write_all(&self.unsent);
-        self.unsent.clear();
-        self.unsent.shrink_to(BUFFER_BYTES);
+impl Link {
+    pub(super) const fn new(mailbox: Mailbox) -> Link {
+        Link { mailbox, payload: Vec::new() }
+    }
+
+    /// Sends a message whose payload `put` writes.
+    pub(super) fn send(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+        put(self.draft());
+        self.send_draft(kind)
+    }
+
+    /// Begins a payload. It is discarded unless [`Link::send_draft`] follows.
+    pub(super) fn draft(&mut self) -> &mut Vec<u8> {
+        self.payload.clear();
+        &mut self.payload
+    }
+
+    pub(super) fn send_draft(&mut self, kind: u8) -> io::Result<()> {
+        let sent = self.mailbox.send(kind, &self.payload);
+        self.payload.clear();
+        self.payload.shrink_to(CHUNK_BYTES);
         sent
     }
-}
 
-impl<S: Read + Write> Read for FlushBeforeRead<S> {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.flush()?;
-        self.stream.read(bytes)
-    }
-}
-
-/// A pipe for each direction. With one socket for both, each read would also wake the end that waits for the
-/// answer.
-#[derive(Debug)]
-pub(super) struct Pipes {
-    pub(super) input: PipeReader,
-    pub(super) output: PipeWriter,
-}
-
-impl Read for Pipes {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.input.read(bytes)
-    }
-}
-
-impl Write for Pipes {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.output.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl<S: Read + Write> Link<S> {
-    pub(super) fn new(stream: S) -> Link<S> {
-        Link(BufReader::with_capacity(BUFFER_BYTES, FlushBeforeRead { stream, unsent: Vec::new() }))
-    }
-
-    pub(super) fn stream(&mut self) -> &mut S {
-        &mut self.0.get_mut().stream
-    }
-
-    /// Queues a message. It is written by the next flush, or before this end waits for a message.
-    pub(super) fn send(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) {
-        let Ok(()) = self.try_send(kind, |out| {
-            put(out);
-            Ok::<_, Infallible>(())
-        });
-    }
-
-    /// Like [`Link::send`], but queues nothing if `put` fails.
-    pub(super) fn try_send<E>(
-        &mut self,
-        kind: u8,
-        put: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let out = &mut self.0.get_mut().unsent;
-        let start = out.len();
-        // The length is filled in when it is known.
-        out.extend([0; LENGTH_BYTES]);
-        out.push(kind);
-        if let Err(error) = put(out) {
-            out.truncate(start);
-            return Err(error);
-        }
-        let length = (out.len() - start - HEAD_BYTES) as u32;
-        out[start..][..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
-        Ok(())
-    }
-
-    pub(super) fn flush(&mut self) -> io::Result<()> {
-        self.0.get_mut().flush()
-    }
-
-    /// Waits for the next message, and returns its kind and its payload.
-    pub(super) fn receive(&mut self, max_bytes: usize) -> io::Result<(u8, Bytes)> {
-        let mut head = [0; HEAD_BYTES];
-        self.0.read_exact(&mut head)?;
-        let [length @ .., kind] = head;
-        let length = u32::from_le_bytes(length) as usize;
-        if length > max_bytes {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        let mut payload = vec![0; length];
-        self.0.read_exact(&mut payload)?;
-        Ok((kind, payload.into()))
+    /// Waits for the node's reply to the interpreter; `None` if the node has sent `HALT`, or is gone.
+    pub(super) fn receive_reply(&mut self) -> Option<Vec<u8>> {
+        let (kind, payload) = self.mailbox.receive(usize::MAX).ok()?;
+        (kind == REPLY).then_some(payload)
     }
 }
 
@@ -169,22 +98,23 @@ fn put_words(words: &[Bytes], out: &mut Vec<u8>) {
     words.iter().for_each(|word| out.put_long_bytes(word));
 }
 
-pub(super) fn read_words(
-    reader: &mut ByteReader<'_>,
-    message: &Bytes,
-) -> Result<Vec<Bytes>, Malformed> {
+/// Reads a list of words, and converts each with `make`.
+pub(super) fn read_words<'a, Word>(
+    reader: &mut ByteReader<'a>,
+    make: impl Fn(&'a [u8]) -> Word,
+) -> Result<Vec<Word>, Malformed> {
     // Even an empty word has its length.
-    let count = reader.count("words", u32::MAX, size_of::<u32>())?;
+    let count = reader.count("words", u32::MAX, LENGTH_BYTES)?;
     let mut words = Vec::with_capacity(count);
     for _ in 0..count {
-        words.push(message.slice_ref(reader.long_bytes("word", u32::MAX)?));
+        words.push(make(reader.long_bytes("word", u32::MAX)?));
     }
     Ok(words)
 }
 
-/// A script that is to be compiled, and perhaps run.
+/// A script that is to be compiled, and perhaps run. The default for `Words` is what the interpreter decodes.
 #[derive(Debug)]
-pub(super) struct Job<'a> {
+pub(super) struct Job<'a, Words = Vec<&'a [u8]>> {
     /// Whether this is the first script of a client's command or transaction, which resets the time limit. Later
     /// scripts of the same transaction get only the time that is left.
     pub(super) begins_call: bool,
@@ -200,16 +130,11 @@ pub(super) struct Job<'a> {
     pub(super) digest: &'a [u8],
     /// The script's code; `None` if it is the text that was last sent with this digest.
     pub(super) text: Option<&'a [u8]>,
-    pub(super) keys: &'a [Bytes],
-    pub(super) arguments: &'a [Bytes],
+    pub(super) keys: Words,
+    pub(super) arguments: Words,
 }
 
-impl Job<'_> {
-    /// The most bytes that Lua may allocate.
-    pub(super) fn lua_bytes(&self) -> usize {
-        self.memory_bytes.min(MAX_MEMORY)
-    }
-
+impl Job<'_, &[Bytes]> {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend([self.begins_call, self.only_compiles, self.text.is_some()].map(u8::from));
         out.extend(self.seed.to_le_bytes());
@@ -220,12 +145,21 @@ impl Job<'_> {
         put_words(self.keys, out);
         put_words(self.arguments, out);
     }
+}
 
-    /// Decodes a job, and lends it to `then`. It can't be returned, since it borrows the decoded lists of words.
-    pub(super) fn read<T>(
-        message: &Bytes,
-        then: impl FnOnce(&Job<'_>) -> T,
-    ) -> Result<T, Malformed> {
+impl<'a> Job<'a> {
+    /// The most bytes that Lua may allocate.
+    pub(super) fn lua_bytes(&self) -> usize {
+        self.memory_bytes.min(MAX_MEMORY)
+    }
+
+    /// About how much of the message becomes values of Lua for each run.
+    pub(super) fn input_bytes(&self) -> usize {
+        let words = self.keys.iter().chain(&self.arguments);
+        self.digest.len() + words.map(|word| LENGTH_BYTES + word.len()).sum::<usize>()
+    }
+
+    pub(super) fn read(message: &'a [u8]) -> Result<Job<'a>, Malformed> {
         let reader = &mut ByteReader::new(message);
         let begins_call = reader.bool("flag")?;
         let only_compiles = reader.bool("flag")?;
@@ -235,9 +169,9 @@ impl Job<'_> {
         let memory_bytes = reader.u64("memory")? as usize;
         let digest = reader.long_bytes("digest", u32::MAX)?;
         let text = has_text.then_some(reader.long_bytes("text", u32::MAX)?);
-        let keys = &read_words(reader, message)?;
-        let arguments = &read_words(reader, message)?;
-        Ok(then(&Job {
+        let keys = read_words(reader, identity)?;
+        let arguments = read_words(reader, identity)?;
+        Ok(Job {
             begins_call,
             only_compiles,
             seed,
@@ -247,6 +181,6 @@ impl Job<'_> {
             text,
             keys,
             arguments,
-        }))
+        })
     }
 }

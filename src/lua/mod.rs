@@ -1,8 +1,8 @@
 //! Lua scripts. They run in a child process of the node, which is killed if it takes too long, so that
-//! no script can crash or block a node. Their commands come back over a pipe.
+//! no script can crash or block a node. Their commands come back through shared memory.
 //!
-//! `runner` and `timed` are the node's side, `link` has the messages, and the other modules are the child's.
-//! `strings.c` replaces Lua's hash of long strings.
+//! `runner`, `timed`, `placement` and `pinning` are the node's side. `link` has the messages, which `mailbox`
+//! carries in `shared` memory. The other modules are the child's. `strings.c` replaces Lua's hash of long strings.
 //!
 //! The child is also called the *interpreter*. A *call* is a client's single command or transaction; it may run
 //! several scripts, which share one time limit.
@@ -16,11 +16,14 @@ mod json;
 mod library;
 mod limits;
 mod link;
+mod mailbox;
 mod memory;
 mod msgpack;
 mod pinning;
+mod placement;
 mod runner;
 mod sandbox;
+mod shared;
 mod state;
 mod structs;
 mod timed;

@@ -6,6 +6,7 @@
 local native = ...
 local byte, find, rep, sub = string.byte, string.find, string.rep, string.sub
 local concat, modf = table.concat, math.modf
+local fatal, setfenv, setmetatable, xpcall = native.fatal, setfenv, setmetatable, xpcall
 
 -- The most results of a function in C (`LUAI_MAXCSTACK`).
 local max_results = 8000
@@ -271,7 +272,7 @@ local function run(compiled, keys, arguments)
   globals.KEYS, globals.ARGV, globals._G = keys, arguments, environment
   globals.redis = libraries.redis()
   script = setfenv(compiled, environment)
-  return xpcall(start, native.fatal)
+  return xpcall(start, fatal)
 end
 
 return compile, run

@@ -16,7 +16,7 @@
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -27,10 +27,11 @@ use super::limits::{
     Limit, MAX_LINE_BYTES, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, STACK_BYTES,
 };
 use super::link::{
-    CALL, HALT, Job, LOG, Link, NO_MEMORY, Pipes, REPLY, RUN, UNKNOWN, put_reply, read_reply,
-    read_words,
+    CALL, HALT, Job, LOG, NO_MEMORY, REPLY, RUN, UNKNOWN, put_reply, read_reply, read_words,
 };
+use super::mailbox::{Descriptors, Mailbox};
 use super::pinning::Pinned;
+use super::placement::{Chooser, Placement};
 use super::timed::Timed;
 use crate::model::ByteReader;
 use crate::redis::{Halt, Invocation, Reply, Scripts};
@@ -64,8 +65,6 @@ pub struct Runner<const IS_PROCESS: bool> {
     interpreter: Option<Handle>,
     /// How long scripts and their commands have run since the last [`Scripts::end_turn`].
     time_in_turn: Duration,
-    /// Keeps this thread and the interpreter on one processor, from the first script of a turn to its end.
-    pinned: Option<Pinned>,
     /// How long the node has waited for the scripts of this call; `None` until one of them has run.
     waited_in_call: Option<Duration>,
     /// The lines of `redis.log` since the last [`Scripts::take_log`].
@@ -99,10 +98,9 @@ impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
 
     fn end_turn(&mut self) {
         if let Some(interpreter) = &mut self.interpreter {
-            interpreter.measure_after(self.time_in_turn);
+            interpreter.end_turn(self.time_in_turn);
         }
         self.time_in_turn = Duration::ZERO;
-        self.pinned = None;
     }
 
     fn take_log(&mut self) -> Vec<Bytes> {
@@ -163,20 +161,14 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
         let interpreter = match &mut self.interpreter {
             Some(interpreter) => interpreter,
             absent => {
-                // Unpin this thread first. Otherwise the watchdog thread that `Handle::start` spawns would
-                // inherit the affinity, and share one processor with a script that it may have to kill.
-                self.pinned = None;
                 let is_process = IS_PROCESS && CAN_BE_CHILD.load(Ordering::Relaxed);
                 let interpreter = absent.insert(Handle::start(is_process)?);
                 interpreter.send_script(invocation, self.waited_in_call)?;
                 interpreter
             }
         };
-        if self.pinned.is_none() {
-            self.pinned = interpreter.child.as_ref().and_then(Pinned::with);
-        }
         let ran = interpreter.serve_script(invocation, execute, &mut self.log);
-        self.waited_in_call = Some(interpreter.link.stream().waited);
+        self.waited_in_call = Some(interpreter.link.waited);
         ran
     }
 
@@ -203,7 +195,12 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
 struct Handle {
     /// `None` for a thread.
     child: Option<Child>,
-    link: Link<Timed>,
+    link: Timed,
+    /// Keeps this thread and the child on their processors, from the first script of a turn to its end. It ends
+    /// with the handle, so the watchdog of the next interpreter doesn't inherit the affinity.
+    pinned: Option<Pinned>,
+    chooser: Chooser,
+    round_trips_in_turn: u64,
     /// The text that was last sent with each digest. Nodes don't verify digests, so a user could send another
     /// text under a known digest. Therefore a compiled script is reused only if the texts are equal.
     texts: HashMap<Box<[u8]>, Box<[u8]>>,
@@ -217,17 +214,20 @@ struct Handle {
 impl Handle {
     /// Starts an interpreter in a child process, or else in a thread, and waits until it is ready.
     fn start(is_process: bool) -> io::Result<Handle> {
-        let (timed, other_ends) = Timed::new(MAX_START_TIME)?;
+        let (mailbox, descriptors) = Mailbox::create()?;
         let child = if is_process {
-            Some(spawn(other_ends)?)
+            Some(spawn(descriptors)?)
         } else {
             let thread = std::thread::Builder::new().name(NAME.into()).stack_size(STACK_BYTES);
-            thread.spawn(move || serve(other_ends))?;
+            thread.spawn(move || serve(Mailbox::open(descriptors)?))?;
             None
         };
         let mut interpreter = Handle {
             child,
-            link: Link::new(timed),
+            link: Timed::new(mailbox, MAX_START_TIME),
+            pinned: None,
+            chooser: Chooser::default(),
+            round_trips_in_turn: 0,
             texts: HashMap::new(),
             text_bytes: 0,
             process_bytes: 0,
@@ -235,12 +235,28 @@ impl Handle {
             unmeasured: MEASURE_AFTER,
         };
         if let Some(child) = &interpreter.child {
-            interpreter.link.stream().start_watchdog(child)?;
+            interpreter.link.start_watchdog(child)?;
         }
         // Wait for the interpreter's first message, `READY`, which has no payload.
         let max_payload_bytes = 0;
         interpreter.link.receive(max_payload_bytes)?;
         Ok(interpreter)
+    }
+
+    fn begin_turn(&mut self) {
+        let wanted = self.chooser.placement();
+        self.pinned = self.child.as_ref().and_then(|child| Pinned::with(child, wanted));
+        let placement = self.pinned.as_ref().map(|pinned| pinned.placement);
+        self.link.mailbox().allow_spinning(placement == Some(Placement::Apart));
+        self.link.mailbox().assume_asleep();
+    }
+
+    /// Ends a turn whose scripts have run for this long.
+    fn end_turn(&mut self, ran: Duration) {
+        self.link.mailbox().allow_spinning(false);
+        self.pinned = None;
+        self.chooser.record(ran, std::mem::take(&mut self.round_trips_in_turn));
+        self.measure_after(ran);
     }
 
     /// Notes that scripts have run for this long, and measures the child's memory if that is due.
@@ -258,17 +274,17 @@ impl Handle {
         invocation: &Invocation<'_>,
         waited: Option<Duration>,
     ) -> io::Result<()> {
-        let stream = self.link.stream();
-        stream.max_time = invocation.max_time;
-        stream.waited = waited.unwrap_or_default();
+        if self.pinned.is_none() {
+            self.begin_turn();
+        }
+        self.link.max_time = invocation.max_time;
+        self.link.waited = waited.unwrap_or_default();
         let begins_call = waited.is_none();
-        self.queue_job(invocation, begins_call);
-        // This fails if the interpreter has died.
-        self.link.flush()
+        self.send_job(invocation, begins_call)
     }
 
-    /// Queues the message that runs a script. It has the script's text, unless that was sent before.
-    fn queue_job(&mut self, invocation: &Invocation<'_>, begins_call: bool) {
+    /// Sends the message that runs a script. It has the script's text, unless that was sent before.
+    fn send_job(&mut self, invocation: &Invocation<'_>, begins_call: bool) -> io::Result<()> {
         let &Invocation {
             digest,
             text,
@@ -295,7 +311,7 @@ impl Handle {
             keys,
             arguments,
         };
-        self.link.send(RUN, |out| job.write(out));
+        self.link.send(RUN, |out| job.write(out))
     }
 
     /// Notes the text of a digest. A full table is cleared, which only means that texts are sent again.
@@ -317,12 +333,14 @@ impl Handle {
     ) -> io::Result<Result<Reply, Halt>> {
         loop {
             let (kind, message) = self.link.receive(MAX_MESSAGE_BYTES)?;
+            self.round_trips_in_turn += 1;
             match kind {
                 CALL => {
-                    let words = read_words(&mut ByteReader::new(&message), &message);
+                    let words =
+                        read_words(&mut ByteReader::new(&message), |word| message.slice_ref(word));
                     let words = words.map_err(io::Error::other)?;
                     match execute(&words) {
-                        Ok(reply) => self.link.send(REPLY, |out| put_reply(&reply, out)),
+                        Ok(reply) => self.link.send(REPLY, move |out| put_reply(&reply, out))?,
                         Err(halt) => {
                             self.abort_script()?;
                             return Ok(Err(halt));
@@ -338,9 +356,12 @@ impl Handle {
                     self.texts.remove(invocation.digest);
                     // The call has begun by now, at the latest with the job that lacked the text.
                     let begins_call = false;
-                    self.queue_job(invocation, begins_call);
+                    self.send_job(invocation, begins_call)?;
                 }
-                LOG if message.len() <= MAX_LINE_BYTES => keep_line(message, log),
+                LOG if message.len() <= MAX_LINE_BYTES => {
+                    keep_line(message, log);
+                    self.link.send(REPLY, |_| {})?;
+                }
                 _ => return Err(ErrorKind::InvalidData.into()),
             }
         }
@@ -348,14 +369,12 @@ impl Handle {
 
     /// Aborts a script that waits for the reply to a command, and discards what it still sends.
     fn abort_script(&mut self) -> io::Result<()> {
-        self.link.send(HALT, |_| {});
         loop {
+            self.link.send(HALT, |_| {})?;
             let (kind, _) = self.link.receive(MAX_MESSAGE_BYTES)?;
-            match kind {
-                CALL => self.link.send(HALT, |_| {}),
-                LOG => {}
-                // Any other message is the script's last one.
-                _ => return Ok(()),
+            // Any other message is the script's last one.
+            if !matches!(kind, CALL | LOG) {
+                return Ok(());
             }
         }
     }
@@ -391,7 +410,7 @@ fn memory_of(child: &Child) -> Option<usize> {
     Some(kibibytes << 10)
 }
 
-fn spawn(Pipes { input, output }: Pipes) -> io::Result<Child> {
+fn spawn(Descriptors { input, output, memory }: Descriptors) -> io::Result<Child> {
     // This path names the node's own program, also after an upgrade has replaced its file.
     Command::new("/proc/self/exe")
         .arg0(NAME)
@@ -404,6 +423,7 @@ fn spawn(Pipes { input, output }: Pipes) -> io::Result<Child> {
         .process_group(0)
         .stdin(input)
         .stdout(output)
-        .stderr(Stdio::null())
+        // Only the standard streams can be passed on without `unsafe`.
+        .stderr(memory)
         .spawn()
 }

@@ -19,7 +19,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::json::Settings;
 use super::limits::{INSTRUCTIONS_PER_CHECK, Limit};
-use super::link::{Job, Link, Pipes};
+use super::link::{Job, Link};
+use super::mailbox::Mailbox;
 use super::memory::limit_memory;
 use super::values::Room;
 use crate::redis::Version;
@@ -47,8 +48,8 @@ pub(super) struct Failure {
 
 #[derive(Debug)]
 pub(super) struct State {
-    /// The pipes to the node.
-    pub(super) link: RefCell<Link<Pipes>>,
+    /// The link to the node.
+    pub(super) link: RefCell<Link>,
     /// The clocks when the call began. The scripts of a call share their time.
     call_start: Cell<Clocks>,
     /// What the stopwatch showed when it was last paused; zero at the beginning of a call.
@@ -72,9 +73,9 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(pipes: Pipes) -> State {
+    pub(super) fn new(mailbox: Mailbox) -> State {
         State {
-            link: RefCell::new(Link::new(pipes)),
+            link: RefCell::new(Link::new(mailbox)),
             call_start: Cell::new(Clocks { processor: processor_time(), real: Instant::now() }),
             time_at_pause: Cell::default(),
             resumed_at: Cell::new(Instant::now()),
@@ -111,7 +112,7 @@ impl State {
     /// Resets the state for a new script, and starts the stopwatch.
     pub(super) fn begin(self: &Rc<State>, lua: &Lua, job: &Job<'_>) -> Result<()> {
         /// Reading the processor time costs a system call. A reading that is at most this old is reused.
-        const PRECISION: Duration = Duration::from_micros(200);
+        const PRECISION: Duration = Duration::from_millis(1);
         let now = Instant::now();
         if job.begins_call {
             let is_reading_stale = now > self.call_start.get().real + PRECISION;
@@ -157,8 +158,8 @@ impl State {
 
     /// Whether the scripts of this call have used up their time.
     ///
-    /// Each clock overestimates it: real time includes other processes, and processor time includes the work
-    /// of sending commands. So both must be over the limit. The second costs a system call, and comes last.
+    /// Each clock overestimates it: real time includes other processes, and processor time includes the spinning
+    /// during commands. So both must be over the limit. The second costs a system call, and comes last.
     pub(super) fn is_out_of_time(&self) -> bool {
         let max_time = self.max_time.get();
         self.read_stopwatch() > max_time && self.processor_time_of_call() > max_time

@@ -1,4 +1,4 @@
-//! The node's ends of the pipes to the interpreter, with a limit on the total time for which they block.
+//! The node's end of the link to the interpreter, with a limit on the total time for which it blocks.
 //!
 //! A timeout would cost a system call and two readings of the clock for each message. So reads and writes
 //! block, and a watchdog thread samples them. At a limit it kills the interpreter, which unblocks them.
@@ -7,26 +7,28 @@
 //! 2. With each sample the watchdog adds to the time of that wait. At a limit it notes which one, and kills.
 //! 3. When the read or write returns, the executor thread takes the wait back, and fails if a limit is noted.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::process::Child;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use bytes::Bytes;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::limits::{Limit, max_wait};
-use super::link::Pipes;
+use super::link::Link;
+use super::mailbox::Mailbox;
 
 /// The time between two samples. Each sample adds exactly this to the waiting time, even if it comes late.
 /// So a pause of the node itself isn't blamed on the script.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Pipes with a limit on the time for which they block.
+/// A link with a limit on the time for which it blocks.
 #[derive(Debug)]
 pub(super) struct Timed {
-    pipes: Pipes,
-    /// How long the pipes have blocked for the scripts of one command or transaction. The runner sets this and
+    link: Link,
+    /// How long the link has blocked for the scripts of one command or transaction. The runner sets this and
     /// `max_time` before each script.
     pub(super) waited: Duration,
     /// How long the interpreter may compute. [`max_wait`] derives the limit for `waited` from it.
@@ -49,16 +51,28 @@ struct Wait {
 }
 
 impl Timed {
-    /// Creates both pipes. Returns the node's ends and the interpreter's ends.
-    pub(super) fn new(max_time: Duration) -> io::Result<(Timed, Pipes)> {
-        let (input, other_output) = io::pipe()?;
-        let (other_input, output) = io::pipe()?;
-        let pipes = Pipes { input, output };
-        let timed = Timed { pipes, waited: Duration::ZERO, max_time, current_wait: Arc::default() };
-        Ok((timed, Pipes { input: other_input, output: other_output }))
+    pub(super) fn new(mailbox: Mailbox, max_time: Duration) -> Timed {
+        let link = Link::new(mailbox);
+        Timed { link, waited: Duration::ZERO, max_time, current_wait: Arc::default() }
     }
 
-    /// Starts the watchdog for the process at the other ends. The thread exits when `self` is dropped.
+    pub(super) const fn mailbox(&self) -> &Mailbox {
+        &self.link.mailbox
+    }
+
+    /// Sends a message whose payload `put` writes.
+    pub(super) fn send(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+        put(self.link.draft());
+        self.with_watchdog(|link| link.send_draft(kind))
+    }
+
+    /// Waits for a message, and returns its kind and its payload.
+    pub(super) fn receive(&mut self, max_bytes: usize) -> io::Result<(u8, Bytes)> {
+        let (kind, payload) = self.with_watchdog(|link| link.mailbox.receive(max_bytes))?;
+        Ok((kind, payload.into()))
+    }
+
+    /// Starts the watchdog for the process at the other end. The thread exits when `self` is dropped.
     pub(super) fn start_watchdog(&self, child: &Child) -> io::Result<()> {
         let shared = Arc::downgrade(&self.current_wait);
         let child = Pid::from_child(child);
@@ -74,13 +88,10 @@ impl Timed {
     }
 
     /// Runs a blocking read or write. Fails with `TimedOut` if the watchdog has killed the interpreter meanwhile.
-    fn with_watchdog<T>(
-        &mut self,
-        call: impl FnOnce(&mut Pipes) -> io::Result<T>,
-    ) -> io::Result<T> {
+    fn with_watchdog<T>(&mut self, call: impl FnOnce(&mut Link) -> io::Result<T>) -> io::Result<T> {
         *lock(&self.current_wait) =
             Some(Wait { waited: self.waited, max_time: self.max_time, ..Wait::default() });
-        let result = call(&mut self.pipes);
+        let result = call(&mut self.link);
         let Wait { waited, exceeded, .. } = lock(&self.current_wait).take().unwrap_or_default();
         self.waited = waited;
         match exceeded {
@@ -134,20 +145,4 @@ fn processor_time(process: Pid) -> Option<Duration> {
     let user_ticks: u64 = fields.next()?.parse().ok()?;
     let kernel_ticks: u64 = fields.next()?.parse().ok()?;
     Some(Duration::from_millis((user_ticks + kernel_ticks) * MILLISECONDS_PER_TICK))
-}
-
-impl Read for Timed {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.with_watchdog(|pipes| pipes.read(bytes))
-    }
-}
-
-impl Write for Timed {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.with_watchdog(|pipes| pipes.write(bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -1,4 +1,4 @@
-//! Mapped files. Only this module and `allocator.rs` have `unsafe`.
+//! Mapped files. Only this module, `allocator.rs` and `lua/shared.rs` have `unsafe`.
 
 use std::fs::File;
 use std::io;

@@ -223,6 +223,30 @@ fn after_a_script_the_executor_has_the_processors_of_the_process() {
 }
 
 #[test]
+fn with_a_second_processor_commands_need_no_context_switch() {
+    const COMMANDS: i64 = 2000;
+    let mut cluster = Cluster::start(&Shape::LONE);
+    let mut scripts = Scripts::of(&mut cluster);
+    let child = scripts.check();
+    let switches = || -> i64 {
+        let status = about(child, "status");
+        let counts = status.lines().filter_map(|line| line.split_once("ctxt_switches:\t"));
+        counts.map(|(_, count)| count.parse::<i64>().unwrap()).sum()
+    };
+    let has_second_processor = sched_getaffinity(None).unwrap().count() > 1;
+    let text = format!(
+        "for i = 1, {COMMANDS} do redis.call('incr', 'n') end return 0 + redis.call('getdel', 'n')"
+    );
+    wait_until("the node tries all its processors", || {
+        let before = switches();
+        scripts.send(&text);
+        assert_eq!(scripts.reply(), Reply::Integer(COMMANDS));
+        let has_spun = switches() - before < COMMANDS / 2;
+        has_spun == has_second_processor
+    });
+}
+
+#[test]
 fn no_interpreter_outlives_its_node() {
     for signal in [Signal::TERM, Signal::KILL] {
         let mut cluster = Cluster::start(&Shape::LONE);
