@@ -15,6 +15,9 @@ const PERIODS_PER_TRIAL: u32 = 24;
 /// How many times as fast scripts must be, to be worth a second processor.
 const LEAST_SPEEDUP: f64 = 1.3;
 
+/// Each turn must wake the second processor. That isn't worth it for fewer round trips, on average.
+const LEAST_ROUND_TRIPS_PER_TURN: u64 = 32;
+
 /// The weight of the last period in a moving average.
 const SMOOTHING: f64 = 0.125;
 
@@ -30,15 +33,22 @@ pub(super) struct Chooser {
     /// The round trips per second with each placement; 0 until it is measured.
     rate_together: f64,
     rate_apart: f64,
+    /// Whether the last period has reached [`LEAST_ROUND_TRIPS_PER_TURN`].
+    has_long_turns: bool,
     /// The number of this period, modulo [`PERIODS_PER_TRIAL`].
     period: u32,
     time_in_period: Duration,
     round_trips_in_period: u64,
+    /// Only turns with scripts count.
+    turns_in_period: u64,
 }
 
 impl Chooser {
     /// The placement for the next turn.
     pub(super) fn placement(&self) -> Placement {
+        if !self.has_long_turns {
+            return Placement::Together;
+        }
         let is_apart_better = self.rate_apart > LEAST_SPEEDUP * self.rate_together;
         match (is_apart_better, self.is_trial()) {
             (true, false) | (false, true) => Placement::Apart,
@@ -50,6 +60,7 @@ impl Chooser {
     pub(super) fn record(&mut self, time: Duration, round_trips: u64) {
         self.time_in_period += time;
         self.round_trips_in_period += round_trips;
+        self.turns_in_period += u64::from(round_trips > 0);
         if self.time_in_period >= PERIOD {
             self.end_period();
         }
@@ -70,9 +81,12 @@ impl Chooser {
         // The rate before a trial may be that of other scripts.
         let weight = if is_trial || *rate == 0.0 { 1.0 } else { SMOOTHING };
         *rate += weight * (measured - *rate);
+        self.has_long_turns =
+            self.round_trips_in_period >= LEAST_ROUND_TRIPS_PER_TURN * self.turns_in_period;
         self.period = (self.period + 1) % PERIODS_PER_TRIAL;
         self.time_in_period = Duration::ZERO;
         self.round_trips_in_period = 0;
+        self.turns_in_period = 0;
     }
 }
 
@@ -95,7 +109,7 @@ mod tests {
     fn a_second_processor_is_taken_only_while_it_makes_scripts_much_faster() {
         let mut chooser = Chooser::default();
         let most = PERIODS_PER_TRIAL - 1;
-        let loads = [(100, 200, most), (100, 50, 1), (10, 20, most), (100, 110, 1)];
+        let loads = [(100, 200, most), (100, 50, 1), (40, 80, most), (100, 110, 1), (2, 4, 0)];
         for (together, apart, expected) in loads {
             // It takes two trials to notice some changes.
             for _ in 0..2 {
@@ -110,11 +124,11 @@ mod tests {
     }
 
     #[test]
-    fn one_slow_script_changes_nothing() {
+    fn one_slow_turn_changes_nothing() {
         let mut chooser = Chooser::default();
         chooser.record(PERIOD, 100);
         chooser.record(PERIOD, 200);
-        chooser.record(100 * PERIOD, 1);
+        chooser.record(100 * PERIOD, LEAST_ROUND_TRIPS_PER_TURN);
         assert_eq!(chooser.placement(), Placement::Apart);
     }
 }
