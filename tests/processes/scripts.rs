@@ -237,7 +237,7 @@ fn with_a_second_processor_commands_need_no_context_switch() {
     let text = format!(
         "for i = 1, {COMMANDS} do redis.call('incr', 'n') end return 0 + redis.call('getdel', 'n')"
     );
-    wait_until("the node tries all its processors", || {
+    wait_until("the node to try a second processor", || {
         let before = switches();
         scripts.send(&text);
         assert_eq!(scripts.reply(), Reply::Integer(COMMANDS));
