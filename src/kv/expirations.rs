@@ -5,7 +5,6 @@ use std::ops::Bound;
 use super::KeyRange;
 use super::lifetime::KeyEnd;
 use crate::machine::key::{Key, Sought};
-use crate::machine::prefetch::prefetch_start;
 use crate::machine::tree::{Tree, TreeBuilder, Value};
 use crate::model::{Hash128, LogTime};
 
@@ -59,11 +58,13 @@ impl Expirations {
     }
 
     fn insert(&mut self, key: &[u8], expiration: Expiration) {
-        let owned_key = Key::new(key);
-        if let Some(old) =
+        let mut owned_key = Key::new(key);
+        if let Some((stored_key, old)) =
             self.by_key.replace(&Sought::new(key), owned_key.clone(), expiration.clone())
         {
             self.unlist(key, old);
+            // The trees share one copy of a long key.
+            owned_key = stored_key;
         }
         self.sum = self.sum.wrapping_add(element(key, expiration.key_end()));
         match expiration {
@@ -212,12 +213,18 @@ impl Expirations {
     }
 }
 
-/// Builds [`Expirations`] from a snapshot. That has the keys in order, and so their times in none.
+/// A [`Builder`] sorts so many times at once. They take 16 MiB, and the sort half as much.
+const SORTED_TIMES: usize = 1 << 19;
+
+/// Builds [`Expirations`] from a snapshot. That has the keys in order, and so their times in none. Inserting
+/// each time at once would wait for memory at every level of the tree.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Builder {
-    /// It lacks `by_key` and `by_time`.
+    /// It lacks `by_key`.
     expirations: Expirations,
     by_key: TreeBuilder<Key, Expiration>,
+    /// These aren't in [`Expirations::by_time`] yet.
+    times: Vec<(LogTime, Key)>,
 }
 
 impl Builder {
@@ -226,10 +233,14 @@ impl Builder {
         let Some(expiration) = Expiration::of(end) else { return };
         self.expirations.sum = self.expirations.sum.wrapping_add(element(key, end));
         let key = Key::new(key);
-        if let Expiration::Session(name) = &expiration {
-            self.expirations.add_to_session(name, key.clone());
+        match &expiration {
+            Expiration::Time(time) => self.times.push((*time, key.clone())),
+            Expiration::Session(name) => self.expirations.add_to_session(name, key.clone()),
         }
         self.by_key.push(key, expiration);
+        if self.times.len() == SORTED_TIMES {
+            self.insert_times();
+        }
     }
 
     /// How many keys belong to this session so far.
@@ -237,33 +248,18 @@ impl Builder {
         self.expirations.count(session)
     }
 
-    pub(super) fn finish(self) -> Expirations {
-        let by_key = self.by_key.finish();
-        Expirations { by_time: ordered_by_time(&by_key), by_key, ..self.expirations }
+    pub(super) fn finish(mut self) -> Expirations {
+        self.insert_times();
+        Expirations { by_key: self.by_key.finish(), ..self.expirations }
     }
-}
 
-/// In the order of their times, keys are anywhere in memory. So many are on their way at once.
-const PREFETCHED_KEYS: usize = 16;
-
-/// The sorted list takes 16 bytes for each key. The full nodes of a new tree save more than that.
-fn ordered_by_time(by_key: &Tree<Key, Expiration>) -> Tree<(LogTime, Key), ()> {
-    let mut times = Vec::with_capacity(by_key.len());
-    for (key, expiration) in by_key.iter() {
-        if let Expiration::Time(time) = expiration {
-            times.push((*time, key));
+    fn insert_times(&mut self) {
+        // The sort is stable, so the keys of one time stay in order.
+        self.times.sort_by_key(|(time, _)| *time);
+        for time_and_key in self.times.drain(..) {
+            self.expirations.by_time.insert(time_and_key, ());
         }
     }
-    // The sort is stable, so the keys of one time stay in order.
-    times.sort_by_key(|(time, _)| *time);
-    let mut by_time = TreeBuilder::default();
-    for (position, (time, key)) in times.iter().enumerate() {
-        if let Some((_, later_key)) = times.get(position + PREFETCHED_KEYS) {
-            prefetch_start(*later_key);
-        }
-        by_time.push((*time, Key::clone(key)), ());
-    }
-    by_time.finish()
 }
 
 /// The first place in [`Expirations::by_time`] after this time.

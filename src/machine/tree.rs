@@ -203,8 +203,8 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         self.replace(&key.clone(), key, value);
     }
 
-    /// Like [`Tree::insert`], but returns the old value. `sought` is the same key.
-    pub(crate) fn replace(&mut self, sought: &impl Seek<K>, key: K, value: V) -> Option<V> {
+    /// Like [`Tree::insert`], but returns the old item, whose key stays in the tree. `sought` is the same key.
+    pub(crate) fn replace(&mut self, sought: &impl Seek<K>, key: K, value: V) -> Option<(K, V)> {
         let mut replaced = None;
         self.alter_leaf(sought, |leaf_weight, leaf| {
             *leaf_weight += value.weight();
@@ -213,7 +213,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
                 Ok(index) => {
                     let old_value = std::mem::replace(&mut leaf[index].1, value);
                     *leaf_weight -= old_value.weight();
-                    replaced = Some(old_value);
+                    replaced = Some((leaf[index].0.clone(), old_value));
                     None
                 }
             }

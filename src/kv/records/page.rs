@@ -49,10 +49,10 @@ const TABLE_BYTES_PER_KEY: usize = 2 * END_BYTES;
 /// What an allocation has before the page's bytes: the reference count, the list of values outside, and the length.
 const ALLOCATION_HEAD_BYTES: usize = 2 * size_of::<usize>() + size_of::<Vec<Value>>();
 
-/// The allocator has so many sizes of blocks from one power of two to the next.
+/// mimalloc, the allocator of `raft`, has so many sizes of blocks from one power of two to the next.
 const SIZES_PER_DOUBLING: usize = 4;
 
-/// How many bytes fit into the block that a page of this length gets anyway. So its room costs no memory.
+/// How many bytes fit into the block that mimalloc has for a page of this length anyway.
 fn capacity_for(byte_len: usize) -> usize {
     let needed = ALLOCATION_HEAD_BYTES + byte_len;
     let step = (1 << needed.ilog2()) / SIZES_PER_DOUBLING;

@@ -244,3 +244,13 @@ fn keys_from_a_snapshot_of_many_chunks_expire_in_the_same_order() {
     let [original, loaded] = [&fed.machine, &loaded].map(|state| &state.machine.expirations);
     assert!(loaded.after(LogTime(0)).eq(original.after(LogTime(0))));
 }
+
+#[test]
+fn a_renewed_lifetime_makes_no_further_copy_of_a_long_key() {
+    let mut fed = Fed::at(SECOND);
+    fed.apply(put_for(&[7; 40], seconds(5)));
+    fed.apply(put_for(&[7; 40], seconds(6)));
+    let expirations = &fed.machine.machine.expirations;
+    let (_, by_time) = expirations.after(LogTime(0)).next().unwrap();
+    assert_eq!(by_time.as_ptr(), expirations.nth(0).unwrap().as_ptr());
+}

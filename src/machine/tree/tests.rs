@@ -211,7 +211,7 @@ fn a_built_tree_has_full_leaves_and_can_be_emptied_from_its_thin_end() {
         assert!(count < 225 || fill > 0.93);
         assert!(tree.iter().map(|(key, _)| *key).eq(0..count));
         for key in (0..count).rev() {
-            assert_eq!(tree.replace(&key, key, key + 1), Some(key));
+            assert_eq!(tree.replace(&key, key, key + 1), Some((key, key)));
             assert_eq!(tree.remove(&key), Some(key + 1));
         }
         assert!(tree.root.is_none());
