@@ -98,4 +98,6 @@ LOADS: dict[str, CostLoad] = {
     "script": Script("script with one call, 64 x 32", 32, 50_000, (f"counter:{RANDOM}",), ONE_CALL),
     "job": Script("job's script with 11 calls, 64 x 1", 1, 6_000, (f"job:{RANDOM}", VALUE), JOB),
     "put16": NativePut("native put, 16 bytes, 64 x 32", 32, 300_000, 16),
+    # The gate sends up to 128 of these as one transaction.
+    "set16": Command("`SET`, 16 bytes, 64 x 32", 32, 300_000, ("SET", f"key:{RANDOM}", "v" * 16)),
 }

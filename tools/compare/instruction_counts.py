@@ -19,7 +19,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from contenders import ThroughGate
-from cost_loads import LOADS, CostLoad
+from cost_loads import LOADS, CostLoad, Script
 from measurement import await_quiet
 from pairs import in_turns
 from systems import PATIENCE, TARGET, run
@@ -103,6 +103,8 @@ class EmulatedLeader(ThroughGate):
         before = self.instructions()
         load.send(self, requests, KEYS)
         spent = self.instructions() - before
+        if isinstance(load, Script) and not children_of(self.processes[0].pid):
+            raise SystemExit("the Lua process isn't found, so it can't be counted")
         if self.leader() != 1:
             raise SystemExit("the leader has changed, so the machine is too busy")
         return spent // requests

@@ -2,7 +2,7 @@
 """Compares raft's store and a trivial state machine with hiqlite, which is built on openraft.
 
 Each system has three processes on loopback. Keys have 16 bytes, and values 16 or 256. The 99th
-percentile is that of an open loop at half of hiqlite's rate.
+percentile is that of an open loop at half of hiqlite's rate, with at most 64 writes in flight.
 
 hiqlite's leader calls msync for each write, and its followers for each batch. raft syncs each batch
 on all nodes. hiqlite gets its writes inside the leader's process, and raft over TCP.

@@ -72,13 +72,13 @@ class Store(Writable, Raft):
         return self.path / name
 
     def writes_per_second(self, value_bytes: int, seconds: int) -> float:
-        return self.puts(value_bytes, seconds)["ops_per_second"]
+        return self.puts(value_bytes, seconds, DEPTH)["ops_per_second"]
 
     def p99_us(self, value_bytes: int, seconds: int, rate: int) -> float:
-        return self.puts(value_bytes, seconds, "--rate", rate)["p99_us"]
+        return self.puts(value_bytes, seconds, 1, "--rate", rate)["p99_us"]
 
-    def puts(self, value_bytes: int, seconds: int, *options: object) -> dict[str, float]:
-        load = Load("put", CLIENTS, DEPTH, value_bytes)
+    def puts(self, value_bytes: int, seconds: int, depth: int, *options: object) -> dict[str, float]:
+        load = Load("put", CLIENTS, depth, value_bytes)
         report = self.control(*bench(load, seconds), "--warm-up", 0, "--no-limits", *options)
         figures: dict[str, float] = json.loads(report)
         if figures["errors"]:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the longest write while one node is down, and the other two write large snapshots.
 
-Each write then needs the syncs of both. The same load runs without forced snapshots first.
+Each write then needs the syncs of both.
 """
 
 # compare.py and systems.py have no annotations.
@@ -21,7 +21,6 @@ from systems import NODES, Load, bench
 VALUE_BYTES = 4096
 # Together about 4 MB a second, as in long_run.py.
 PUTS_PER_SECOND = 1000
-CALM_SECONDS = 5
 PATIENT = ("-t", "10m")
 
 
@@ -29,12 +28,12 @@ def take_snapshots(cluster: LimitedCluster) -> None:
     cluster.control(*PATIENT, "snapshot", "trigger")
 
 
-def measure(cluster: LimitedCluster, load: Load, seconds: int, forces_snapshots: bool) -> None:
+def measure(cluster: LimitedCluster, load: Load, seconds: int) -> None:
     words = [*bench(load, seconds), "--rate", PUTS_PER_SECOND, "--no-limits", "--warm-up", 0]
     snapshots = 0
     with ThreadPoolExecutor() as pool:
         puts = pool.submit(cluster.control, *words)
-        while forces_snapshots and not puts.done():
+        while not puts.done():
             take_snapshots(cluster)
             snapshots += 1
     report = json.loads(puts.result())
@@ -68,8 +67,7 @@ def main() -> None:
         data = ["--keys", load.keys, "--value-size", VALUE_BYTES]
         cluster.control(*PATIENT, "bench", "get", *data, "--requests", 1, "--no-limits", "--json")
         take_snapshots(cluster)
-        measure(cluster, load, CALM_SECONDS, forces_snapshots=False)
-        measure(cluster, load, args.seconds, forces_snapshots=True)
+        measure(cluster, load, args.seconds)
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ use write_load::{Plan, Result, next_key, open_loop, per_second};
 
 const HOST: &str = "127.0.0.1";
 const SECRET: &str = "only-for-a-benchmark";
-/// About raft's 64 MiB of log. hiqlite's default of 10,000 would slow it down.
+/// About raft's 64 MiB of log with values of 256 bytes. hiqlite's default of 10,000 would slow it down.
 const ENTRIES_PER_SNAPSHOT: u64 = 250_000;
 const MAX_START_TIME: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
