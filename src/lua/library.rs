@@ -39,8 +39,7 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
         Ok(())
     };
     native.set("randomseed", state.function(lua, seed)?)?;
-    let clock =
-        state.function(lua, |_, state, ()| Ok(state.processor_time_of_call().as_secs_f64()))?;
+    let clock = state.function(lua, |_, state, ()| Ok(state.time_of_call().as_secs_f64()))?;
     native.set("clock", clock)?;
     Ok(native)
 }

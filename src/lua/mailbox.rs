@@ -316,7 +316,9 @@ mod tests {
             drop(interpreter);
             assert_eq!(node.receive(0).unwrap_err().kind(), ErrorKind::UnexpectedEof);
             node.assume_asleep();
-            assert_eq!(node.send(0, b"").unwrap_err().kind(), ErrorKind::BrokenPipe);
+            // A child that another test starts has a copy of the pipe for a moment.
+            let error = (0..MEMORY_BYTES * 2).find_map(|_| node.send(0, b"").err());
+            assert_eq!(error.unwrap().kind(), ErrorKind::BrokenPipe);
         }
     }
 }

@@ -150,7 +150,7 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
         invocation: &Invocation<'_>,
         execute: Commands<'_>,
     ) -> io::Result<Result<Reply, Halt>> {
-        // If the interpreter has died since the last script, sending fails. This script hasn't run yet, so a
+        // If the interpreter has died since the last turn, sending fails. This script hasn't run yet, so a
         // new interpreter gets it below.
         if let Some(interpreter) = &mut self.interpreter {
             let sent = interpreter.send_script(invocation, self.waited_in_call);
@@ -200,6 +200,8 @@ struct Handle {
     /// with the handle, so the watchdog of the next interpreter doesn't inherit the affinity.
     pinned: Option<Pinned>,
     chooser: Chooser,
+    /// Spinning would use up a smaller quota of processor time, and Linux would then pause the whole node.
+    has_two_processors: bool,
     round_trips_in_turn: u64,
     /// The text that was last sent with each digest. Nodes don't verify digests, so a user could send another
     /// text under a known digest. Therefore a compiled script is reused only if the texts are equal.
@@ -227,6 +229,8 @@ impl Handle {
             link: Timed::new(mailbox, MAX_START_TIME),
             pinned: None,
             chooser: Chooser::default(),
+            has_two_processors: std::thread::available_parallelism()
+                .is_ok_and(|count| count.get() > 1),
             round_trips_in_turn: 0,
             texts: HashMap::new(),
             text_bytes: 0,
@@ -244,7 +248,8 @@ impl Handle {
     }
 
     fn begin_turn(&mut self) {
-        let wanted = self.chooser.placement();
+        let wanted =
+            if self.has_two_processors { self.chooser.placement() } else { Placement::Together };
         self.pinned = self.child.as_ref().and_then(|child| Pinned::with(child, wanted));
         let placement = self.pinned.as_ref().map(|pinned| pinned.placement);
         self.link.mailbox().allow_spinning(placement == Some(Placement::Apart));
@@ -334,6 +339,10 @@ impl Handle {
         loop {
             let (kind, message) = self.link.receive(MAX_MESSAGE_BYTES)?;
             self.round_trips_in_turn += 1;
+            if matches!(kind, HALT | NO_MEMORY | UNKNOWN) {
+                // The interpreter may not have got to the text, and still have another script under this digest.
+                self.texts.remove(invocation.digest);
+            }
             match kind {
                 CALL => {
                     let words =
@@ -353,7 +362,6 @@ impl Handle {
                 // The job came without its text, but the interpreter lacks the compiled script: it has reset
                 // Lua to free memory, or the text didn't compile the last time.
                 UNKNOWN => {
-                    self.texts.remove(invocation.digest);
                     // The call has begun by now, at the latest with the job that lacked the text.
                     let begins_call = false;
                     self.send_job(invocation, begins_call)?;

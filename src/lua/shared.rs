@@ -16,7 +16,11 @@ pub(super) struct SharedMemory(MmapRaw);
 
 /// Creates a file of so many zeros in memory. No process can resize it, so no access to a mapping gets `SIGBUS`.
 pub(super) fn create_file(name: &str, bytes: usize) -> io::Result<File> {
-    let mut file = File::from(memfd_create(name, MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
+    let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+    // A hardened kernel may demand this further flag, and one before 6.3 refuses it.
+    let created =
+        memfd_create(name, flags | MemfdFlags::NOEXEC_SEAL).or_else(|_| memfd_create(name, flags));
+    let mut file = File::from(created?);
     file.set_len(bytes as u64)?;
     fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
     // The interpreter inherits the file as its standard error. At the end, the text of a panic can't be written.

@@ -179,8 +179,13 @@ impl State {
         fail_always(lua)
     }
 
+    /// How long the scripts of this call have computed: the lower of the two estimates.
+    pub(super) fn time_of_call(&self) -> Duration {
+        self.read_stopwatch().min(self.processor_time_of_call())
+    }
+
     /// The processor time since the call began.
-    pub(super) fn processor_time_of_call(&self) -> Duration {
+    fn processor_time_of_call(&self) -> Duration {
         processor_time().saturating_sub(self.call_start.get().processor)
     }
 

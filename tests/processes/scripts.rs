@@ -233,7 +233,7 @@ fn with_a_second_processor_commands_need_no_context_switch() {
         let counts = status.lines().filter_map(|line| line.split_once("ctxt_switches:\t"));
         counts.map(|(_, count)| count.parse::<i64>().unwrap()).sum()
     };
-    let has_second_processor = sched_getaffinity(None).unwrap().count() > 1;
+    let has_second_processor = std::thread::available_parallelism().unwrap().get() > 1;
     let text = format!(
         "for i = 1, {COMMANDS} do redis.call('incr', 'n') end return 0 + redis.call('getdel', 'n')"
     );
@@ -241,7 +241,8 @@ fn with_a_second_processor_commands_need_no_context_switch() {
         let before = switches();
         scripts.send(&text);
         assert_eq!(scripts.reply(), Reply::Integer(COMMANDS));
-        let has_spun = switches() - before < COMMANDS / 2;
+        // On the processor of the executor, each command needs one.
+        let has_spun = switches() - before < COMMANDS;
         has_spun == has_second_processor
     });
 }

@@ -101,6 +101,22 @@ fn a_digest_stands_for_the_text_that_comes_with_it() {
 }
 
 #[test]
+fn a_text_whose_arguments_did_not_fit_still_replaces_the_earlier_one() {
+    let mut local = local();
+    local.environment.memory_bytes = 4 << 20;
+    let mut named = |text: &'static str, argument_bytes: usize| {
+        let scripts = vec![Script { digest: "a".into(), text: text.into() }];
+        let mut words = ["EVALSHA", "a", "0"].map(Bytes::from).to_vec();
+        words.push(vec![0; argument_bytes].into());
+        let calls = vec![Call::one(Database::default(), words)];
+        execute(&mut local, &Batch { scripts, calls, ..Batch::default() })
+    };
+    assert_eq!(named("return 1", 0), Reply::Integer(1));
+    assert_error(&named("return 2", 2 << 20), "OOM");
+    assert_eq!(named("return 2", 0), Reply::Integer(2));
+}
+
+#[test]
 fn the_scripts_of_a_batch_do_what_they_do_alone() {
     let texts = [
         "return redis.call('incr', 'n') .. ARGV[1]",
