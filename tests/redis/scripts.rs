@@ -112,7 +112,7 @@ fn a_text_whose_arguments_did_not_fit_still_replaces_the_earlier_one() {
         execute(&mut local, &Batch { scripts, calls, ..Batch::default() })
     };
     assert_eq!(named("return 1", 0), Reply::Integer(1));
-    assert_error(&named("return 2", 2 << 20), "OOM");
+    assert_error(&named("return 2", 3 << 19), "OOM");
     assert_eq!(named("return 2", 0), Reply::Integer(2));
 }
 

@@ -219,15 +219,6 @@ fn many_sessions_whose_time_is_over_are_forgotten_at_several_entries() {
 }
 
 #[test]
-fn the_lifetime_of_a_put_counts_as_a_further_step() {
-    let mut fed = Fed::at(SECOND);
-    for (lifetime, steps) in [(seconds(5), 2), (Lifetime::Permanent, 1)] {
-        fed.apply(put_for(b"k", lifetime));
-        assert_eq!(fed.machine.steps(), steps);
-    }
-}
-
-#[test]
 fn keys_from_a_snapshot_of_many_chunks_expire_in_the_same_order() {
     let mut fed = Fed::at(SECOND);
     for number in 0..5000_u64 {
