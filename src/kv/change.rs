@@ -229,7 +229,7 @@ impl Store {
             }
             Operation::PutFor { key, value, lifetime } => {
                 let end = self.end_of_lifetime(key, lifetime, context)?;
-                let version = self.put_until(key, value, end, context);
+                let version = self.put(key, value, Some(end), index);
                 Answer::Put { version }.encode(out);
             }
             Operation::Delete { key } => {
@@ -306,20 +306,7 @@ impl Store {
             return Err(CommandRefusal::SessionForgotten);
         }
         let end = self.end_with_session(key, session, context)?;
-        Ok(self.put_until(key, value, end, context))
-    }
-
-    /// Sets the value of a key and its expiry. Returns its version.
-    fn put_until(
-        &mut self,
-        key: &[u8],
-        value: &[u8],
-        end: KeyEnd<'_>,
-        context: &Context<'_>,
-    ) -> u64 {
-        // The expiry is as much work as the value, also when a restart replays it.
-        context.count_steps(usize::from(end != KeyEnd::Never));
-        self.put(key, value, Some(end), context.index())
+        Ok(self.put(key, value, Some(end), context.index()))
     }
 
     /// The expiry of a key that is to belong to the open session of this name, unless that has too many keys.

@@ -289,9 +289,9 @@ impl Machine {
     }
 
     /// How much work the last entry was, for callers that limit how long they apply entries. An
-    /// entry counts 1, and so does each comparison and step of its transaction, each lifetime of a put, each key
-    /// of a range that it compares or deletes, each key, session and remembered answer that was removed automatically,
-    /// and each user, role and token that a change of them has copied.
+    /// entry counts 1, and so does each comparison and step of its transaction, each key of a range
+    /// that it compares or deletes, each key, session and remembered answer that was removed automatically, and
+    /// each user, role and token that a change of them has copied.
     #[must_use]
     pub const fn steps(&self) -> usize {
         self.state.0.steps

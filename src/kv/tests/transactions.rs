@@ -181,7 +181,7 @@ fn the_machine_tells_how_much_an_entry_did() {
         let session = Some(SessionPart { id, number, lowest: number });
         let operation = Operation::PutFor { key, value: b"", lifetime: Lifetime::Session };
         fed.command(&Command::Change { session, operation });
-        assert_eq!(fed.machine.steps(), 2, "the value and its lifetime");
+        assert_eq!(fed.machine.steps(), 1);
     }
     fed.command(&Command::CloseSession(id));
     assert_eq!(fed.machine.steps(), 4, "three keys go");
