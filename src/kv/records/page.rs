@@ -52,11 +52,14 @@ const ALLOCATION_HEAD_BYTES: usize = 2 * size_of::<usize>() + size_of::<Vec<Valu
 /// mimalloc, the allocator of `raft`, has so many sizes of blocks from one power of two to the next.
 const SIZES_PER_DOUBLING: usize = 4;
 
+/// It takes the next size for most requests that would fill a block exactly.
+const SPARE_BYTES: usize = size_of::<usize>();
+
 /// How many bytes fit into the block that mimalloc has for a page of this length anyway.
 fn capacity_for(byte_len: usize) -> usize {
-    let needed = ALLOCATION_HEAD_BYTES + byte_len;
+    let needed = ALLOCATION_HEAD_BYTES + byte_len + SPARE_BYTES;
     let step = (1 << needed.ilog2()) / SIZES_PER_DOUBLING;
-    needed.next_multiple_of(step) - ALLOCATION_HEAD_BYTES
+    needed.next_multiple_of(step) - ALLOCATION_HEAD_BYTES - SPARE_BYTES
 }
 
 /// Where the first cell of a page with so many keys begins.
