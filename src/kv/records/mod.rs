@@ -3,8 +3,8 @@
 //! They are packed into [pages](page), which are the items of a [`Tree`]. Each page is stored under
 //! its *lower bound*: it has the keys from that bound up to the bound of the next page.
 //!
-//! A page takes the smallest block that holds its contents, and short values are inside it. So a key costs little more than its
-//! bytes, and copying a page that a clone shares seldom touches other memory.
+//! A page takes the smallest block that holds its contents, and short values are inside it. So a key costs little
+//! more than its bytes, and copying a page that a clone shares seldom touches other memory.
 
 mod page;
 mod record;

@@ -440,3 +440,21 @@ impl fmt::Debug for Page {
         f.debug_map().entries((0..self.len()).map(entry)).finish()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::allocator::block_bytes;
+
+    #[test]
+    fn the_room_of_a_page_never_takes_a_larger_block_than_its_bytes_alone() {
+        let block_of = |bytes: usize| block_bytes(ALLOCATION_HEAD_BYTES + bytes);
+        // A page that would fill its block exactly may get the next size.
+        let word_bytes = size_of::<usize>();
+        for byte_len in COUNT_BYTES..=2 * MAX_BYTES {
+            let with_room = block_of(capacity_for(byte_len));
+            let without_room = block_of(byte_len + word_bytes);
+            assert!(with_room <= without_room, "{byte_len} bytes take a block of {with_room}");
+        }
+    }
+}
