@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::{Duration, Instant};
 
 use super::shared::{self, SharedMemory};
+use crate::model::little_endian;
 
 const CELL_BYTES: usize = size_of::<AtomicU64>();
 const MEMORY_BYTES: usize = 64 << 10;
@@ -173,8 +174,7 @@ impl Mailbox {
             cell.store(u64::from_le_bytes(*bytes), Relaxed);
         }
         if !rest.is_empty() {
-            let last = rest.iter().rfold(0, |last, byte| last << u8::BITS | u64::from(*byte));
-            cells[whole.len()].store(last, Relaxed);
+            cells[whole.len()].store(little_endian(rest) as u64, Relaxed);
         }
     }
 

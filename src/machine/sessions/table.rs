@@ -244,8 +244,7 @@ impl Sessions {
         has_lease_limits: bool,
         now: LogTime,
     ) -> bool {
-        if self.table.len() == 0 || self.due(settings, has_lease_limits).is_none_or(|due| due > now)
-        {
+        if self.due(settings, has_lease_limits).is_none_or(|due| due > now) {
             return false;
         }
         let name = match self.by_due.first() {
@@ -287,6 +286,10 @@ impl Sessions {
 
     /// When the next session expires.
     pub(crate) fn due(&self, settings: &Settings, has_lease_limits: bool) -> Option<LogTime> {
+        // Every entry asks, and many clusters have no sessions.
+        if self.table.len() == 0 {
+            return None;
+        }
         let general =
             self.activity.first(has_lease_limits).map(|(at, _)| at + settings.session_timeout);
         general.into_iter().chain(self.by_due.first().map(|((own, _), _)| *own)).min()
