@@ -124,11 +124,14 @@ def kill_at_worst_moment(cluster: LoneNode, command: list[str], least_bytes: int
     raise SystemExit("the load has ended before the node had that much data")
 
 
-def restart_in_turns(cluster: LoneNode, builds: dict[str, Path], rounds: int) -> float:
-    """Prints the times, and returns the longest one of the programs."""
+def restart_in_turns(cluster: LoneNode, builds: dict[str, Path], rounds: int, keys: int | None) -> float:
+    """Prints the times, and returns the longest one of the programs.
+
+    Each start must find `keys`. A node that was killed under load has no known number.
+    """
     original = cluster.data_of(0).rename(cluster.directory / "original")
     starts: dict[str, list[Start]] = {name: [] for name in builds}
-    key_counts = set()
+    key_counts = set() if keys is None else {keys}
     for name in in_turns(list(builds), rounds):
         starts[name].append(cluster.start_on_copy(builds[name], original))
         key_counts.add(cluster.key_count())
@@ -164,10 +167,11 @@ def measure(kind: str, keys: int | None, args: argparse.Namespace) -> bool:
             data_bytes = write_keys(cluster, COMMANDS[kind], keys)
         else:
             data_bytes = kill_at_worst_moment(cluster, COMMANDS[kind], args.mib * MIB)
+        stored_keys = cluster.key_count() if keys else None
         cluster.kill()
         bound_s = restart_bound_s(data_bytes)
         print(f"{kind}: {data_bytes // MIB} MiB, bound {bound_s:.1f} s")
-        return restart_in_turns(cluster, builds, args.rounds) <= bound_s
+        return restart_in_turns(cluster, builds, args.rounds, stored_keys) <= bound_s
 
 
 def main() -> int:
