@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::RwLock;
 
 use rustix::process::Signal;
 
@@ -13,9 +14,14 @@ const LOG_LINES: usize = 300;
 
 const BACKLOG: usize = 100_000;
 
+/// The demonstrations share this, and the test of a backlog takes it alone. On two cores, their workers would leave
+/// its node so little time that a long transaction exceeds the gate's timeout. A poisoned lock excludes, too.
+static PROCESSORS: RwLock<()> = RwLock::new(());
+
 /// Sends 200 jobs through a library, with one kill and one pause. Returns the row of the table.
 fn demonstrate(library: &str, store: &str) -> String {
     let gate = tool("raft-gate");
+    let _shared = PROCESSORS.read();
     let temporary = tempfile::tempdir().expect("a directory can be made");
     let mut demo = program(&python());
     demo.arg(in_project("examples/queues/demo.py"));
@@ -89,6 +95,7 @@ fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &
 #[ignore = "needs BullMQ and --full"]
 fn bullmq_drains_a_backlog_within_all_default_limits_of_a_release_build() {
     let programs = release_programs();
+    let _alone = PROCESSORS.write();
     let mut cluster = Cluster::new(&Shape::USUAL);
     cluster.program = programs.join("raft");
     cluster.start_all();
@@ -102,6 +109,7 @@ fn bullmq_drains_a_backlog_within_all_default_limits_of_a_release_build() {
 #[test]
 #[ignore = "needs BullMQ"]
 fn bullmq_drains_a_backlog_within_the_default_limits_of_size() {
+    let _alone = PROCESSORS.write();
     let (cluster, gate) = cluster_with_gate(&Shape { cluster: UNHURRIED.cluster, ..Shape::STEADY });
     drain_without_an_election(&cluster, &gate);
 }
@@ -127,6 +135,7 @@ fn drain_without_an_election(cluster: &Cluster, gate: &Gate) {
 #[test]
 #[ignore = "needs RQ and redis-py"]
 fn rq_empties_a_backlog() {
+    let _alone = PROCESSORS.write();
     let (_cluster, gate) = cluster_with_gate(&UNHURRIED);
     let mut connection = gate.connect();
     fill(&mut connection, |transaction, id| {
