@@ -442,6 +442,7 @@ impl fmt::Debug for Page {
 }
 
 #[cfg(test)]
+#[cfg(feature = "server")]
 mod tests {
     use super::*;
     use crate::allocator::block_bytes;

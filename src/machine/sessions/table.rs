@@ -286,7 +286,7 @@ impl Sessions {
 
     /// When the next session expires.
     pub(crate) fn due(&self, settings: &Settings, has_lease_limits: bool) -> Option<LogTime> {
-        // Every entry asks, and many clusters have no sessions.
+        // This runs for every entry, and many clusters have no sessions.
         if self.table.len() == 0 {
             return None;
         }

@@ -14,8 +14,10 @@ const LOG_LINES: usize = 300;
 
 const BACKLOG: usize = 100_000;
 
-/// The demonstrations share this, and the test of a backlog takes it alone. On two cores, their workers would leave
-/// its node so little time that a long transaction exceeds the gate's timeout. A poisoned lock excludes, too.
+/// The demonstrations share this lock, and each test of a backlog takes it alone. On two cores, the workers would
+/// leave its node so little time that a long transaction exceeds the gate's timeout.
+///
+/// The result of locking holds the guard even if a failed test has poisoned the lock.
 static PROCESSORS: RwLock<()> = RwLock::new(());
 
 /// Sends 200 jobs through a library, with one kill and one pause. Returns the row of the table.
@@ -67,6 +69,7 @@ fn jobs_also_flow_through_the_two_fail_overs_of_redis() {
 #[test]
 fn a_transaction_adds_as_many_jobs_as_a_call_may_make_changes() {
     const CHANGES: usize = 150_000;
+    let _alone = PROCESSORS.write();
     let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut connection = gate.connect();
     let mut transaction = redis::pipe();
