@@ -20,7 +20,7 @@ const SINGLE_NODE: &str = "A=127.0.0.1:3111";
 /// Its default directory isn't the usual one, which may hold node 1 of a larger cluster.
 const SINGLE_DIRECTORY: (&str, &str) = ("RAFT_CLUSTER_DATADIRECTORY", "./datasets/single");
 
-/// Run a node of a replicated key-value store that never loses an acknowledged write
+/// Run a node of a durable key-value store that is replicated with Raft
 #[derive(Parser, Clone, Debug)]
 #[command(name = "raft", version, max_term_width = 80, after_help = after_help())]
 #[command(group = ArgGroup::new("what").args(["node", "all", "single", "check_config", "pages"]).required(true).multiple(true))]
