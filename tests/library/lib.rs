@@ -20,3 +20,5 @@ include!("../versions/0.4-released/library.txt");
 include!("../versions/0.8-released/library.txt");
 #[cfg(feature = "all")]
 include!("../versions/0.9-released/library.txt");
+#[cfg(feature = "all")]
+include!("../versions/0.10-released/library.txt");

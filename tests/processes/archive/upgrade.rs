@@ -4,6 +4,7 @@ use super::merging::is_merged;
 use super::rollbacks::{assert_both_restore, roll_back};
 use super::{Archive, HAS_REPORTED, files_in};
 use crate::harness::{Cluster, Earlier, Process, Release, Shape, assert_contains, run, wait_until};
+use crate::upgrade::interfaces::{PATIENT, assert_kept, fields};
 
 fn old_archiver(programs: &Earlier, cluster: &Cluster) -> Process {
     let mut command = programs.raft_ctl(cluster);
@@ -41,9 +42,19 @@ fn an_old_archive_is_continued_and_merged_beside_old_nodes_and_an_old_archiver()
         assert_eq!(archive.keys(&cluster, "").len(), 10);
         archive.assert_all_offers_restore(&cluster);
 
-        let refused =
+        let verified =
             run(programs.raft_ctl(&cluster).args(["backup", "verify", "archive", "--json"]));
-        assert_contains(&refused.expect(2), &["version 2"]);
+        if programs.release >= Release::V0_10 {
+            verified.expect(0);
+            let mut base = programs.raft_ctl(&cluster);
+            let before =
+                run(base.args(["backup", "base", "archive", "--json"]).args(PATIENT)).expect(0);
+            let now = archive.run(&cluster, "base --json").expect(0);
+            assert_kept("backup base", &fields(&before), &fields(&now));
+        } else {
+            // Release 0.9 can't read merged files.
+            assert_contains(&verified.expect(2), &["version 2"]);
+        }
     }
 }
 

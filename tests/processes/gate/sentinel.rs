@@ -1,6 +1,8 @@
 //! Gates agree on a master through the cluster, whatever state that is in.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 
 use redis::{Commands, Connection, Value};
 use rustix::process::Signal;
@@ -18,8 +20,13 @@ struct Sentinel {
 impl Sentinel {
     /// Starts a gate, and waits until a leader has answered its announcement.
     fn start(cluster: &Cluster, flags: &[&str]) -> Sentinel {
+        Sentinel::start_of(cluster, &tool("raft-gate"), flags)
+    }
+
+    /// Like [`Sentinel::start`], with the gate program at `path`.
+    fn start_of(cluster: &Cluster, path: &Path, flags: &[&str]) -> Sentinel {
         let address = format!("{}:{}", cluster.address(1).0, cluster.another_port());
-        let gate = Gate::start_with(cluster, &[&["--sentinel", &address], flags].concat());
+        let gate = Gate::start_of(cluster, path, &[&["--sentinel", &address], flags].concat());
         let opened = redis::Client::open(format!("redis://{address}")).expect("it is an address");
         let client = wait_for("the Sentinel port", || {
             let mut client = opened.get_connection().ok()?;
@@ -113,6 +120,30 @@ fn gates_name_themselves_until_the_nodes_are_upgraded() {
     cluster.node(1).shut_down();
     cluster.start_node(1);
     wait_until("one master", || first.view() == second.view());
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn sentinel_ports_of_both_versions_agree_on_the_master_and_keep_their_fields() {
+    for programs in Earlier::built_since(Release::V0_10) {
+        let cluster = Cluster::elected(&Shape::LONE);
+        let [mut old, mut present] = [programs.raft_gate(), tool("raft-gate")]
+            .map(|path| Sentinel::start_of(&cluster, &path, &["--timeout", "20s"]));
+        wait_until("one master", || {
+            let (master, others) = old.view();
+            others == 1 && present.view() == (master, 1)
+        });
+        for command in ["SENTINEL MASTERS", "SENTINEL SENTINELS mymaster"] {
+            let [before, now] = [&mut old, &mut present].map(|sentinel| {
+                wait_for(command, || {
+                    let reply = ask::<Vec<BTreeMap<String, String>>>(&mut sentinel.client, command);
+                    reply.expect("the reply is a list of maps").pop()
+                })
+            });
+            let is_kept = before.keys().all(|name| now.contains_key(name));
+            assert!(is_kept, "{command}: {before:?} became {now:?}");
+        }
+    }
 }
 
 fn assert_each_names_itself(cluster: &Cluster, reason: &str) -> [Sentinel; 2] {

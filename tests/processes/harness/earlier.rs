@@ -20,10 +20,13 @@ pub(crate) enum Release {
     V0_8,
     /// The first one with the continuous backup, `AutoJoin` and state machines on disk.
     V0_9,
+    /// The first one with the Sentinel port, merged archive files and detection of copied data directories.
+    V0_10,
 }
 
 impl Release {
-    const ALL: [Release; 4] = [Release::V0_1, Release::V0_4, Release::V0_8, Release::V0_9];
+    const ALL: [Release; 5] =
+        [Release::V0_1, Release::V0_4, Release::V0_8, Release::V0_9, Release::V0_10];
     const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
 
     const fn commit(self) -> &'static str {
@@ -32,6 +35,7 @@ impl Release {
             Release::V0_4 => "3cd7f9986fc99274f79c1402ffe719fea3ffdcdb",
             Release::V0_8 => "0e3cd9fd72015823e36284ca184ecfa7352c01dc",
             Release::V0_9 => "f7ab92365d1b7bc1246c5a8759dd253ef32c925d",
+            Release::V0_10 => "e344826c3317dafdaf6a0ab1764988c2c1821f8b",
         }
     }
 
@@ -41,6 +45,7 @@ impl Release {
             Release::V0_4 => 5,
             Release::V0_8 => 9,
             Release::V0_9 => 10,
+            Release::V0_10 => 11,
         }
     }
 }

@@ -2,6 +2,7 @@
 //! command lines and the names in its monitoring.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::Path;
 
 use crate::archive::damage::unpack_archive;
@@ -176,6 +177,34 @@ const QUESTIONS_OF_0_9: &[&str] = &[
     "backup restore archive restored.snap --force",
 ];
 
+/// The commands and output formats that version 0.10 has added. `archive/upgrade.rs` compares `backup base`.
+const QUESTIONS_OF_0_10: &[&str] = &[
+    "backup log archive --replay",
+    "backup export archive --timeline 1 --all-databases --expired ever",
+    "backup verify archive --since @0",
+    "bench clean",
+    "log dump data/1 --replay",
+    "log dump data/1 --key greeting --type put",
+    "log stat data/1 --prefix greet",
+    "log wire sent",
+    "log wire received",
+    "snapshot show restored.snap --keys",
+    "snapshot show restored.snap --values",
+];
+
+/// Writes both directions of a recorded connection to the files `sent` and `received`, for `log wire`.
+fn write_captures(cluster: &Cluster) {
+    let recording = include_str!("../../versions/0.10-released/wire.txt");
+    for (file, prefix) in [("sent", "0 > "), ("received", "0 < ")] {
+        let hex: String = recording.lines().filter_map(|line| line.strip_prefix(prefix)).collect();
+        let bytes: Vec<u8> = (0..hex.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("the digits are hexadecimal"))
+            .collect();
+        fs::write(cluster.directory().join(file), bytes).expect("the capture can be written");
+    }
+}
+
 /// The questions whose answers may change with a slow sync between two runs.
 const TELL_OF_SLOW_SYNCS: [&str; 6] =
     ["status", "health", "metrics", "events", "explain", "report"];
@@ -214,6 +243,10 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
         if programs.release >= Release::V0_9 {
             unpack_archive(&cluster);
             questions.extend(QUESTIONS_OF_0_9);
+        }
+        if programs.release >= Release::V0_10 {
+            write_captures(&cluster);
+            questions.extend(QUESTIONS_OF_0_10);
         }
         let old = |line: &str| {
             let timeout =
