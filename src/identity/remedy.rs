@@ -49,7 +49,7 @@ pub(crate) fn describe_set_aside(folder: &SetAside) -> String {
             path.display()
         ),
         SetAside::Entries(path) => format!(
-            "the cluster has lost acknowledged writes, because a node on an older copy of its \
+            "the cluster may have lost acknowledged writes, because a node on an older copy of its \
              directory has helped to elect a leader. `raft-ctl log dump {}` shows them. Repeat \
              those that you need, then move that folder away or delete it",
             path.display()

@@ -6,23 +6,25 @@
 use super::{ByteReader, Index, LogId, Malformed, PutBytes, StartNumber, Term};
 
 /// How many terms a lineage remembers, also beyond the beginning of its log.
-const MAX_TERMS: usize = 32;
+pub(super) const MAX_TERMS: usize = 32;
 
 /// Entries that are known to have one term. The term may have begun earlier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct TermSpan {
-    term: Term,
-    first: Index,
-    last: Index,
-    /// The process that led the term, if this node has followed it.
-    leader: Option<StartNumber>,
+pub(super) struct TermSpan {
+    pub(super) term: Term,
+    pub(super) first: Index,
+    pub(super) last: Index,
+    /// The process that led the term. Earlier releases didn't always record it.
+    pub(super) leader: Option<StartNumber>,
 }
 
 /// The latest terms of a log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Lineage {
-    committed: LogId,
-    spans: Vec<TermSpan>,
+    pub(super) committed: LogId,
+    /// A term by which that entry was committed, so that the leaders from then on must have it.
+    pub(crate) committed_in: Option<Term>,
+    pub(super) spans: Vec<TermSpan>,
 }
 
 impl TermSpan {
@@ -49,88 +51,61 @@ impl Lineage {
         self.committed
     }
 
-    /// Takes in the present log. `firsts` has its base, and the first entry of each term after it.
-    pub fn follow_log(&mut self, firsts: impl Iterator<Item = LogId>, last: Index) {
-        let mut log: Vec<TermSpan> = firsts.map(TermSpan::of).collect();
-        log.dedup_by_key(|span| span.term);
+    /// The terms of a log. `firsts` has its base, and the first entry of each term after it.
+    pub(crate) fn of_log(firsts: impl Iterator<Item = LogId>, last: Index) -> Lineage {
+        let mut spans: Vec<TermSpan> = firsts.map(TermSpan::of).collect();
+        spans.dedup_by_key(|span| span.term);
+        spans.drain(..spans.len().saturating_sub(MAX_TERMS));
         let mut end = last;
-        for span in log.iter_mut().rev() {
+        for span in spans.iter_mut().rev() {
             span.last = end;
-            span.leader = self.span_of(span.term).and_then(|known| known.leader);
             end = Index(span.first.0.saturating_sub(1));
         }
-        let LogId { term, index } = self.committed;
-        if !log.iter().any(|span| span.term == term && index <= span.last) {
-            // A snapshot or a repair has replaced the log, which may not continue the earlier terms.
-            *self = Lineage::default();
-        }
-        let earlier = self.clone();
-        self.spans = log;
-        self.inherit(&earlier);
+        Lineage { spans, ..Lineage::default() }
     }
 
-    /// Takes over what `other` knows of the entries before this lineage, if it has committed some of the first term.
-    pub fn inherit(&mut self, other: &Lineage) {
-        if let Some(oldest) = self.spans.first_mut()
-            && let Some(shared) = other.committed_spans().find(|span| span.term == oldest.term)
-        {
-            oldest.first = oldest.first.min(shared.first);
-            oldest.leader = oldest.leader.or(shared.leader);
-            self.spans.splice(..0, other.committed_spans().filter(|span| span.term < shared.term));
-        }
-        self.spans.drain(..self.spans.len().saturating_sub(MAX_TERMS));
-    }
-
-    /// Notes that this entry of the log is committed.
-    pub fn commit(&mut self, id: LogId) {
-        self.committed = self.committed.max(id);
-    }
-
-    /// Notes which process has made the entries of `term`, if the log has some.
-    pub fn note_leader(&mut self, term: Term, leader: StartNumber) {
+    /// Names the process that has made the entries of `term`, if the log has some.
+    pub(crate) fn led_by(mut self, term: Term, leader: StartNumber) -> Lineage {
         if let Some(span) = self.spans.iter_mut().find(|span| span.term == term) {
-            span.leader.get_or_insert(leader);
+            span.leader = Some(leader);
         }
-    }
-
-    /// Forgets the entries after `keep`.
-    pub fn truncate(&mut self, keep: LogId) {
-        self.committed = self.committed.min(keep);
-        self.spans = self.spans.iter().filter_map(|span| span.through(keep.index)).collect();
-    }
-
-    /// Where this log has forked from one that holds the entry `id`, if that contradicts a committed one.
-    #[must_use]
-    pub fn fork_from_entry(&self, id: LogId) -> Option<Index> {
-        self.fork_from_span(TermSpan::of(id))
+        self
     }
 
     /// Where this log has forked from that of the process `leader`, if another one has made its entries of `term`.
-    #[must_use]
-    pub fn fork_from_leader(&self, term: Term, leader: StartNumber) -> Option<Index> {
+    pub(crate) fn fork_from_leader(&self, term: Term, leader: StartNumber) -> Option<Index> {
         let span = self.span_of(term)?;
         (span.leader? != leader).then_some(span.first)
     }
 
-    /// Where this log has forked from the committed part of another, as far as both remember.
-    #[must_use]
-    pub fn fork_from(&self, other: &Lineage) -> Option<Index> {
-        let forks = other.committed_spans().flat_map(|span| {
-            let by_leader = span.leader.and_then(|leader| self.fork_from_leader(span.term, leader));
-            [self.fork_from_span(span), by_leader]
-        });
-        forks.flatten().min()
+    /// The first index at which the logs differ, if Raft can't have produced both. They may be from different times.
+    pub(crate) fn fork_from(&self, other: &Lineage) -> Option<Index> {
+        let spans = other.spans.iter();
+        let by_leader =
+            spans.filter_map(|span| self.fork_from_leader(span.term, span.leader?)).min();
+        if by_leader.is_none() && !self.contradicts_commit(other) && !other.contradicts_commit(self)
+        {
+            return None;
+        }
+        let conflicts =
+            self.spans.iter().flat_map(|own| other.spans.iter().filter_map(|it| own.conflict(*it)));
+        conflicts.chain(by_leader).min()
     }
 
-    fn fork_from_span(&self, other: TermSpan) -> Option<Index> {
-        self.committed_spans().filter_map(|own| own.conflict(other)).min()
+    /// Whether this log contradicts an entry that `other` has committed. That is normal only for the uncommitted
+    /// entries of a leader that was deposed before the commit.
+    fn contradicts_commit(&self, other: &Lineage) -> bool {
+        let is_later = |last: &&TermSpan| other.committed_in.is_some_and(|term| last.term >= term);
+        let end = self.spans.last().filter(is_later).map_or(self.committed.index, |span| span.last);
+        let mut own = self.spans.iter().filter_map(|span| span.through(end));
+        own.any(|own| other.committed_spans().any(|span| own.conflict(span).is_some()))
     }
 
     fn committed_spans(&self) -> impl Iterator<Item = TermSpan> {
         self.spans.iter().filter_map(|span| span.through(self.committed.index))
     }
 
-    fn span_of(&self, term: Term) -> Option<TermSpan> {
+    pub(super) fn span_of(&self, term: Term) -> Option<TermSpan> {
         self.spans.iter().copied().find(|span| span.term == term)
     }
 
@@ -160,19 +135,30 @@ impl Lineage {
                 leader: Some(StartNumber(reader.u64("leader")?)).filter(|leader| leader.0 != 0),
             });
         }
-        Ok(Lineage { committed: LogId::new(term, index), spans })
+        Ok(Lineage { committed: LogId::new(term, index), committed_in: None, spans })
+    }
+
+    /// Release 0.10 doesn't know this field, so it has an encoding of its own.
+    pub(crate) fn encode_commit_term(&self, out: &mut impl PutBytes) {
+        out.put_u64_le(self.committed_in.unwrap_or_default().0);
+    }
+
+    pub(crate) fn decode_commit_term(
+        reader: &mut ByteReader<'_>,
+    ) -> Result<Option<Term>, Malformed> {
+        Ok(Some(Term(reader.u64("term of the commit")?)).filter(|term| *term > Term::ZERO))
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
 
     /// The ids of a log from the origin on, in which the term rises by these steps.
-    fn log_of(steps: &[u64]) -> Vec<LogId> {
+    pub(crate) fn log_of(steps: &[u64]) -> Vec<LogId> {
         let mut log = vec![LogId::ORIGIN];
         for step in steps {
             let last = log[log.len() - 1];
@@ -181,14 +167,10 @@ mod tests {
         log
     }
 
-    /// The lineage of a log that was committed up to `commit`, and then compacted up to there.
-    fn compacted(log: &[LogId], commit: usize) -> Lineage {
+    /// The lineage of a log that is committed up to `commit`.
+    pub(crate) fn lineage_of(log: &[LogId], commit: usize) -> Lineage {
         let last = log[log.len() - 1].index;
-        let mut lineage = Lineage::default();
-        lineage.follow_log(log.iter().copied(), last);
-        lineage.commit(log[commit]);
-        lineage.follow_log(log[commit..].iter().copied(), last);
-        lineage
+        Lineage { committed: log[commit], ..Lineage::of_log(log.iter().copied(), last) }
     }
 
     proptest! {
@@ -200,8 +182,8 @@ mod tests {
             let [own, other] = steps.map(|steps| log_of(&steps));
             let mut both = own[..=commits[0]].iter().zip(&other[..=commits[1]]);
             let expected = both.find(|(own, other)| own != other).map(|(own, _)| own.index);
-            let own = compacted(&own, commits[0]);
-            prop_assert_eq!(own.fork_from(&compacted(&other, commits[1])), expected);
+            let own = lineage_of(&own, commits[0]);
+            prop_assert_eq!(own.fork_from(&lineage_of(&other, commits[1])), expected);
 
             let mut bytes = Vec::new();
             own.encode(&mut bytes);
@@ -211,24 +193,21 @@ mod tests {
 
     #[test]
     fn two_leaders_of_one_term_fork_at_its_first_entry() {
-        let led_by = |leader| {
-            let mut lineage = compacted(&log_of(&[1, 0, 1, 0]), 4);
-            lineage.note_leader(Term(2), StartNumber(leader));
-            lineage
-        };
+        let led_by =
+            |leader| lineage_of(&log_of(&[1, 0, 1, 0]), 0).led_by(Term(2), StartNumber(leader));
         assert_eq!(led_by(7).fork_from(&led_by(7)), None);
         assert_eq!(led_by(7).fork_from(&led_by(8)), Some(Index(3)));
     }
 
     #[test]
-    fn a_log_that_was_replaced_has_the_earlier_terms_of_its_leader_instead_of_its_own() {
-        let mut lineage = compacted(&log_of(&[1, 0, 0]), 3);
-        let other = log_of(&[1, 1, 0, 0, 0]);
-        assert_eq!(lineage.fork_from_entry(other[2]), Some(Index(2)));
-        lineage.follow_log(other[5..].iter().copied(), Index(5));
-        lineage.commit(other[5]);
-        assert_eq!(compacted(&other, 5).fork_from(&lineage), None);
-        lineage.inherit(&compacted(&other, 5));
-        assert_eq!(compacted(&log_of(&[1, 0, 0]), 3).fork_from(&lineage), Some(Index(2)));
+    fn uncommitted_entries_are_a_fork_only_if_their_leader_came_after_the_commit() {
+        let uncommitted = lineage_of(&log_of(&[1, 2, 0]), 1);
+        // Term 4 may commit an entry of term 2, as in figure 8 of the Raft paper.
+        for (term, fork) in [(2, Some(Index(2))), (4, None)] {
+            let committed =
+                Lineage { committed_in: Some(Term(term)), ..lineage_of(&log_of(&[1, 1]), 2) };
+            assert_eq!(uncommitted.fork_from(&committed), fork);
+            assert_eq!(committed.fork_from(&uncommitted), fork);
+        }
     }
 }

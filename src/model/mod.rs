@@ -25,6 +25,7 @@ mod lineage;
 mod message;
 pub(crate) mod names;
 mod permission_entries;
+mod provenance;
 mod restored;
 mod snapshot;
 mod span;
@@ -60,6 +61,7 @@ pub use self::{
         Append, AppendReply, Body, Chunk, ChunkReply, Message, PeerMatch, ReadQuestion, Receipt,
     },
     permission_entries::PermissionEntries,
+    provenance::{Doubt, Provenance},
     restored::Restored,
     span::{Span, TermRun},
     splitmix::SplitMix64,

@@ -46,9 +46,9 @@ pub struct Raft {
     pub(super) are_writes_blocked: bool,
     /// Whether this node has too much left to apply to serve clients soon, as the caller says.
     pub(super) has_backlog: bool,
-    /// Present while the node stays out of elections.
+    /// Present while the node stays out of quorums.
     pub(super) abstention: Option<HeldRequests>,
-    /// The last entry that other nodes have reported as committed since a leader was heard.
+    /// A log that ends before this entry gets no vote.
     pub(super) election_floor: LogId,
     pub(super) log: LogView,
     pub(super) configurations: Configurations,
@@ -86,7 +86,7 @@ pub struct Raft {
     pub(super) last_ticket: u64,
     pub(super) outputs: Outputs,
     /// Whether an input has arrived since the queue of outputs was last empty.
-    unsettled: bool,
+    pub(super) unsettled: bool,
 }
 
 /// What this node knows of the connection to another one.

@@ -1,5 +1,7 @@
 //! The follower's side of log replication (dissertation, section 3.5).
 
+use std::time::Duration;
+
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::fitness::EarlyPreVote;
@@ -131,7 +133,6 @@ impl Raft {
         }
         self.leader_heard = Some(self.now);
         self.has_newer_log = false;
-        self.election_floor = LogId::ORIGIN;
         self.await_leader(from);
         true
     }
@@ -227,6 +228,8 @@ impl Raft {
     /// Sends the leader the answers it is owed, and the durable index if that has risen.
     pub(super) fn answer_leader(&mut self) {
         let (log, durable) = (&self.log, self.gates.durable_index());
+        // An acknowledgement of committed entries shows the progress, and decides nothing.
+        let durable = if self.abstains() { durable.min(self.commit) } else { durable };
         let Role::Follower(following) = &mut self.role else { return };
         let Some(leader) = following.leader else { return };
         if !self.gates.term_is_durable() {
@@ -255,7 +258,11 @@ impl Raft {
         }
         if let Some(round) = owed.round {
             self.decline_if_unfit(leader);
-            let pledge = self.lease_grant();
+            let (round, pledge) = if self.abstains() {
+                (Round::ZERO, Duration::ZERO)
+            } else {
+                (round, self.lease_grant())
+            };
             self.send(leader, Body::HeartbeatReply { round, matched, durable, pledge });
         }
         if let Some(reply) = reply {

@@ -105,7 +105,8 @@ impl Raft {
         assert!(first.is_none_or(|term| term == self.gates.term()));
         let before = self.log.term(leading.term_start.previous());
         assert!(before.is_none_or(|term| term < self.gates.term()));
-        if self.commit >= leading.term_start && self.commit >= self.configurations.index() {
+        let is_counted = self.commit >= leading.term_start && self.commit > leading.commit_at_reset;
+        if is_counted && self.commit >= self.configurations.index() {
             let reached = self.quorum_index(leading);
             assert!(self.commit <= reached, "committed {} on a quorum of {reached}", self.commit);
         }
@@ -133,7 +134,7 @@ impl Raft {
         }
         let pending = self.configurations.count_above(self.commit);
         assert!(pending <= 1, "{pending} configurations above {}", self.commit);
-        if pending == 1 {
+        if pending == 1 || self.commit == leading.commit_at_reset {
             return;
         }
         let match_index = |member| match leading.peer(member) {

@@ -130,7 +130,7 @@ pub enum Input {
     /// Stand for election without waiting for the timeout. For a node that knows that there is no
     /// leader, as a founder does.
     Campaign,
-    /// Whether to stay out of elections from now on, because the disk may have lost durable state.
+    /// Whether to stay out of quorums from now on, because the disk may have lost durable state.
     Abstain(bool),
     /// This write and all earlier ones are durable.
     Persisted(WriteSeq),

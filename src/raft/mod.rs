@@ -41,6 +41,7 @@ pub use self::event::Event;
 pub use self::invariants::Marks;
 pub use self::io::{Config, Input, Output, Refusal, RoleKind, Token, Write};
 pub use self::membership_change::ChangeRefusal;
+pub(crate) use self::quorum::is_quorum;
 pub use self::status::{ChangeStage, Memory, PeerStatus, Status};
 
 pub use crate::model::Restored;

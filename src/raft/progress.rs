@@ -9,7 +9,7 @@ use crate::model::{Index, Member, Round, Span, Time};
 
 /// The leader's view of one member.
 ///
-/// `matched < next` always holds, and `matched` never falls while this node leads.
+/// `matched < next` always holds, and `matched` never falls. A member that has lost state gets a new `Progress`.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     pub(super) member: Member,
@@ -22,6 +22,8 @@ pub(super) struct Progress {
     pub(super) reading: Option<u64>,
     /// When the member was last heard, or when leadership began.
     pub(super) heard: Time,
+    /// While the member abstains: when it was last heard before that.
+    pub(super) abstains_since: Option<Time>,
     pub(super) was_heard: bool,
     /// Whether the connection to the member has ended since it was last heard.
     pub(super) is_gone: bool,
@@ -84,6 +86,7 @@ impl Progress {
             window: Window::default(),
             reading: None,
             heard: now,
+            abstains_since: None,
             was_heard: false,
             is_gone: false,
             is_silence_reported: false,
@@ -96,10 +99,15 @@ impl Progress {
         }
     }
 
+    /// When the member last counted towards the leader's quorum.
+    pub(super) fn last_counted(&self) -> Time {
+        self.abstains_since.unwrap_or(self.heard)
+    }
+
     /// Whether the member was heard less than `timeout` ago, and its connection hasn't ended
     /// since.
     pub(super) fn is_live(&self, now: Time, timeout: Duration) -> bool {
-        self.was_heard && !self.is_gone && now < self.heard + timeout
+        self.was_heard && !self.is_gone && now < self.last_counted() + timeout
     }
 
     /// Whether leadership began less than `timeout` ago, and the member hasn't had the time to

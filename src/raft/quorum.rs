@@ -20,6 +20,11 @@ pub(super) enum Tally {
     Open,
 }
 
+/// Whether `holds` is true for a quorum of this configuration.
+pub(crate) fn is_quorum(configuration: &Configuration, holds: impl Fn(Member) -> bool) -> bool {
+    Voters::new(configuration).agree(holds)
+}
+
 impl Voters {
     pub(super) fn new(configuration: &Configuration) -> Voters {
         let set = |counts: fn(&crate::model::MemberInfo) -> bool| -> Vec<Option<Member>> {

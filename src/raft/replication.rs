@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::core::{Raft, Role};
 use super::event::Event;
+use super::fitness::Fitness;
 use super::io::Output;
 use super::leadership_transfer::LeadershipTransfer;
 use super::lease::relied_on;
@@ -37,6 +38,8 @@ pub(super) struct Leading {
     pub(super) has_sent_timeout_now: bool,
     /// The voter that was last chosen to take over because this leader has a backlog.
     pub(super) last_reliever: Option<Member>,
+    /// The commit index when a member's progress was last reset. The match indexes may no longer show its quorum.
+    pub(super) commit_at_reset: Index,
 }
 
 impl Leading {
@@ -51,6 +54,7 @@ impl Leading {
             transfer: None,
             has_sent_timeout_now: false,
             last_reliever: None,
+            commit_at_reset: Index::ZERO,
         }
     }
 
@@ -152,7 +156,7 @@ impl Raft {
         let Role::Leader(leading) = &self.role else { return false };
         let is_current = |progress: &&Progress| {
             progress.matched >= self.commit
-                && self.now < progress.heard + self.config.election_timeout
+                && self.now < progress.last_counted() + self.config.election_timeout
         };
         let counts = |voter: Member| {
             let mut current = leading.peers.iter().filter(is_current);
@@ -220,8 +224,11 @@ impl Raft {
             && let Some(at) = leading.peers.iter().position(|progress| progress.member == from)
         {
             let progress = &mut leading.peers[at];
-            // Round zero answers a heartbeat of an earlier term, and says nothing of a backlog.
-            if round > Round::ZERO {
+            // A member that abstains declines leadership and names no round. Otherwise round zero answers a
+            // heartbeat of an earlier term, and says nothing of a backlog.
+            let abstains = round == Round::ZERO && progress.fitness == Fitness::JustDeclined;
+            if round > Round::ZERO || abstains {
+                progress.abstains_since = abstains.then(|| progress.last_counted());
                 progress.fitness = progress.fitness.after_heartbeat_reply();
             }
             progress.round = progress.round.max(round);
@@ -289,7 +296,7 @@ impl Raft {
             if voter == me {
                 return now;
             }
-            leading.peer(voter).map_or(Time::ZERO, |progress| progress.heard)
+            leading.peer(voter).map_or(Time::ZERO, Progress::last_counted)
         })
     }
 

@@ -11,7 +11,7 @@ use crate::model::{
 /// message from using up the terms. It must not lock out a node that is new or was away for long:
 /// with an election every millisecond, a cluster needs 34 years to get this far. Reaching the
 /// highest term would take 2^24 such messages.
-const MAX_TERM_JUMP: u64 = 1 << 40;
+pub(super) const MAX_TERM_JUMP: u64 = 1 << 40;
 
 /// The highest index with which a snapshot may end, since the log continues after it. With a
 /// million entries a second, a log needs more than a hundred thousand years to get there.

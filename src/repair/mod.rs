@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::client::{AttemptResult, Client, Failure};
-use crate::model::{LogId, SnapshotId};
-use crate::storage::{HeldLog, Holder};
-use crate::wire::{LogPart, LogQuestion};
+use crate::client::{AttemptResult, Client, Failure, Reason};
+use crate::model::{ByteReader, LogId, SnapshotId};
+use crate::storage::{HeldBranch, HeldLog, Holder};
+use crate::wire::{LogPart, LogQuestion, NodeQuestion, PeerState, RefusalCode};
 
 /// The pause before a request is repeated because the other node is still reading its disk.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -42,6 +42,17 @@ impl Holder for RepairSource {
         Ok(HeldLog { term, leads, last, behind, entries })
     }
 
+    fn branch(&mut self) -> Result<HeldBranch, String> {
+        let answer = match self.client.ask_node(&NodeQuestion::PeerState) {
+            // Releases up to 0.10 don't know the question.
+            Err(failure) if is_unknown_request(&failure) => return Ok(HeldBranch::default()),
+            answer => answer.map_err(reason)?,
+        };
+        let state =
+            PeerState::decode(&mut ByteReader::new(&answer)).map_err(|error| error.to_string())?;
+        Ok(HeldBranch { is_serving_leader: state.leads && state.serves, lineage: state.lineage })
+    }
+
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String> {
         let kept = self.client.snapshots().map_err(reason)?;
         // A node lists its newest snapshot first.
@@ -55,6 +66,14 @@ impl Holder for RepairSource {
     fn wait(&mut self) {
         thread::sleep(RETRY_PAUSE);
     }
+}
+
+fn is_unknown_request(failure: &Failure) -> bool {
+    let Failure::Refused(refused) = failure else { return false };
+    matches!(
+        refused.reason,
+        Reason::Node { code: RefusalCode::BadRequest | RefusalCode::Unsupported, .. }
+    )
 }
 
 /// Says why a request to one node has failed: in the node's own words if it has refused, and otherwise by the

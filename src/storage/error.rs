@@ -109,7 +109,8 @@ pub enum StorageError {
     /// More data would have to be set aside than a node keeps.
     #[error(
         "{}: the node must set data aside again, and has {folders} such folders already; nothing \
-         was changed: move them off this volume or delete them, and start the node again",
+         was changed: move them off this volume, and start the node again. Keep each `entries-from-*` \
+         until you have read it with `raft-ctl log dump`: it may have the only copy of acknowledged writes",
         path.display()
     )]
     TooMuchSetAside { path: PathBuf, folders: usize },

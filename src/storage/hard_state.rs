@@ -1,4 +1,4 @@
-//! Term, vote, boot counter and floor: a small file with two copies.
+//! Term, vote, boot counter, floor and provenance: a small file with two copies.
 //!
 //! A change is written to the first copy and synced, then to the second and synced. So one copy is
 //! whole at any time, and nothing is lost if one of them decays later.
@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::BufMut;
 
-use crate::model::{Boot, ByteReader, HardState, Incarnation, Index, Member, NodeId, Term};
+use crate::model::{
+    Boot, ByteReader, HardState, Incarnation, Index, Member, NodeId, Provenance, Term,
+};
 
 use super::disk::if_found;
 use super::identity::{Identity, replace_file};
@@ -25,6 +27,9 @@ pub(super) const COPIES: [usize; 2] = [0, 32_768];
 /// The flag of a node that was stopped cleanly.
 const CLEAN: u16 = 2;
 
+/// Stored in place of a judgement while the node is in doubt, so that release 0.10 gives it no vote either.
+const IN_DOUBT: u64 = 1;
+
 /// The highest value of the counters that each start raises. It is far below [`MAX_COUNTER`], so
 /// they stay readable after any number of starts.
 pub(super) const MAX_RAISED: u64 = MAX_COUNTER / 2;
@@ -37,38 +42,34 @@ pub struct Floor {
     pub offset: u64,
 }
 
-/// What a node has learned about its own directory from the others. It holds until the epoch ends.
+/// What the next start must quarantine, unless the epoch ends first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Judgement {
-    /// It lacks entries or terms that the node has acknowledged.
-    Regressed,
-    /// The cluster does without it, so the next start sets it aside.
+    /// The whole directory, since the cluster has gone on without it.
     Superseded,
-    /// Its log has forked from the leader's at this entry, so the next start sets the rest aside.
+    /// The log, which has forked from the leader's at this entry.
     Forked(Index),
 }
 
 impl Judgement {
     /// No log forks before entry 2, so the numbers above 2 can name that entry.
-    const fn to_number(self) -> u64 {
+    fn to_number(self) -> u64 {
         match self {
-            Judgement::Regressed => 1,
             Judgement::Superseded => 2,
-            Judgement::Forked(first) => first.0 + 1,
+            Judgement::Forked(first) => first.0.max(2) + 1,
         }
     }
 
     const fn from_number(number: u64) -> Option<Judgement> {
         match number {
-            0 => None,
-            1 => Some(Judgement::Regressed),
+            0 | IN_DOUBT => None,
             2 => Some(Judgement::Superseded),
             _ => Some(Judgement::Forked(Index(number - 1))),
         }
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Record {
     /// Rises by one with each change.
     pub(super) sequence: u64,
@@ -79,6 +80,7 @@ pub(super) struct Record {
     pub(super) floor: Floor,
     pub(super) clean: bool,
     pub(super) judgement: Option<Judgement>,
+    pub(super) provenance: Provenance,
 }
 
 impl Record {
@@ -92,6 +94,7 @@ impl Record {
             floor: Floor::default(),
             clean: true,
             judgement: None,
+            provenance: Provenance::default(),
         }
     }
 
@@ -108,7 +111,9 @@ impl Record {
         body.put_slice(&[0; 2]);
         body.put_u64_le(self.floor.ordinal);
         body.put_u64_le(self.floor.offset);
-        body.put_u64_le(self.judgement.map_or(0, Judgement::to_number));
+        let doubt = self.provenance.doubt.map_or(0, |_| IN_DOUBT);
+        body.put_u64_le(self.judgement.map_or(doubt, Judgement::to_number));
+        self.provenance.encode(&mut body);
         let clean = if self.clean { CLEAN } else { 0 };
         PAGE.seal(self.identity.flags() | clean, &body)
     }
@@ -127,9 +132,11 @@ impl Record {
         let ordinal = counter(&mut reader, "floor's ordinal")?;
         let floor = Floor { ordinal, offset: reader.u64("floor's offset")? };
         let hard_state = HardState { term, vote, pledge };
-        let judgement = Judgement::from_number(reader.u64("judgement")?);
+        let number = reader.u64("judgement")?;
+        let judgement = Judgement::from_number(number);
+        let provenance = Provenance::decode(&mut reader, number == IN_DOUBT)?;
         let clean = flags & CLEAN != 0;
-        Ok(Record { sequence, identity, boot, hard_state, floor, clean, judgement })
+        Ok(Record { sequence, identity, boot, hard_state, floor, clean, judgement, provenance })
     }
 }
 
@@ -138,7 +145,7 @@ fn milliseconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RecordFound {
     /// The copy with the higher sequence.
     pub(super) record: Record,
@@ -161,7 +168,7 @@ pub(super) fn read<D: Disk>(
     if length < FILE_BYTES as u64 {
         return Err(damaged(layout, length, "it is too short".to_owned()));
     }
-    let mut copies = [Err(PageFault::Empty); 2];
+    let mut copies = COPIES.map(|_| Err(PageFault::Empty));
     for (copy, offset) in copies.iter_mut().zip(COPIES) {
         let mut page = vec![0; PAGE_BYTES];
         file.read_at(offset as u64, &mut page).map_err(StorageError::disk("read", path))?;
@@ -178,7 +185,7 @@ fn choose(
     layout: &Layout,
     copies: [Result<Record, PageFault>; 2],
 ) -> Result<RecordFound, StorageError> {
-    let good = copies.map(|copy| copy.is_ok());
+    let good = copies.each_ref().map(Result::is_ok);
     let (record, outdated) = match copies {
         [Ok(first), Ok(second)] if first == second => (first, None),
         [Ok(first), Ok(second)] if first.sequence == second.sequence => {
@@ -231,7 +238,7 @@ impl<D: Disk> HardStateFile<D> {
     ) -> Result<HardStateFile<D>, StorageError> {
         let path = &layout.hard_state;
         let file = disk.open(path, Access::Write).map_err(StorageError::disk("open", path))?;
-        let opened = HardStateFile { file, layout: layout.clone(), record: found.record };
+        let opened = HardStateFile { file, layout: layout.clone(), record: found.record.clone() };
         if let Some(copy) = found.outdated {
             opened.write(copy)?;
         }
@@ -249,6 +256,7 @@ impl<D: Disk> HardStateFile<D> {
         change(&mut self.record);
         if self.record.identity.cluster != cluster_and_epoch {
             self.record.judgement = None;
+            self.record.provenance = Provenance::default();
         }
         self.record.sequence += 1;
         self.write(0)?;

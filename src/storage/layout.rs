@@ -23,6 +23,9 @@ pub(super) struct Layout {
 /// The suffix of unfinished files. The next start removes them.
 pub(super) const UNFINISHED: &str = ".tmp";
 
+/// The directory that ext4 keeps at the root of a volume. The log or the snapshots may have a volume of their own.
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
+
 const SEGMENT: &str = ".seg";
 
 /// The suffixes of complete snapshots, of snapshots that are being received, and of damaged
@@ -64,12 +67,20 @@ impl Layout {
             "lineage",
             "log",
             "snapshots",
-            "lost+found",
+            LOST_AND_FOUND,
             "outlines",
             MACHINE_DIRECTORY,
             empty_hash::FILE,
         ];
         known.contains(&name) || EVENT_FILES.contains(&name) || name.ends_with(UNFINISHED)
+    }
+
+    /// Whether a name in `log/`, `snapshots/` or `outlines/` is that of a node's finished file.
+    pub(super) fn is_data(name: &str) -> bool {
+        let is_outline = u64::from_str_radix(name, 16).is_ok();
+        is_outline
+            || name == RECEIPT
+            || [SEGMENT, SNAPSHOT, RECEIVED, BAD].iter().any(|suffix| name.ends_with(suffix))
     }
 
     /// The file of the snapshot up to `last`.

@@ -1,21 +1,34 @@
-//! The file with the log's [`Lineage`]. It is a hint: it is written without a sync, and ignored if it is damaged.
+//! The file with the log's [`Lineage`]. Its commit index is more recent than the hard state's, but only a hint: it is
+//! written without a sync, and ignored if it is damaged.
 
 use super::disk::read_small_file;
-use super::identity::{Identity, replace_file};
+use super::hard_state::Record;
+use super::identity::Identity;
 use super::layout::Layout;
 use super::page::{PAGE_BYTES, PageKind};
-use super::{Access, Disk, DiskFile, StorageError};
-use crate::model::{ByteReader, Lineage};
+use super::{Access, Disk, DiskFile};
+use crate::model::{ByteReader, Lineage, Provenance};
 
 const PAGE: PageKind = PageKind { magic: "RAFTLINE", format: 1 };
 
+/// The provenance of `record`, with what the file adds to it.
+pub(super) fn provenance<D: Disk>(disk: &D, layout: &Layout, record: &Record) -> Provenance {
+    let mut provenance = record.provenance.clone();
+    if let Some(hint) = read(disk, layout, record.identity) {
+        provenance.add_hint(&hint);
+    }
+    provenance
+}
+
 /// `None` unless the file is intact, and of this node, cluster and epoch.
-pub(super) fn read<D: Disk>(disk: &D, layout: &Layout, owner: Identity) -> Option<Lineage> {
+fn read<D: Disk>(disk: &D, layout: &Layout, owner: Identity) -> Option<Lineage> {
     let page = read_small_file(disk, &layout.lineage, PAGE_BYTES as u64).ok()?;
     let (flags, body) = PAGE.open(page.get(..PAGE_BYTES)?).ok()?;
     let mut reader = ByteReader::new(body);
     let found = Identity::take(flags, &mut reader).ok()?;
-    Lineage::decode(&mut reader).ok().filter(|_| found == owner)
+    let mut lineage = Lineage::decode(&mut reader).ok()?;
+    lineage.committed_in = Lineage::decode_commit_term(&mut reader).ok()?;
+    (found == owner).then_some(lineage)
 }
 
 /// Opens the file for writing. The caller keeps it open: a volume that is mounted later has its own at this path.
@@ -29,19 +42,10 @@ pub(super) fn write(file: &impl DiskFile, owner: Identity, lineage: &Lineage) {
     let _ = file.write_at(0, &encode(owner, lineage));
 }
 
-/// Replaces the file durably, for a lineage that doesn't continue the stored one.
-pub(super) fn replace<D: Disk>(
-    disk: &D,
-    layout: &Layout,
-    owner: Identity,
-    lineage: &Lineage,
-) -> Result<(), StorageError> {
-    replace_file(disk, &layout.root, &layout.lineage, &encode(owner, lineage))
-}
-
 fn encode(owner: Identity, lineage: &Lineage) -> Vec<u8> {
     let mut body = Vec::new();
     owner.put(&mut body);
     lineage.encode(&mut body);
+    lineage.encode_commit_term(&mut body);
     PAGE.seal(owner.flags(), &body)
 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::model::{Batch, Boot, BootstrapEntry, HardState, LogId, WriteSeq};
+use crate::model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
 
 use super::block::BLOCK_HEAD_BYTES;
-use super::hard_state::{Floor, HardStateFile, MAX_RAISED};
+use super::hard_state::{Floor, HardStateFile};
 use super::open_segment::OpenSegment;
 use super::segment::NewSegment;
 use super::shared::{Shared, Spare};
@@ -252,11 +252,10 @@ impl<D: Disk> LogWriter<D> {
                 Ok(())
             }
             Memo::Judgement(made) => self.hard_state.save(|record| record.judgement = Some(made)),
-            Memo::Boot(boot) => {
-                // The number comes from another node, and must leave the file readable.
-                let boot = boot.min(Boot(MAX_RAISED / 2));
-                self.hard_state.save(|record| record.boot = record.boot.max(boot))
+            Memo::Provenance(provenance) => {
+                self.hard_state.save(|record| record.provenance = provenance)
             }
+            Memo::Boot(boot) => self.hard_state.save(|record| record.boot = record.boot.max(boot)),
         }
     }
 

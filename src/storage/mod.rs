@@ -81,7 +81,9 @@ pub use options::{OpenOptions, SyncMode};
 pub(crate) use presence::Presence;
 pub use real::RealDisk;
 pub use recovered::Recovered;
-pub use repair::{Anew, Attempt, HeldLog, Holder, Lack, Looked, Lost, Repair, Repaired};
+pub use repair::{
+    Anew, Attempt, HeldBranch, HeldLog, Holder, Lack, Looked, Lost, Repair, Repaired,
+};
 pub use report::{RecoveryReport, TornTail};
 pub use set_aside::{SetAside, SettingAside};
 /// The earlier name of [`PayloadError`].

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::model::{
-    BootstrapEntry, ClusterId, Configuration, Epoch, Index, Lineage, LogTime, PermissionEntries,
+    BootstrapEntry, ClusterId, Configuration, Epoch, Index, LogTime, PermissionEntries, Provenance,
     Restored, SnapshotId,
 };
 
@@ -26,8 +26,7 @@ pub struct Recovered<D: Disk> {
     pub bootstrap: BootstrapEntry,
     /// What the core begins with.
     pub restored: Restored,
-    /// What was last stored of it, which may be nothing.
-    pub lineage: Lineage,
+    pub provenance: Provenance,
     pub judgement: Option<Judgement>,
     /// The snapshot that was loaded. The log continues after it.
     pub snapshot: Option<LoadedSnapshot>,
@@ -63,7 +62,7 @@ pub(super) struct RecoveredParts<D: Disk> {
 
 impl<D: Disk> RecoveredParts<D> {
     pub(super) fn assemble(self) -> Result<Recovered<D>, StorageError> {
-        let record = *self.hard_state.record();
+        let record = self.hard_state.record().clone();
         let (cluster, epoch) = record.identity.cluster.expect("a node with a log is in a cluster");
         let shared = Arc::new(self.shared);
         let map = shared.map();
@@ -90,8 +89,7 @@ impl<D: Disk> RecoveredParts<D> {
             epoch,
             bootstrap: self.bootstrap,
             restored,
-            lineage: lineage::read(&shared.disk, &shared.layout, record.identity)
-                .unwrap_or_default(),
+            provenance: lineage::provenance(&shared.disk, &shared.layout, &record),
             judgement: record.judgement,
             snapshot: self.snapshot,
             older_time: self.older_time,

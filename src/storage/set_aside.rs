@@ -7,19 +7,18 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::block::BLOCK_HEAD_BYTES;
 use super::disk::if_found;
-use super::hard_state::{self, HardStateFile, Judgement, RecordFound};
-use super::layout::{Layout, UNFINISHED, parse_segment_name};
+use super::hard_state::{self, Floor, HardStateFile, Judgement, Record, RecordFound};
+use super::layout::Layout;
+use super::log_map::LogMap;
 use super::open_segment::OpenSegment;
-use super::recover::{LogFound, read_log};
+use super::recover::read_log;
 use super::segment::{FIRST_BLOCK, NewSegment};
 use super::shared::{Shared, SharedParts};
-use super::space::data_bytes;
 use super::start::{lock, make_durable};
-use super::{
-    Access, Disk, DiskFile, OpenOptions, StorageError, SyncMode, empty_hash, lineage, snapshot,
-};
-use crate::model::{Boot, Index, LogId};
+use super::{Access, Disk, DiskFile, OpenOptions, StorageError, SyncMode, empty_hash, snapshot};
+use crate::model::{BootstrapEntry, Doubt, Index, LogId, Provenance};
 
 /// The most folders that a node sets aside before a person must remove some.
 const MAX_FOLDERS: usize = 4;
@@ -46,7 +45,7 @@ pub struct SettingAside<D: Disk> {
 pub enum SetAside {
     /// A whole directory, which the cluster no longer needs.
     Directory(PathBuf),
-    /// A copy of a log whose end the cluster lacks.
+    /// A log whose end the cluster lacks.
     Entries(PathBuf),
 }
 
@@ -72,8 +71,7 @@ impl<D: Disk> SettingAside<D> {
     ) -> Result<Option<SettingAside<D>>, StorageError> {
         let layout = Layout::new(path);
         let is_due = |found: &RecordFound| {
-            found.record.identity.node == options.node
-                && found.record.judgement.is_some_and(|made| made != Judgement::Regressed)
+            found.record.identity.node == options.node && found.record.judgement.is_some()
         };
         // Checked before the lock, which would create a file in a directory that isn't a node's.
         if !hard_state::read(&disk, &layout, Access::Read).is_ok_and(|found| is_due(&found)) {
@@ -86,7 +84,7 @@ impl<D: Disk> SettingAside<D> {
         Ok(is_due(&record).then_some(SettingAside { disk, layout, lock, seed, record }))
     }
 
-    /// Leaves an empty directory, or a log that ends before its fork.
+    /// Leaves an empty directory, or a log with only the bootstrap entry.
     pub fn finish(self) -> Result<SetAside, StorageError> {
         match self.record.record.judgement {
             Some(Judgement::Forked(first)) => self.set_entries_aside(first).map(SetAside::Entries),
@@ -106,38 +104,63 @@ impl<D: Disk> SettingAside<D> {
     }
 
     fn set_entries_aside(self, first: Index) -> Result<PathBuf, StorageError> {
-        let record = self.record.record;
-        let folder = self.folder(&format!("{FORKED}{first}-boot-{}", record.boot));
+        let folder = self.folder(&format!("{FORKED}{first}-boot-{}", self.record.record.boot));
         if !self.is_complete(&folder)? {
-            self.check_room(&folder)?;
+            // The node stays the same member, with its term and vote.
             self.fill(&folder, copy)?;
         }
         self.retire(&folder)?;
-
-        let SettingAside { disk, layout, lock, seed, record: found } = self;
-        let snapshots = snapshot::find(&disk, &layout, Access::Read)?.files;
-        let forked = snapshots.into_iter().filter(|last| last.index >= first);
-        remove_all(&disk, &layout.snapshots, forked.map(|last| layout.snapshot(last)))?;
-
-        let log = read_log(&disk, &layout, Access::ReadDevice, &record)?;
-        let keep = log.map.id_at(first.previous()).filter(|_| log.damage.is_none());
-        let mut kept = lineage::read(&disk, &layout, record.identity).unwrap_or_default();
-        kept.truncate(keep.unwrap_or(LogId::ORIGIN));
-        lineage::replace(&disk, &layout, record.identity, &kept)?;
-
-        let mut hard_state = HardStateFile::open(&disk, &layout, &found)?;
-        let parts = SharedParts {
-            disk,
-            layout,
-            lock,
-            segment_bytes: 2 * FIRST_BLOCK,
-            min_free_bytes: 0,
-            sync: SyncMode::Always,
-            seed,
-        };
-        let _locked = truncate(parts, log, keep, record.boot)?;
-        hard_state.save(|record| record.judgement = None)?;
+        let bootstrap = self.read_bootstrap(&folder)?;
+        self.remove_log()?;
+        self.begin_log(bootstrap)?;
         Ok(folder.root)
+    }
+
+    /// `None` if damage has destroyed every copy of the entry.
+    fn read_bootstrap(&self, folder: &Layout) -> Result<Option<BootstrapEntry>, StorageError> {
+        for last in snapshot::find(&self.disk, folder, Access::Read)?.files {
+            if let Ok(file) = snapshot::open(&self.disk, folder, last, Access::Read)? {
+                return Ok(Some(file.head().founding.clone()));
+            }
+        }
+        Ok(read_log(&self.disk, folder, Access::Read, &self.record.record)?.bootstrap)
+    }
+
+    /// Removes the lineage, and what an interrupted start has left.
+    fn remove_log(&self) -> Result<(), StorageError> {
+        let SettingAside { disk, layout, .. } = self;
+        for directory in [&layout.log, &layout.snapshots, &layout.outlines] {
+            for path in self.data_in(directory)?.iter().map(|name| directory.join(name)) {
+                disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
+            }
+            sync(disk, directory)?;
+        }
+        if_found(disk.remove(&layout.lineage))
+            .map_err(StorageError::disk("remove", &layout.lineage))?;
+        sync(disk, &layout.root)
+    }
+
+    /// Begins a new log, and puts the node in doubt. Without the bootstrap entry, a repair fetches the leader's log.
+    fn begin_log(self, bootstrap: Option<BootstrapEntry>) -> Result<(), StorageError> {
+        let SettingAside { disk, layout, lock, seed, record: found } = self;
+        let mut hard_state = HardStateFile::open(&disk, &layout, &found)?;
+        let (segment_bytes, sync) = (2 * FIRST_BLOCK, SyncMode::Always);
+        let parts =
+            SharedParts { disk, layout, lock, segment_bytes, min_free_bytes: 0, sync, seed };
+        let shared = Shared::new(parts, LogMap::new(LogId::ORIGIN));
+        let Record { identity, boot, mut floor, .. } = found.record;
+        if let Some(batch) = bootstrap.as_ref().map(BootstrapEntry::batch) {
+            let bytes = shared.segment_bytes_for((BLOCK_HEAD_BYTES + batch.bytes_len()) as u64);
+            let ordinal = floor.ordinal + 1;
+            let new = NewSegment { identity, ordinal, before: LogId::ORIGIN, reset: true, boot };
+            let segment = OpenSegment::begin(&shared, shared.make_spare(bytes)?, new, Some(batch))?;
+            floor = Floor { ordinal, offset: segment.end() };
+        }
+        hard_state.save(|record| {
+            record.floor = floor;
+            record.judgement = None;
+            record.provenance = Provenance::after_quarantine();
+        })
     }
 
     fn folder(&self, name: &str) -> Layout {
@@ -149,7 +172,7 @@ impl<D: Disk> SettingAside<D> {
         Ok(names.iter().any(|name| folder.root.join(name) == folder.hard_state))
     }
 
-    /// Durably moves or copies the node's files into `folder`.
+    /// Durably moves the log and the snapshots into `folder`. `transfer` moves or copies the files of the root.
     fn fill(
         &self,
         folder: &Layout,
@@ -164,9 +187,8 @@ impl<D: Disk> SettingAside<D> {
             (&layout.root, &folder.root),
         ] {
             disk.create_directory(to).map_err(StorageError::room("create", to, 0))?;
-            let mut names = names_in(disk, from)?;
-            names.retain(|name| self.is_data(from, name));
-            for name in &names {
+            let transfer = if *from == layout.root { transfer } else { move_file };
+            for name in &self.data_in(from)? {
                 transfer(disk, &from.join(name), &to.join(name))?;
             }
             sync(disk, to)?;
@@ -177,36 +199,29 @@ impl<D: Disk> SettingAside<D> {
         sync(disk, &layout.root)
     }
 
-    /// Whether a name in `directory` is a file that goes into the folder before the hard state.
-    fn is_data(&self, directory: &Path, name: &str) -> bool {
-        let path = directory.join(name);
-        if directory == self.layout.root {
-            path == self.layout.identity || path == self.layout.lineage || name == empty_hash::FILE
+    /// The files in `directory` that go into the folder before the hard state. Foreign names, such as `lost+found`, stay.
+    fn data_in(&self, directory: &Path) -> Result<Vec<String>, StorageError> {
+        let Layout { root, identity, lineage, .. } = &self.layout;
+        let mut names = names_in(&self.disk, directory)?;
+        if directory == root {
+            names.retain(|name| {
+                [identity, lineage].contains(&&root.join(name)) || name == empty_hash::FILE
+            });
         } else {
-            !name.ends_with(UNFINISHED)
+            names.retain(|name| Layout::is_data(name));
         }
+        Ok(names)
     }
 
-    /// A node that is started on the folder must not vote, nor set its data aside once more.
+    /// The folder is an old copy from now on, so a node that is started on it must be in doubt.
     fn retire(&self, folder: &Layout) -> Result<(), StorageError> {
         sync(&self.disk, &folder.root)?;
         let found = hard_state::read(&self.disk, folder, Access::Read)?;
         let mut file = HardStateFile::open(&self.disk, folder, &found)?;
-        file.save(|record| record.judgement = Some(Judgement::Regressed))
-    }
-
-    /// Keeps a copy that can't succeed from filling the volume.
-    fn check_room(&self, folder: &Layout) -> Result<(), StorageError> {
-        let SettingAside { disk, layout, .. } = self;
-        let failed = || StorageError::disk("check the free space in", &layout.root);
-        let needed = data_bytes(disk, layout).map_err(failed())?;
-        let copied = data_bytes(disk, folder).map_err(failed())?;
-        let bytes = needed.saturating_sub(copied);
-        if disk.free_bytes(&layout.root).map_err(failed())? < bytes {
-            let source = io::Error::other("a copy must keep the writes that the cluster has lost");
-            return Err(StorageError::NoSpace { path: folder.root.clone(), bytes, source });
-        }
-        Ok(())
+        file.save(|record| {
+            record.judgement = None;
+            record.provenance.doubt = Some(Doubt::Regressed);
+        })
     }
 
     fn check_limit(&self, folder: &Layout) -> Result<(), StorageError> {
@@ -218,31 +233,6 @@ impl<D: Disk> SettingAside<D> {
         }
         Ok(())
     }
-}
-
-/// Ends the log at `keep`. Without one, it removes the whole log, and a repair then fetches the leader's.
-fn truncate<D: Disk>(
-    parts: SharedParts<D>,
-    log: LogFound,
-    keep: Option<LogId>,
-    boot: Boot,
-) -> Result<Shared<D>, StorageError> {
-    let before = log.map.last();
-    let shared = Shared::new(parts, log.map);
-    let Some((keep, newest)) = keep.zip(log.segments.last()) else {
-        let directory = &shared.layout.log;
-        let names = names_in(&shared.disk, directory)?;
-        let segments = names.iter().rev().filter(|name| parse_segment_name(name).is_some());
-        remove_all(&shared.disk, directory, segments.map(|name| directory.join(name)))?;
-        return Ok(shared);
-    };
-    let identity = newest.head.identity;
-    let new = NewSegment { identity, ordinal: newest.head.ordinal + 1, before, reset: false, boot };
-    let spare = shared.make_spare(shared.segment_bytes_for(0))?;
-    let mut segment = OpenSegment::begin(&shared, spare, new, None)?;
-    segment.append(&shared, keep, &[])?;
-    segment.sync(&shared)?;
-    Ok(shared)
 }
 
 fn move_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageError> {
@@ -271,17 +261,6 @@ fn copy<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageError> {
     }
     file.sync().map_err(StorageError::disk("sync", &unfinished))?;
     disk.rename(&unfinished, to).map_err(StorageError::disk("rename", &unfinished))
-}
-
-fn remove_all<D: Disk>(
-    disk: &D,
-    directory: &Path,
-    paths: impl Iterator<Item = PathBuf>,
-) -> Result<(), StorageError> {
-    for path in paths {
-        disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
-    }
-    sync(disk, directory)
 }
 
 /// The names in a directory that may be missing.

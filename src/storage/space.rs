@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::layout::{BAD, Layout};
+use super::layout::{BAD, LOST_AND_FOUND, Layout};
 use super::shared::Shared;
 use super::{Access, Disk, DiskFile};
 
@@ -56,7 +56,7 @@ fn bytes_in<D: Disk>(disk: &D, directory: &Path) -> io::Result<u64> {
         listed => listed?,
     };
     let mut bytes = 0;
-    for name in names.iter().filter(|name| !name.ends_with(BAD)) {
+    for name in names.iter().filter(|name| !name.ends_with(BAD) && *name != LOST_AND_FOUND) {
         bytes += disk.open(&directory.join(name), Access::Read)?.length()?;
     }
     Ok(bytes)

@@ -16,7 +16,9 @@ use crate::model::{
 use super::disk::if_found;
 use super::hard_state::{self, Floor, HardStateFile, Record, RecordFound};
 use super::identity::{self, Identity, IdentityFound};
-use super::layout::{Layout, RECEIPT, RECEIVED, SNAPSHOT, UNFINISHED, parse_segment_name};
+use super::layout::{
+    LOST_AND_FOUND, Layout, RECEIPT, RECEIVED, SNAPSHOT, UNFINISHED, parse_segment_name,
+};
 use super::log_map::LogMap;
 use super::open_segment::OpenSegment;
 use super::reader::EntryReader;
@@ -168,7 +170,7 @@ fn format<D: Disk>(
     }
     let lost = |what| layout.damage(&layout.identity, 0, format!("it is missing, but {what}"));
     let log = if_found(disk.list(&layout.log)).map_err(StorageError::disk("list", &layout.log))?;
-    if log.iter().flatten().any(|name| !name.ends_with(UNFINISHED)) {
+    if log.iter().flatten().any(|name| !name.ends_with(UNFINISHED) && name != LOST_AND_FOUND) {
         return Err(lost("there is a log").into());
     }
     if !snapshot_names(disk, layout)?.is_empty() {

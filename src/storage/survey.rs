@@ -1,6 +1,6 @@
 //! What the directory of one survivor says after a majority was lost for good.
 
-use crate::model::{Configuration, Index, LogId, LogTime, SnapshotId, TermRun};
+use crate::model::{Configuration, Index, LogId, LogTime, Provenance, SnapshotId, TermRun};
 
 use super::inspect::{Inspection, Meta};
 use super::recover::{LogFound, read_log};
@@ -12,6 +12,8 @@ use super::{Disk, SnapshotFault, SnapshotHead, StorageError, TornTail};
 pub struct Survey {
     /// Identity, term and vote.
     pub meta: Meta,
+    /// Whether the node can vote, and for which logs.
+    pub provenance: Provenance,
     /// The id before the first entry of the log.
     pub base: LogId,
     /// The terms of the entries after `base`, in order.
@@ -37,7 +39,8 @@ impl<D: Disk> Inspection<D> {
             return Err(StorageError::InUse { path: self.layout.root.clone() });
         }
         let meta = self.meta()?;
-        let log = read_log(&self.disk, &self.layout, self.access(), &self.record()?)?;
+        let record = self.record()?;
+        let log = read_log(&self.disk, &self.layout, self.access(), &record)?;
         if let Some(damage) = &log.damage {
             return Err(damage.clone().into());
         }
@@ -57,6 +60,7 @@ impl<D: Disk> Inspection<D> {
             snapshots: snapshots.into_iter().map(|(id, _)| id).collect(),
             torn: log.torn,
             meta,
+            provenance: record.provenance,
         })
     }
 

@@ -5,7 +5,7 @@ use std::any::Any;
 use bytes::Bytes;
 
 use crate::model::{
-    Batch, Boot, BootstrapEntry, HardState, Index, Lineage, LogId, SnapshotId, WriteSeq,
+    Batch, Boot, BootstrapEntry, HardState, Index, Lineage, LogId, Provenance, SnapshotId, WriteSeq,
 };
 
 use super::{
@@ -53,8 +53,9 @@ pub enum LogWork {
 pub enum Memo {
     /// Written without a sync.
     Lineage(Lineage),
+    Provenance(Provenance),
     Judgement(Judgement),
-    /// Another copy has reached this boot, so the next start counts on from there.
+    /// The node has raised its boot above that of a copy.
     Boot(Boot),
 }
 

@@ -261,6 +261,8 @@ hello_refusals! {
         "Another process is connected as the sender, and was asked whether it still runs; try again."
     WITHDRAWN 23 "withdrawn" false
         "The node takes no part in its cluster, because its directory lacks or contradicts what is committed."
+    FORKED 24 "forked" false
+        "The two logs have diverged in a way that only a copied directory can cause."
 }
 
 #[cfg(test)]

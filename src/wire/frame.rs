@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::append::APPEND_HEAD_BYTES;
 use super::chunk::CHUNK_HEAD_BYTES;
 use super::peer;
+use super::peer_state::{MAX_PEER_STATE_BYTES, PeerState};
 use super::{BootstrapReply, Reply, Request, WireError, bootstrap, fields};
 use super::{reply, request};
 use crate::model::{
@@ -78,7 +79,8 @@ kinds! {
         "Tells the followers that the leader is alive."
     HeartbeatReply 0x08 "heartbeat_reply" 40, 40, "The answer to heartbeat."
     TimeoutNow 0x09 "timeout_now" 8, 8, "Tells the receiver to stand for election at once."
-    PointReport 0x0a "point_report" 24, 24, "The hash of the sender's state at a point."
+    PointReport 0x0a "point_report" 24, 24 + MAX_PEER_STATE_BYTES,
+        "The hash of the sender's state at a point, or the state of its log."
     Piece 0x0b "piece" CHUNK_HEAD_BYTES, CHUNK_HEAD_BYTES + MAX_CHUNK_BYTES,
         "Bytes of a snapshot, or a question how much of it the receiver has."
     PieceReply 0x0c "piece_reply" 49, 57,
@@ -301,9 +303,7 @@ impl Frame {
             Kind::Request => Incoming::Request(self.body_error(request::decode(self))?),
             Kind::Reply => Incoming::Reply(self.body_error(reply::decode(self))?),
             Kind::PointReport => {
-                let index = self.body_error(fields::index(&mut reader, "index"))?;
-                let hash = self.body_error(reader.u128("state hash"))?;
-                self.body_error(reader.finish())?;
+                let (index, hash, _) = self.body_error(self.checkpoint_report())?;
                 Incoming::PointReport { index, hash }
             }
             Kind::Follows => {
@@ -324,6 +324,22 @@ impl Frame {
                 Incoming::Message { term, body }
             }
         })
+    }
+
+    /// The sender's state, if this frame reports it.
+    #[must_use]
+    pub fn peer_state(&self) -> Option<PeerState> {
+        (self.kind == Kind::PointReport).then(|| self.checkpoint_report().ok()?.2)?
+    }
+
+    fn checkpoint_report(&self) -> Result<(Index, u128, Option<PeerState>), Malformed> {
+        let mut reader = self.reader();
+        let index = fields::index(&mut reader, "index")?;
+        let hash = reader.u128("state hash")?;
+        let has_state = (index, hash) == (Index::ZERO, 0) && reader.left() > 0;
+        let state = has_state.then(|| PeerState::decode(&mut reader)).transpose()?;
+        reader.finish()?;
+        Ok((index, hash, state))
     }
 
     /// A reader at the first field of the body. Its offsets count from the start of the frame.

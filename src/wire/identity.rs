@@ -2,9 +2,10 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::fields;
+use super::{Party, PeerState, fields};
 use crate::model::{
-    Boot, ByteReader, History, Incarnation, Index, Lineage, LogTime, Malformed, SnapshotId, Term,
+    Boot, ByteReader, History, Incarnation, Index, Lineage, LogTime, Malformed, PeerMatch,
+    SnapshotId, StartNumber, Term,
 };
 
 const HISTORY: u16 = 9;
@@ -13,6 +14,8 @@ const TESTIMONY: u16 = 11;
 const SEAT: u16 = 12;
 const REGRESSED: u16 = 13;
 const ADDRESSES: u16 = 14;
+const STATE: u16 = 15;
+const ADMITTED_START: u16 = 16;
 
 /// Nodes up to version 0.9 send none of these.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -21,17 +24,21 @@ pub(crate) struct IdentityTags {
     pub(crate) lineage: Option<Lineage>,
     /// What the sender knows of this incarnation of the addressed node.
     pub(crate) testimony: Option<(Incarnation, KnownMatch)>,
-    /// With a refusal, unless no member has the number of the refused node.
+    /// With a guard's refusal, unless no member has the number of the refused node. [`Seat::Free`] needs no refusal.
     pub(crate) seat: Option<Seat>,
-    /// Whether the sender knows that it has lost durable state.
+    /// Whether the sender runs release 0.10, and has withdrawn because it has lost durable state.
     pub(crate) is_regressed: bool,
     /// From an empty node: hashes of the addresses in its raft.ini, if that lists other nodes.
     pub(crate) addresses: Vec<u64>,
+    /// Absent up to release 0.10. A sender of this field also sends and accepts frames with the state.
+    pub(crate) state: Option<PeerState>,
+    /// The process of the addressed node that the sender has admitted under the boot of the testimony.
+    pub(crate) admitted_start: Option<StartNumber>,
 }
 
 /// What leaders have reported about a member's log, and the boot in which it acknowledged that.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct KnownMatch {
+pub struct KnownMatch {
     /// The latest term in which it acknowledged entries.
     pub(crate) term: Term,
     /// The last entry that it acknowledged in that term.
@@ -40,6 +47,18 @@ pub(crate) struct KnownMatch {
     /// entry is never replaced, so the member must still have it.
     pub(crate) floor: Index,
     pub(crate) boot: Boot,
+}
+
+impl KnownMatch {
+    /// Adds a report of the leader of `term`, which has committed up to `commit`.
+    pub fn record(&mut self, term: Term, commit: Index, report: PeerMatch) {
+        self.boot = self.boot.max(report.boot);
+        self.floor = self.floor.max(report.matched.min(commit));
+        // A leader reports zero for a member that it hasn't heard in its term.
+        if report.matched > Index::ZERO {
+            (self.term, self.matched) = (self.term, self.matched).max((term, report.matched));
+        }
+    }
 }
 
 /// The state of the member that has the number of a refused node.
@@ -54,6 +73,13 @@ pub(crate) enum Seat {
 }
 
 impl IdentityTags {
+    /// The state of the sender, which describes itself as `party`.
+    pub(crate) fn peer_state(&self, party: &Party) -> PeerState {
+        self.state
+            .clone()
+            .unwrap_or_else(|| PeerState::of_earlier_release(party, self.lineage.as_ref()))
+    }
+
     pub(super) fn encode(&self, out: &mut BytesMut) {
         if let Some(History { hash, founded, restored }) = self.history {
             put_field(HISTORY, out, |value| {
@@ -87,6 +113,12 @@ impl IdentityTags {
                 self.addresses.iter().for_each(|hash| value.put_u64_le(*hash));
             });
         }
+        if let Some(state) = &self.state {
+            put_field(STATE, out, |value| state.encode_without_lineage(value));
+        }
+        if let Some(start) = self.admitted_start {
+            put_field(ADMITTED_START, out, |value| value.put_u64_le(start.0));
+        }
     }
 
     /// Reads the value of a field, unless its tag is unknown.
@@ -106,6 +138,11 @@ impl IdentityTags {
                     self.addresses.push(value.u64("hash of an address")?);
                 }
             }
+            STATE => {
+                let lineage = self.lineage.clone().unwrap_or_default();
+                self.state = Some(PeerState::decode_with(lineage, &mut value)?);
+            }
+            ADMITTED_START => self.admitted_start = Some(StartNumber(value.u64("admitted start")?)),
             _ => return Ok(()),
         }
         value.finish()
@@ -148,9 +185,9 @@ mod tests {
     proptest! {
         #[test]
         fn any_value_is_refused_or_survives_a_round_trip(
-            tag in HISTORY..=ADDRESSES,
+            tag in HISTORY..=ADMITTED_START,
             words in vec(prop_oneof![0..3_u64, any::<u64>()], 0..9),
-            rest in vec(0..5_u8, 0..2),
+            rest in vec(0..4_u8, 0..4),
         ) {
             let value: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).chain(rest).collect();
             let mut tags = IdentityTags::default();

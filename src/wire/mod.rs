@@ -26,6 +26,7 @@ mod identity;
 mod log_part;
 mod node_question;
 mod peer;
+mod peer_state;
 mod polled;
 mod reader;
 mod reply;
@@ -54,7 +55,7 @@ pub(crate) use hello::Application;
 pub use hello::HelloVerdict as Verdict;
 pub use hello::{Addressed, Hello, HelloAnswer, HelloVerdict, Party, Purpose, VersionRange};
 #[cfg(feature = "node")]
-pub(crate) use identity::{IdentityTags, KnownMatch, Seat};
+pub(crate) use identity::{IdentityTags, Seat};
 pub use log_part::{LogPart, LogQuestion, MAX_PLACES};
 pub use node_question::{Intent, MAX_REPORTED, NodeQuestion};
 pub use reader::FillEnd;
@@ -77,7 +78,9 @@ pub use self::{
         encode_goodbye,
     },
     hello::{ANSWER_MAGIC, Authentication, HELLO_MAGIC, MAX_HELLO_BYTES, TOKEN},
+    identity::KnownMatch,
     peer::encode_message,
+    peer_state::PeerState,
     polled::Polled,
     reader::{Filled, FrameReader},
     reply::{

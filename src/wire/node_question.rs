@@ -16,6 +16,7 @@ const ARCHIVE: u8 = 69;
 const SIGHTINGS: u8 = 70;
 const ROSTER: u8 = 71;
 const ARCHIVER: u8 = 72;
+const PEER_STATE: u8 = 73;
 
 /// The most incidents of a report.
 #[doc(hidden)]
@@ -58,6 +59,9 @@ pub enum NodeQuestion {
     /// An archiver reports, and gets the node's [`ArchiveState`](super::ArchiveState).
     #[doc(hidden)]
     Archiver(ArchiverStatus),
+    /// The node's [`PeerState`](super::PeerState), for the repair of another node.
+    #[doc(hidden)]
+    PeerState,
 }
 
 /// What a client would like to do.
@@ -123,6 +127,7 @@ impl NodeQuestion {
                 out.put_u8(ARCHIVER);
                 status.encode(out);
             }
+            NodeQuestion::PeerState => out.put_u8(PEER_STATE),
             NodeQuestion::Clients => out.put_u8(CLIENTS),
             NodeQuestion::Sightings => out.put_u8(SIGHTINGS),
             NodeQuestion::Roster(announcement) => {
@@ -157,6 +162,7 @@ impl NodeQuestion {
                 NodeQuestion::Archive { report: age.map(|age| ArchiveReport { age, last }) }
             }
             ARCHIVER => NodeQuestion::Archiver(ArchiverStatus::decode(&mut reader)?),
+            PEER_STATE => NodeQuestion::PeerState,
             CLIENTS => NodeQuestion::Clients,
             SIGHTINGS => NodeQuestion::Sightings,
             ROSTER => NodeQuestion::Roster(Announcement::decode(&mut reader)?),
@@ -199,7 +205,7 @@ mod tests {
         let others = others.chain(reports.map(|report| NodeQuestion::Archive { report }));
         let others = others.chain([NodeQuestion::Roster(Announcement::default())]);
         let status = ArchiverStatus { archiver: 5, is_broken: true, ..reports[1].unwrap().into() };
-        let others = others.chain([NodeQuestion::Archiver(status)]);
+        let others = others.chain([NodeQuestion::Archiver(status), NodeQuestion::PeerState]);
         for question in others.chain([None, Some("info,wire=debug"), Some("")].map(levels)) {
             let mut bytes = Vec::new();
             question.encode(&mut bytes);

@@ -68,7 +68,16 @@ impl Summary {
         let summary = match &incoming {
             Incoming::Message { term, body } => summary.number("sender_term", term.0).message(body),
             Incoming::PointReport { index, hash } => {
-                summary.number("index", index.0).text("hash", format_args!("{hash:032x}"))
+                let summary =
+                    summary.number("index", index.0).text("hash", format_args!("{hash:032x}"));
+                match frame.peer_state() {
+                    Some(state) => summary
+                        .number("sender_term", state.term.0)
+                        .number("commit", state.lineage.committed().index.0)
+                        .with("serves", Field::Flag(state.serves))
+                        .with("in_doubt", Field::Flag(state.is_in_doubt)),
+                    None => summary,
+                }
             }
             Incoming::Follows { leader, address } => {
                 summary.node("leader", Some(leader.id)).text("leader_address", address)
@@ -248,6 +257,7 @@ impl Summary {
             Ok(NodeQuestion::Report(_)) => "report",
             Ok(NodeQuestion::Archive { .. } | NodeQuestion::Archiver(_)) => "archive",
             Ok(NodeQuestion::Sightings) => "sightings",
+            Ok(NodeQuestion::PeerState) => "peer_state",
             Ok(NodeQuestion::Roster(_)) => "roster",
             Err(_) => return summary,
         };

@@ -9,7 +9,7 @@ use super::transport::Transport;
 use crate::model::{ClusterId, Epoch, LogId, Member, NodeId, StartNumber};
 use crate::node::driver::{ClientId, Identity};
 use crate::tls::Credentials;
-use crate::wire::{Filled, FrameReader, Purpose};
+use crate::wire::{Filled, FrameReader, PeerState, Purpose};
 
 /// The number of a connection. Numbers are never reused, so a late event can't reach another
 /// connection.
@@ -104,6 +104,8 @@ pub(crate) struct Connection<S> {
     pub(crate) identity: Identity,
     /// Whether this node was in no cluster when it sent its hello.
     pub(crate) has_greeted_as_empty: bool,
+    /// The latest state that the member at the other end has reported here.
+    pub(crate) peer_state: Option<Box<PeerState>>,
     /// The start of a rival, on whose account the node at the other end was asked whether it still runs.
     pub(crate) probed_for: Option<StartNumber>,
     /// The latest such start after which it has answered.
@@ -188,6 +190,7 @@ impl<S: Read + Write> Connection<S> {
             cluster: None,
             identity: Identity::Unknown,
             has_greeted_as_empty: false,
+            peer_state: None,
             probed_for: None,
             outlived: None,
             droppable_bytes: 0,

@@ -20,7 +20,7 @@ use crate::wire::{
     Purpose, Verdict, VersionRange,
 };
 
-/// What a node says about itself in each hello, unchanged from its start to its end.
+/// What a node says about itself in each hello, from its start to its end. Only the boot may rise.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LocalNode {
     pub(crate) member: Member,
@@ -59,6 +59,8 @@ pub(crate) struct LocalState<'a> {
     pub(crate) feature_level: u32,
     /// Whether the node is shutting down.
     pub(crate) is_stopping: bool,
+    /// Whether the other node knows that it may have lost state, and so is safe to admit without that state.
+    pub(crate) is_peer_in_doubt: bool,
 }
 
 /// Why a connection is refused.
@@ -316,7 +318,7 @@ impl Handshake {
         }
         let relation = self.check_cluster(party, local)?;
         self.check_membership(member, party, local)?;
-        if relation == Relation::Members {
+        if relation == Relation::Members && !local.is_peer_in_doubt {
             self.check_durable_state(member, party)?;
         }
         self.check_start(member, party, local)?;

@@ -14,8 +14,8 @@ use crate::config::{Config, Node, StorageClass, SyncPolicy};
 use crate::identity::remedy::describe_set_aside;
 use crate::machine::own::{describe as describe_machine, split_name};
 use crate::model::{
-    Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, Lineage, LogTime, Member,
-    PermissionEntries, SnapshotId,
+    Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
+    Provenance, SnapshotId,
 };
 use crate::node::advice::with_advice;
 use crate::node::driver::{Loading, MachineState, MachineType, check_end};
@@ -86,7 +86,7 @@ pub struct Formed {
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: Epoch,
     pub(crate) restored: Restored,
-    pub(crate) lineage: Lineage,
+    pub(crate) provenance: Provenance,
     pub(crate) judgement: Option<Judgement>,
     /// The state of the newest snapshot, or an empty one.
     pub(crate) machine: MachineState,
@@ -372,7 +372,7 @@ fn formed<D: Disk>(
         cluster: recovered.cluster,
         epoch: recovered.epoch,
         restored,
-        lineage: recovered.lineage,
+        provenance: recovered.provenance,
         judgement: recovered.judgement,
         machine,
         permissions: recovered.permissions,

@@ -30,6 +30,9 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 /// The result if a snapshot from another node was enough, and no segment had to be rewritten.
 const WHOLE: &str = "the data directory is complete again, with a snapshot from another node";
 
+/// The result if the log must not be repaired.
+const FORKED: &str = "the damaged log has forked from the leader's, and was set aside";
+
 /// A repair of one data directory.
 pub(crate) struct Repairing<'a> {
     pub(crate) config: &'a Config,
@@ -84,6 +87,11 @@ impl Repairing<'_> {
                     return Ok(text);
                 }
                 Attempt::Waits(left) => repair = left,
+            }
+            if let Some(held) = &repair
+                && held.yield_if_forked(&mut sources).map_err(exit_of)?
+            {
+                return Ok(FORKED.to_owned());
             }
             let reason = reasons.join("; ");
             if has_answer {

@@ -78,8 +78,6 @@ pub enum DriverInput {
     SnapshotJobDone(JobReport),
     /// Stand for election if there is no leader. For a node that has just bootstrapped the cluster.
     Campaign,
-    /// Whether to stay out of elections from now on.
-    Abstain(bool),
     /// Shut down in good order, by this time at the latest.
     Stop { by: Time },
 }
@@ -137,7 +135,6 @@ impl Driver {
             DriverInput::JobDone(report) => self.job_done(report),
             DriverInput::SnapshotJobDone(report) => self.snapshot_job_done(report),
             DriverInput::Campaign => core.handle(Input::Campaign),
-            DriverInput::Abstain(abstains) => core.handle(Input::Abstain(abstains)),
             DriverInput::Stop { by } => self.stop(by),
         }
     }

@@ -11,7 +11,7 @@ use super::service::MachineType;
 use crate::config::MaxArchiveAge;
 use crate::identity::claimants::Claim;
 use crate::machine::state::Common;
-use crate::model::{BootstrapEntry, LogId, LogTime, NodeId, PermissionEntries, Time};
+use crate::model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Time};
 use crate::raft::Raft;
 use crate::storage::{Memo, SetAside};
 use crate::wire::HealthReason;
@@ -172,12 +172,8 @@ impl Driver {
         self.members.note_claimant(now, node, claim, place)
     }
 
-    pub(crate) const fn is_suspended(&self) -> bool {
-        self.members.is_suspended()
-    }
-
-    pub(crate) fn note_suspension(&mut self, reason: Option<String>) {
-        self.members.note_suspension(reason);
+    pub(crate) fn set_rollback_reasons(&mut self, reasons: Vec<HealthReason>) {
+        self.members.set_rollback_reasons(reasons);
     }
 
     pub(crate) fn note_set_aside(&mut self, folders: Vec<SetAside>) {
@@ -192,13 +188,9 @@ impl Driver {
         self.members.note_loss(&self.core, node, address, loss);
     }
 
-    pub(crate) fn remedy_for(&self, node: NodeId) -> String {
-        self.members.remedy_for(&self.core, node)
-    }
-
-    /// Another node knows that this entry is committed.
-    pub(crate) fn note_committed(&mut self, id: LogId) {
-        self.core.raft_mut().note_committed(id);
+    /// For the [`RollbackProtection`](crate::identity::RollbackProtection).
+    pub(crate) fn raft_mut(&mut self) -> &mut Raft {
+        self.core.raft_mut()
     }
 
     /// Has the log thread store this for the next start.

@@ -420,7 +420,7 @@ impl Outside for System {
             }
             NodeQuestion::LogLevels { set } => log_levels(set.as_deref()).map(String::into_bytes),
             NodeQuestion::Clients => Ok(process_lines().into_bytes()),
-            NodeQuestion::Sightings => unreachable!("the server answers"),
+            NodeQuestion::Sightings | NodeQuestion::PeerState => unreachable!("the server answers"),
             NodeQuestion::Permits(_)
             | NodeQuestion::Report(_)
             | NodeQuestion::Archive { .. }

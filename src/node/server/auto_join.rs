@@ -3,8 +3,8 @@
 //! admitted, and gets the bootstrap entry.
 
 use super::Server;
-use super::eligibility::OTHER_BACKUP;
 use super::phase::Phase;
+use super::rejections::OTHER_BACKUP;
 use crate::config::{Address, Role};
 use crate::model::{Bootstrap, Member};
 use crate::node::connections::calls::Source;

@@ -6,7 +6,7 @@ use log::Level;
 
 use super::Server;
 use super::phase::{Phase, Rebootstrap, Rival, Serving};
-use crate::model::{Boot, BootstrapEntry, Epoch, Index, Lineage, LogId, Member, Term, TermRun};
+use crate::model::{Boot, BootstrapEntry, Epoch, Index, LogId, Member, Provenance, Term, TermRun};
 use crate::node::bootstrap::{absent_initial_members, may_be_undecided, may_change_to};
 use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::connections::handshake::Relation;
@@ -68,7 +68,7 @@ impl<O: Outside> Server<O> {
         }
         // A directory that has run before may be a copy from before the cluster formed.
         if !is_founder && self.handshake.me().boot > Boot(1) {
-            self.await_confirmation(None)?;
+            self.await_objections();
         }
         Ok(())
     }
@@ -232,7 +232,7 @@ impl<O: Outside> Server<O> {
         let epoch = offer.bootstrap().epoch;
         let about = self.about(cluster, epoch, restored.boot, (0, 1));
         self.begin(
-            (restored, Lineage::default()),
+            (restored, Provenance::default()),
             (self.machine.empty(), Vec::new()),
             about,
             offer,

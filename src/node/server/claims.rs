@@ -15,7 +15,7 @@ use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::connections::handshake::{Rejection, Relation, reject};
 use crate::node::driver::Loss;
 use crate::node::outside::Outside;
-use crate::wire::{HelloRefusal, IdentityTags, Party, Seat};
+use crate::wire::{HelloRefusal, IdentityTags, Party, PeerState, Seat};
 
 /// Whether another process is connected under the number of a node that calls.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -30,6 +30,10 @@ impl<O: Outside> Server<O> {
     /// What the other side of a connection has said about its identity and this node's.
     pub(super) fn identity_on(&self, id: ConnectionId) -> Option<&IdentityTags> {
         Some(self.state.connections.get(&id)?.reader.identity())
+    }
+
+    pub(super) fn state_in_handshake(&self, id: ConnectionId) -> Option<&PeerState> {
+        self.identity_on(id)?.state.as_ref()
     }
 
     /// Whether the other side has this cluster's id and bootstrap entry. Earlier versions tell only the id.
@@ -65,7 +69,9 @@ impl<O: Outside> Server<O> {
     pub(super) fn check_claim(&mut self, id: ConnectionId, party: &Party) -> Result<(), Rejection> {
         self.check_history(id, party)?;
         if let Some(member) = self.fellow_member(id, party) {
-            self.check_incumbent(member, party.start)?;
+            // A clone's evidence must not count, so this check comes first.
+            self.check_incumbent(id, member, party.start)?;
+            self.check_evidence(id, (member, party), None)?;
             if self.identity_on(id).is_some_and(|tags| tags.is_regressed) {
                 let text = describe_loss(member.id, "it lacks what it has acknowledged");
                 return Err(reject(HelloRefusal::REGRESSED, text));
@@ -82,7 +88,22 @@ impl<O: Outside> Server<O> {
         Ok(())
     }
 
-    fn check_incumbent(&mut self, member: Member, start: StartNumber) -> Result<(), Rejection> {
+    pub(super) fn check_incumbent(
+        &mut self,
+        id: ConnectionId,
+        member: Member,
+        start: StartNumber,
+    ) -> Result<(), Rejection> {
+        // A clone that has reached this node first must not keep it from a leader that the others follow.
+        if let Phase::Serving(serving) = &self.phase
+            && serving.protection.is_expendable(member)
+            && self.state_in_handshake(id).is_some_and(|state| state.serves)
+        {
+            self.disconnect(
+                member,
+                "the node is in doubt, and another process serves in its place",
+            );
+        }
         let node = member.id;
         let (code, text) = match self.probe(start, |other| other == member) {
             Incumbent::Absent => return Ok(()),
@@ -225,7 +246,9 @@ impl<O: Outside> Server<O> {
         }
         let lost =
             lost_state(&self.handshake.testimony(party.member?), party.term, party.last.index);
-        let is_regressed = self.identity_on(id)?.is_regressed || lost.is_some();
+        // A node of a later release than 0.10 reports its loss itself, and recovers.
+        let tags = self.identity_on(id)?;
+        let is_regressed = tags.is_regressed || tags.state.is_none() && lost.is_some();
         let Phase::Serving(serving) = &mut self.phase else { return None };
         if code == HelloRefusal::REGRESSED && is_regressed {
             serving.driver.note_loss(node, &party.address, Loss::Regressed);

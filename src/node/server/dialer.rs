@@ -67,17 +67,13 @@ impl<O: Outside> Server<O> {
 
     /// Another node reports its leader. If there is no connection to that leader, this node calls
     /// it: it may be missing from this node's configuration and unable to call this node.
-    pub(super) fn heard_of_leader(&mut self, from: Member, leader: Member, address: &str) {
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.eligibility.follows(from.id, leader.id);
-        }
+    pub(super) fn heard_of_leader(&mut self, leader: Member, address: &str) {
         if let Ok(address) = address.parse()
             && leader.id != self.me
             && self.state.links.to(leader).is_none()
         {
             self.calls.set(Callee::Node(leader.id), Source::Follower, &address, self.now);
         }
-        self.stop_if_most_refuse();
     }
 
     pub(super) fn call(&mut self, callee: Callee) {
@@ -119,7 +115,7 @@ impl<O: Outside> Server<O> {
         let Some(node) = callee.node().filter(|_| is_closed) else { return };
         // A name may still lead to where the node was before.
         if self.calls.address(callee).is_some_and(|address| address.host.parse() == Ok(at.ip())) {
-            self.note_verdict(node, None);
+            self.note_answer(node, None);
         }
         if self.calls.was_reached_at(callee, at) {
             self.tell_driver(DriverInput::PortClosed(node));

@@ -64,7 +64,8 @@ impl<O: Outside> Server<O> {
             Purpose::Peer => self.check_node(id, &hello.party)?,
             _ => self.check_history(id, &hello.party)?,
         }
-        let local = self.phase.local_state(self.state.is_stopping());
+        let mut local = self.phase.local_state(self.state.is_stopping());
+        local.is_peer_in_doubt = self.state_in_handshake(id).is_some_and(|state| state.is_in_doubt);
         let relation = self.handshake.check(hello, &local)?;
         self.check_addition_is_committed(id, &hello.party)?;
         let is_client = hello.purpose == Purpose::Client;
@@ -83,7 +84,6 @@ impl<O: Outside> Server<O> {
     /// What both directions check first, once the other node is authenticated.
     fn check_node(&mut self, id: ConnectionId, party: &Party) -> Result<(), Rejection> {
         self.check_machine(id)?;
-        self.take_testimony(id, party);
         self.check_claim(id, party)
     }
 
@@ -92,9 +92,14 @@ impl<O: Outside> Server<O> {
         let mut checked = self.check_hello(id, hello);
         let mut tags = self.tags(hello.purpose, hello.party.member);
         if let (Err(rejection), Purpose::Peer) = (&mut checked, hello.purpose) {
-            tags.identity.seat = self.note_claim(id, &hello.party, rejection.code);
+            let seat = self.note_claim(id, &hello.party, rejection.code);
+            if rejection.code.is_guard() {
+                tags.identity.seat = seat;
+            }
             // The leader decides what becomes of the node, whose raft.ini may lack it or be outdated.
-            let driver = self.driver().filter(|_| rejection.code.is_guard());
+            let driver = self
+                .driver()
+                .filter(|_| rejection.code.is_guard() || rejection.code == HelloRefusal::FORKED);
             tags.leader = driver.and_then(Driver::followed_leader);
             self.consider_empty_node(id, &hello.party, rejection);
         }
@@ -280,11 +285,13 @@ impl<O: Outside> Server<O> {
         if let (Some(by), Phase::Serving(serving)) =
             (self.fellow_member(id, &answer.party), &mut self.phase)
         {
-            serving.eligibility.accepted(by.id);
+            serving.rejections.on_accepted(by.id);
+            serving.protection.stop_awaiting(by.id);
         }
         self.check_node(id, &answer.party)?;
         self.check_addition_is_committed(id, &answer.party)?;
-        let local = self.phase.local_state(self.state.is_stopping());
+        let mut local = self.phase.local_state(self.state.is_stopping());
+        local.is_peer_in_doubt = self.state_in_handshake(id).is_some_and(|state| state.is_in_doubt);
         self.handshake.check_answer(to.node(), answer, &local)
     }
 
@@ -300,13 +307,17 @@ impl<O: Outside> Server<O> {
         let is_related = self.shares_history(id, &answer.party);
         // A member's objection counts also if it has answered at the former address of another.
         let expected = to.node().filter(|_| self.fellow_member(id, &answer.party).is_none());
-        let is_guard = self.handshake.is_guard_refusal(expected, answer);
+        let mut is_guard = self.handshake.is_guard_refusal(expected, answer);
         let tags = self.identity_on(id).filter(|_| is_identified).cloned().unwrap_or_default();
         if let Some(member) = self.fellow_member(id, &answer.party).filter(|_| is_identified) {
-            self.take_testimony(id, &answer.party);
-            self.note_verdict(member.id, Some(code));
+            // The verdict of a clone, or of a node on another branch, doesn't count.
+            let checked = self.check_incumbent(id, member, answer.party.start).and_then(|()| {
+                self.note_answer(member.id, Some(code));
+                self.check_evidence(id, (member, &answer.party), Some(code))
+            });
+            is_guard &= checked.is_ok();
         }
-        if is_guard {
+        if is_guard || code == HelloRefusal::FORKED {
             self.call_named_leader(id);
         }
         if let (HelloRefusal::CONTESTED, Some(connection)) = (code, self.state.connections.get(&id))
@@ -330,7 +341,9 @@ impl<O: Outside> Server<O> {
         let local = self.phase.local_state(self.state.is_stopping());
         let Phase::Serving(serving) = &self.phase else { return Ok(()) };
         let has_leader = serving.driver.raft().status().leader.is_some();
-        if has_leader || !self.handshake.is_superseded_by(by, &local) {
+        // The member is still connected in this epoch, so the sender runs on a copy of its directory.
+        let is_clone = by.member.is_some_and(|member| self.state.links.to(member).is_some());
+        if has_leader || is_clone || !self.handshake.is_superseded_by(by, &local) {
             return Ok(());
         }
         let (epoch, own) = (by.epoch, serving.epoch);
@@ -377,6 +390,7 @@ impl<O: Outside> Server<O> {
         }
         self.tell_driver(connected(member, link));
         self.tell_driver(DriverInput::Priority { node: member.id, priority });
+        self.exchange_states(id, member, party);
         self.campaign_if_founder();
     }
 
@@ -389,7 +403,7 @@ impl<O: Outside> Server<O> {
             Some(Some(next)) => self.tell_driver(connected(member, next)),
             Some(None) => {
                 if let Phase::Serving(serving) = &mut self.phase {
-                    serving.eligibility.is_gone(member.id);
+                    serving.protection.on_disconnect(member);
                     // A leader's next heartbeat would tell what the member has acknowledged, but it may send none.
                     let raft = serving.driver.raft();
                     let (term, _) = raft.term_and_leader();

@@ -9,8 +9,9 @@ use super::Server;
 use super::over_limit::is_about_data;
 use super::phase::Phase;
 use super::trace::next_frame;
+use crate::identity::PeerVerdict;
 use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Body, Member, Message, StartNumber};
+use crate::model::{Body, Index, Member, Message, StartNumber};
 use crate::node::connections::connection::{Connection, ConnectionId, ConnectionStage};
 use crate::node::connections::handshake::Relation;
 use crate::node::connections::transport::Transport;
@@ -223,7 +224,7 @@ impl<O: Outside> Server<O> {
                     match self.take_from_node(id, member, start, relation) {
                         Ok(None) => return Ok(true),
                         Ok(Some(Incoming::Follows { leader, address })) => {
-                            self.heard_of_leader(member, leader, &address);
+                            self.heard_of_leader(leader, &address);
                             continue;
                         }
                         Ok(Some(incoming)) => {
@@ -259,8 +260,9 @@ impl<O: Outside> Server<O> {
         relation: Relation,
     ) -> Result<Option<Incoming>, Closed> {
         let to = self.handshake.me().member;
-        let Some(connection) = self.state.connections.get_mut(&id) else { return Ok(None) };
-        while let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)? {
+        while let Some(connection) = self.state.connections.get_mut(&id)
+            && let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)?
+        {
             let incoming = frame.decode()?;
             let serving = match (&mut self.phase, relation) {
                 (Phase::Serving(serving), Relation::Members) => Some(serving),
@@ -268,19 +270,24 @@ impl<O: Outside> Server<O> {
             };
             match (incoming, serving) {
                 (Incoming::Message { term, body }, Some(serving)) => {
-                    if let Body::Heartbeat { commit, levels, .. } = &body {
-                        let (_, members) = serving.driver.raft().configuration();
-                        self.handshake.learn((term, *commit), levels, members);
-                    }
                     let message = Message { from, to, term, body };
-                    let theirs = connection.reader.identity().lineage.as_ref();
-                    if let Some(first) =
-                        serving.forks.check(serving.driver.raft(), &message, start, theirs)
-                    {
-                        self.give_way_to_fork(from.id, first);
-                        return Ok(None);
+                    let raft = serving.driver.raft();
+                    // A member reports its state first.
+                    let Some(state) = &connection.peer_state else { continue };
+                    let verdict = serving.protection.on_message(raft, &message, start, state);
+                    if verdict != PeerVerdict::Accept {
+                        self.disconnect_unless_accepted(from, verdict);
+                        continue;
+                    }
+                    if let Body::Heartbeat { commit, levels, .. } = &message.body {
+                        self.handshake.learn((term, *commit), levels, raft.configuration().1);
                     }
                     serving.driver.handle(self.now, DriverInput::Message(message));
+                }
+                (Incoming::PointReport { index: Index::ZERO, .. }, Some(_)) => {
+                    if let Some(state) = frame.peer_state() {
+                        self.take_peer_state(id, from, state);
+                    }
                 }
                 (Incoming::PointReport { index, hash }, Some(serving)) => {
                     let report = CheckpointReport { index, hash };

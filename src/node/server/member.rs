@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::Server;
 use super::phase::{Phase, Serving};
 use crate::config::{self, Config, StorageClass, SyncPolicy};
-use crate::identity::eligibility::Eligibility;
-use crate::identity::forks::ForkWatch;
-use crate::model::{Boot, BootstrapEntry, ClusterId, Epoch, Index, Lineage, Term};
+use crate::identity::RollbackProtection;
+use crate::identity::rejections::Rejections;
+use crate::model::{Boot, BootstrapEntry, ClusterId, Epoch, Index, Provenance, Term};
 use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::connections::outbound::Outbound;
 use crate::node::data::directory::{Formed, exit_of};
@@ -42,12 +42,12 @@ impl<O: Outside> Server<O> {
     pub(in crate::node) fn serve(&mut self, formed: Formed, is_founder: bool) -> Result<(), Exit> {
         let Formed { cluster, epoch, log_bytes, segments, .. } = formed;
         let bootstrap = formed.bootstrap.clone();
-        let Formed { restored, lineage, workers, machine, snapshots, permissions, .. } = formed;
+        let Formed { restored, provenance, workers, machine, snapshots, permissions, .. } = formed;
         self.outside
             .start_disk(workers)
             .map_err(|error| Exit::System { what: "to start a thread", error })?;
         let about = self.about(cluster, epoch, restored.boot, (log_bytes, segments));
-        self.begin((restored, lineage), (machine, snapshots), about, bootstrap, is_founder);
+        self.begin((restored, provenance), (machine, snapshots), about, bootstrap, is_founder);
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.set_permission_entries(permissions);
         }
@@ -56,7 +56,7 @@ impl<O: Outside> Server<O> {
 
     pub(super) fn begin(
         &mut self,
-        (restored, lineage): (Restored, Lineage),
+        (restored, provenance): (Restored, Provenance),
         (machine, snapshots): (MachineState, Vec<KeptSnapshot>),
         about: About,
         bootstrap: BootstrapEntry,
@@ -93,14 +93,16 @@ impl<O: Outside> Server<O> {
         if self.outside.treats_as_large() {
             driver.treat_as_large();
         }
+        let me = self.handshake.me();
         let serving = Serving {
             announced_term: driver.raft().last().term,
             adopted_term: Term::ZERO,
             removals_checked: Index::ZERO,
             gives_way_to: None,
             history,
-            eligibility: Eligibility::default(),
-            forks: ForkWatch::new(lineage, self.handshake.me().start, driver.raft()),
+            rejections: Rejections::default(),
+            written_commit: provenance.committed,
+            protection: RollbackProtection::new(me.member, me.start, provenance, driver.raft()),
             exit: None,
             driver,
             cluster,
@@ -217,6 +219,7 @@ impl<O: Outside> Server<O> {
     }
 
     pub(super) fn carry_out(&mut self) -> Result<(), Exit> {
+        self.update_protection();
         let mut slow = Vec::new();
         let mut end = Ok(());
         while let Phase::Serving(serving) = &mut self.phase

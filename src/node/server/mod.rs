@@ -14,7 +14,6 @@ mod bootstrap;
 mod claims;
 mod clocks;
 mod dialer;
-mod eligibility;
 mod flush;
 mod hellos;
 mod inbound;
@@ -27,7 +26,9 @@ mod over_limit;
 mod phase;
 mod priority;
 mod questions;
+mod rejections;
 mod reload;
+mod rollbacks;
 mod shutdown;
 mod sightings;
 mod teardown;
@@ -95,8 +96,10 @@ enum Due {
     Encrypting(ConnectionId),
     /// The member must have shown that it still runs.
     Probe(ConnectionId),
-    /// The lineage of the log is stored.
-    Lineage,
+    /// The commit index is written.
+    CommitWrite,
+    /// The commit index is synced.
+    CommitSync,
     /// The node tries to accept connections again.
     Accepting,
     /// The log says again that the node ignores permissions.
@@ -280,10 +283,13 @@ impl<O: Outside> Server<O> {
         self.now = self.outside.now();
         self.call_configured_nodes();
         match store {
+            Store::Formed(formed) if formed.judgement.is_some() => {
+                Err(Exit::Restart("data is yet to be set aside".to_owned()))
+            }
             Store::Formed(formed) => {
-                let judgement = formed.judgement;
                 self.serve(*formed, false)?;
-                self.await_confirmation(judgement)
+                self.await_objections();
+                Ok(())
             }
             Store::Unformed(blank) => {
                 let member = self.handshake.me().member;
@@ -353,7 +359,7 @@ impl<O: Outside> Server<O> {
         self.carry_out()?;
         self.write_dirty();
         self.resume_paused();
-        self.settle_memos()
+        self.exit_if_due()
     }
 
     /// How long to wait for events. Zero if there is work left.
@@ -427,13 +433,13 @@ impl<O: Outside> Server<O> {
                 Due::Probe(id) => {
                     self.close(id, "the node is silent, and another process has its number")
                 }
-                Due::Lineage => self.store_lineage(),
+                Due::CommitWrite => self.write_commit(),
+                Due::CommitSync => self.sync_commit(),
                 Due::Accepting => self.state.accepts = true,
                 Due::PermissionsIgnored => self.warn_of_ignored_permissions(),
                 Due::Shutdown => return Err(Exit::Clean),
             }
         }
-        self.apply_eligibility();
         self.check_priority();
         while !self.phase.is_changing()
             && let Some(callee) = self.calls.due(self.now)

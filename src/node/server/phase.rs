@@ -1,17 +1,17 @@
 //! The phases of a node: without a cluster, a member, or changing from one bootstrap entry to
 //! another.
 
-use crate::identity::eligibility::Eligibility;
-use crate::identity::forks::ForkWatch;
+use crate::identity::RollbackProtection;
+use crate::identity::rejections::Rejections;
 use crate::model::{
-    BootstrapEntry, ClusterId, Epoch, HardState, History, Index, Member, NodeId, Term, Time,
+    BootstrapEntry, ClusterId, Epoch, HardState, History, Index, LogId, Member, NodeId, Term, Time,
 };
 use crate::node::bootstrap::{Claim, Forming};
 use crate::node::connections::handshake::LocalState;
 use crate::node::data::directory::BlankStore;
 use crate::node::driver::Driver;
 use crate::node::exit::Exit;
-use crate::wire::{IdentityTags, Party};
+use crate::wire::Party;
 
 /// What the node is doing.
 pub(in crate::node) enum Phase {
@@ -37,8 +37,10 @@ pub(in crate::node) struct Serving {
     pub(super) cluster: ClusterId,
     pub(super) epoch: Epoch,
     pub(super) history: History,
-    pub(super) eligibility: Eligibility,
-    pub(super) forks: ForkWatch,
+    pub(super) protection: RollbackProtection,
+    pub(super) rejections: Rejections,
+    /// The committed entry that was last written to disk.
+    pub(super) written_commit: LogId,
     /// How the node exits as soon as its memos are durable.
     pub(super) exit: Option<Exit>,
     /// The term of the last entry, as this node's latest hellos to nodes of other bootstrap entries
@@ -85,7 +87,7 @@ impl Phase {
     }
 
     pub(super) fn is_withdrawn(&self) -> bool {
-        matches!(self, Phase::Serving(serving) if serving.is_withdrawn())
+        matches!(self, Phase::Serving(serving) if serving.exit.is_some())
     }
 
     pub(super) fn history(&self) -> Option<History> {
@@ -97,7 +99,8 @@ impl Phase {
         match self {
             Phase::Forming(node) => node.forming.deadline(),
             Phase::Serving(serving) => {
-                serving.driver.deadline().into_iter().chain(serving.eligibility.deadline()).min()
+                let objections = serving.protection.deadline().filter(|_| serving.exit.is_none());
+                serving.driver.deadline().into_iter().chain(objections).min()
             }
             Phase::Rebootstrap(_) | Phase::Between => None,
         }
@@ -120,6 +123,7 @@ impl Phase {
             settled: Some(raft.committed_configuration()),
             feature_level: serving.driver.required_level(),
             is_stopping,
+            is_peer_in_doubt: false,
         }
     }
 
@@ -137,16 +141,6 @@ impl Phase {
 }
 
 impl Serving {
-    /// Where this node's log has forked from that of a hello's sender.
-    pub(super) fn fork_from(&mut self, tags: &IdentityTags) -> Option<Index> {
-        self.forks.lineage(self.driver.raft()).fork_from(tags.lineage.as_ref()?)
-    }
-
-    /// Whether the node exchanges nothing but hellos with the others.
-    pub(super) const fn is_withdrawn(&self) -> bool {
-        self.eligibility.is_regressed() || self.exit.is_some()
-    }
-
     /// Whether this node gives up its bootstrap entry for another node's.
     pub(super) fn gives_way_to(&self, rival: &Rival) -> bool {
         let raft = self.driver.raft();
@@ -156,6 +150,8 @@ impl Serving {
         // An epoch that was begun by `raft-ctl recover` has no bootstrap entry that could be given
         // up.
         let is_of_now = bootstrap.epoch == self.epoch;
-        is_of_now && raft.is_undecided() && own.gives_way_to(&other)
+        // After a quarantine, the log only looks undecided.
+        let is_whole = self.protection.provenance().doubt.is_none();
+        is_of_now && is_whole && raft.is_undecided() && own.gives_way_to(&other)
     }
 }

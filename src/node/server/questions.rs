@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::fmt::Write;
 
+use bytes::BytesMut;
+
 use super::Server;
 use crate::node::connections::connection::{ConnectionId, ConnectionStage};
 use crate::node::driver::{ClientId, DriverInput};
@@ -22,6 +24,7 @@ impl<O: Outside> Server<O> {
     ) {
         let mut answer = match question {
             NodeQuestion::Sightings => Ok(Sighting::encode_list(&self.sightings()).into()),
+            NodeQuestion::PeerState => Ok(self.encoded_state()),
             _ => self.outside.tell(question),
         };
         match (question, &mut answer) {
@@ -35,6 +38,14 @@ impl<O: Outside> Server<O> {
             _ => {}
         }
         self.tell_driver(DriverInput::Answer { client, request, answer });
+    }
+
+    fn encoded_state(&mut self) -> Vec<u8> {
+        let mut bytes = BytesMut::new();
+        if let Phase::Serving(serving) = &mut self.phase {
+            serving.protection.state(serving.driver.raft()).encode(&mut bytes);
+        }
+        bytes.into()
     }
 
     /// What a benchmark must know to describe its result.

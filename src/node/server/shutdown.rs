@@ -21,7 +21,8 @@ impl<O: Outside> Server<O> {
     /// Begins to shut down in good order.
     pub fn begin_to_leave(&mut self) -> Result<(), Exit> {
         self.state.stopping_since = Some(self.now);
-        self.store_lineage();
+        self.write_commit();
+        self.sync_commit();
         let by = self.now + self.config.cluster.shutdown_timeout;
         let Phase::Serving(serving) = &mut self.phase else { return Err(Exit::Clean) };
         self.journal.info("stopping", "the process got a signal to stop");

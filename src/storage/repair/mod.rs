@@ -10,6 +10,7 @@
 //! from a leader: see [`Anew`].
 
 mod anew;
+mod branch;
 mod holes;
 mod kept;
 mod procedure;
@@ -31,6 +32,7 @@ use super::start::{check_owner, check_reach, cluster_of, lock, make_durable};
 use super::{Access, Corruption, Disk, DiskFile, OpenOptions, SnapshotSink, StorageError};
 
 pub use anew::Anew;
+pub use branch::HeldBranch;
 use holes::{Remains, SegmentPart};
 pub use procedure::{Attempt, HeldLog, Holder};
 use written::Written;

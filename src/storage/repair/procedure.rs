@@ -6,7 +6,7 @@ use crate::model::{Batch, Index, LogId, SnapshotId, Term};
 use crate::storage::start::remove_unfinished_in;
 use crate::storage::{Disk, StorageError};
 
-use super::{Anew, Lack, Lost, Repair, Repaired};
+use super::{Anew, HeldBranch, Lack, Lost, Repair, Repaired};
 
 /// How often in a row a leader is asked for entries that aren't on its disk yet.
 const TRIES: u32 = 1000;
@@ -21,6 +21,11 @@ pub trait Holder {
     /// state of the node at the same moment. With `until`, the node returns entries only if it
     /// holds that one, and none after it.
     fn log(&mut self, behind: &[LogId], until: Option<LogId>) -> Result<HeldLog, String>;
+
+    /// The branch of the node's log. It is empty if the node can't tell.
+    fn branch(&mut self) -> Result<HeldBranch, String> {
+        Ok(HeldBranch::default())
+    }
 
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String>;
 
@@ -109,6 +114,9 @@ impl<D: Disk> Repair<D> {
         holder: &mut H,
     ) -> Result<Result<(), String>, StorageError> {
         let Lack::Entries(mut lost) = self.lack() else { return Ok(Ok(())) };
+        if let Err(why) = self.check_branch(holder) {
+            return Ok(Err(why));
+        }
         while self.map.last() != lost.until {
             let filled = match next_part(holder, &lost) {
                 Ok((before, batch)) => {
@@ -149,7 +157,8 @@ impl<D: Disk> Repair<D> {
         said: &mut Vec<String>,
     ) -> Option<&'a mut H> {
         for holder in holders {
-            match holder.log(&[], None).and_then(|held| self.check_leader(&held)) {
+            let held = self.check_branch(holder).and_then(|_| holder.log(&[], None));
+            match held.and_then(|held| self.check_leader(&held)) {
                 Ok(()) => return Some(holder),
                 Err(why) => said.push(format!("{}: {why}", holder.name())),
             }
@@ -172,6 +181,11 @@ impl<D: Disk> Repair<D> {
             Ok(held) => held,
             Err(why) => return Ok(Err(why)),
         };
+        // Asked after the log, so that it includes the leader's term.
+        match self.check_branch(leader) {
+            Ok(lineage) => self.record_terms(&lineage)?,
+            Err(why) => return Ok(Err(why)),
+        }
         let base = match held.behind {
             Some(base) => base,
             // The leader's log begins after everything that is left here.

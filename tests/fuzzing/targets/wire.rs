@@ -217,7 +217,14 @@ fn check_frame(frame: &Frame, traffic: Traffic, bytes: &[u8]) {
         Ok(incoming) => {
             check_texts(&incoming);
             check_payload(&incoming);
-            let again = encode(&incoming);
+            let again = frame.peer_state().map_or_else(
+                || encode(&incoming),
+                |state| {
+                    let mut out = BytesMut::new();
+                    state.encode_frame(&mut out);
+                    out.freeze()
+                },
+            );
             if kind == Kind::Reply && again.len() < bytes.len() {
                 // The status may have tagged fields of a newer version.
                 assert!(matches!(&incoming, Incoming::Reply(reply) if is_status(&reply.body)));

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{Handshake, KnownStart, LocalState, Rejection, reject};
 use crate::identity::loss::{describe_loss, describe_lower_boot, lost_state};
-use crate::model::{Configuration, Index, Member, PeerMatch, Term};
-use crate::wire::{HelloRefusal, KnownMatch, Party};
+use crate::model::{Boot, Configuration, Index, Member, PeerMatch, StartNumber, Term};
+use crate::wire::{HelloRefusal, KnownMatch, Party, PeerState};
 
 /// The bootstrap entry. It binds no node until an entry after it is committed.
 const BOOTSTRAP: Index = Index(1);
@@ -13,6 +13,9 @@ const BOOTSTRAP: Index = Index(1);
 /// How long after a refusal as `outdated` an older hello of the same start may still arrive: as
 /// long as a connection attempt lasts.
 pub(super) const HELLO_DELAY: Duration = Duration::from_secs(2);
+
+/// The highest boot that is taken from a peer. Hellos and the hard state must stay readable.
+const MAX_BOOT: Boot = Boot(1 << 60);
 
 /// The most nodes, other than members, whose latest start is remembered.
 pub(super) const MAX_NON_MEMBERS: usize = 16;
@@ -38,26 +41,37 @@ impl Handshake {
         let is_told = |one: &Member| matches.iter().any(|peer| peer.member == *one);
         self.matches.retain(|one, _| is_told(one) || configuration.member(*one).is_some());
         self.outdated.retain(|one, _| self.matches.contains_key(one));
-        for PeerMatch { member, matched, boot } in matches.iter().copied() {
-            let known = self.matches.entry(member).or_default();
-            known.boot = known.boot.max(boot);
-            known.floor = known.floor.max(matched.min(commit));
-            if matched == Index::ZERO {
-                // The leader hasn't heard it in this term, so what was known before still holds.
-                continue;
-            }
-            if term > known.term {
-                (known.term, known.matched) = (term, matched);
-            } else if term == known.term {
-                known.matched = known.matched.max(matched);
-            }
+        for report in matches {
+            self.matches.entry(report.member).or_default().record(term, commit, *report);
         }
     }
 
-    /// Forgets what was reported in another cluster, or about another branch of the log.
+    /// Forgets what was reported in another cluster.
     pub(crate) fn forget_matches(&mut self) {
         self.matches.clear();
         self.outdated.clear();
+    }
+
+    /// Forgets what `member` has acknowledged, if its log in this state contradicts that.
+    pub(crate) fn forget_match(&mut self, member: Member, state: &PeerState) {
+        if let Some(known) = self.matches.get_mut(&member)
+            && lost_state(known, state.term, state.last.index).is_some()
+        {
+            *known = KnownMatch { boot: known.boot, ..KnownMatch::default() };
+            self.outdated.remove(&member);
+        }
+    }
+
+    /// Another process has run as this node with the boot `other`. Returns the boot with which peers admit this one.
+    pub(crate) fn raise_boot_above(&mut self, other: Boot) -> Boot {
+        self.me.boot = self.me.boot.max(other.min(MAX_BOOT).next());
+        self.me.boot
+    }
+
+    /// The process of `member` that was admitted with its highest known boot.
+    pub(crate) fn admitted_start(&self, member: Member) -> Option<StartNumber> {
+        let known = self.starts.get(&member)?;
+        (known.boot == self.testimony(member).boot).then_some(known.start)
     }
 
     /// What this node tells `member` about itself, so that it can check its own directory.

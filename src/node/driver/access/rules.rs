@@ -95,7 +95,9 @@ fn authorize_query(
             NodeQuestion::LogLevels { .. } => {
                 authorize_intent(requester, &Intent::SetLogLevels, machine)
             }
-            NodeQuestion::Archive { report: None } | NodeQuestion::Sightings => Ok(()),
+            NodeQuestion::Archive { report: None }
+            | NodeQuestion::Sightings
+            | NodeQuestion::PeerState => Ok(()),
             NodeQuestion::Archive { .. } | NodeQuestion::Archiver(_) => {
                 requester.privileged(Privilege::Backup, "report a backup")
             }

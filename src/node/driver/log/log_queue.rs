@@ -110,8 +110,8 @@ impl LogQueue {
     }
 
     pub(super) fn remember(&mut self, memo: Memo) {
-        // A slow disk gets only the latest lineage.
-        self.memos.retain(|earlier| !matches!(earlier, Memo::Lineage(_)));
+        // A slow disk gets only the latest of each kind.
+        self.memos.retain(|earlier| mem::discriminant(earlier) != mem::discriminant(&memo));
         self.memos.push_back(memo);
     }
 

@@ -17,8 +17,8 @@ pub(super) struct IdentityFindings {
     /// one that has refused it can tell.
     lost_members: BTreeMap<Member, Loss>,
     claimants: Claimants,
-    /// Why this node is suspended, if it is.
-    suspension: Option<String>,
+    /// This node's own doubts and forks.
+    rollback_reasons: Vec<HealthReason>,
     set_aside: Vec<SetAside>,
 }
 
@@ -40,12 +40,8 @@ impl Members {
         self.identity.claimants.note(now, node, claim, place)
     }
 
-    pub(crate) const fn is_suspended(&self) -> bool {
-        self.identity.suspension.is_some()
-    }
-
-    pub(crate) fn note_suspension(&mut self, reason: Option<String>) {
-        self.identity.suspension = reason;
+    pub(crate) fn set_rollback_reasons(&mut self, reasons: Vec<HealthReason>) {
+        self.identity.rollback_reasons = reasons;
     }
 
     pub(crate) fn note_set_aside(&mut self, folders: Vec<SetAside>) {
@@ -74,7 +70,7 @@ impl Members {
     }
 
     /// What to do about the member `node`, which has lost its data.
-    pub(crate) fn remedy_for(&self, core: &Core, node: NodeId) -> String {
+    fn remedy_for(&self, core: &Core, node: NodeId) -> String {
         let lost: Vec<NodeId> = self.missed_members(core).map(|(id, _)| id).collect();
         remedy_for_lost_member(node, &lost, core.raft().configuration().1)
     }
@@ -91,6 +87,7 @@ impl Members {
 
     pub(crate) fn identity_reasons(&self, core: &Core) -> Vec<HealthReason> {
         let mut reasons: Vec<HealthReason> = self.identity.claimants.reasons(core.now()).collect();
+        reasons.extend_from_slice(&self.identity.rollback_reasons);
         let mut tell = |code: &str, node, message| {
             reasons.push(HealthReason { code: code.to_owned(), node: Some(node), message });
         };
@@ -100,16 +97,6 @@ impl Members {
                 Loss::Regressed => "its directory is an older copy, so it has no vote",
             };
             tell("data_lost", node, format!("{what}. {}", self.remedy_for(core, node)));
-        }
-        if let Some(text) = &self.identity.suspension {
-            tell("suspended", core.me().id, text.clone());
-        }
-        if let Some(entry) = core.raft().missing_entry() {
-            let text = format!(
-                "another member has reported entry {entry} as committed, so only a node with that \
-                 entry can be elected. Start that one. If it is gone for good, see `raft-ctl recover`"
-            );
-            tell("entries_missing", core.me().id, text);
         }
         let forked = self.identity.set_aside.iter().find(|one| matches!(one, SetAside::Entries(_)));
         if let Some(folder) = forked {

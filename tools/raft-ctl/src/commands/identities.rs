@@ -63,6 +63,9 @@ impl Nodes {
             if node.is_foreign_to(best_node) {
                 return Some(Exclusion::OtherCluster);
             }
+            if let Some(message) = own_loss(status) {
+                return Some(Exclusion::LostData(message.to_owned()));
+            }
             let what = loss(status, members)?;
             let remedy = remedy_for_lost_member(status.node.id, &lost, members);
             Some(Exclusion::LostData(format!("{what}, so it has no vote. {remedy}")))
@@ -95,13 +98,17 @@ impl Nodes {
     }
 }
 
+/// What a node on an older copy of its directory says about that, with its advice.
+fn own_loss(status: &StatusReply) -> Option<&str> {
+    let mut reasons = status.reasons.iter().filter(|_| status.cluster.is_some());
+    let own =
+        reasons.find(|reason| reason.code == DATA_LOST && reason.node == Some(status.node.id));
+    own.map(|reason| reason.message.as_str())
+}
+
 /// What a node lacks to be the member with its number.
 fn loss(status: &StatusReply, members: &Configuration) -> Option<&'static str> {
     let id = status.node.id;
-    let mut reasons = status.reasons.iter().filter(|_| status.cluster.is_some());
-    if reasons.any(|reason| reason.code == DATA_LOST && reason.node == Some(id)) {
-        return Some("its directory is an older copy");
-    }
     // A node that keeps its log in memory is a new one after each start. The leader knows that and replaces it.
     let keeps_data = status.storage != StorageKind::Memory;
     let is_listed = members.members().iter().any(|member| member.id == id);

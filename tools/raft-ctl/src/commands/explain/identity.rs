@@ -56,9 +56,11 @@ impl<'a> Timeline<'a> {
     /// Whether the node's own events show that it ran as a member at this time.
     fn ran_with_data(&self, node: u16, at: i64) -> bool {
         let earlier = self.events_of(node).iter().rev().skip_while(|event| event.at > at);
-        let mut of_process = earlier.take_while(|event| !event.is("node_started"));
+        let of_process = earlier.take_while(|event| !event.is("node_started"));
         of_process.clone().any(|event| event.term() > 0)
-            && !of_process.any(|event| event.is("regressed"))
+            && !of_process
+                .take_while(|event| !event.is("vote_restored"))
+                .any(|event| event.is("regressed"))
             && self.end_of_process(node, Span::instant(at)).is_none()
     }
 
@@ -132,7 +134,7 @@ impl<'a> Timeline<'a> {
         if tells_loss_of(node, refusal) {
             return Some(format!(
                 "Node {node} has an older copy of its directory, and no vote. `raft-ctl health` says \
-                 how to replace it."
+                 what it needs."
             ));
         }
         let remedy = if refusal.contains(APPLIES) {

@@ -90,7 +90,7 @@ pub(super) fn make(survivors: &[Survivor], keep: &[u16]) -> Result<Plan, CliErro
         .hint("keep it too, or leave its directory out if you accept that loss"));
     }
     let members = base.configuration();
-    check_needed(&members, survivors)?;
+    check_needed(base, survivors)?;
     check_followers(base, &kept)?;
     let term = survivors.iter().map(|one| one.term.max(one.last.term)).max().unwrap_or(0) + 1;
     let seats = kept_members(&members, &kept)?;
@@ -110,7 +110,9 @@ pub(super) fn make(survivors: &[Survivor], keep: &[u16]) -> Result<Plan, CliErro
         last: base.last,
         last_time_nanoseconds: base.last_time_nanoseconds,
         committed: snapshots.map(|last| last.index).max().unwrap_or(0),
-        may_lose: survivors.iter().any(|one| may_have_decided(&one.configuration(), is_gone)),
+        may_lose: survivors.iter().any(|one| {
+            !one.would_vote_for(base) || may_have_decided(&one.configuration(), is_gone)
+        }),
         seats,
         survivors: kept.iter().map(|one| one.kept(base)).collect(),
         given_up: base.seats.iter().filter(|info| !is_kept(info)).cloned().collect(),
@@ -183,16 +185,22 @@ fn chosen<'a>(survivors: &'a [Survivor], keep: &[u16]) -> Result<Vec<&'a Survivo
 }
 
 /// Checks that the majority is lost: otherwise nothing has to be given up.
-fn check_needed(configuration: &Configuration, survivors: &[Survivor]) -> Result<(), CliError> {
+fn check_needed(base: &Survivor, survivors: &[Survivor]) -> Result<(), CliError> {
     let is_there = |member: Member| survivors.iter().any(|one| one.member() == member);
-    if !decides(configuration, is_there) {
-        return Ok(());
-    }
+    let would_vote =
+        |member| survivors.iter().any(|one| one.member() == member && one.would_vote_for(base));
+    let configuration = base.configuration();
     let voters = configuration.members().iter().filter(|info| info.standing.votes());
     let there = voters.clone().filter(|info| info.identity().is_some_and(is_there)).count();
+    // Nodes in doubt vote again when all voters answer each other.
+    let are_all_there = there == voters.clone().count() && survivors.len() > 1;
+    if !are_all_there && !decides(&configuration, would_vote) {
+        return Ok(());
+    }
     let text = format!("{there} of {} voters survive, which is a majority", voters.count());
     Err(CliError::new(Code::NotLost, text)
-        .hint("start them: the cluster continues without any loss; nothing was changed"))
+        .hint("start them: the cluster continues without any loss; nothing was changed. If `raft-ctl health` \
+         then reports `forked`, give only the directories of one side"))
 }
 
 /// Checks that the nodes without the first entry of the epoch can't elect one of themselves. The nodes

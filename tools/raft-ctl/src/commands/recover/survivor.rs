@@ -65,6 +65,12 @@ pub(super) struct Survivor {
     pub(super) torn_bytes: u64,
     pub(super) configuration_index: u64,
     pub(super) seats: Vec<MemberRecord>,
+    /// Whether it has no vote until the other voters answer. Earlier releases reject a file with this key or the next.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) in_doubt: bool,
+    /// An entry that it lacks, and without which a candidate doesn't get its vote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) election_floor: Option<Place>,
 }
 
 impl From<LogId> for Place {
@@ -196,6 +202,10 @@ impl Survivor {
             torn_bytes: survey.torn.as_ref().map_or(0, |torn| torn.bytes),
             configuration_index: since.0,
             seats: configuration.members().iter().map(MemberRecord::from).collect(),
+            in_doubt: survey.provenance.doubt.is_some(),
+            election_floor: Some(survey.provenance.election_floor)
+                .filter(|floor| *floor > survey.last)
+                .map(Place::from),
         })
     }
 
@@ -222,6 +232,11 @@ impl Survivor {
     /// The members, as this node knows them.
     pub(super) fn configuration(&self) -> Configuration {
         configuration(&self.seats).expect("it was checked when it was read")
+    }
+
+    /// Whether it would vote for the log of `base` while a voter is missing.
+    pub(super) fn would_vote_for(&self, base: &Survivor) -> bool {
+        !self.in_doubt && self.election_floor <= Some(base.last)
     }
 
     /// The last entry of the newest snapshot.

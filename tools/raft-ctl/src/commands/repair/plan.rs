@@ -120,7 +120,7 @@ fn ask(plan: &Plan, repair: &Repair<RealDisk>, context: &Context) -> (bool, Vec<
     };
     for other in &mut others {
         let name = other.name();
-        said.push(match other.log(behind, until) {
+        said.push(match repair.check_branch(other).and_then(|_| other.log(behind, until)) {
             Ok(held) if until.is_some() && held.behind.is_some() => {
                 possible = true;
                 format!("{name}: holds the lost entries")

@@ -29,7 +29,8 @@ const HARMLESS: &[(&str, &str)] = &[
          memory_full memory_has_room permissions_ignored reloaded repair_waits serving \
          settings_changed stopping tls_mode volume_full volume_has_room votes_missing \
          waiting_to_form waiting_to_join auto_joined events_not_stored http_off machine_inconsistent \
-         regressed suspended second_claimant other_cluster directory_set_aside entries_set_aside",
+         regressed suspended vote_restored \
+         second_claimant other_cluster directory_set_aside entries_set_aside",
     ),
     (
         "reason",

@@ -1,0 +1,79 @@
+//! What `health` says about a doubt or a fork.
+
+use super::protection::RollbackProtection;
+use crate::model::Doubt;
+use crate::raft::Raft;
+use crate::wire::HealthReason;
+
+const IF_GONE: &str = "If that is impossible, see `raft-ctl recover`";
+
+impl RollbackProtection {
+    pub(crate) fn health_reasons(&self, raft: &Raft) -> Vec<HealthReason> {
+        let reasons = [self.doubt_reason(raft), self.floor_reason(raft), self.fork_reason(raft)];
+        let node = Some(self.me.id);
+        let reasons = reasons.into_iter().flatten();
+        reasons
+            .map(|(code, message)| HealthReason { code: code.to_owned(), node, message })
+            .collect()
+    }
+
+    fn doubt_reason(&self, raft: &Raft) -> Option<(&str, String)> {
+        let (code, cause) = match self.provenance.doubt? {
+            Doubt::Regressed => ("data_lost", "its directory is an older copy"),
+            Doubt::Suspended => ("suspended", "its directory may lack what it has acknowledged"),
+        };
+        if !self.awaits_reports() {
+            return Some((code, format!("{cause}. It is catching up")));
+        }
+        let advice = self.advise_start(raft);
+        Some((
+            code,
+            format!("{cause}, so it has no vote until the other voters have answered. {advice}"),
+        ))
+    }
+
+    fn floor_reason(&self, raft: &Raft) -> Option<(&str, String)> {
+        let floor = self.provenance.election_floor;
+        (floor > raft.last() && raft.term_and_leader().1.is_none()).then(|| {
+            let advice = self.advise_start(raft);
+            let cause = format!("another member has reported entry {floor}");
+            (
+                "entries_missing",
+                format!("{cause}, so only a node with that entry can be elected. {advice}"),
+            )
+        })
+    }
+
+    fn advise_start(&self, raft: &Raft) -> String {
+        let unheard =
+            Vec::from_iter(self.unheard_voters(raft).iter().map(|id| format!("node {id}")));
+        if unheard.is_empty() {
+            return format!("Keep all members running. {IF_GONE}");
+        }
+        format!("Start {}, with this release or a later one. {IF_GONE}", unheard.join(" and "))
+    }
+
+    fn fork_reason(&self, raft: &Raft) -> Option<(&str, String)> {
+        let (peer, fork) = self.forks.iter().max_by_key(|(_, fork)| fork.serves)?;
+        let advice = match (self.serves(raft), fork.serves) {
+            (true, true) => {
+                "Both sides serve, so neither yields. Stop the nodes of the side that you give up, and \
+                 keep their directories"
+            }
+            (false, false) => {
+                "Neither side has a leader. Start all voters, with this release or a later one. If that \
+                 is impossible, run `raft-ctl recover` with the directories of one side"
+            }
+            _ => {
+                "The side without a majority sets its log aside once it reaches the other's leader"
+            }
+        };
+        Some((
+            "forked",
+            format!(
+                "its log differs from that of node {peer}, from entry {} on. {advice}",
+                fork.first
+            ),
+        ))
+    }
+}
