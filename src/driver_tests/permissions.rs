@@ -222,7 +222,7 @@ fn name(request: &RequestBody) -> &'static str {
                 NodeQuestion::Archive { report: None } => "health",
                 NodeQuestion::Archive { .. } | NodeQuestion::Archiver(_) => "backup follow",
                 NodeQuestion::Clients => "top",
-                NodeQuestion::Sightings => "status",
+                NodeQuestion::Sightings | NodeQuestion::PeerState => "status",
                 NodeQuestion::Roster(_) => "its announcement",
             }
         }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::protection::{PeerVerdict, RollbackProtection};
-use crate::model::{Configuration, Doubt, LogId, MemberInfo, NodeId, Time};
+use crate::model::{Configuration, Doubt, Index, LogId, MemberInfo, NodeId, Time};
 use crate::raft::{Input, Raft, is_quorum};
 
 /// How long a silent member delays a node's start. A running member calls at least this often.
@@ -31,7 +31,6 @@ impl RollbackProtection {
 
     pub(super) fn begin_doubt(
         &mut self,
-        now: Time,
         raft: &mut Raft,
         doubt: Doubt,
         why: String,
@@ -41,9 +40,10 @@ impl RollbackProtection {
         }
         self.provenance.doubt = Some(doubt);
         (self.must_store, self.is_fenced) = (true, false);
+        self.remember_quorum(raft);
         // These reports may be older than the lost promises.
         self.peers.clear();
-        raft.handle(now, Input::Abstain(true));
+        raft.handle(self.now, Input::Abstain(true));
         PeerVerdict::Doubt(doubt, why)
     }
 
@@ -60,8 +60,8 @@ impl RollbackProtection {
     }
 
     /// Returns whether the doubt has ended.
-    pub(super) fn update_doubt(&mut self, now: Time, raft: &mut Raft) -> bool {
-        self.awaited.retain(|_, until| now < *until);
+    pub(super) fn update_doubt(&mut self, raft: &mut Raft) -> bool {
+        self.awaited.retain(|_, until| self.now < *until);
         let is_waiting = self.awaits_reports() || !self.awaited.is_empty();
         if is_waiting && (self.has_heard_all_voters(raft) || self.has_heard_serving_quorum()) {
             self.awaited.clear();
@@ -76,12 +76,13 @@ impl RollbackProtection {
         self.lower_floor(raft);
         let abstains = self.awaits_reports() || !self.awaited.is_empty();
         if abstains != raft.abstains() {
-            raft.handle(now, Input::Abstain(abstains));
+            raft.handle(self.now, Input::Abstain(abstains));
         }
         let has_caught_up = self.provenance.election_floor == LogId::ORIGIN;
         let has_recovered = self.is_fenced && has_caught_up && raft.is_vote_durable();
         if has_recovered {
             (self.provenance.doubt, self.is_fenced, self.must_store) = (None, false, true);
+            self.provenance.fork_index = Index::ZERO;
         }
         has_recovered
     }
@@ -119,12 +120,14 @@ impl RollbackProtection {
         let members = self.best_log(raft).1.members().iter();
         let voters = members.filter(|info| info.standing.votes()).filter_map(MemberInfo::identity);
         let unheard = voters.filter(|voter| *voter != self.me && !self.peers.contains_key(voter));
-        unheard.map(|voter| voter.id).filter(|id| !self.forks.contains_key(id)).collect()
+        unheard.filter(|voter| !self.forks.contains_key(voter)).map(|voter| voter.id).collect()
     }
 
     fn has_heard_all_voters(&self, raft: &Raft) -> bool {
         // The image may be from a time when this node was the only voter.
-        !self.peers.is_empty() && self.unheard_voters(raft).is_empty()
+        !self.peers.is_empty()
+            && self.best_log(raft).0.index >= self.provenance.fork_index
+            && self.unheard_voters(raft).is_empty()
     }
 
     /// Whether a quorum without this node serves in one term. It must include the leader, since only the leader is

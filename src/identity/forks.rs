@@ -1,7 +1,7 @@
 //! Keeps the log's [`Lineage`] up to date, and keeps the messages of other branches away from the core.
 
-use super::protection::{ForkedPeer, PeerVerdict, RollbackProtection};
-use crate::model::{Body, Lineage, LogId, MAX_MEMBERS, Message, NodeId, StartNumber};
+use super::protection::{ForkedPeer, PeerVerdict, RECONNECT_WINDOW, RollbackProtection};
+use crate::model::{Body, Index, Lineage, LogId, MAX_MEMBERS, Member, Message, StartNumber};
 use crate::raft::Raft;
 use crate::wire::PeerState;
 
@@ -23,14 +23,18 @@ impl RollbackProtection {
                     || message.term == term && leader.is_none_or(|it| it == message.from));
         let is_new_leader = would_follow && (self.leader != sender || !self.is_leader_checked);
         let is_vote_request = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
-        if !is_new_leader && !is_vote_request && message.term <= term {
+        // A leader of an earlier release has reported nothing since its hello. The core protects what it has committed.
+        let is_unreported = would_follow
+            && state.is_of_earlier_release
+            && (is_new_leader || !raft.has_committed_in_term());
+        if !is_new_leader && !is_unreported && !is_vote_request && message.term <= term {
             return PeerVerdict::Accept;
         }
         // This node may have committed more since the peer's state arrived.
         let own = self.lineage(raft);
-        // A leader of an earlier release has reported nothing since its hello.
-        let by_leader = own.fork_from_leader(message.term, start).filter(|_| would_follow);
-        if let Some(first) = own.fork_from(&state.lineage).or(by_leader) {
+        let by_message = is_unreported.then(|| fork_from_message(&own, message, start)).flatten();
+        if let Some(first) = own.fork_from(&state.lineage).or(by_message) {
+            self.record_fork(message.from, state, first);
             return PeerVerdict::Fork(first);
         }
         if is_new_leader {
@@ -61,7 +65,9 @@ impl RollbackProtection {
     pub(super) fn follow_log(&mut self, raft: &Raft) {
         self.record_terms(raft);
         let commit = raft.commit().min(raft.durable());
+        // Until the term is durable, a deposed leader could replace the entry after a crash.
         if commit > self.provenance.committed.index
+            && raft.written().0 == raft.hard_state().term
             && let Some(id) = raft.id(commit)
         {
             self.provenance.committed = id;
@@ -84,10 +90,23 @@ impl RollbackProtection {
         self.is_leader_checked = false;
     }
 
-    pub(super) fn note_fork(&mut self, peer: NodeId, fork: ForkedPeer) {
-        self.forks.insert(peer, fork);
+    pub(super) fn record_fork(&mut self, peer: Member, state: &PeerState, first: Index) {
+        let serves = Some(state.serves).filter(|_| !state.is_of_earlier_release);
+        self.forks.insert(peer, ForkedPeer { first, serves, until: self.now + RECONNECT_WINDOW });
         if self.forks.len() > MAX_MEMBERS as usize {
             self.forks.pop_last();
         }
     }
+}
+
+/// Where the message of the leader `start` contradicts the log with this lineage.
+fn fork_from_message(own: &Lineage, message: &Message, start: StartNumber) -> Option<Index> {
+    own.fork_from_leader(message.term, start).or_else(|| match &message.body {
+        Body::Append(append) => {
+            let ids = append.batch.iter().flat_map(|batch| batch.marks()).map(|mark| mark.id);
+            [append.prev].into_iter().chain(ids).find_map(|id| own.fork_from_entry(id))
+        }
+        Body::Piece(chunk) => own.fork_from_entry(chunk.snapshot.last),
+        _ => None,
+    })
 }

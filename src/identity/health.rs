@@ -56,11 +56,14 @@ impl RollbackProtection {
     fn fork_reason(&self, raft: &Raft) -> Option<(&str, String)> {
         let (peer, fork) = self.forks.iter().max_by_key(|(_, fork)| fork.serves)?;
         let advice = match (self.serves(raft), fork.serves) {
-            (true, true) => {
+            (_, None) => {
+                "That node runs an earlier release. Upgrade all nodes; the side without a majority then yields"
+            }
+            (true, Some(true)) => {
                 "Both sides serve, so neither yields. Stop the nodes of the side that you give up, and \
                  keep their directories"
             }
-            (false, false) => {
+            (false, Some(false)) => {
                 "Neither side has a leader. Start all voters, with this release or a later one. If that \
                  is impossible, run `raft-ctl recover` with the directories of one side"
             }
@@ -71,8 +74,8 @@ impl RollbackProtection {
         Some((
             "forked",
             format!(
-                "its log differs from that of node {peer}, from entry {} on. {advice}",
-                fork.first
+                "its log differs from that of node {}, from entry {} on. {advice}",
+                peer.id, fork.first
             ),
         ))
     }

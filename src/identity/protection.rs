@@ -9,8 +9,8 @@ use crate::model::{Doubt, Index, Member, NodeId, Provenance, StartNumber, Term, 
 use crate::raft::{Input, Raft, is_quorum};
 use crate::wire::{KnownMatch, PeerState};
 
-/// How long a rejected handshake is remembered. A running peer repeats it at least every 2 s.
-pub(super) const REJECTION_LASTS: Duration = Duration::from_secs(5);
+/// How long a rejected handshake or a lost connection is remembered. A running peer calls at least every 2 s.
+pub(super) const RECONNECT_WINDOW: Duration = Duration::from_secs(5);
 
 /// Decides which peers a core may exchange messages with, and whether it counts towards quorums.
 ///
@@ -20,6 +20,8 @@ pub(super) const REJECTION_LASTS: Duration = Duration::from_secs(5);
 pub struct RollbackProtection {
     pub(super) me: Member,
     pub(super) start: StartNumber,
+    /// The time of the latest handshake or update.
+    pub(super) now: Time,
     pub(super) provenance: Provenance,
     /// Whether the provenance has a change that must be durable before the next write.
     pub(super) must_store: bool,
@@ -31,8 +33,10 @@ pub struct RollbackProtection {
     pub(super) is_leader_checked: bool,
     /// The connected peers.
     pub(super) peers: BTreeMap<Member, PeerState>,
+    /// Until when a quorum that has lost a connection may just be reconnecting.
+    quorum_until: Time,
     /// The peers on other branches.
-    pub(super) forks: BTreeMap<NodeId, ForkedPeer>,
+    pub(super) forks: BTreeMap<Member, ForkedPeer>,
     /// The members that haven't answered since the start, and until when the node waits for them.
     pub(super) awaited: BTreeMap<NodeId, Time>,
     /// Whether enough peers have reported their state since the doubt began.
@@ -44,7 +48,8 @@ pub struct RollbackProtection {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ForkedPeer {
     pub(super) first: Index,
-    pub(super) serves: bool,
+    /// `None` if it runs an earlier release, which doesn't tell.
+    pub(super) serves: Option<bool>,
     pub(super) until: Time,
 }
 
@@ -97,12 +102,14 @@ impl RollbackProtection {
         let mut protection = RollbackProtection {
             me,
             start,
+            now: Time::ZERO,
             provenance,
             must_store: false,
             recorded_term: None,
             leader: None,
             is_leader_checked: false,
             peers: BTreeMap::new(),
+            quorum_until: Time::ZERO,
             forks: BTreeMap::new(),
             awaited: BTreeMap::new(),
             is_fenced: false,
@@ -126,6 +133,7 @@ impl RollbackProtection {
             leads: raft.leads().is_some(),
             serves: self.serves(raft),
             is_in_doubt: self.provenance.doubt.is_some(),
+            is_of_earlier_release: false,
             lineage: self.lineage(raft),
             configuration: Some(raft.configuration().1.clone()),
         }
@@ -139,12 +147,10 @@ impl RollbackProtection {
         (from, state): (Member, &PeerState),
         evidence: Evidence,
     ) -> PeerVerdict {
+        self.now = now;
         raft.handle(now, Input::Clock);
         if let Some(first) = self.lineage(raft).fork_from(&state.lineage) {
-            self.note_fork(
-                from.id,
-                ForkedPeer { first, serves: state.serves, until: now + REJECTION_LASTS },
-            );
+            self.record_fork(from, state, first);
             let is_outvoted =
                 self.awaited.is_empty() && !self.serves(raft) && !self.reaches_quorum(raft);
             if is_outvoted && evidence.has_quorum_without_me {
@@ -152,10 +158,14 @@ impl RollbackProtection {
             }
             return PeerVerdict::Fork(first);
         }
-        self.forks.remove(&from.id);
+        // The hello of an earlier release may not show its fork.
+        if !state.is_of_earlier_release {
+            self.forks.remove(&from);
+        }
         // The present log counts, so a delayed hello never accuses a node that has lost nothing.
-        let lost = lost_state(&evidence.progress, raft.hard_state().term, raft.last().index);
-        if !self.believes(raft, from.id) {
+        let lost = lost_state(&evidence.progress, raft.hard_state().term, raft.last().index)
+            .filter(|_| self.provenance.doubt.is_none());
+        if !self.trusts_peer(raft, from.id) {
             if lost.is_none() {
                 return PeerVerdict::Accept;
             }
@@ -164,14 +174,14 @@ impl RollbackProtection {
             return PeerVerdict::Dispute;
         }
         self.raise_floor(raft, state.lineage.committed());
-        if let Some(lost) = lost.filter(|_| self.provenance.doubt.is_none()) {
+        if let Some(lost) = lost {
             let lost = format!("node {} knows that {lost}", from.id);
-            return self.begin_doubt(now, raft, Doubt::Regressed, describe_loss(self.me.id, &lost));
+            return self.begin_doubt(raft, Doubt::Regressed, describe_loss(self.me.id, &lost));
         }
         if evidence.knows_other_process {
             let why =
                 format!("node {} knows of another process with this node's identity", from.id);
-            return self.begin_doubt(now, raft, Doubt::Suspended, why);
+            return self.begin_doubt(raft, Doubt::Suspended, why);
         }
         PeerVerdict::Accept
     }
@@ -190,15 +200,17 @@ impl RollbackProtection {
     }
 
     /// The last connection to `peer` has ended.
-    pub fn on_disconnect(&mut self, peer: Member) {
+    pub fn on_disconnect(&mut self, raft: &Raft, peer: Member) {
+        self.remember_quorum(raft);
         self.peers.remove(&peer);
     }
 
     /// Applies what the inputs since the last call have changed.
     pub fn update(&mut self, now: Time, raft: &mut Raft) -> ProtectionUpdate {
+        self.now = now;
         self.follow_log(raft);
         self.forks.retain(|_, fork| now < fork.until);
-        let has_recovered = self.update_doubt(now, raft);
+        let has_recovered = self.update_doubt(raft);
         let flags = [raft.leads().is_some(), self.serves(raft), self.provenance.doubt.is_some()];
         let current = (raft.last().term, raft.configuration().0, flags);
         ProtectionUpdate {
@@ -216,25 +228,42 @@ impl RollbackProtection {
         has_recovered || state.serves && state.lineage.committed() >= raft.last()
     }
 
-    /// A serving node believes only its leader, so no other process can stop a cluster that has one.
-    pub(crate) fn believes(&self, raft: &Raft, peer: NodeId) -> bool {
-        !self.serves(raft) || raft.term_and_leader().1.is_some_and(|leader| leader.id == peer)
+    /// A node that serves, or catches up after its fence, trusts only its leader. So no other process can stop it.
+    pub(crate) fn trusts_peer(&self, raft: &Raft, peer: NodeId) -> bool {
+        let leader = raft.term_and_leader().1.filter(|_| self.serves(raft) || self.is_fenced);
+        leader.is_none_or(|leader| leader.id == peer)
     }
 
     pub(super) fn serves(&self, raft: &Raft) -> bool {
         self.provenance.doubt.is_none() && raft.is_serving()
     }
 
-    /// Whether this node and its connected peers are a quorum.
+    /// Whether this node and its connected peers are a quorum, or were moments ago.
     pub(crate) fn reaches_quorum(&self, raft: &Raft) -> bool {
+        self.now < self.quorum_until || self.is_quorum_connected(raft)
+    }
+
+    /// Call it before a connection ends.
+    pub(super) fn remember_quorum(&mut self, raft: &Raft) {
+        if self.is_quorum_connected(raft) {
+            self.quorum_until = self.now + RECONNECT_WINDOW;
+        }
+    }
+
+    fn is_quorum_connected(&self, raft: &Raft) -> bool {
         is_quorum(raft.configuration().1, |voter| {
             voter == self.me || self.peers.contains_key(&voter)
         })
     }
 
-    /// Whether the connected process of `member` is in doubt, while another peer serves without it.
-    pub(crate) fn is_expendable(&self, member: Member) -> bool {
-        self.is_peer_in_doubt(member) && self.peers.values().any(|peer| peer.serves)
+    /// Whether the connected process of `member` is in doubt, while `newcomer` serves together with another peer.
+    pub(crate) fn can_evict(&self, member: Member, newcomer: &PeerState) -> bool {
+        let is_on_its_side = |peer: &PeerState| {
+            peer.serves
+                && peer.term == newcomer.term
+                && peer.lineage.fork_from(&newcomer.lineage).is_none()
+        };
+        self.is_peer_in_doubt(member) && newcomer.serves && self.peers.values().any(is_on_its_side)
     }
 
     fn is_peer_in_doubt(&self, peer: Member) -> bool {

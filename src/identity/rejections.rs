@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::protection::REJECTION_LASTS;
+use super::protection::RECONNECT_WINDOW;
 use crate::model::{NodeId, Time};
 use crate::wire::Seat;
 
@@ -41,7 +41,7 @@ impl Rejections {
 
     pub(crate) fn on_rejected(&mut self, now: Time, context: RejectionContext<'_>) -> Consequence {
         let RejectionContext { by, seat, is_decisive, auto_join, voters } = context;
-        self.by_peer.insert(by, (seat == Some(Seat::Taken)).then_some(now + REJECTION_LASTS));
+        self.by_peer.insert(by, (seat == Some(Seat::Taken)).then_some(now + RECONNECT_WINDOW));
         let is_taken = self.by_peer.values().any(|until| Some(now) < *until);
         let rejecting = voters.iter().filter(|voter| self.by_peer.contains_key(voter)).count();
         match seat.filter(|_| !is_taken) {

@@ -78,8 +78,16 @@ impl Lineage {
         (span.leader? != leader).then_some(span.first)
     }
 
+    /// Where this log has forked from that of a current leader, if the leader's entry `id` contradicts a committed one.
+    pub(crate) fn fork_from_entry(&self, id: LogId) -> Option<Index> {
+        // If the term of the commit is unknown, this may be a leader that was deposed before it.
+        self.committed_in?;
+        self.committed_spans().find_map(|own| own.conflict(TermSpan::of(id)))
+    }
+
     /// The first index at which the logs differ, if Raft can't have produced both. They may be from different times.
-    pub(crate) fn fork_from(&self, other: &Lineage) -> Option<Index> {
+    #[must_use]
+    pub fn fork_from(&self, other: &Lineage) -> Option<Index> {
         let spans = other.spans.iter();
         let by_leader =
             spans.filter_map(|span| self.fork_from_leader(span.term, span.leader?)).min();
@@ -136,6 +144,22 @@ impl Lineage {
             });
         }
         Ok(Lineage { committed: LogId::new(term, index), committed_in: None, spans })
+    }
+
+    /// The encoding, followed by the term of the commit.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        self.encode_commit_term(&mut bytes);
+        bytes
+    }
+
+    /// Reads what [`Lineage::to_bytes`] wrote, and ignores what follows.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Lineage, Malformed> {
+        let mut reader = ByteReader::new(bytes);
+        let lineage = Lineage::decode(&mut reader)?;
+        Ok(Lineage { committed_in: Lineage::decode_commit_term(&mut reader)?, ..lineage })
     }
 
     /// Release 0.10 doesn't know this field, so it has an encoding of its own.

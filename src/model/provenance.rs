@@ -21,6 +21,8 @@ pub struct Provenance {
     pub election_floor: LogId,
     /// Present from the first evidence of lost state until the node has caught up.
     pub doubt: Option<Doubt>,
+    /// During the doubt after a quarantine, the index of the fork. A shorter log may not know the voters.
+    pub(crate) fork_index: Index,
 }
 
 /// Why a node can't trust its own disk. The variants are named after their events.
@@ -44,8 +46,8 @@ struct TermStart {
 impl Provenance {
     /// The provenance of a node that has just quarantined its log.
     #[must_use]
-    pub fn after_quarantine() -> Provenance {
-        Provenance { doubt: Some(Doubt::Suspended), ..Provenance::default() }
+    pub fn after_quarantine(fork_index: Index) -> Provenance {
+        Provenance { doubt: Some(Doubt::Suspended), fork_index, ..Provenance::default() }
     }
 
     /// The lineage of the log that ends with `last`.
@@ -120,6 +122,7 @@ impl Provenance {
     /// Appends the encoding that docs/file-formats.md describes.
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
         out.put_u64_le(u64::from(self.doubt == Some(Doubt::Suspended)));
+        out.put_u64_le(self.fork_index.0);
         for id in [self.election_floor, self.committed] {
             out.put_u64_le(id.term.0);
             out.put_u64_le(id.index.0);
@@ -141,6 +144,7 @@ impl Provenance {
         is_in_doubt: bool,
     ) -> Result<Provenance, Malformed> {
         let doubt = if reader.u64("doubt")? == 0 { Doubt::Regressed } else { Doubt::Suspended };
+        let fork_index = Index(reader.u64("index of the fork")?);
         let mut id = |field| Ok(LogId::new(Term(reader.u64(field)?), Index(reader.u64(field)?)));
         let (election_floor, committed) = (id("election floor")?, id("committed entry")?);
         let committed_in = Lineage::decode_commit_term(reader)?;
@@ -153,7 +157,7 @@ impl Provenance {
             terms.insert(term, TermStart { first, previous, leader });
         }
         let doubt = is_in_doubt.then_some(doubt);
-        Ok(Provenance { terms, committed, committed_in, election_floor, doubt })
+        Ok(Provenance { terms, committed, committed_in, election_floor, doubt, fork_index })
     }
 }
 
@@ -170,7 +174,7 @@ mod tests {
         fn terms_survive_compaction_and_encoding(steps in vec(0..2_u64, 20), base in 0..=20_usize) {
             let log = log_of(&steps);
             let whole = lineage_of(&log, 0).led_by(log[20].term, StartNumber(7));
-            let mut provenance = Provenance::after_quarantine();
+            let mut provenance = Provenance::after_quarantine(Index(5));
             prop_assert!(provenance.record_terms(&whole));
             let compacted = Lineage::of_log(log[base..].iter().copied(), log[20].index);
             prop_assert!(!provenance.record_terms(&compacted));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::client::{AttemptResult, Client, Failure, Reason};
 use crate::model::{ByteReader, LogId, SnapshotId};
-use crate::storage::{HeldBranch, HeldLog, Holder};
+use crate::storage::{HeldLog, Holder, PeerLineage};
 use crate::wire::{LogPart, LogQuestion, NodeQuestion, PeerState, RefusalCode};
 
 /// The pause before a request is repeated because the other node is still reading its disk.
@@ -42,15 +42,15 @@ impl Holder for RepairSource {
         Ok(HeldLog { term, leads, last, behind, entries })
     }
 
-    fn branch(&mut self) -> Result<HeldBranch, String> {
+    fn branch(&mut self) -> Result<PeerLineage, String> {
         let answer = match self.client.ask_node(&NodeQuestion::PeerState) {
             // Releases up to 0.10 don't know the question.
-            Err(failure) if is_unknown_request(&failure) => return Ok(HeldBranch::default()),
+            Err(failure) if is_unknown_request(&failure) => return Ok(PeerLineage::default()),
             answer => answer.map_err(reason)?,
         };
         let state =
             PeerState::decode(&mut ByteReader::new(&answer)).map_err(|error| error.to_string())?;
-        Ok(HeldBranch { is_serving_leader: state.leads && state.serves, lineage: state.lineage })
+        Ok(PeerLineage { is_serving_leader: state.leads && state.serves, lineage: state.lineage })
     }
 
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String> {

@@ -26,9 +26,7 @@ fn read<D: Disk>(disk: &D, layout: &Layout, owner: Identity) -> Option<Lineage> 
     let (flags, body) = PAGE.open(page.get(..PAGE_BYTES)?).ok()?;
     let mut reader = ByteReader::new(body);
     let found = Identity::take(flags, &mut reader).ok()?;
-    let mut lineage = Lineage::decode(&mut reader).ok()?;
-    lineage.committed_in = Lineage::decode_commit_term(&mut reader).ok()?;
-    (found == owner).then_some(lineage)
+    Lineage::from_bytes(reader.rest()).ok().filter(|_| found == owner)
 }
 
 /// Opens the file for writing. The caller keeps it open: a volume that is mounted later has its own at this path.
@@ -45,7 +43,6 @@ pub(super) fn write(file: &impl DiskFile, owner: Identity, lineage: &Lineage) {
 fn encode(owner: Identity, lineage: &Lineage) -> Vec<u8> {
     let mut body = Vec::new();
     owner.put(&mut body);
-    lineage.encode(&mut body);
-    lineage.encode_commit_term(&mut body);
+    body.extend(lineage.to_bytes());
     PAGE.seal(owner.flags(), &body)
 }

@@ -82,7 +82,7 @@ pub(crate) use presence::Presence;
 pub use real::RealDisk;
 pub use recovered::Recovered;
 pub use repair::{
-    Anew, Attempt, HeldBranch, HeldLog, Holder, Lack, Looked, Lost, Repair, Repaired,
+    Anew, Attempt, HeldLog, Holder, Lack, Looked, Lost, PeerLineage, Repair, Repaired,
 };
 pub use report::{RecoveryReport, TornTail};
 pub use set_aside::{SetAside, SettingAside};

@@ -112,7 +112,7 @@ impl<D: Disk> SettingAside<D> {
         self.retire(&folder)?;
         let bootstrap = self.read_bootstrap(&folder)?;
         self.remove_log()?;
-        self.begin_log(bootstrap)?;
+        self.begin_log(bootstrap, first)?;
         Ok(folder.root)
     }
 
@@ -141,7 +141,7 @@ impl<D: Disk> SettingAside<D> {
     }
 
     /// Begins a new log, and puts the node in doubt. Without the bootstrap entry, a repair fetches the leader's log.
-    fn begin_log(self, bootstrap: Option<BootstrapEntry>) -> Result<(), StorageError> {
+    fn begin_log(self, bootstrap: Option<BootstrapEntry>, fork: Index) -> Result<(), StorageError> {
         let SettingAside { disk, layout, lock, seed, record: found } = self;
         let mut hard_state = HardStateFile::open(&disk, &layout, &found)?;
         let (segment_bytes, sync) = (2 * FIRST_BLOCK, SyncMode::Always);
@@ -159,7 +159,7 @@ impl<D: Disk> SettingAside<D> {
         hard_state.save(|record| {
             record.floor = floor;
             record.judgement = None;
-            record.provenance = Provenance::after_quarantine();
+            record.provenance = Provenance::after_quarantine(fork);
         })
     }
 

@@ -1,6 +1,8 @@
 //! What the directory of one survivor says after a majority was lost for good.
 
-use crate::model::{Configuration, Index, LogId, LogTime, Provenance, SnapshotId, TermRun};
+use crate::model::{
+    Configuration, Index, Lineage, LogId, LogTime, Provenance, SnapshotId, TermRun,
+};
 
 use super::inspect::{Inspection, Meta};
 use super::recover::{LogFound, read_log};
@@ -14,6 +16,7 @@ pub struct Survey {
     pub meta: Meta,
     /// Whether the node can vote, and for which logs.
     pub provenance: Provenance,
+    pub lineage: Lineage,
     /// The id before the first entry of the log.
     pub base: LogId,
     /// The terms of the entries after `base`, in order.
@@ -50,6 +53,8 @@ impl<D: Disk> Inspection<D> {
             Some((_, head)) if log.map.last() == head.last => head.time,
             _ => self.time_of(log.map.last().index)?,
         };
+        let mut provenance = super::lineage::provenance(&self.disk, &self.layout, &record);
+        provenance.retain_log(log.map.last());
         Ok(Survey {
             base: log.map.base(),
             runs: log.map.runs().to_vec(),
@@ -60,7 +65,8 @@ impl<D: Disk> Inspection<D> {
             snapshots: snapshots.into_iter().map(|(id, _)| id).collect(),
             torn: log.torn,
             meta,
-            provenance: record.provenance,
+            lineage: provenance.lineage(log.map.last()),
+            provenance,
         })
     }
 

@@ -22,6 +22,8 @@ pub struct PeerState {
     pub serves: bool,
     /// Whether it may have lost state, and hasn't caught up since.
     pub is_in_doubt: bool,
+    /// Whether this is only what a hello of release 0.10 or earlier shows.
+    pub is_of_earlier_release: bool,
     /// The latest terms of its log.
     pub lineage: Lineage,
     /// Its latest configuration. A handshake has no space for it.
@@ -33,7 +35,13 @@ impl PeerState {
     pub(crate) fn of_earlier_release(party: &Party, lineage: Option<&Lineage>) -> PeerState {
         let mut lineage = lineage.cloned().unwrap_or_default();
         lineage.committed_in = Some(party.term);
-        PeerState { term: party.term, last: party.last, lineage, ..PeerState::default() }
+        PeerState {
+            term: party.term,
+            last: party.last,
+            lineage,
+            is_of_earlier_release: true,
+            ..PeerState::default()
+        }
     }
 
     /// Appends a frame with this state. [`Kind`] is exhaustive and can't grow, so it is a checkpoint report for
@@ -81,6 +89,7 @@ impl PeerState {
             leads: reader.bool("leads")?,
             serves: reader.bool("serves")?,
             is_in_doubt: reader.bool("in doubt")?,
+            is_of_earlier_release: false,
             lineage,
             configuration: (reader.left() > 0)
                 .then(|| Configuration::decode(reader))

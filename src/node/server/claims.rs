@@ -96,8 +96,9 @@ impl<O: Outside> Server<O> {
     ) -> Result<(), Rejection> {
         // A clone that has reached this node first must not keep it from a leader that the others follow.
         if let Phase::Serving(serving) = &self.phase
-            && serving.protection.is_expendable(member)
-            && self.state_in_handshake(id).is_some_and(|state| state.serves)
+            && self
+                .state_in_handshake(id)
+                .is_some_and(|state| serving.protection.can_evict(member, state))
         {
             self.disconnect(
                 member,

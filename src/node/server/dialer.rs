@@ -41,8 +41,9 @@ impl<O: Outside> Server<O> {
             return;
         }
         let me = self.handshake.me();
-        let can_be_found =
-            configuration.member(me.member).is_some_and(|listed| listed.address == me.address);
+        // The configuration of a node in doubt may be far out of date.
+        let can_be_found = serving.protection.provenance().doubt.is_none()
+            && configuration.member(me.member).is_some_and(|listed| listed.address == me.address);
         let mut members = configuration.members().to_vec();
         // A replaced member is listed twice during the change. The address of the new one is used.
         members.sort_by_key(|member| member.standing.goal().is_some());
@@ -115,7 +116,7 @@ impl<O: Outside> Server<O> {
         let Some(node) = callee.node().filter(|_| is_closed) else { return };
         // A name may still lead to where the node was before.
         if self.calls.address(callee).is_some_and(|address| address.host.parse() == Ok(at.ip())) {
-            self.note_answer(node, None);
+            self.on_member_answer(node, None);
         }
         if self.calls.was_reached_at(callee, at) {
             self.tell_driver(DriverInput::PortClosed(node));

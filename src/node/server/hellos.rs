@@ -312,7 +312,7 @@ impl<O: Outside> Server<O> {
         if let Some(member) = self.fellow_member(id, &answer.party).filter(|_| is_identified) {
             // The verdict of a clone, or of a node on another branch, doesn't count.
             let checked = self.check_incumbent(id, member, answer.party.start).and_then(|()| {
-                self.note_answer(member.id, Some(code));
+                self.on_member_answer(member.id, Some(code));
                 self.check_evidence(id, (member, &answer.party), Some(code))
             });
             is_guard &= checked.is_ok();
@@ -403,7 +403,7 @@ impl<O: Outside> Server<O> {
             Some(Some(next)) => self.tell_driver(connected(member, next)),
             Some(None) => {
                 if let Phase::Serving(serving) = &mut self.phase {
-                    serving.protection.on_disconnect(member);
+                    serving.protection.on_disconnect(serving.driver.raft(), member);
                     // A leader's next heartbeat would tell what the member has acknowledged, but it may send none.
                     let raft = serving.driver.raft();
                     let (term, _) = raft.term_and_leader();

@@ -33,7 +33,7 @@ impl<O: Outside> Server<O> {
             // The peer admits this node once it is in doubt.
             _ => !is_taken && tags.testimony.is_some(),
         };
-        if is_temporary || by == self.me || !serving.protection.believes(raft, by) {
+        if is_temporary || by == self.me || !serving.protection.trusts_peer(raft, by) {
             return Ok(());
         }
         let peer_serves = tags.state.as_ref().is_some_and(|state| state.serves);

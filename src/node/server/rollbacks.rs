@@ -6,6 +6,7 @@ use log::Level;
 
 use super::phase::{Phase, Serving};
 use super::{Due, Server};
+use crate::config::SyncPolicy;
 use crate::identity::loss::describe_loss;
 use crate::identity::{Evidence, PeerVerdict};
 use crate::model::{Doubt, Member, NodeId};
@@ -64,11 +65,11 @@ impl<O: Outside> Server<O> {
     }
 
     /// `member` has answered this node's call with this refusal, or its port is closed.
-    pub(super) fn note_answer(&mut self, member: NodeId, refusal: Option<HelloRefusal>) {
+    pub(super) fn on_member_answer(&mut self, member: NodeId, refusal: Option<HelloRefusal>) {
         let Phase::Serving(serving) = &mut self.phase else { return };
         if refusal != Some(HelloRefusal::CONTESTED) {
             serving.protection.stop_awaiting(member);
-        } else if serving.protection.believes(serving.driver.raft(), member) {
+        } else if serving.protection.trusts_peer(serving.driver.raft(), member) {
             serving.protection.await_member(member, self.now);
         }
     }
@@ -101,9 +102,7 @@ impl<O: Outside> Server<O> {
             }
             _ => progress.boot > me.boot,
         };
-        if knows_other_process && progress.boot >= me.boot {
-            serving.driver.remember(Memo::Boot(self.handshake.raise_boot_above(progress.boot)));
-        }
+        let is_boot_taken = knows_other_process && progress.boot >= me.boot;
         let has_quorum_without_me = tags.seat == Some(Seat::Free);
         let evidence = Evidence { progress, knows_other_process, has_quorum_without_me };
         let state = tags.peer_state(party);
@@ -113,6 +112,11 @@ impl<O: Outside> Server<O> {
         }
         let verdict =
             protection.on_handshake(self.now, driver.raft_mut(), (peer, &state), evidence);
+        if is_boot_taken {
+            // The higher boot ends the evidence, so the doubt must be durable first.
+            driver.remember(Memo::Provenance(protection.provenance().clone()));
+            driver.remember(Memo::Boot(self.handshake.raise_boot_above(progress.boot)));
+        }
         self.apply_verdict(peer.id, verdict)
     }
 
@@ -226,7 +230,9 @@ impl<O: Outside> Server<O> {
         let lineage = serving.protection.lineage(serving.driver.raft());
         serving.written_commit = lineage.committed();
         serving.driver.remember(Memo::Lineage(lineage));
-        if !self.state.deadlines.is_set(Due::CommitSync) {
+        if self.config.storage.sync == SyncPolicy::Always
+            && !self.state.deadlines.is_set(Due::CommitSync)
+        {
             self.state.deadlines.set(Due::CommitSync, self.now + COMMIT_SYNC_DELAY);
         }
     }

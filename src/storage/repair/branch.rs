@@ -8,7 +8,7 @@ use crate::storage::{Disk, Judgement, StorageError, lineage};
 
 /// The branch of another node's log.
 #[derive(Clone, Debug, Default)]
-pub struct HeldBranch {
+pub struct PeerLineage {
     pub(crate) lineage: Lineage,
     /// Whether that node leads a quorum.
     pub(crate) is_serving_leader: bool,
@@ -27,16 +27,24 @@ impl<D: Disk> Repair<D> {
         }
     }
 
-    /// Has the next start quarantine the log if all leaders are on other branches. Returns whether it will.
+    /// Has the next start quarantine the log if most holders, and all leaders, are on other branches. Returns whether
+    /// it will.
     pub(crate) fn yield_if_forked(
         &self,
         holders: &mut [impl Holder],
     ) -> Result<bool, StorageError> {
         let own = self.lineage();
         let branches = holders.iter_mut().filter_map(|holder| holder.branch().ok());
-        let leaders = branches.filter(|branch| branch.is_serving_leader);
-        let forks: Option<Vec<_>> = leaders.map(|leader| own.fork_from(&leader.lineage)).collect();
-        let Some(first) = forks.into_iter().flatten().min() else { return Ok(false) };
+        let (own_side, others): (Vec<_>, Vec<_>) =
+            branches.partition(|branch| own.fork_from(&branch.lineage).is_none());
+        if own_side.len() >= others.len() || own_side.iter().any(|branch| branch.is_serving_leader)
+        {
+            return Ok(false);
+        }
+        let leader = others.iter().find(|branch| branch.is_serving_leader);
+        let Some(first) = leader.and_then(|leader| own.fork_from(&leader.lineage)) else {
+            return Ok(false);
+        };
         let mut hard_state = HardStateFile::open(&self.disk, &self.layout, &self.record)?;
         hard_state.save(|record| record.judgement = Some(Judgement::Forked(first)))?;
         Ok(true)

@@ -32,7 +32,7 @@ use super::start::{check_owner, check_reach, cluster_of, lock, make_durable};
 use super::{Access, Corruption, Disk, DiskFile, OpenOptions, SnapshotSink, StorageError};
 
 pub use anew::Anew;
-pub use branch::HeldBranch;
+pub use branch::PeerLineage;
 use holes::{Remains, SegmentPart};
 pub use procedure::{Attempt, HeldLog, Holder};
 use written::Written;

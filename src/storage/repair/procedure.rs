@@ -6,7 +6,7 @@ use crate::model::{Batch, Index, LogId, SnapshotId, Term};
 use crate::storage::start::remove_unfinished_in;
 use crate::storage::{Disk, StorageError};
 
-use super::{Anew, HeldBranch, Lack, Lost, Repair, Repaired};
+use super::{Anew, Lack, Lost, PeerLineage, Repair, Repaired};
 
 /// How often in a row a leader is asked for entries that aren't on its disk yet.
 const TRIES: u32 = 1000;
@@ -23,8 +23,8 @@ pub trait Holder {
     fn log(&mut self, behind: &[LogId], until: Option<LogId>) -> Result<HeldLog, String>;
 
     /// The branch of the node's log. It is empty if the node can't tell.
-    fn branch(&mut self) -> Result<HeldBranch, String> {
-        Ok(HeldBranch::default())
+    fn branch(&mut self) -> Result<PeerLineage, String> {
+        Ok(PeerLineage::default())
     }
 
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String>;

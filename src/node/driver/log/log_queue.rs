@@ -111,8 +111,11 @@ impl LogQueue {
 
     pub(super) fn remember(&mut self, memo: Memo) {
         // A slow disk gets only the latest of each kind.
-        self.memos.retain(|earlier| mem::discriminant(earlier) != mem::discriminant(&memo));
-        self.memos.push_back(memo);
+        let kind = mem::discriminant(&memo);
+        match self.memos.iter_mut().find(|earlier| mem::discriminant(*earlier) == kind) {
+            Some(earlier) => *earlier = memo,
+            None => self.memos.push_back(memo),
+        }
     }
 
     pub(crate) fn has_unwritten_memos(&self) -> bool {

@@ -35,6 +35,7 @@ fn formed(members: &Configuration, last: u64) -> LocalState<'_> {
         settled: Some((Index(1), members)),
         feature_level: 1,
         is_stopping: false,
+        is_peer_in_doubt: false,
     }
 }
 

@@ -76,6 +76,7 @@ impl Kept {
 /// Makes a plan that keeps the `survivors` that `keep` names, or all of them if it is empty.
 pub(super) fn make(survivors: &[Survivor], keep: &[u16]) -> Result<Plan, CliError> {
     check_together(survivors)?;
+    check_one_branch(survivors)?;
     let kept = chosen(survivors, keep)?;
     let longest =
         |survivor: &&&Survivor| (survivor.last, kept.contains(*survivor), Reverse(survivor.node));
@@ -173,6 +174,23 @@ fn check_together(survivors: &[Survivor]) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Checks that no two logs have forked. The base's log would replace the other, with its acknowledged writes.
+fn check_one_branch(survivors: &[Survivor]) -> Result<(), CliError> {
+    for (at, one) in survivors.iter().enumerate() {
+        for other in &survivors[at + 1..] {
+            if let Some(first) = one.fork_from(other) {
+                return Err(refused(format!(
+                    "the logs of nodes {} and {} have forked at entry {first}, and both may have \
+                     acknowledged writes",
+                    one.node, other.node
+                ))
+                .hint("give only the directories of one side, and keep the others: `raft-ctl log dump` shows their writes"));
+            }
+        }
+    }
+    Ok(())
+}
+
 fn chosen<'a>(survivors: &'a [Survivor], keep: &[u16]) -> Result<Vec<&'a Survivor>, CliError> {
     if let Some(missing) = keep.iter().find(|node| survivors.iter().all(|one| one.node != **node)) {
         let text = format!("--keep names node {missing}, whose directory isn't given");
@@ -199,8 +217,7 @@ fn check_needed(base: &Survivor, survivors: &[Survivor]) -> Result<(), CliError>
     }
     let text = format!("{there} of {} voters survive, which is a majority", voters.count());
     Err(CliError::new(Code::NotLost, text)
-        .hint("start them: the cluster continues without any loss; nothing was changed. If `raft-ctl health` \
-         then reports `forked`, give only the directories of one side"))
+        .hint("start them: the cluster continues without any loss; nothing was changed"))
 }
 
 /// Checks that the nodes without the first entry of the epoch can't elect one of themselves. The nodes

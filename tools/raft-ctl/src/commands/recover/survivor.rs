@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use raft_node::model::{
-    ClusterId, Configuration, Incarnation, Index, LogId, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member,
-    MemberInfo, MemberRole, NodeId, Term,
+    ClusterId, Configuration, Incarnation, Index, Lineage, LogId, MAX_ADDRESS_BYTES, MAX_MEMBERS,
+    Member, MemberInfo, MemberRole, NodeId, Term,
 };
 use raft_node::storage::{Inspection, RealDisk, StorageError, Survey};
 use serde::{Deserialize, Serialize};
@@ -65,12 +66,15 @@ pub(super) struct Survivor {
     pub(super) torn_bytes: u64,
     pub(super) configuration_index: u64,
     pub(super) seats: Vec<MemberRecord>,
-    /// Whether it has no vote until the other voters answer. Earlier releases reject a file with this key or the next.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether it has no vote until the other voters answer.
+    #[serde(default)]
     pub(super) in_doubt: bool,
     /// An entry that it lacks, and without which a candidate doesn't get its vote.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub(super) election_floor: Option<Place>,
+    /// Its encoded [`Lineage`], in base64. Files of earlier releases have none.
+    #[serde(default)]
+    pub(super) lineage: String,
 }
 
 impl From<LogId> for Place {
@@ -202,6 +206,7 @@ impl Survivor {
             torn_bytes: survey.torn.as_ref().map_or(0, |torn| torn.bytes),
             configuration_index: since.0,
             seats: configuration.members().iter().map(MemberRecord::from).collect(),
+            lineage: BASE64_STANDARD.encode(survey.lineage.to_bytes()),
             in_doubt: survey.provenance.doubt.is_some(),
             election_floor: Some(survey.provenance.election_floor)
                 .filter(|floor| *floor > survey.last)
@@ -220,6 +225,7 @@ impl Survivor {
             && self.terms.windows(2).all(rises)
             && self.base.index <= self.last.index
             && member(self.node, &self.incarnation).is_some()
+            && (self.lineage.is_empty() || self.lineage().is_some())
             && cluster(&self.cluster).is_some()
             && configuration(&self.seats).is_some()
     }
@@ -232,6 +238,15 @@ impl Survivor {
     /// The members, as this node knows them.
     pub(super) fn configuration(&self) -> Configuration {
         configuration(&self.seats).expect("it was checked when it was read")
+    }
+
+    fn lineage(&self) -> Option<Lineage> {
+        Lineage::from_bytes(&BASE64_STANDARD.decode(&self.lineage).ok()?).ok()
+    }
+
+    /// The first index at which the two logs differ, if both may have acknowledged writes from there on.
+    pub(super) fn fork_from(&self, other: &Survivor) -> Option<Index> {
+        self.lineage()?.fork_from(&other.lineage()?)
     }
 
     /// Whether it would vote for the log of `base` while a voter is missing.
