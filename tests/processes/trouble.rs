@@ -33,7 +33,7 @@ fn all_who_are_taken_out_at_once_are_told_so() {
 }
 
 #[test]
-fn an_older_copy_of_a_directory_that_is_put_back_is_noticed_and_the_node_comes_in_anew() {
+fn an_older_copy_of_a_directory_that_is_put_back_is_noticed_and_the_node_catches_up() {
     let mut cluster = Cluster::start(&Shape::default());
     let load = Load::running(&cluster);
     let [_, node] = followers(&cluster);
@@ -49,11 +49,11 @@ fn an_older_copy_of_a_directory_that_is_put_back_is_noticed_and_the_node_comes_i
     fs::remove_dir_all(&data).expect("it can be removed");
     fs::rename(&backup, &data).expect("it can be moved");
     cluster.start_node(node);
-    cluster.node(node).ends_with(6, &["regressed", "An older copy of its directory was put back"]);
-    // There is no newer copy, so the node is replaced.
-    fs::remove_dir_all(&data).expect("it can be removed");
-    start_empty(&mut cluster, node);
-    change(&cluster, &["replace", &node.to_string()]);
+    cluster.node(node).wait_for_outputs(&[
+        "regressed",
+        "An older copy of its directory was put back",
+        "vote_restored",
+    ]);
     load.wait_for_writes(50);
     load.stop_and_check(&cluster);
     cluster.wait_until_all_have_caught_up();

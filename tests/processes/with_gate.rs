@@ -172,7 +172,7 @@ fn a_supervised_node_on_an_old_image_rejoins_while_its_gate_serves() {
     put_back(&mut host.cluster, 1, &image);
 
     let mut supervisor = host.start(raft(), "-n 1 --gate");
-    supervisor.wait_for_outputs(&["regressed", "directory_set_aside", "has joined"]);
+    supervisor.wait_for_outputs(&["regressed", "vote_restored"]);
     lead(&host.cluster, 1);
     host.wait_for_answer("GET owner", "payments");
     supervisor.shut_down();

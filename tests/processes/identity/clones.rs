@@ -67,7 +67,7 @@ fn a_lower_boot_alone_suspends_a_node_until_a_leader_has_checked_it() {
     }
     put_back(&mut cluster, 3, &image);
     cluster.start_node(3);
-    cluster.node(3).wait_for_outputs(&["suspended", "nothing is lost"]);
+    cluster.node(3).wait_for_outputs(&["suspended", "vote_restored"]);
     lead(&cluster, 3);
     assert_eq!(identity(&cluster, 3), member);
     assert_eq!(count_keys(&cluster, "kept"), WRITES);

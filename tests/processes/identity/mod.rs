@@ -1,7 +1,9 @@
 //! Accidents with copies of directories, volumes and names. Each test follows the advice, and counts the writes.
 
 mod clones;
+mod forks;
 mod other_clusters;
+mod rehearsals;
 mod rejoining;
 mod rollbacks;
 
@@ -72,19 +74,20 @@ fn set_aside(cluster: &Cluster, id: u16) -> PathBuf {
     folder
 }
 
-/// Continues the cluster from the directory of this node alone, as docs/lost-majority.md says.
-fn recover_from(cluster: &mut Cluster, id: u16) {
+/// Continues the cluster from the directories of these nodes, as docs/lost-majority.md says.
+fn recover_from(cluster: &mut Cluster, ids: &[u16]) {
     for other in cluster.ids() {
         if cluster.runs(other) {
             cluster.node(other).kill();
         }
     }
-    let plan = cluster.ctl(&format!("recover plan data/{id} --save plan.json"));
+    let directories = Vec::from_iter(ids.iter().map(|id| format!("data/{id}"))).join(" ");
+    let plan = cluster.ctl(&format!("recover plan {directories} --save plan.json"));
     let hash = plan
         .split_whitespace()
         .skip_while(|word| *word != "--plan")
         .nth(1)
         .expect("the plan names its hash");
-    cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/{id} --yes"));
-    cluster.start_node(id);
+    cluster.ctl(&format!("recover apply --plan {hash} --from plan.json {directories} --yes"));
+    ids.iter().for_each(|id| cluster.start_node(*id));
 }

@@ -36,7 +36,7 @@ fn a_volume_that_is_mounted_late_is_set_aside_within_a_bound() {
     cluster.node(3).signal(rustix::process::Signal::CONT);
     cluster.node(3).ends_with(75, &["start the node again"]);
     cluster.start_node(3);
-    cluster.node(3).ends_with(6, &["has 4 such folders", "delete them"]);
+    cluster.node(3).ends_with(6, &["has 4 such folders", "until you have read it"]);
 
     fs::remove_dir_all(cluster.data_directory(3).join("set-aside")).unwrap();
     cluster.start_node(3);
@@ -108,7 +108,7 @@ fn health_advises_recover_when_two_of_three_are_emptied() {
         cluster.start_all();
         let health = wait_for_health(&cluster, &["`raft-ctl recover`"]);
         assert!(!health.contains("members replace"), "{health}");
-        recover_from(&mut cluster, 1);
+        recover_from(&mut cluster, &[1]);
         assert_eq!(count_keys(&cluster, "kept"), WRITES);
     }
 }

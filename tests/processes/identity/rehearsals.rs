@@ -1,0 +1,67 @@
+//! Images of all nodes run on another network, as in a rehearsal of a restore, and then reach the real nodes.
+
+use rustix::process::Signal;
+
+use super::*;
+use crate::auto_join::formed;
+use crate::harness::{Shape, Tap, Taps, lead};
+
+/// The idle real cluster, and its clones, which have elected node 3 in a higher term.
+fn cluster_and_clones() -> (Cluster, Cluster) {
+    // Its leader outlasts the pause that stands in for the isolation.
+    let mut real = formed(&Shape { election_timeout: "60s", ..Shape::USUAL });
+    lead(&real, 1);
+    write_keys(&real, "kept");
+    wait_until("the checkpoint after the last write", || {
+        let leader = real.wait_for_leading();
+        leader.state_hash_index == leader.last
+    });
+    real.wait_until_all_have_caught_up();
+    real.ids().for_each(|id| real.node(id).freeze());
+    let mut clones = Cluster::new(&Shape::STEADY);
+    copy(&real.directory().join("data"), &clones.directory().join("data"));
+    clones.start_all();
+    lead(&clones, 3);
+    clones.wait_until_all_have_caught_up();
+    real.ids().for_each(|id| real.node(id).signal(Signal::CONT));
+    (real, clones)
+}
+
+/// The address of a clone leads to its original from now on.
+fn reroute(clones: &mut Cluster, real: &Cluster, id: u16) -> Tap {
+    clones.node(id).kill();
+    Taps::default().tap(clones.address(id), real.address(id))
+}
+
+#[test]
+fn rejected_clones_do_not_disturb_the_real_cluster() {
+    let (mut real, mut clones) = cluster_and_clones();
+    for id in [1, 2] {
+        let _route = reroute(&mut clones, &real, id);
+        real.node(id).wait_for_output("second_claimant");
+    }
+    write_keys(&real, "later");
+    for id in real.ids() {
+        let output = real.node(id).output();
+        assert!(!output.contains(" regressed ") && !output.contains(" suspended "), "{output}");
+        lead(&real, id);
+    }
+    assert_eq!(count_keys(&real, ""), 2 * WRITES);
+}
+
+#[test]
+fn neither_side_yields_while_both_serve() {
+    let (mut real, mut clones) = cluster_and_clones();
+    write_keys(&clones, "rehearsed");
+    // Now no probe can expose the clone of node 3. The real log is still a prefix of its log.
+    real.node(3).kill();
+    let _route = reroute(&mut clones, &real, 1);
+    wait_for_health(&real, &[r#""code":"forked""#, "Both sides serve", "Stop the nodes"]);
+    write_keys(&real, "later");
+    clones.client_of([3]).put_until_done("still", "serving");
+    drop(clones);
+    real.start_node(3);
+    lead(&real, 3);
+    assert_eq!(["kept", "later", "rehearsed"].map(|it| count_keys(&real, it)), [WRITES, WRITES, 0]);
+    wait_until("the report to end", || !real.try_ctl("health").out.contains("forked"));
+}
