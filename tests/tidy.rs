@@ -135,6 +135,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "client",
             "node",
             "archive",
+            "identity",
             "raft-gate",
         ],
     ),

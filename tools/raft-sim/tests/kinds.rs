@@ -32,11 +32,11 @@ fn reaches(faults: &[Fault], beside: &[Fault], expected: &[&str]) {
 }
 
 #[test]
-fn an_older_copy_of_a_directory_is_told_and_stops() {
+fn node_on_an_older_copy_of_its_directory_catches_up_and_votes_again() {
     let expected = [
         "has an older copy put back",
         "refuses a node that has lost state",
-        "stops as a copy that was told",
+        "votes again after a doubt",
     ];
     reaches(&[Fault::Backups], &[], &expected);
 }

@@ -25,7 +25,7 @@ fn root() -> PathBuf {
 /// The letter of each subject, and its number of rows: consensus, `AutoJoin`, identity, storage, the dispatcher, the gate
 /// for Redis, its watches for etcd, and the archive.
 const SUBJECTS: &[(char, u32)] =
-    &[('C', 73), ('J', 6), ('I', 5), ('S', 33), ('D', 4), ('G', 8), ('W', 5), ('A', 5)];
+    &[('C', 73), ('J', 6), ('I', 9), ('S', 33), ('D', 4), ('G', 8), ('W', 5), ('A', 5)];
 
 /// The folders with the code of the product that the simulator runs.
 const PRODUCT: [&str; 2] = ["src/", "tools/raft-gate/src/"];

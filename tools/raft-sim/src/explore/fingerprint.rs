@@ -78,6 +78,11 @@ pub(super) fn of_host(host: &Host, ignored: &[&str]) -> u128 {
     fingerprint(&text, ignored, host.now, host.config.election_timeout)
 }
 
+/// The fingerprint of other `Debug` output, whose times are by the clock of `host`.
+pub(super) fn of_text(text: &str, ignored: &[&str], host: &Host) -> u128 {
+    fingerprint(text, ignored, host.now, host.config.election_timeout)
+}
+
 pub(super) fn of_packet(packet: &[Message], ignored: &[&str]) -> u128 {
     let prints = packet.iter().map(|message| of_message(message, ignored));
     let add = |hash: Hash128, print: u128| hash.bytes(&print.to_le_bytes());

@@ -11,6 +11,7 @@ mod history;
 mod nodes;
 pub(crate) mod panics;
 mod places;
+mod rollback;
 mod scope;
 mod scopes;
 mod search;
@@ -57,7 +58,7 @@ impl Report {
 pub struct Finding {
     /// What is wrong.
     pub text: String,
-    /// The shortest way there, as a script for `tests/scripts`.
+    /// The shortest way there, as a script for `tests/scripts`. After a rollback it has only comments.
     pub script: String,
 }
 
@@ -67,6 +68,9 @@ pub struct Finding {
 ///
 /// If the scope has a [problem](Scope::problem).
 pub fn explore(scope: &Scope, limits: &Limits<'_>) -> Result<Report, Finding> {
+    if let Some(terms) = scope.rollback {
+        return rollback::search(scope, terms, limits);
+    }
     let world = scope.begin().unwrap_or_else(|problem| panic!("{problem}"));
     match world.hosts.len() {
         1 => search::search::<1>(scope, world, limits),

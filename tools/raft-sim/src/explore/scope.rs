@@ -52,6 +52,9 @@ pub struct Scope {
     /// Every how many states it is tried whether the cluster recovers from there, with and without
     /// one of the nodes. Zero: never.
     pub recovery: u32,
+    /// In place of the setup, a node returns on an image that lacks a write and this many terms. Only `elections`,
+    /// `entries`, `heartbeats`, `crashes` and `recovery` apply then.
+    pub rollback: Option<u8>,
 }
 
 impl Scope {

@@ -54,8 +54,37 @@ fn after(cluster: &str, commands: &[&[&str]]) -> String {
 pub fn named() -> Vec<Named> {
     let new = Scope::two_elections();
     let led = Scope { elections: 1, setup: after("3 pre-vote=off", &[LED]), ..new.clone() };
-    [elections(&new, &led), closed_ports(), requests(&led), members(&new, &led), snapshots(&led)]
-        .concat()
+    [
+        elections(&new, &led),
+        closed_ports(),
+        requests(&led),
+        members(&new, &led),
+        snapshots(&led),
+        rollbacks(),
+    ]
+    .concat()
+}
+
+/// An old image of a node, with the rules that protect against it.
+fn rollbacks() -> Vec<Named> {
+    let new = Scope { elections: 1, crashes: 1, recovery: 5, ..Scope::after("cluster 3") };
+    vec![
+        Named {
+            name: "rollback",
+            about: "a node returns on an old image, and the only witness has restarted",
+            scope: Scope { rollback: Some(0), elections: 2, ..new.clone() },
+        },
+        Named {
+            name: "rollback-one-term",
+            about: "the image lacks a vote, so a term may get two leaders",
+            scope: Scope { rollback: Some(1), entries: 1, ..new.clone() },
+        },
+        Named {
+            name: "rollback-two-terms",
+            about: "the witness may return with a higher term than the majority's",
+            scope: Scope { rollback: Some(2), heartbeats: 1, ..new },
+        },
+    ]
 }
 
 /// Elections, crashes and logs that differ.

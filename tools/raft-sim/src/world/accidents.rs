@@ -1,12 +1,9 @@
 //! The fault `Accidents`: one mishap with disks or names hits three healthy nodes with `AutoJoin`. They are restarted
 //! after every exit, and nobody else helps them. The network is calm, so the simulator knows what each could prevent.
 
-use std::path::Path;
-
 use raft_node::model::{ClusterId, Index, Member};
 use raft_node::storage::SetAside;
 
-use super::disks::DATA;
 use super::invariants::Broken;
 use super::process::Death;
 use super::queue::Event;
@@ -14,13 +11,13 @@ use super::random::Random;
 use super::{Fault, Scenario, World, journal};
 use crate::disk::SimulatedDisk;
 
-const SECOND: u64 = 1_000_000_000;
+pub(super) const SECOND: u64 = 1_000_000_000;
 
 /// How long each step may take. Clients of quiet worlds seldom write.
 const STEP_TIMEOUT_NANOS: u64 = 600 * SECOND;
 
 /// How long it is watched that nothing happens. That exceeds an election, and the silence before a replacement.
-const VIGIL: u64 = 10 * SECOND;
+pub(super) const VIGIL: u64 = 10 * SECOND;
 
 /// How many entries are at stake.
 const ENTRIES: u64 = 10;
@@ -41,6 +38,8 @@ pub(super) enum Accident {
     Stranger,
     /// A node has the directory of a second cluster with the same `ClusterId`.
     OtherHistory,
+    /// See [`super::random_copies`].
+    Mixed,
 }
 
 /// The three machines.
@@ -56,6 +55,9 @@ impl Scenario {
     pub(super) fn accident(&self) -> Option<Accident> {
         use Accident::*;
         let all = [Rollback, RollbackAfterRestart, Fork, LateVolume, Clone, Stranger, OtherHistory];
+        if self.has(Fault::Copies) {
+            return Some(Mixed);
+        }
         self.has(Fault::Accidents).then_some(())?;
         Random::stream(self.seed, "accident").pick(&all).copied()
     }
@@ -80,16 +82,15 @@ impl World {
             Accident::Clone => self.boot_a_clone(victim),
             Accident::Stranger => self.meet_a_stranger(victim),
             Accident::OtherHistory => self.meet_another_history(victim),
+            Accident::Mixed => self.mix_copies(),
         });
-        self.is_forked = false;
         if let Err(text) = result {
-            self.found(format!("{accident:?} of node {}: {text}", victim + 1));
+            self.found_on_any_branch(format!("{accident:?} of node {}: {text}", victim + 1));
         }
     }
 
     fn roll_back_before_a_witness(&mut self, cast: Cast) -> Result<(), Broken> {
         let Cast { victim, witness, absentee } = cast;
-        let old = self.ledgers.member(victim);
         self.roll_back(cast)?;
         self.start(victim);
         if self.faults.random.coin() {
@@ -106,7 +107,7 @@ impl World {
         }
         self.start(absentee);
         self.start(witness);
-        self.see_replaced(victim, old)
+        self.recover_without_loss()
     }
 
     fn roll_back_after_a_restart(&mut self, cast: Cast) -> Result<(), Broken> {
@@ -114,7 +115,25 @@ impl World {
         self.kill_if_alive(cast.witness, Death::Killed);
         self.start(cast.witness);
         self.pass(SECOND);
+        if self.faults.random.coin() {
+            // The witness is elected, and fails before the victim has caught up.
+            self.start(cast.victim);
+            self.wait_until("the witness leads", |world| world.has_leader(cast.victim))?;
+            self.kill_if_alive(cast.witness, Death::Killed);
+            self.pass(SECOND);
+            self.kill_if_alive(cast.victim, Death::PowerCut);
+            self.start(cast.victim);
+            self.start(cast.absentee);
+            self.pass(VIGIL);
+        }
+        self.recover_without_loss()
+    }
+
+    fn recover_without_loss(&mut self) -> Result<(), Broken> {
         self.recover();
+        if self.is_forked {
+            return Err("the log has forked, although a member has warned the copy".to_owned());
+        }
         Ok(())
     }
 
@@ -124,21 +143,13 @@ impl World {
             true => self.kill_if_alive(cast.witness, Death::Killed),
             false => self.isolate(cast.witness, 3, self.now + VIGIL),
         }
-        self.is_forked = true;
         self.start(cast.victim);
         self.start(cast.absentee);
         self.wait_until("the others elect a leader", World::leader_can_commit)?;
         let absence = self.faults.random.spread(SECOND, VIGIL);
         self.pass(absence);
-        self.start(cast.witness);
-        self.pass(2 * VIGIL);
-        // A node without a snapshot from before the fork needs a repair, which isn't simulated.
-        self.wait_until("the nodes have one state again", |world| {
-            let running = world.hosts.iter().filter(|host| !host.is_gone());
-            let states: Vec<_> = running.map(|host| Some(host.driver()?.state_hash())).collect();
-            states.iter().all(|state| state.is_some() && *state == states[0])
-        })?;
-        if !(0..3).any(|machine| matches!(self.set_aside(machine)[..], [SetAside::Entries(_)])) {
+        self.reunite()?;
+        if !matches!(self.set_aside(cast.witness)[..], [SetAside::Entries(_)]) {
             return Err("committed entries are lost, and nobody sets them aside".to_owned());
         }
         Ok(())
@@ -162,7 +173,7 @@ impl World {
         self.recover();
         self.pass(VIGIL);
         let copy = self.copy_of(victim);
-        let spare = self.install_intruder(victim, &copy);
+        let spare = self.install_intruder(self.machines(), victim, &copy);
         let process = self.hosts[victim].epoch;
         self.start(spare);
         self.watch_that("the original stays, and the clone stays out", |world| {
@@ -174,7 +185,11 @@ impl World {
     fn meet_a_stranger(&mut self, victim: usize) -> Result<(), Broken> {
         self.recover();
         self.kill_if_alive(victim, Death::Killed);
-        let spare = self.install_intruder(victim, &SimulatedDisk::of(&self.scenario, victim));
+        let spare = self.install_intruder(
+            self.machines(),
+            victim,
+            &SimulatedDisk::of(&self.scenario, victim),
+        );
         for node in &mut self.hosts[spare].config.nodes {
             // The network ignores this part of an address, as a stale name would.
             node.host = node.host.replace("10.0.0.", "10.0.1.");
@@ -192,7 +207,7 @@ impl World {
         let own = self.cluster.committed();
         second.wait_until("it is ahead", |second| second.seen[victim].commit > own + ENTRIES)?;
         self.kill_if_alive(victim, Death::Killed);
-        let spare = self.install_intruder(victim, &second.copy_of(victim));
+        let spare = self.install_intruder(self.machines(), victim, &second.copy_of(victim));
         self.start(spare);
         self.watch_that("the two histories stay apart", |world| {
             let Some(raft) = world.hosts[spare].raft() else { return true };
@@ -222,8 +237,12 @@ impl World {
     }
 
     /// Readies the spare machine to run as the victim's node, outside the usual checks.
-    fn install_intruder(&mut self, victim: usize, directory: &SimulatedDisk) -> usize {
-        let spare = self.spare.expect("a world with an accident has one");
+    pub(super) fn install_intruder(
+        &mut self,
+        spare: usize,
+        victim: usize,
+        directory: &SimulatedDisk,
+    ) -> usize {
         self.install_copy(spare, victim, directory);
         self.hosts[spare].is_intruder = true;
         journal::mark("world", "an intruder calls");
@@ -252,13 +271,15 @@ impl World {
     }
 
     fn set_aside(&mut self, machine: usize) -> Vec<SetAside> {
-        let directory = Path::new(DATA).join(self.hosts[machine].id.to_string());
-        SetAside::list(&self.copy_of(machine), &directory).expect("the disk has no faults")
+        let disk = self.copy_of(machine);
+        self.folders_on(&disk, machine)
     }
 
     /// Cuts the power, in half of the cases, while a start sets data aside.
     pub(super) fn interrupt_setting_aside(&mut self, machine: usize, starts_at: u64) {
-        if self.may_strike(Fault::Accidents) && self.faults.random.coin() {
+        if (self.may_strike(Fault::Accidents) || self.may_strike(Fault::Copies))
+            && self.faults.random.coin()
+        {
             let (_, longest_sync_us) = self.scenario.sync_us;
             let at = starts_at + self.faults.random.below(30 * 1000 * longest_sync_us);
             self.plan_kill(machine, at, Death::PowerCut);
@@ -266,7 +287,7 @@ impl World {
     }
 
     /// Starts all nodes, and lets the clients finish. Then the usual checks judge what they were told.
-    fn recover(&mut self) {
+    pub(super) fn recover(&mut self) {
         self.heal();
         self.settle();
         self.live();
@@ -275,7 +296,8 @@ impl World {
     fn commit_some(&mut self) -> Result<(), Broken> {
         let last = self.seen.iter().map(|seen| seen.last.index).max().unwrap_or(Index::ZERO);
         self.wait_until("entries are committed", |world| {
-            let mut running = (0..3).filter(|machine| world.hosts[*machine].is_alive());
+            let mut running =
+                (0..world.machines()).filter(|machine| world.hosts[*machine].is_alive());
             world.has_formed() && running.all(|machine| world.seen[machine].commit > last + ENTRIES)
         })
     }
@@ -286,12 +308,16 @@ impl World {
             .ok_or_else(|| format!("expected that {what}"))
     }
 
-    fn watch_that(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Broken> {
+    pub(super) fn watch_that(
+        &mut self,
+        what: &str,
+        holds: impl Fn(&World) -> bool,
+    ) -> Result<(), Broken> {
         let has_failed = self.run_until(VIGIL, |world| !holds(world));
         (!has_failed).then_some(()).ok_or_else(|| format!("expected that {what}"))
     }
 
-    fn pass(&mut self, time: u64) {
+    pub(super) fn pass(&mut self, time: u64) {
         self.run_until(time, |_| false);
     }
 

@@ -76,6 +76,11 @@ impl Admission {
         objection
     }
 
+    /// `member` knows of its loss, and may be admitted without what it had acknowledged.
+    pub(crate) fn forget_match(&mut self, member: Member) {
+        self.matches.remove(&member);
+    }
+
     /// The nodes that the process has admitted.
     pub(crate) fn members(&self) -> impl Iterator<Item = Member> {
         self.starts.keys().copied()

@@ -2,22 +2,33 @@
 //! of the same node.
 //!
 //! Only other nodes can recognise a copy, by what they know of the original (see
-//! docs/membership-protocol.md). A node that admits a copy it could have recognised is reported, and so
-//! is a copy that is ready to vote although a member has told it of its loss. A copy is removed only
-//! when it is about to vote or acknowledge, and nobody who knows better has reached it.
+//! docs/rollback-protocol.md). A node that admits a copy it could have recognised is reported, and so
+//! is a copy that isn't in doubt after a member has told it of its loss. An unexposed copy votes, and
+//! [`super::branches`] checks what follows.
 
 use raft_node::model::Configuration;
 use raft_node::wire::Party;
 
+use super::accidents::Accident;
 use super::admission::{Admission, MatchReport};
+use super::branches::DirectoryView;
 use super::host::{Host, State};
 use super::invariants::{Broken, Seen};
 use super::journal;
 use super::process::Death;
 use super::queue::Event;
 use super::tap::Heard;
-use super::{Fault, World};
+use super::{Fault, Scenario, World};
 use crate::disk::SimulatedDisk;
+
+impl Scenario {
+    /// Whether a node may lose durable state without knowing it.
+    pub(super) fn has_copies(&self) -> bool {
+        let faults = [Fault::Backups, Fault::Clones, Fault::Misdirects];
+        let is_one_cluster = |accident| accident != Accident::OtherHistory;
+        faults.iter().any(|fault| self.has(*fault)) || self.accident().is_some_and(is_one_cluster)
+    }
+}
 
 impl World {
     /// Copies a machine's directory, or restores its last copy.
@@ -40,6 +51,7 @@ impl World {
         let host = &mut self.hosts[machine];
         host.disk.put_back(copy);
         host.may_end = true;
+        host.directory = DirectoryView::of_copy();
         // The copy may be from a time before the node belonged to a cluster.
         self.seen[machine] = Seen::default();
         self.ledgers[machine].lose();
@@ -91,6 +103,7 @@ impl World {
         host.disk.put_back(copy);
         (host.id, host.config, host.begin, host.state) = (id, config, begin, State::Off);
         (host.is_copy, host.may_end) = (true, true);
+        host.directory = DirectoryView::of_copy();
         self.seen[spare] = Seen::default();
         self.ledgers.forget(spare);
         self.network.borrow_mut().machines[spare].node = machine;
@@ -116,11 +129,10 @@ impl World {
             }
             journal::mark("world", "the last write is gone");
             ledger.lose();
+            host.directory = DirectoryView::of_copy();
         }
         if lacks.is_none() {
             self.ledgers[machine].found_again();
-        } else {
-            host.is_copy = true;
         }
         (host.astray, host.lacks_file) = (0, false);
         self.hosts[machine].process.witnesses = self.witnesses_against(machine);
@@ -147,19 +159,19 @@ impl World {
             .collect()
     }
 
-    /// Judges a copy that is ready to vote, or follows a leader.
-    pub(super) fn check_copy(&mut self, machine: usize) {
-        let host = &self.hosts[machine];
-        let Some(raft) = host.raft().filter(|_| !self.scenario.has(Fault::Accidents)) else {
-            return;
+    /// Whether the process on `witness` has just proved a loss to a node that hasn't counted towards a quorum yet.
+    fn is_told_of_loss(&self, machine: usize, witness: usize) -> bool {
+        let (host, other) = (&self.hosts[machine], &self.hosts[witness]);
+        let Some((raft, member)) = host.raft().zip(self.ledgers.member(machine)) else {
+            return false;
         };
-        let takes_part = !raft.abstains() || raft.term_and_leader().1.is_some();
-        if host.process.is_told_of_loss && !raft.abstains() {
-            self.found(format!("node {} may vote, though it was told of its loss", machine + 1));
-        } else if host.process.is_admitted_copy && takes_part {
-            journal::mark("world", "a copy that can't be told");
-            self.take_away(machine);
-        }
+        host.process.witnesses.contains(&(witness, other.epoch))
+            && !host.process.view.has_counted
+            && other.process.admission.proves_loss(
+                member,
+                raft.hard_state().term,
+                raft.last().index,
+            )
     }
 
     /// Checks which nodes this one has admitted in a turn.
@@ -176,10 +188,13 @@ impl World {
             match one {
                 Heard::Greeted { machine: other, party } => {
                     greeted = Some((*other, party));
-                    let sender = (*other, self.hosts[*other].epoch);
-                    let process = &mut self.hosts[machine].process;
-                    process.is_told_of_loss |=
-                        process.witnesses.contains(&sender) && !heard.contains(&Heard::ReadFailed);
+                    let is_told = self.is_told_of_loss(machine, *other)
+                        && !heard.contains(&Heard::ReadFailed);
+                    if is_told && !self.hosts[machine].directory.was_in_doubt {
+                        return Err(
+                            "it isn't in doubt, although it was told of its loss".to_owned()
+                        );
+                    }
                 }
                 Heard::DoubtsItself
                     if !self.hosts[machine].may_end && !self.is_no_member(machine) =>
@@ -225,39 +240,18 @@ impl World {
     }
 
     fn admits(&mut self, machine: usize, other: usize, party: &Party) -> Result<(), Broken> {
+        if let Some(member) = party.member.filter(|_| self.hosts[other].directory.was_in_doubt) {
+            self.hosts[machine].process.admission.forget_match(member);
+        }
         if let Some(text) = self.hosts[machine].process.admission.admits(party) {
             return Err(format!("a copy that can be told: {text}"));
         }
-        if self.hosts[other].is_copy && !self.hosts[machine].is_copy {
+        if self.hosts[other].is_copy {
             // This node will object to the original's start.
             let original = self.hosts[other].number();
             self.hosts[original].may_end = true;
-            self.hosts[other].process.is_admitted_copy = true;
-            self.check_copy(other);
         }
         Ok(())
-    }
-
-    /// A node couldn't recognise the copy on this machine. It is removed, and so is the original if it
-    /// is on another machine, because nobody knows which is which. In a world with member changes,
-    /// the node is added again as a new member.
-    fn take_away(&mut self, machine: usize) {
-        let original = self.hosts[machine].number();
-        let changes = self.scenario.loses_members();
-        let is_original = |one: &usize| {
-            // The first directory may have been lost since.
-            !changes || self.ledgers.member(*one) == self.ledgers.member(machine)
-        };
-        let other = Some(original).filter(|one| *one != machine && is_original(one));
-        for machine in [Some(machine), other].into_iter().flatten() {
-            self.kill_if_alive(machine, Death::Killed);
-            self.note(Some(machine), || "is removed for good".to_owned());
-            if self.will_be_replaced(machine) {
-                self.throw_away(machine);
-            } else {
-                self.gone(machine, "it can't be told from its copy".to_owned());
-            }
-        }
     }
 
     /// A machine doesn't return.

@@ -47,6 +47,7 @@ impl World {
         network.heal();
         network.weather = Weather { window: network.weather.window, ..Weather::CALM };
         drop(network);
+        self.stop_clones();
         let losses = self.losses();
         for machine in 0..self.hosts.len() {
             self.hosts[machine].feature_level = FEATURE_LEVEL;
@@ -192,11 +193,7 @@ impl World {
     /// Whether a machine must have the common state at the end.
     fn is_needed(&self, machine: usize) -> bool {
         let host = &self.hosts[machine];
-        // If nodes move or are replaced, a copy may never reach enough of the nodes that would
-        // refuse it.
-        let moves = [Fault::Moves, Fault::Changes].iter().any(|fault| self.scenario.has(*fault));
-        let is_lost = host.is_copy && moves;
-        !host.is_gone() && !is_lost && (self.is_member(machine) || self.has_vacancy_for(machine))
+        !host.is_gone() && (self.is_member(machine) || self.has_vacancy_for(machine))
     }
 
     /// The checks at the end.

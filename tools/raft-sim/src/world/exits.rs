@@ -25,12 +25,16 @@ impl World {
         self.drop_process(machine, if is_repaired { Death::PowerCut } else { Death::Killed }, at);
         if !self.is_expected(machine, exit) {
             let text = format!("node {} ends with code {}: {exit}", machine + 1, exit.code());
-            return self.found(text);
+            return self.found_on_any_branch(text);
         }
         if matches!(exit, Exit::Refused(_)) && self.comes_back_empty(machine) {
             return;
         }
-        if matches!(exit, Exit::Refused(_) | Exit::Corrupt(_)) && !self.hosts[machine].is_intruder {
+        // A node whose clone has taken its place is started until that clone is gone.
+        let is_displaced = machine < self.machines() && exit.to_string().contains("still answers");
+        let is_restarted =
+            is_displaced || self.hosts[machine].is_intruder || self.scenario.has(Fault::Copies);
+        if matches!(exit, Exit::Refused(_) | Exit::Corrupt(_)) && !is_restarted {
             if self.is_given_up(machine) {
                 return;
             }
@@ -46,7 +50,8 @@ impl World {
 
     /// Whether the faults of this world explain this exit.
     fn is_expected(&self, machine: usize, exit: &Exit) -> bool {
-        let may_end = self.hosts[machine].may_end || self.is_forked;
+        let may_end = self.hosts[machine].may_end;
+        let may_be_damaged = may_end && self.scenario.accident().is_none();
         match exit {
             Exit::Clean => {
                 journal::mark("world", "stopped in good order");
@@ -56,16 +61,16 @@ impl World {
                 if self.hosts[machine].is_copy {
                     journal::mark("world", "copy told and refused");
                 }
-                may_end || self.is_no_member(machine)
+                may_end || self.is_forked || self.is_no_member(machine)
             }
-            Exit::Restart(_) => may_end || self.is_no_member(machine),
+            Exit::Restart(_) => may_end || self.is_forked || self.is_no_member(machine),
             Exit::Corrupt(_) => {
                 let mark = match self.hosts[machine].lacks_file {
                     true => "start refused for a lost file",
                     false => "start refused a rotten disk",
                 };
                 journal::mark("world", mark);
-                may_end
+                may_be_damaged
             }
             Exit::Disk(text) => {
                 journal::mark("world", "ended by a disk error");
@@ -74,7 +79,7 @@ impl World {
                 }
                 self.scenario.has(Fault::DiskErrors)
                     || self.scenario.has(Fault::FullDisks) && text.contains("no room for")
-                    || may_end
+                    || may_be_damaged
             }
             Exit::DiskStill(_) => self.scenario.has(Fault::SlowDisks),
             _ => false,

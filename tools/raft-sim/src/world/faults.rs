@@ -12,7 +12,7 @@ use super::{Fault, Phase, Scenario, World, journal};
 const ABSENCES: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
 
 /// The faults that last for a whole world, or have times of their own.
-const OTHERWISE_TIMED: [Fault; 18] = [
+const OTHERWISE_TIMED: [Fault; 19] = [
     Fault::Delays,
     Fault::DiskErrors,
     Fault::FullDisks,
@@ -31,6 +31,7 @@ const OTHERWISE_TIMED: [Fault; 18] = [
     Fault::SlowReplays,
     Fault::AutoJoins,
     Fault::Accidents,
+    Fault::Copies,
 ];
 
 #[derive(Debug)]

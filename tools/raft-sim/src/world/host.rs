@@ -13,6 +13,7 @@ use raft_node::raft::Raft;
 use super::admission::Admission;
 use super::auto_joins::LeaderView;
 use super::bootstraps::initial_begin;
+use super::branches::{DirectoryView, ProcessView};
 use super::clock::Clock;
 use super::disks::DATA;
 use super::jobs::RunningJob;
@@ -62,9 +63,9 @@ pub(crate) struct Host {
     pub(crate) may_end: bool,
     /// Whether an accident has brought it here, and checks it.
     pub(crate) is_intruder: bool,
-    /// Whether it runs on a copy of a directory that lacks some of its promises, or some data of
-    /// the original.
+    /// Whether it runs a clone of the node on another machine.
     pub(crate) is_copy: bool,
+    pub(crate) directory: DirectoryView,
     /// Whether a file has disappeared since the last start.
     pub(crate) lacks_file: bool,
     /// How many writes to its log were misdirected since the last start.
@@ -91,12 +92,9 @@ pub(crate) struct Process {
     pub(crate) log_since: Option<u64>,
     /// What it must know of the other nodes.
     pub(crate) admission: Admission,
-    /// Whether it runs on a copy, and a node that couldn't tell has admitted it.
-    pub(crate) is_admitted_copy: bool,
+    pub(crate) view: ProcessView,
     /// The machines, with their epochs, that knew at its start that it has lost entries or terms.
     pub(crate) witnesses: Vec<(usize, u64)>,
-    /// Whether one of those has greeted it.
-    pub(crate) is_told_of_loss: bool,
     /// What it knew after its last turn, if it leads and no operator changes the members.
     pub(crate) leader_view: Option<LeaderView>,
     /// What it has read from its disk and doesn't use yet.
@@ -136,6 +134,7 @@ impl Host {
             may_end: false,
             is_intruder: false,
             is_copy: false,
+            directory: DirectoryView::default(),
             lacks_file: false,
             astray: 0,
         }

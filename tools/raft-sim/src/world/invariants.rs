@@ -305,8 +305,7 @@ impl Cluster {
         };
         let (_, members) = raft.configuration();
         let has = |info: &MemberInfo| {
-            let ledger = info.identity().and_then(|member| ledgers.of(member));
-            ledger.is_some_and(|ledger| ledger.holds(id))
+            info.identity().is_some_and(|member| ledgers.of(member).any(|ledger| ledger.holds(id)))
         };
         if !decides(members, has) && !decides(entered, has) {
             let held = ledgers.ends();

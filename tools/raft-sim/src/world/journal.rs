@@ -105,6 +105,7 @@ impl Log for Writer {
                 ("transfer", _) => page.heard.push(Heard::TransfersLeadership),
                 ("auto_join_begun", _) => page.heard.push(Heard::AddsApplicant),
                 ("regressed" | "suspended", _) => page.heard.push(Heard::DoubtsItself),
+                ("vote_restored", _) => page.heard.push(Heard::Recovers),
                 ("configuration", _) => page.heard.push(Heard::Changes),
                 ("snapshot_receiving", Some("begins")) => page.heard.push(Heard::Receives),
                 _ => {}

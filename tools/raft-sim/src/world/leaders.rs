@@ -177,6 +177,7 @@ impl World {
                 snapshot.last.index > before.snapshot.last.index
                     && was_moving
                     && before.has < before.snapshot.bytes
+                    && !self.was_rolled_back(peer.member)
             }));
         }
         let may_lag = self.scenario.snapshots.max_lag_bytes;
@@ -199,6 +200,13 @@ impl World {
             ));
         }
         transfers
+    }
+
+    /// A leader forgets what it has sent to a member once it learns of the member's rollback.
+    fn was_rolled_back(&self, member: Member) -> bool {
+        self.hosts.iter().enumerate().any(|(machine, host)| {
+            host.directory.was_in_doubt && self.ledgers.member(machine) == Some(member)
+        })
     }
 }
 

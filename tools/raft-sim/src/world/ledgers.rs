@@ -14,15 +14,13 @@ pub(crate) struct Ledgers {
     /// For each machine, the member that owns its present directory, and its ledger. The member
     /// isn't known before the first start with that directory.
     now: Vec<(Option<Member>, Ledger)>,
-    /// The number of machines with originals. The machines after these run copies.
-    originals: usize,
     past: BTreeMap<Member, Ledger>,
 }
 
 impl Ledgers {
-    pub(crate) fn new(machines: usize, originals: usize) -> Ledgers {
+    pub(crate) fn new(machines: usize) -> Ledgers {
         let now = (0..machines).map(|_| (None, Ledger::default())).collect();
-        Ledgers { now, originals, past: BTreeMap::new() }
+        Ledgers { now, past: BTreeMap::new() }
     }
 
     /// A process begins on this machine, with the directory of this member.
@@ -53,13 +51,10 @@ impl Ledgers {
         self.past.contains_key(&member)
     }
 
-    /// What this member has on its disk, or had until it was lost.
-    pub(crate) fn of(&self, member: Member) -> Option<&Ledger> {
-        let is_it = |(one, _): &&(Option<Member>, Ledger)| *one == Some(member);
-        let (originals, copies) = self.now.split_at(self.originals);
-        let original = originals.iter().find(is_it).map(|(_, ledger)| ledger);
-        let copy = || copies.iter().find(is_it).map(|(_, ledger)| ledger);
-        original.or_else(|| self.past.get(&member)).or_else(copy)
+    /// What this member and its clones have on their disks, or had until they were lost.
+    pub(crate) fn of(&self, member: Member) -> impl Iterator<Item = &Ledger> {
+        let present = self.now.iter().filter(move |(owner, _)| *owner == Some(member));
+        present.map(|(_, ledger)| ledger).chain(self.past.get(&member))
     }
 
     /// The ends of all logs.

@@ -4,6 +4,7 @@
 use raft_node::model::{Configuration, Index, Member, MemberInfo};
 use raft_node::node::Begin;
 
+use super::branches::DirectoryView;
 use super::host::State;
 use super::invariants::Seen;
 use super::majorities::decides;
@@ -42,7 +43,7 @@ impl World {
     /// that named the last one have disappeared, one after the other, or were set aside.
     pub(super) fn begins_as(&mut self, machine: usize, member: Member) {
         if self.ledgers.member(machine).is_some_and(|known| known != member) {
-            self.hosts[machine].is_copy = false;
+            self.hosts[machine].directory.lacks_promises = false;
             self.hosts[machine].is_thrown = false;
             if self.scenario.loses_members() {
                 self.backups.remove(&machine);
@@ -159,8 +160,8 @@ impl World {
         })
     }
 
-    /// Whether the node of a machine may have lost something, or may be removed together with its
-    /// copy, while it may still be a member.
+    /// Whether the node of a machine may have lost something, or may be displaced by its
+    /// clone, while it may still be a member.
     fn is_frail(&self, machine: usize) -> bool {
         let has_copy = self.spare.is_some_and(|spare| {
             !self.hosts[spare].is_gone() && self.hosts[spare].number() == machine
@@ -191,7 +192,8 @@ impl World {
     pub(super) fn empty(&mut self, machine: usize) {
         let host = &mut self.hosts[machine];
         host.disk.wipe();
-        (host.is_copy, host.may_end, host.lacks_file, host.astray) = (false, false, false, 0);
+        (host.may_end, host.lacks_file, host.astray) = (false, false, 0);
+        host.directory = DirectoryView::default();
         if self.scenario.loses_members() {
             // The directory of an earlier incarnation is never restored.
             self.backups.remove(&machine);

@@ -7,6 +7,7 @@ mod admission;
 mod archives;
 mod auto_joins;
 mod bootstraps;
+mod branches;
 mod cases;
 mod clients;
 mod clock;
@@ -49,6 +50,7 @@ mod promises;
 mod queue;
 mod queues;
 pub(crate) mod random;
+mod random_copies;
 mod replays;
 mod scenario;
 mod snapshot_transfers;
@@ -66,6 +68,7 @@ use std::time::Duration;
 
 use raft_node::model::{Batch, EntryRef, Index, LogId};
 
+use self::branches::Branches;
 use self::clients::Client;
 use self::dispatchers::SharedDispatcher;
 use self::drills::Drills;
@@ -118,8 +121,10 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
         Some(accident) => world.live_through(accident),
         None => world.live(),
     }
-    world.try_a_full_store();
-    world.empty_the_majority();
+    if !world.is_forked {
+        world.try_a_full_store();
+        world.empty_the_majority();
+    }
     world.outcome()
 }
 
@@ -181,7 +186,8 @@ struct World {
     /// Whether there was a leader after the faults ended. From then on, leadership may be
     /// transferred at any time.
     has_led: bool,
-    /// Whether an accident has cost committed entries, so that only its own checks apply.
+    branches: Branches,
+    /// Whether the cluster may have several histories, so that only the checks of `branches` apply.
     is_forked: bool,
     finding: Option<Finding>,
     undecided: Vec<String>,
@@ -198,8 +204,10 @@ impl World {
         // A copy of a directory runs on a machine of its own.
         let machines = scenario.nodes + scenario.spares;
         let spare =
-            (scenario.has(Fault::Clones) || scenario.has(Fault::Accidents)).then_some(machines);
-        let machines = machines + usize::from(spare.is_some());
+            (scenario.has(Fault::Clones) || scenario.accident().is_some()).then_some(machines);
+        let clones =
+            if scenario.has(Fault::Copies) { machines } else { usize::from(spare.is_some()) };
+        let machines = machines + clones;
         let network = Network::new(machines, weather, Random::stream(seed, "network"));
         let watchers = watchers(scenario);
         let mut world = World {
@@ -208,7 +216,7 @@ impl World {
             network: Rc::new(RefCell::new(network)),
             hosts: (0..machines).map(|machine| Host::new(scenario, machine)).collect(),
             seen: vec![Seen::default(); machines],
-            ledgers: Ledgers::new(machines, scenario.nodes + scenario.spares),
+            ledgers: Ledgers::new(machines),
             backups: BTreeMap::new(),
             spare,
             duties: vec![Duties::default(); machines],
@@ -233,6 +241,7 @@ impl World {
             phase: Phase::Faulty,
             healed_at: u64::MAX,
             has_led: false,
+            branches: Branches::default(),
             is_forked: false,
             finding: None,
             undecided: Vec::new(),
@@ -249,7 +258,7 @@ impl World {
             let at = world.random.below(world.first_start_window(machine));
             world.queue.push(at, Event::Start { machine });
         }
-        if let Some(spare) = spare {
+        for spare in world.machines()..machines {
             world.gone(spare, "nothing runs on it".to_owned());
         }
         world.start_clients();
@@ -262,11 +271,11 @@ impl World {
         // A node that can't be called must know whom to call, and its raft.ini lacks nodes that are
         // added later.
         if self.scenario.has(Fault::Walls) && self.scenario.spares == 0 {
-            let machine = self.walled();
+            let machine = self.random.below(self.scenario.nodes as u64) as usize;
             self.network.borrow_mut().machines[machine].is_walled = true;
             self.note(Some(machine), || "can't be called by the others".to_owned());
         }
-        if !self.scenario.has(Fault::Accidents) {
+        if self.scenario.accident().is_none() {
             self.queue.push(self.scenario.time.as_nanos() as u64, Event::Heal);
         }
         self.plan_bootstraps();
@@ -288,26 +297,22 @@ impl World {
         }
     }
 
-    /// Chooses the machine that can't be called.
-    fn walled(&mut self) -> usize {
-        let machine = self.random.below(self.scenario.nodes as u64) as usize;
-        // A node that can't be called proves a loss in its own calls, but can't tell a copy of a
-        // mere second start. So this node must be one that isn't needed for that.
-        let may_forget = [Fault::Backups, Fault::Clones, Fault::Misdirects];
-        let has_copies = may_forget.iter().any(|fault| self.scenario.has(*fault));
-        self.faults.draw_victim().filter(|_| has_copies).unwrap_or(machine)
-    }
-
     fn live(&mut self) {
         while self.finding.is_none() && self.phase != Phase::Over {
             self.advance();
+            if self.is_forked && self.phase != Phase::Faulty {
+                self.phase = Phase::Over;
+                if let Err(text) = self.reunite() {
+                    self.found_on_any_branch(text);
+                }
+            }
         }
     }
 
     /// Carries out the next event.
     fn advance(&mut self) {
         let Some((at, event)) = self.queue.pop() else {
-            return self.found("the world is stuck: no event is planned".to_owned());
+            return self.found_on_any_branch("the world is stuck: no event is planned".to_owned());
         };
         self.now = at;
         self.network.borrow_mut().now = at;
@@ -439,8 +444,15 @@ impl World {
         by_index.into_values().filter(|entry| entry.id().index > Index(1))
     }
 
+    /// Reports the failure of a check that assumes one history.
     fn found(&mut self, text: String) {
-        if self.finding.is_none() && !self.is_forked {
+        if !self.is_forked {
+            self.found_on_any_branch(text);
+        }
+    }
+
+    fn found_on_any_branch(&mut self, text: String) {
+        if self.finding.is_none() {
             self.finding = Some(Finding { at: Duration::from_nanos(self.now), text });
         }
     }

@@ -4,6 +4,7 @@ use std::mem;
 use std::time::Duration;
 
 use raft_node::config::TlsMode;
+use raft_node::model::Index;
 use raft_node::node::{Begin, INCONSISTENT_MACHINE, Readiness, Report, Server, Store, open_on};
 use raft_node::raft::Raft;
 use raft_node::storage::{
@@ -62,7 +63,7 @@ impl World {
             Err(exit) => return self.ended_at(machine, &exit, at),
         };
         self.note_recovery(machine, &report);
-        if Some(machine) == self.spare
+        if machine >= self.machines()
             && self.ledgers.member(machine).is_some_and(|last| last != store.member())
         {
             // A clone has set its directory aside while the original was away. Two machines never share a number for good.
@@ -89,7 +90,7 @@ impl World {
         let attendance = self.scenario.attendance();
         let begin = if attendance.is_some() { &Begin::Together } else { &host.begin };
         let mut server = Server::new(surroundings, host.config.clone(), host.id, &store, begin);
-        server.set_auto_join(attendance.is_some() || self.scenario.has(Fault::Accidents));
+        server.set_auto_join(attendance.is_some() || self.scenario.accident().is_some());
         if attendance == Some(Attendance::WithoutCertificates) {
             server.set_tls(TlsMode::Allow, None);
         }
@@ -131,8 +132,12 @@ impl World {
         let Some(server) = host.server.as_mut() else { return };
         let result = server.start(store);
         // The next turn, which would take these, may be another node's.
-        journal::take_heard();
+        let heard = journal::take_heard();
         let checked = self.becomes_member(machine);
+        self.track_doubt(machine, &heard);
+        if self.hosts[machine].raft().is_none_or(|raft| raft.last().index == Index(1)) {
+            self.check_quarantine(machine);
+        }
         self.report(machine, checked);
         self.trace.take_journal(self.now, machine);
         if let Err(exit) = result {
@@ -231,7 +236,6 @@ impl World {
         if let Err(exit) = result {
             return self.ended(machine, &exit);
         }
-        self.check_copy(machine);
         if was_paused {
             self.check_lease_after_pause(machine);
         }
@@ -344,7 +348,7 @@ impl World {
             let unsynced = self.hosts[machine].disk.unsynced(is_meant);
             if let Some(path) = unsynced {
                 let path = path.display();
-                self.found(format!(
+                self.found_on_any_branch(format!(
                     "node {}: no promise before it is durable: {path} isn't, and the write is \
                      reported as done",
                     machine + 1
@@ -409,6 +413,9 @@ impl World {
     fn after_turn(&mut self, machine: usize) {
         self.trace.take_journal(self.now, machine);
         let heard = journal::take_heard();
+        if self.scenario.has_copies() {
+            self.check_branches(machine, &heard);
+        }
         if self.is_forked || self.hosts[machine].is_intruder {
             return;
         }

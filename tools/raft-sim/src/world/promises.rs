@@ -39,7 +39,7 @@ impl World {
             return Err("it speaks and has no directory".to_owned());
         };
         match what {
-            Promise::Candidate => self.cluster.voted(Vote { voter: me, term, candidate: me }),
+            Promise::Candidate => self.check_vote(Vote { voter: me, term, candidate: me }),
             Promise::Vote => {
                 let durable = ledger.vote(term);
                 let meant = durable.filter(|member| usize::from(member.id.number()) == to + 1);
@@ -55,10 +55,21 @@ impl World {
                 if !host.may_end && !host.disk.holds_vote(self.now, &vote) {
                     return Err(format!("it gives a vote that isn't on its disk: {vote:?}"));
                 }
-                self.cluster.voted(vote)
+                self.check_vote(vote)
             }
             Promise::Durable(index) => self.check_durable(machine, to, term, index),
             Promise::Nothing => Ok(()),
+        }
+    }
+
+    /// An unexposed copy may have forgotten its vote.
+    fn check_vote(&mut self, vote: Vote) -> Result<(), Broken> {
+        match self.cluster.voted(vote) {
+            Err(second_vote) if self.branches.has_unexposed_voter => {
+                self.fork_history(&second_vote);
+                Ok(())
+            }
+            result => result,
         }
     }
 

@@ -98,6 +98,9 @@ pub enum Fault {
     /// Archivers write to a target that loses, delays and refuses. Such a world has no other faults,
     /// and only a model of the nodes.
     Archives,
+    /// Rollbacks, clones of one or all nodes, power cuts, partitions and replaced members, in any
+    /// order, so that the log often forks. Such a world has no other faults.
+    Copies,
 }
 
 /// The kinds that a calm world may have. It always has the first two, so that nodes replay their logs.
@@ -137,7 +140,7 @@ impl Fault {
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
             Fault::Drills | Fault::Archives => 40,
-            Fault::Accidents => 60,
+            Fault::Accidents | Fault::Copies => 60,
             Fault::Gates => 250,
             Fault::Etcd | Fault::Priorities | Fault::SlowReplays => 300,
             Fault::Interruptions | Fault::Executions => 400,
@@ -433,7 +436,7 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
         return (vec![Fault::Drills], false);
     }
     let is_usual = choices.nodes.is_none() && choices.clients.is_none() && !choices.no_atlas;
-    let alone = [Fault::Accidents, Fault::Archives];
+    let alone = [Fault::Accidents, Fault::Archives, Fault::Copies];
     for fault in alone {
         let is_chosen = choices.faults.as_deref() == Some(&[fault]);
         if is_usual && (is_chosen || has(&fault) && allowed(&fault)) {

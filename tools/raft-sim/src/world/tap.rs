@@ -32,6 +32,8 @@ pub(crate) enum Heard {
     AddsApplicant,
     /// The node stops voting because of what another has said about its directory.
     DoubtsItself,
+    /// That doubt ends.
+    Recovers,
     /// Another configuration is now in force at the node.
     Changes,
     /// The node transfers leadership.

@@ -124,7 +124,9 @@ impl World {
         for info in
             configuration.members().iter().filter(|info| info.standing == MemberRole::Incoming)
         {
-            let ledger = info.identity().and_then(|member| self.ledgers.of(member));
+            let ledger = info
+                .identity()
+                .and_then(|member| self.ledgers.of(member).max_by_key(|ledger| ledger.last()));
             let last = ledger.map_or(Index::ZERO, |ledger| ledger.last().index);
             if last < end && info.identity() != self.ledgers.member(machine) {
                 return Err(format!(

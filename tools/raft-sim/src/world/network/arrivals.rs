@@ -32,8 +32,12 @@ impl Network {
 
     fn called(&mut self, number: usize) {
         let Some(connection) = &mut self.connections[number] else { return };
+        let routed = match connection.ends[0].party {
+            Party::Host(caller) => self.routes.get(&(caller, connection.place)).copied(),
+            _ => None,
+        };
         // The machine that has the address now.
-        let Some(machine) = self.homes[connection.place] else {
+        let Some(machine) = routed.or(self.homes[connection.place]) else {
             return self.later(Transit::Reset { connection: number, end: 0 });
         };
         connection.ends[1].party = Party::Host(machine);

@@ -85,6 +85,8 @@ pub(crate) struct Network {
     pub(crate) machines: Vec<NetworkHost>,
     /// The machine at each address, if there is one.
     pub(crate) homes: Vec<Option<usize>>,
+    /// Where an address leads instead, for a machine on another network.
+    pub(crate) routes: BTreeMap<(usize, usize), usize>,
     connections: Vec<Option<Box<Connection>>>,
     /// How many cuts there are at present from one machine to another.
     cuts: Vec<u32>,
@@ -105,6 +107,7 @@ impl Network {
                 .map(|node| NetworkHost { node, ..NetworkHost::default() })
                 .collect(),
             homes: (0..machines).map(Some).collect(),
+            routes: BTreeMap::new(),
             connections: Vec::new(),
             cuts: vec![0; machines * machines],
             rejected_until: BTreeMap::new(),
