@@ -1,5 +1,6 @@
 //! Identity and hard state, compared with a simple reader that follows docs/file-formats.md.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use raft_node::model::NodeId;
@@ -89,7 +90,7 @@ struct Identity {
     node: u16,
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 struct HardState {
     /// All that the page contains.
     identity: Identity,
@@ -102,6 +103,11 @@ struct HardState {
     floor: (u64, u64),
     is_clean: bool,
     judgement: u64,
+    is_suspended: bool,
+    /// The index of the fork, the election floor, and the last commit with its term.
+    evidence: [u64; 6],
+    /// The first index, the preceding term and the leader of each term.
+    terms: BTreeMap<u64, [u64; 3]>,
 }
 
 /// The valid copies of a page.
@@ -172,7 +178,19 @@ impl Page {
             floor: (self.counter(112)?, self.u64(120)),
             is_clean: self.u16(10) & 2 != 0,
             judgement: self.u64(128),
+            is_suspended: self.u64(128) == 1 && self.u64(136) != 0,
+            evidence: std::array::from_fn(|field| self.u64(144 + 8 * field)),
+            terms: self.terms()?,
         })
+    }
+
+    fn terms(&self) -> Option<BTreeMap<u64, [u64; 3]>> {
+        let count = usize::try_from(self.u64(192)).ok().filter(|count| *count <= 96)?;
+        let term_at = |at: usize| {
+            let [term, first, previous, leader] = [0, 8, 16, 24].map(|field| self.u64(at + field));
+            (term, [first, previous.min(term), leader])
+        };
+        Some((200..).step_by(32).take(count).map(term_at).collect())
     }
 }
 
@@ -194,7 +212,7 @@ fn expected(files: &Files) -> Expected {
                 state.incarnation = if state.vote.is_some() { state.incarnation } else { 0 };
                 state
             };
-            if one.sequence == other.sequence && blank(one) != blank(other) {
+            if one.sequence == other.sequence && blank(one.clone()) != blank(other.clone()) {
                 return Err(Bad::Damaged);
             }
             if one.sequence < other.sequence { Some(other) } else { Some(one) }
