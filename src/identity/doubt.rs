@@ -51,6 +51,10 @@ impl RollbackProtection {
         self.provenance.doubt.is_some() && !self.is_fenced
     }
 
+    fn must_abstain(&self) -> bool {
+        self.awaits_reports() || !self.awaited.is_empty()
+    }
+
     pub(super) fn raise_floor(&mut self, raft: &mut Raft, floor: LogId) {
         if floor > self.provenance.election_floor.max(raft.written().1) {
             self.provenance.election_floor = floor;
@@ -62,8 +66,9 @@ impl RollbackProtection {
     /// Returns whether the doubt has ended.
     pub(super) fn update_doubt(&mut self, raft: &mut Raft) -> bool {
         self.awaited.retain(|_, until| self.now < *until);
-        let is_waiting = self.awaits_reports() || !self.awaited.is_empty();
-        if is_waiting && (self.has_heard_all_voters(raft) || self.has_heard_serving_quorum()) {
+        if self.must_abstain()
+            && (self.has_heard_all_voters(raft) || self.has_heard_serving_quorum())
+        {
             self.awaited.clear();
             if self.awaits_reports() {
                 raft.fence_term(
@@ -74,7 +79,7 @@ impl RollbackProtection {
             }
         }
         self.lower_floor(raft);
-        let abstains = self.awaits_reports() || !self.awaited.is_empty();
+        let abstains = self.must_abstain();
         if abstains != raft.abstains() {
             raft.handle(self.now, Input::Abstain(abstains));
         }
@@ -90,9 +95,10 @@ impl RollbackProtection {
     /// Drops a floor that the log has reached. Lowers one that no voter can reach, since a clone may have reported it.
     fn lower_floor(&mut self, raft: &mut Raft) {
         let mut floor = self.provenance.election_floor;
-        if floor > raft.last() && floor > self.best_log(raft).0 && self.has_heard_all_voters(raft) {
-            floor = self.best_log(raft).0;
-            self.must_store = true;
+        if floor > raft.last() && self.has_heard_all_voters(raft) {
+            let (best, _) = self.best_log(raft);
+            self.must_store |= best < floor;
+            floor = floor.min(best);
         }
         if floor <= raft.written().1 {
             floor = LogId::ORIGIN;

@@ -41,8 +41,17 @@ pub struct RollbackProtection {
     pub(super) awaited: BTreeMap<NodeId, Time>,
     /// Whether enough peers have reported their state since the doubt began.
     pub(super) is_fenced: bool,
-    /// The values whose change makes the node report its state again.
-    reported: Option<(Term, Index, [bool; 3])>,
+    reported: Option<ReportedState>,
+}
+
+/// The values whose change makes a node report its state again.
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct ReportedState {
+    last_term: Term,
+    configuration_index: Index,
+    leads: bool,
+    serves: bool,
+    is_in_doubt: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -211,8 +220,13 @@ impl RollbackProtection {
         self.follow_log(raft);
         self.forks.retain(|_, fork| now < fork.until);
         let has_recovered = self.update_doubt(raft);
-        let flags = [raft.leads().is_some(), self.serves(raft), self.provenance.doubt.is_some()];
-        let current = (raft.last().term, raft.configuration().0, flags);
+        let current = ReportedState {
+            last_term: raft.last().term,
+            configuration_index: raft.configuration().0,
+            leads: raft.leads().is_some(),
+            serves: self.serves(raft),
+            is_in_doubt: self.provenance.doubt.is_some(),
+        };
         ProtectionUpdate {
             report: (self.reported.replace(current) != Some(current)).then(|| self.state(raft)),
             store: mem::take(&mut self.must_store).then(|| self.provenance.clone()),

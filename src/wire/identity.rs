@@ -10,7 +10,7 @@ use crate::model::{
 
 const HISTORY: u16 = 9;
 const LINEAGE: u16 = 10;
-const TESTIMONY: u16 = 11;
+const KNOWN_PROGRESS: u16 = 11;
 const SEAT: u16 = 12;
 const REGRESSED: u16 = 13;
 const ADDRESSES: u16 = 14;
@@ -23,7 +23,7 @@ pub(crate) struct IdentityTags {
     pub(crate) history: Option<History>,
     pub(crate) lineage: Option<Lineage>,
     /// What the sender knows of this incarnation of the addressed node.
-    pub(crate) testimony: Option<(Incarnation, KnownMatch)>,
+    pub(crate) known_progress: Option<(Incarnation, KnownMatch)>,
     /// With a guard's refusal, unless no member has the number of the refused node. [`Seat::Free`] needs no refusal.
     pub(crate) seat: Option<Seat>,
     /// Whether the sender runs release 0.10, and has withdrawn because it has lost durable state.
@@ -32,7 +32,7 @@ pub(crate) struct IdentityTags {
     pub(crate) addresses: Vec<u64>,
     /// Absent up to release 0.10. A sender of this field also sends and accepts frames with the state.
     pub(crate) state: Option<PeerState>,
-    /// The process of the addressed node that the sender has admitted under the boot of the testimony.
+    /// The process of the addressed node that the sender has admitted under the boot of the known progress.
     pub(crate) admitted_start: Option<StartNumber>,
 }
 
@@ -93,8 +93,8 @@ impl IdentityTags {
         if let Some(lineage) = &self.lineage {
             put_field(LINEAGE, out, |value| lineage.encode(value));
         }
-        if let Some((incarnation, known)) = self.testimony {
-            put_field(TESTIMONY, out, |value| {
+        if let Some((incarnation, known)) = self.known_progress {
+            put_field(KNOWN_PROGRESS, out, |value| {
                 value.put_u128_le(incarnation.0);
                 value.put_u64_le(known.term.0);
                 value.put_u64_le(known.matched.0);
@@ -126,7 +126,7 @@ impl IdentityTags {
         match tag {
             HISTORY => self.history = Some(read_history(&mut value)?),
             LINEAGE => self.lineage = Some(Lineage::decode(&mut value)?),
-            TESTIMONY => self.testimony = Some(read_testimony(&mut value)?),
+            KNOWN_PROGRESS => self.known_progress = Some(read_known_progress(&mut value)?),
             SEAT => {
                 let number = value.u8("seat")?;
                 let mut seats = [Seat::Taken, Seat::Listed, Seat::Free].into_iter();
@@ -164,7 +164,7 @@ fn read_history(value: &mut ByteReader<'_>) -> Result<History, Malformed> {
     Ok(History { hash, founded, restored })
 }
 
-fn read_testimony(value: &mut ByteReader<'_>) -> Result<(Incarnation, KnownMatch), Malformed> {
+fn read_known_progress(value: &mut ByteReader<'_>) -> Result<(Incarnation, KnownMatch), Malformed> {
     let incarnation = Incarnation(value.u128("incarnation")?);
     let known = KnownMatch {
         term: fields::term(value, "acknowledged term")?,

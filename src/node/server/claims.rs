@@ -246,7 +246,7 @@ impl<O: Outside> Server<O> {
             return Some(Seat::Taken);
         }
         let lost =
-            lost_state(&self.handshake.testimony(party.member?), party.term, party.last.index);
+            lost_state(&self.handshake.known_progress(party.member?), party.term, party.last.index);
         // A node of a later release than 0.10 reports its loss itself, and recovers.
         let tags = self.identity_on(id)?;
         let is_regressed = tags.is_regressed || tags.state.is_none() && lost.is_some();

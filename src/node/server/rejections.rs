@@ -31,7 +31,7 @@ impl<O: Outside> Server<O> {
             HelloRefusal::REMOVED => false,
             HelloRefusal::WIPED => is_lagging,
             // The peer admits this node once it is in doubt.
-            _ => !is_taken && tags.testimony.is_some(),
+            _ => !is_taken && tags.known_progress.is_some(),
         };
         if is_temporary || by == self.me || !serving.protection.trusts_peer(raft, by) {
             return Ok(());

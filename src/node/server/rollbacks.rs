@@ -36,7 +36,7 @@ impl<O: Outside> Server<O> {
         IdentityTags {
             history: Some(serving.history),
             lineage: Some(state.lineage.clone()),
-            testimony: to.map(|to| (to.incarnation, self.handshake.testimony(to))),
+            known_progress: to.map(|to| (to.incarnation, self.handshake.known_progress(to))),
             seat: can_spare.then_some(Seat::Free),
             state: Some(PeerState { configuration: None, ..state }),
             admitted_start: to.and_then(|to| self.handshake.admitted_start(to)),
@@ -85,7 +85,7 @@ impl<O: Outside> Server<O> {
         let Phase::Serving(serving) = &mut self.phase else { return Ok(()) };
         let (tags, me) = (connection.reader.identity(), self.handshake.me());
         let about_me =
-            tags.testimony.filter(|(incarnation, _)| *incarnation == me.member.incarnation);
+            tags.known_progress.filter(|(incarnation, _)| *incarnation == me.member.incarnation);
         let progress = about_me.map(|(_, known)| known).unwrap_or_default();
         let knows_other_process = match refusal {
             Some(HelloRefusal::CLONE)

@@ -71,11 +71,11 @@ impl Handshake {
     /// The process of `member` that was admitted with its highest known boot.
     pub(crate) fn admitted_start(&self, member: Member) -> Option<StartNumber> {
         let known = self.starts.get(&member)?;
-        (known.boot == self.testimony(member).boot).then_some(known.start)
+        (known.boot == self.known_progress(member).boot).then_some(known.start)
     }
 
     /// What this node tells `member` about itself, so that it can check its own directory.
-    pub(crate) fn testimony(&self, member: Member) -> KnownMatch {
+    pub(crate) fn known_progress(&self, member: Member) -> KnownMatch {
         let known = self.matches.get(&member).copied().unwrap_or_default();
         let admitted = self.starts.get(&member).map(|start| start.boot).unwrap_or_default();
         KnownMatch { boot: known.boot.max(admitted), ..known }
@@ -92,7 +92,7 @@ impl Handshake {
             return check_match(&known, member, party);
         }
         // A leader's report about this very start may have arrived before its hello. A start that
-        // was admitted before checks the testimony itself, and another start of the same boot is a
+        // was admitted before checks the known progress itself, and another start of the same boot is a
         // copy, which `check_start` finds.
         if self.starts.get(&member).is_some_and(|known| known.boot == party.boot) {
             return Ok(());
