@@ -3,10 +3,6 @@
 //! Each client has one entry in flight. In each round all waiting entries are proposed, replicated,
 //! reported as durable, committed and reported as applied. Then the next ones follow.
 
-#[path = "../tests/driver_setup/mod.rs"]
-#[expect(dead_code, reason = "other benchmarks need more of it")]
-mod driver_setup;
-
 use std::collections::VecDeque;
 use std::hint::black_box;
 use std::time::Duration;
@@ -14,12 +10,12 @@ use std::time::Duration;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use driver_setup::{member, voter};
 use mimalloc::MiMalloc;
-use raft_node as library;
-use raft_node::model::{
+use raft_consensus::{Config, Input, Output, Raft, Restored, Token};
+use raft_model::{
     Append, Batch, BatchBuilder, Body, Boot, Configuration, ENTRY_HEADER_BYTES, EntryKind,
     HardState, Index, LogId, LogTime, Message, Span, Term, TermRun, Time,
 };
-use raft_node::raft::{Config, Input, Output, Raft, Restored, Token};
+use raft_test_cluster::driver_setup;
 
 /// The same allocator as in `raft`.
 #[global_allocator]

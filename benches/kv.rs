@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use mimalloc::MiMalloc;
-use raft_node::kv::{Command, Machine, Operation, Query, Scan, SessionId, SessionPart, State};
-use raft_node::model::{Batch, BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
+use raft_model::{Batch, BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
+use raft_state::kv::{Command, Machine, Operation, Query, Scan, SessionId, SessionPart, State};
 
 /// The same allocator as in `raft`.
 #[global_allocator]

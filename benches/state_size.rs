@@ -17,10 +17,10 @@ use std::{env, fs, process};
 
 use bytes::BytesMut;
 use mimalloc::MiMalloc;
-use raft_node::kv::{Command, Loader, Machine, Operation};
-use raft_node::model::{
+use raft_model::{
     Batch, BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, MAX_CHUNK_BYTES, Term,
 };
+use raft_state::kv::{Command, Loader, Machine, Operation};
 use turns::{mixed, processor_time};
 
 /// The same allocator as in `raft`.

@@ -7,18 +7,14 @@ use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use mimalloc::MiMalloc;
-use raft_node as library;
-use raft_node::model::{
+use raft_model::{
     Batch, BatchBuilder, BootstrapEntry, EntryHeader, EntryKind, HardState, LogId, LogTime, Term,
     WriteSeq,
 };
-use raft_node::storage::{
+use raft_storage::{
     Disk, LogWork, LogWriter, MemoryDisk, OpenOptions, RealDisk, Recovered, SyncMode,
 };
-
-#[path = "../tests/driver_setup/mod.rs"]
-#[expect(dead_code, reason = "other benchmarks need more of it")]
-mod driver_setup;
+use raft_test_cluster::driver_setup;
 
 /// The same allocator as in `raft`.
 #[global_allocator]

@@ -19,12 +19,11 @@ use std::env;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::Client;
-use raft_node::model::NodeId;
-use rustix::process::Signal;
-
 use clients::{Adders, NODES, check, heading, pauses, spread, verdict};
 use processes::harness::Cluster;
+use raft_client::Client;
+use raft_model::NodeId;
+use rustix::process::Signal;
 
 /// The default of ElectionTimeout.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);

@@ -5,10 +5,10 @@ use std::hint::black_box;
 use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use mimalloc::MiMalloc;
-use raft_node::model::{
+use raft_model::{
     Append, Batch, BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term,
 };
-use raft_node::wire::{
+use raft_wire::{
     FrameReader, MAX_BULK_FRAME_BYTES, Traffic, encode_append_head, encode_done, encode_write,
     split_append,
 };

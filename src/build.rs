@@ -1,7 +1,7 @@
-//! The build script of the package. It makes Lua hash all bytes of a string. `src/lua/strings.c` says why.
+//! The build script of the package. It makes Lua hash all bytes of a string. `src/lua_strings.c` says why.
 
 fn main() {
-    println!("cargo::rerun-if-changed=src/lua/build.rs");
+    println!("cargo::rerun-if-changed=src/build.rs");
     #[cfg(feature = "lua")]
     wrap_lua_strings();
 }
@@ -10,7 +10,7 @@ fn main() {
 /// That holds for the programs and tests of this package. A program that uses the library has the original.
 #[cfg(feature = "lua")]
 fn wrap_lua_strings() {
-    const SOURCE: &str = "src/lua/strings.c";
+    const SOURCE: &str = "src/lua_strings.c";
     println!("cargo::rerun-if-changed={SOURCE}");
     println!("cargo::rustc-link-arg=-Wl,--wrap=luaS_newlstr");
     // An archive would be searched before the linker has seen the calls.

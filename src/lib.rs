@@ -7,7 +7,7 @@
 //! without effect, or its outcome is [unknown](client::Failure::Unknown).
 //!
 //! ```
-//! # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+//! # use raft_test_cluster::lone_node;
 //! use raft_node::client::{Client, Endpoint, Options};
 //!
 //! let node = Endpoint::parse("127.0.0.1:3111")?;
@@ -26,7 +26,7 @@
 //! this one. The example needs the features `node`, `serde` and `tokio`:
 //!
 //! ```
-//! # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+//! # use raft_test_cluster::lone_node;
 //! use raft_node::client::AsyncClient;
 //! use raft_node::embedded::{Node, Options};
 //! use raft_node::machine::{Context, SerdeMachine};
@@ -90,66 +90,10 @@
 //! [`model`], [`wire`], `tls` and [`config`], work with every later version. What this documentation doesn't
 //! show is public only for this project's programs and tests.
 
-// Only `kv_server` uses some parts of the store, and some exports of the driver. The default build finds what nobody uses.
-#![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
+mod api;
+mod released;
 
-#[cfg(feature = "server")]
+pub use api::*;
 #[doc(hidden)]
-pub mod allocator;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod archive;
-#[cfg(feature = "node")]
-pub mod cli;
-pub mod client;
-pub mod config;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod daemon;
-#[cfg(test)]
-#[path = "../tests/deadline/mod.rs"]
-mod deadline;
-#[cfg(test)]
-#[cfg(feature = "server")]
-mod driver_tests;
-#[cfg(feature = "node")]
-pub mod embedded;
-#[cfg(feature = "etcd")]
-#[doc(hidden)]
-pub mod etcd;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod identity;
-pub mod kv;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod kv_server;
-#[cfg(feature = "lua")]
-#[doc(hidden)]
-pub mod lua;
-pub mod machine;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod metrics;
-pub mod model;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod node;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod raft;
-#[cfg(feature = "redis")]
-#[doc(hidden)]
-pub mod redis;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod repair;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod replay;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod storage;
-#[cfg(feature = "tls")]
-pub mod tls;
-pub mod wire;
+#[allow(unused_imports, unreachable_pub, reason = "the module is empty without features")]
+pub use released::*;

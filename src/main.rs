@@ -10,13 +10,13 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-raft_node::limit_huge_pages_at_start!();
+raft_ops::limit_huge_pages_at_start!();
 
 fn main() -> ExitCode {
-    raft_node::allocator::return_large_blocks(&ALLOCATOR);
+    raft_ops::allocator::return_large_blocks(&ALLOCATOR);
     #[cfg(feature = "lua")]
-    if let Some(code) = raft_node::lua::serve_if_child() {
+    if let Some(code) = raft_commands::lua::serve_if_child() {
         return code;
     }
-    raft_node::cli::run_as(raft_node::kv_server::STORE, std::env::args_os())
+    raft_node::cli::run_as(raft_kv_server::STORE, std::env::args_os())
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Client, Failure};
+use raft_client::{Client, Failure};
 
 use crate::processes::harness::Cluster;
 

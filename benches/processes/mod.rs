@@ -1,12 +1,9 @@
 //! Real processes for benchmarks, with the harness of the tests.
 
-#[expect(dead_code, unused_imports, reason = "the tests need more of it")]
-#[path = "../../tests/processes/harness/mod.rs"]
-pub(crate) mod harness;
-
 use std::time::Duration;
 
 use harness::{Cluster, deadline};
+pub(crate) use raft_test_cluster::harness;
 
 /// A cluster with the default settings, except for these lines of `[Cluster]`. No node runs yet.
 /// As in the tests, the nodes ignore `RAFT_*` variables and log to a file.

@@ -8,8 +8,6 @@
 //! build directory). There is no network: the loop itself gives requests to the driver and counts
 //! the replies, both outside the measured turn.
 
-#[path = "../../tests/driver_setup/mod.rs"]
-mod driver_setup;
 mod node;
 mod turns;
 
@@ -19,7 +17,7 @@ use std::time::Duration;
 
 use mimalloc::MiMalloc;
 use node::{Figures, Node, UNDER_WAY, VALUE_BYTES};
-use raft_node as library;
+use raft_test_cluster::driver_setup;
 use turns::Spread;
 
 /// The same allocator as in `raft`.

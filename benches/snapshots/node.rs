@@ -7,11 +7,11 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raft_node::kv::{Command, Operation};
-use raft_node::model::Time;
-use raft_node::node::driver::{ClientId, Driver, DriverInput, DriverOutput, Notice};
-use raft_node::storage::{FileWork, LogWork, OpenOptions, RealDisk, Recovered};
-use raft_node::wire::{FrameReader, Incoming, Reply, ReplyBody, Request, RequestBody, Traffic};
+use raft_model::Time;
+use raft_server::driver::{ClientId, Driver, DriverInput, DriverOutput, Notice};
+use raft_state::kv::{Command, Operation};
+use raft_storage::{FileWork, LogWork, OpenOptions, RealDisk, Recovered};
+use raft_wire::{FrameReader, Incoming, Reply, ReplyBody, Request, RequestBody, Traffic};
 
 use crate::driver_setup::{config, open, options, setup};
 use crate::turns::{Turn, mixed, processor_time};

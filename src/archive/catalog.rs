@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use raft_model::Index;
+
 use super::error::Error;
 use super::moment::WallTime;
 use super::name::{Kind, Lineage, Name};
 use super::target::Target;
-use crate::model::Index;
 
 /// How far the clocks of two archivers may differ before a time counts as ambiguous.
 pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);

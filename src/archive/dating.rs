@@ -6,11 +6,12 @@
 
 use std::time::Duration;
 
+use raft_model::EntryRef;
+use raft_storage::Dates;
+
 use super::log_file::LogFile;
 use super::moment::{Moment, WallTime, milliseconds};
 use super::name::Name;
-use crate::model::EntryRef;
-use crate::storage::Dates;
 
 /// A little more than the precision of the log's dates.
 const TOLERANCE: Duration = Duration::from_millis(300);

@@ -4,10 +4,11 @@
 use std::fmt;
 use std::io::{self, ErrorKind};
 
+use raft_model::Index;
+
 use super::catalog::Period;
 use super::moment::{Point, WallTime};
 use super::name::Name;
-use crate::model::Index;
 
 pub type Checked<T> = Result<Result<T, Finding>, Error>;
 

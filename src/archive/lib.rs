@@ -2,7 +2,15 @@
 //! in files that never change. docs/archive-format.md describes them.
 //!
 //! These are the rules for writing and restoring it. Files, nodes, clocks and keys are behind traits, which
-//! `raft-ctl` and the simulator implement. It is public only for these two: any version may change it.
+//! `raft-ctl` and the simulator implement.
+//!
+//! # Guarantees
+//!
+//! - Only committed entries are archived.
+//! - A merge deletes its input files only after it has read the merged file back.
+//! - A restore verifies each file that it uses, and fails at a gap instead of skipping entries.
+
+#![allow(missing_docs, reason = "this is no stable API")]
 
 pub mod archiver;
 mod catalog;

@@ -1,10 +1,10 @@
 //! The content of a log file: either entries, or other log files that were merged.
 
 use bytes::{BufMut, Bytes};
+use raft_model::{Batch, ByteReader, EntryRef, Index, MAX_ENTRY_BYTES, Malformed, PutBytes};
+use raft_state::machine::checkpoint::CheckpointReport;
 
 use super::name::{Fingerprint, Name};
-use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Batch, ByteReader, EntryRef, Index, MAX_ENTRY_BYTES, Malformed, PutBytes};
 
 const MAGIC: &[u8; 8] = b"RAFTARCH";
 
@@ -172,10 +172,10 @@ fn read_entries(name: &Name, bytes: Bytes) -> Result<Option<Batch>, DecodeError>
 
 #[cfg(test)]
 mod tests {
-    use crate::model::{BatchBuilder, EntryHeader, EntryKind, LogTime};
+    use raft_model::{BatchBuilder, EntryHeader, EntryKind, LogTime};
 
     use super::*;
-    use crate::archive::Kind;
+    use crate::Kind;
 
     fn example() -> Vec<u8> {
         let name = Name::example(Kind::Log, 4, 5, 1000);

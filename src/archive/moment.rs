@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::model::{Index, LogTime};
+use raft_model::{Index, LogTime};
 
 const NANOS_PER_MILLISECOND: u64 = 1_000_000;
 
@@ -56,7 +56,6 @@ impl fmt::Display for WallTime {
     }
 }
 
-#[cfg(feature = "serde")]
 impl serde::Serialize for WallTime {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)

@@ -1,9 +1,10 @@
 //! The names of an archive's files. They say all that an archiver must know, since it can't read an
 //! encrypted file.
 
+use raft_model::{EntryRef, Hash128, Index, LogId, Term};
+use raft_wire::MAX_COUNTER;
+
 use super::moment::{Moment, WallTime};
-use crate::model::{EntryRef, Hash128, Index, LogId, Term};
-use crate::wire::MAX_COUNTER;
 
 /// The folder of the bases and their markers.
 pub const BASES: &str = "bases/";

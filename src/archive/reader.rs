@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
 use bytes::Bytes;
+use raft_model::Index;
 
 use super::error::{Checked, Error, Finding, Flaw};
 use super::log_file::{DecodeError, LogFile, Merged};
 use super::name::{Name, folder_of_hour};
 use super::target::{PARALLEL_REQUESTS, Target};
-use crate::model::Index;
 
 /// A file that may be large counts as so many small ones, which bounds the memory for reading ahead.
 const WEIGHT_OF_LARGE_FILE: usize = 4;

@@ -1,10 +1,11 @@
 //! Applies log files to a state machine, and compares its state with the cluster's.
 
+use raft_model::{Batch, Index};
+
 use super::error::{Checked, Error, Finding, Flaw};
 use super::log_file::LogFile;
 use super::name::{Fingerprint, Name};
 use super::target::Target;
-use crate::model::{Batch, Index};
 
 /// A state machine into which an archive can be replayed.
 pub trait Replayable {

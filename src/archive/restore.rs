@@ -2,6 +2,9 @@
 
 use std::ops::ControlFlow;
 
+use raft_model::log_target;
+use raft_model::{Index, LogTime};
+
 use super::catalog::{Catalog, Period};
 use super::dating::Dating;
 use super::error::{Error, Finding};
@@ -11,7 +14,6 @@ use super::name::Name;
 use super::reader::{Decrypt, LogReader};
 use super::replayer::{Replayable, Replayer};
 use super::timeline::Timeline;
-use crate::model::{Index, LogTime};
 
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
@@ -50,7 +52,7 @@ pub fn restore<M: Replayable>(
         None => newest_period(&timeline.catalog)?,
     };
     if until.is_none() && timelines.iter().any(|later| later.number() > timeline.number()) {
-        log::warn!(
+        log::warn!(target: log_target::ARCHIVE,
             "the nodes were rolled back after this state, and the newer timeline has no base"
         );
     }
@@ -84,7 +86,7 @@ fn newest_period(catalog: &Catalog) -> Result<Period, Error> {
         return Err(Error::Unrestorable { point: Point::Entry(first), findings, reached });
     }
     if catalog.gaps.iter().any(|gap| gap.last.index > last) {
-        log::warn!(
+        log::warn!(target: log_target::ARCHIVE,
             "a gap follows entry {last}, and the entries after it are useless without a base"
         );
     }
@@ -105,7 +107,7 @@ fn load_base<M: Replayable>(
     let mut findings = Vec::new();
     for base in timeline.catalog.bases.iter().rev().filter(is_before_point) {
         let Err(finding) = replayer.load(&timeline.target, base)? else { return Ok(*base) };
-        log::warn!("{finding}");
+        log::warn!(target: log_target::ARCHIVE, "{finding}");
         findings.push(finding);
     }
     Err(Error::Unrestorable { point, findings, reached: None })

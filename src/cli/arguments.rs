@@ -4,13 +4,13 @@ use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::config::{self, Address, Config, NO_FILE, NODES_VARIABLE, Overrides, USUAL_FILES};
-use crate::daemon::exit::listing;
-use crate::daemon::{Filter, LogFormat, LogOptions, Speaker};
-use crate::node::Begin;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgGroup, Parser};
 use log::LevelFilter;
+use raft_ops::config::{self, Address, Config, NO_FILE, NODES_VARIABLE, Overrides, USUAL_FILES};
+use raft_ops::daemon::exit::listing;
+use raft_ops::daemon::{Filter, LogFormat, LogOptions, Speaker};
+use raft_server::Begin;
 
 use super::exit;
 

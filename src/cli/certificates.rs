@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use log::Level;
+use raft_client::tls::{CertificateName, Credentials, Files, Holder};
+use raft_ops::config::{Loaded, Node, TlsMode};
+use raft_ops::daemon::{Lines, keep_secrets};
 
 use super::local::is_local;
-use crate::config::{Loaded, Node, TlsMode};
-use crate::daemon::{Lines, keep_secrets};
-use crate::tls::{CertificateName, Credentials, Files, Holder};
 
 /// Which files of a node are loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use crate::daemon::exit::BUG;
-pub(crate) use crate::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE, USAGE};
+use raft_ops::daemon::exit::BUG;
+pub(crate) use raft_ops::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE, USAGE};
 
 pub(crate) const MEANINGS: [(u8, &str); 13] = [
     (CLEAN, "shut down cleanly"),
@@ -46,7 +46,7 @@ pub(crate) fn describe(status: ExitStatus) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::node::Exit;
+    use raft_server::Exit;
 
     use super::*;
 

@@ -1,4 +1,11 @@
-//! The command line of `raft`, for any state machine.
+//! The command line of `raft`, for any state machine: options, help, and the supervisor of `--all`.
+//!
+//! Programs use it as `raft_node::cli`. It runs only around the node, so it is compiled without optimization.
+//!
+//! # Guarantees
+//!
+//! - Options and raft.ini are validated before the node opens its data directory.
+//! - Options and exit codes keep their meaning in later versions.
 
 mod arguments;
 mod certificates;
@@ -17,16 +24,16 @@ use std::process::{Command, ExitCode};
 use std::slice;
 use std::thread;
 
-use crate::config::{self, Config, Loaded, Node};
-use crate::daemon::{self, Lines, Log, Speaker};
-use crate::machine::{Error, Machine, StateMachine};
-use crate::node::{self, MachineType, Signals, Start};
-use crate::replay::{self, Replay};
-use crate::storage::{Disk, MACHINE_DIRECTORY, RealDisk};
+use arguments::Arguments;
 use clap::{CommandFactory, FromArgMatches};
 use log::Level;
-
-use arguments::Arguments;
+use raft_model::log_target;
+use raft_ops::config::{self, Config, Loaded, Node};
+use raft_ops::daemon::{self, Lines, Log, Speaker};
+use raft_server::replay::{self, Replay};
+use raft_server::{MachineType, Signals, Start};
+use raft_state::machine::{Error, Machine, StateMachine};
+use raft_storage::{Disk, MACHINE_DIRECTORY, RealDisk};
 use supervisor::{Events, Plan};
 
 const GATE_PROGRAM: &str = "raft-gate";
@@ -104,16 +111,16 @@ fn replay_archive(open: Open<'_>) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn open_machine(open: Open<'_>, directory: &Path) -> Result<MachineType, node::Exit> {
+fn open_machine(open: Open<'_>, directory: &Path) -> Result<MachineType, raft_server::Exit> {
     open(directory).map_err(|error| {
         let place = directory.display();
         match error.downcast_ref().map(io::Error::kind) {
-            Some(io::ErrorKind::InvalidData) => node::Exit::Corrupt(format!(
+            Some(io::ErrorKind::InvalidData) => raft_server::Exit::Corrupt(format!(
                 "the state machine in {place} is damaged: {error}; nothing was started. Move that \
                  directory out of the data directory, and start the node again: it rebuilds the \
                  machine from its snapshot and its log"
             )),
-            _ => node::Exit::InUse(format!(
+            _ => raft_server::Exit::InUse(format!(
                 "can't open the state machine in {place}: {error}; nothing was started"
             )),
         }
@@ -143,7 +150,7 @@ fn load(arguments: &Arguments, lines: &Lines) -> Result<Loaded, u8> {
             arguments.node.as_deref(),
             // The cluster may have its name for long: on other hosts.
             arguments.join.is_some() || arguments.check_config,
-            node::holds_data,
+            raft_server::holds_data,
         ),
     });
     let loaded = loaded.map_err(|mistakes| {
@@ -159,7 +166,7 @@ fn load(arguments: &Arguments, lines: &Lines) -> Result<Loaded, u8> {
 
 fn named_node(arguments: &Arguments, config: &Config, lines: &Lines) -> Result<Option<Node>, u8> {
     let Some(name) = arguments.node.as_deref() else { return Ok(None) };
-    let found = node::find_node(config, name).map_err(|message| {
+    let found = raft_server::find_node(config, name).map_err(|message| {
         let path = arguments.config_path();
         lines.report(
             Level::Error,
@@ -221,7 +228,7 @@ fn find_gate(arguments: &Arguments, lines: &Lines) -> Result<PathBuf, u8> {
 }
 
 fn run_node(arguments: &Arguments, open: Open<'_>, lines: &Lines) -> Result<u8, u8> {
-    let report = |exit: node::Exit| {
+    let report = |exit: raft_server::Exit| {
         lines.report(Level::Error, &format!("error: {exit}\n"));
         exit.code()
     };
@@ -247,7 +254,8 @@ fn run_node(arguments: &Arguments, open: Open<'_>, lines: &Lines) -> Result<u8, 
     // The nodes of `--all` have one limit together.
     let is_here = |other: &&Node| arguments.one_of_all && local::share_machine(&node, other);
     let nodes_here = config.nodes.iter().filter(is_here).count().max(1) as u64;
-    let is_brief = daemon::is_supervised() && !log::log_enabled!(Level::Info);
+    let is_brief =
+        daemon::is_supervised() && !log::log_enabled!(target: log_target::CLI, Level::Info);
     let banner_log = log.clone();
     let start = Start {
         nodes_here,
@@ -263,10 +271,10 @@ fn run_node(arguments: &Arguments, open: Open<'_>, lines: &Lines) -> Result<u8, 
         }),
         ..Start::new(machine, loaded, node.id, arguments.config_path(), arguments.overrides())
     };
-    let why = node::run_with(start, signals);
+    let why = raft_server::run_with(start, signals);
     log.end(why.code(), &why);
     // A program with a machine of its own may do anything before it gets here, so it isn't run twice.
-    if matches!(why, node::Exit::Restart(_)) && arguments.machine_name.is_none() {
+    if matches!(why, raft_server::Exit::Restart(_)) && arguments.machine_name.is_none() {
         lines.finish();
         restart();
     }

@@ -4,9 +4,9 @@ use std::io;
 use std::net::{IpAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 
-use crate::config::{Config, Node};
-use crate::daemon::Lines;
 use log::Level;
+use raft_ops::config::{Config, Node};
+use raft_ops::daemon::Lines;
 
 /// Whether the node's host is this machine: whether one of its addresses can be bound here.
 ///
@@ -82,8 +82,8 @@ fn is_bindable(address: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{self, Listen, Overrides, Role};
-    use crate::model::NodeId;
+    use raft_model::NodeId;
+    use raft_ops::config::{self, Listen, Overrides, Role};
 
     use super::*;
 

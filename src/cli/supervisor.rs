@@ -18,21 +18,22 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 use std::{slice, thread};
 
-use crate::config::Node;
-use crate::daemon::{self, Log, ONE_REQUEST, ServiceManager};
-use crate::model::NodeId;
-use log::{Level, error, info, log, warn};
-use rustix::process::{Pid, Signal, WaitOptions, wait};
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR2};
-
-use super::{exit, local};
 use child::{Child, ChildPhase};
 use events::Event;
 pub(crate) use events::Events;
 use gate::Gate;
+use log::{Level, error, info, log, warn};
 pub(crate) use plan::Plan;
+use raft_model::NodeId;
+use raft_model::log_target;
+use raft_ops::config::Node;
+use raft_ops::daemon::{self, Log, ONE_REQUEST, ServiceManager};
 use readiness::{Readiness, Watch};
+use rustix::process::{Pid, Signal, WaitOptions, wait};
 use search::LocalNodes;
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR2};
+
+use super::{exit, local};
 
 /// How much longer than its own timeouts a child may take to stop, before it is killed.
 const STOP_RESERVE: Duration = Duration::from_secs(5);
@@ -40,7 +41,7 @@ const STOP_RESERVE: Duration = Duration::from_secs(5);
 /// Runs the processes of the plan until all of them have ended. Returns the exit code.
 pub(crate) fn run(plan: &Plan<'_>, log: &Log, events: Events) -> u8 {
     if plan.is_terse {
-        for warning in crate::node::warnings(&plan.loaded.config) {
+        for warning in raft_server::warnings(&plan.loaded.config) {
             log.lines().report(Level::Warn, &format!("WARNING {warning}\n"));
         }
     }
@@ -114,7 +115,7 @@ impl Supervisor<'_> {
         match thread::Builder::new().name("host names".to_owned()).spawn(look) {
             Ok(_) => self.is_looking_for_nodes = true,
             Err(error) => {
-                error!(reason = "no thread can be started", error:%; "not_started");
+                error!(target: log_target::CLI, reason = "no thread can be started", error:%; "not_started");
                 self.set_exit(exit::UNAVAILABLE);
             }
         }
@@ -135,11 +136,11 @@ impl Supervisor<'_> {
             match command.and_then(|command| Child::start(command, lines, &self.sender)) {
                 Ok(child) => {
                     let process = child.pid.as_raw_pid();
-                    info!(node:% = node.id, label = node.label, process; "started");
+                    info!(target: log_target::CLI, node:% = node.id, label = node.label, process; "started");
                     self.nodes.push((node.clone(), child));
                 }
                 Err(error) => {
-                    error!(node:% = node.id, label = node.label, error:%; "not_started");
+                    error!(target: log_target::CLI, node:% = node.id, label = node.label, error:%; "not_started");
                     self.set_exit(exit::UNAVAILABLE);
                     self.stop();
                     return;
@@ -246,7 +247,7 @@ impl Supervisor<'_> {
         let hung_up = self.has_terminal && !daemon::is_attached();
         match self.signalled_at {
             _ if signal == SIGHUP && !hung_up => {
-                info!("reload");
+                info!(target: log_target::CLI, "reload");
                 self.children().for_each(Child::reload);
             }
             None => {
@@ -294,7 +295,7 @@ impl Supervisor<'_> {
 
     /// Nodes that keep their data in files lose nothing by this that they have acknowledged.
     fn kill_nodes(&self, reason: &str) {
-        warn!(nodes = self.nodes.len(), reason; "killed");
+        warn!(target: log_target::CLI, nodes = self.nodes.len(), reason; "killed");
         self.nodes.iter().for_each(|(_, child)| child.signal(Signal::KILL));
     }
 
@@ -314,7 +315,7 @@ impl Supervisor<'_> {
     fn node_ended(&mut self, node: &Node, status: ExitStatus) {
         let (code, how) = self.judge(status);
         let left = self.nodes.len();
-        log!(self.level_of_end(code), node:% = node.id, label = node.label, how, left; "ended");
+        log!(target: log_target::CLI, self.level_of_end(code), node:% = node.id, label = node.label, how, left; "ended");
         if self.is_stopping() || left == 0 {
             self.set_exit(code);
             self.stop();

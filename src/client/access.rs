@@ -5,16 +5,17 @@ use std::sync::Arc;
 #[cfg(feature = "tls")]
 use std::sync::{Mutex, PoisonError};
 
+#[cfg(feature = "tls")]
+use raft_model::NodeId;
+use raft_model::{ClusterId, StartNumber};
+#[cfg(feature = "tls")]
+use raft_ops::config::Names;
+use raft_wire::{Authentication, Claim};
+
 use super::home::Home;
 use super::{Greeting, Options};
 #[cfg(feature = "tls")]
-use crate::config::Names;
-#[cfg(feature = "tls")]
-use crate::model::NodeId;
-use crate::model::{ClusterId, StartNumber};
-#[cfg(feature = "tls")]
 use crate::tls::{Credentials, Expected, Files, Followed, Holder, LoadError, Session, Validity};
-use crate::wire::{Authentication, Claim};
 
 /// The longest token in bytes.
 const MAX_TOKEN_BYTES: usize = 1024;
@@ -132,7 +133,7 @@ impl Access {
         self.tls_files_with(files, Names::default())
     }
 
-    /// Like [`Access::tls_files`], with the [`names`](crate::config::Tls::names) that raft.ini gives nodes
+    /// Like [`Access::tls_files`], with the [`names`](raft_ops::config::Tls::names) that raft.ini gives nodes
     /// and users.
     ///
     /// # Errors

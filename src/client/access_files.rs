@@ -5,8 +5,9 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use raft_ops::config::{Names, Tls, TlsMode, without_byte_order_mark};
+
 use super::access::{Access, AccessError, checked_token};
-use crate::config::{Names, Tls, TlsMode, without_byte_order_mark};
 use crate::tls::{Files, Followed, LoadError};
 
 /// How much of a token's file is read. That is more than a token may have.

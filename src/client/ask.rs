@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
-use super::channel::milliseconds;
-use super::{Channel, Failure, Reason};
+use raft_model::{Configuration, Index, NodeId, SnapshotId, Term};
 #[cfg(feature = "etcd")]
-use crate::etcd::{Poll, Request};
-use crate::kv::effect::{EXECUTE, EXECUTE_ETCD};
-use crate::kv::{
+use raft_state::etcd::{Poll, Request};
+use raft_state::kv::effect::{EXECUTE, EXECUTE_ETCD};
+use raft_state::kv::{
     Command, Inspection, KeyRange, Lookup, MAX_COMMAND_BYTES, PermissionChange, Permissions, Query,
     Scan, SessionPart, UserQuery, WatchQuery, is_name,
 };
-use crate::machine::own;
-use crate::model::{Configuration, Index, NodeId, SnapshotId, Term};
-use crate::wire::{
+use raft_state::machine::own;
+use raft_wire::{
     Consistency, LogQuestion, MAX_CALLS_BYTES, NodeQuestion, ReplyBody, RequestBody, encode_read,
     encode_write,
 };
+
+use super::channel::milliseconds;
+use super::{Channel, Failure, Reason};
 
 /// A request: a command, a query, or a question about the node itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -206,7 +207,7 @@ impl Ask {
     }
 
     /// A request to look up keys. It is answered with [`ReplyBody::Answer`], which
-    /// [`KeyState::decode_all`](crate::kv::KeyState::decode_all) reads.
+    /// [`KeyState::decode_all`](raft_state::kv::KeyState::decode_all) reads.
     ///
     /// # Errors
     ///
@@ -232,7 +233,7 @@ impl Ask {
     }
 
     /// A request to tell who is who. It is answered with [`ReplyBody::Answer`], which
-    /// [`KnownUsers::decode_answer`](crate::kv::KnownUsers::decode_answer) reads.
+    /// [`KnownUsers::decode_answer`](raft_state::kv::KnownUsers::decode_answer) reads.
     #[must_use]
     pub fn known_users(query: &UserQuery, consistency: Consistency) -> Ask {
         let mut encoded = Vec::new();
@@ -309,7 +310,7 @@ impl Ask {
     }
 
     /// A request to inspect keys and sessions. Its pages are replies like those of [`Ask::pages`],
-    /// which [`InspectedPage::decode`](crate::kv::InspectedPage::decode) reads.
+    /// which [`InspectedPage::decode`](raft_state::kv::InspectedPage::decode) reads.
     ///
     /// # Errors
     ///

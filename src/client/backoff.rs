@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::SplitMix64;
+use raft_model::SplitMix64;
 
 /// The limit of the first pause after a success.
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(10);

@@ -5,6 +5,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use raft_model::{ByteReader, Configuration, Index, Malformed, NodeId, SnapshotId, Term, Time};
+use raft_ops::config::Address;
+use raft_state::kv::{Answer, Query};
+use raft_wire::{
+    EventPage, KeptSnapshot, LogPart, LogQuestion, NodeQuestion, ReplyBody, Sighting, StatusReply,
+};
 
 use super::ask::Ask;
 use super::clock::Clock;
@@ -17,12 +23,6 @@ use super::run::Run;
 use super::session::Numbering;
 use super::socket::Paced;
 use super::{AttemptResult, Done, Failure, Lost, Options, Reason, Seen, Setup};
-use crate::config::Address;
-use crate::kv::{Answer, Query};
-use crate::model::{ByteReader, Configuration, Index, Malformed, NodeId, SnapshotId, Term, Time};
-use crate::wire::{
-    EventPage, KeptSnapshot, LogPart, LogQuestion, NodeQuestion, ReplyBody, Sighting, StatusReply,
-};
 
 /// A connection that was idle for longer is checked before something is sent on it.
 const FRESH: Duration = Duration::from_millis(100);
@@ -42,7 +42,7 @@ const DIAL_GLANCE: Duration = Duration::from_millis(5);
 /// client needn't wait for its timeout to leave a leader that has gone silent.
 ///
 /// ```
-/// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+/// # use raft_test_cluster::lone_node;
 /// use raft_node::client::{Client, Endpoint, Failure, Options};
 ///
 /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
@@ -227,7 +227,7 @@ impl Client {
 
     /// Reads the file of a snapshot that the node keeps, from `offset` on, which must be before the
     /// end of the file. Returns at least one byte and at most
-    /// [`MAX_CHUNK_BYTES`](crate::model::MAX_CHUNK_BYTES).
+    /// [`MAX_CHUNK_BYTES`](raft_model::MAX_CHUNK_BYTES).
     pub fn snapshot_chunk(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, Failure> {
         match self.run(Ask::snapshot_chunk(snapshot, offset))? {
             ReplyBody::Piece(bytes) if !bytes.is_empty() => Ok(bytes),

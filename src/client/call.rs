@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use raft_model::Time;
+use raft_wire::ReplyBody;
+
 use super::ask::Ask;
 use super::connection::{Lost, Unopened};
 use super::finder::Finder;
 use super::run::{Judged, Retry, Run};
 use super::{Channel, Endpoint, Failure, Options};
-use crate::model::Time;
-use crate::wire::ReplyBody;
 
 /// One request from start to end, without socket, clock or randomness.
 ///

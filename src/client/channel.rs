@@ -4,16 +4,16 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-
-use super::Access;
-use super::routes::Routes;
-use crate::kv::{Command, FEATURE_LEVEL, Query};
-use crate::model::{Boot, Epoch, History, LogId, LogTime, NodeId, StartNumber, Term};
-use crate::wire::{
+use raft_model::{Boot, Epoch, History, LogId, LogTime, NodeId, StartNumber, Term};
+use raft_state::kv::{Command, FEATURE_LEVEL, Query};
+use raft_wire::{
     Addressed, Authentication, Consistency, FillEnd, FrameReader, Hello, HelloAnswer, Incoming,
     PROTOCOL, Party, Purpose, Reply, Request, RequestBody, Sighting, Tags, VersionRange, WireError,
     encode_read, encode_write,
 };
+
+use super::Access;
+use super::routes::Routes;
 
 /// What a client says in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -106,7 +106,7 @@ impl Greeting {
 /// A channel never waits, so a loop over many non-blocking sockets can use one for each.
 ///
 /// ```
-/// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+/// # use raft_test_cluster::lone_node;
 /// use std::net::TcpStream;
 /// use std::time::Duration;
 /// use raft_node::client::{Channel, ChannelEvent, Greeting};
@@ -212,7 +212,7 @@ impl Channel {
     ///
     /// # Panics
     ///
-    /// If the command is so much longer than [`MAX_COMMAND_BYTES`](crate::kv::MAX_COMMAND_BYTES)
+    /// If the command is so much longer than [`MAX_COMMAND_BYTES`](raft_state::kv::MAX_COMMAND_BYTES)
     /// that no frame can hold it.
     pub fn change(&mut self, id: u64, timeout: Duration, command: &Command<'_>) {
         self.scratch.clear();

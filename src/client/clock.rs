@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::model::Time;
+use raft_model::Time;
 
 /// The system's monotonic clock. It starts at zero.
 #[derive(Clone, Copy, Debug)]

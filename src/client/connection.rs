@@ -6,12 +6,13 @@ use std::net::IpAddr;
 #[cfg(feature = "tls")]
 use std::panic::AssertUnwindSafe;
 
+use raft_model::NodeId;
+use raft_wire::{Addressed, FillEnd, HelloRefusal, Party, Polled, Reply, Verdict, WireError};
+
 use super::channel::{Channel, ChannelEvent, Greeting};
 use super::{Access, AccessError, AttemptResult};
-use crate::model::NodeId;
 #[cfg(feature = "tls")]
 use crate::tls;
-use crate::wire::{Addressed, FillEnd, HelloRefusal, Party, Polled, Reply, Verdict, WireError};
 
 /// The most bytes that are read before the replies in them are processed.
 pub(super) const READ_BYTES: usize = 256 << 10;

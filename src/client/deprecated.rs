@@ -1,8 +1,9 @@
 //! The names of earlier versions.
 
+use raft_model::SnapshotId;
+
 use super::rules::{Ask, Call, Channel, Watching};
 use super::{Client, Failure};
-use crate::model::SnapshotId;
 
 #[doc(hidden)]
 impl Ask {

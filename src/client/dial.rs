@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::config::Address;
+use raft_ops::config::Address;
 
 /// Connects to `address`. If that fails, returns the error of the last IP address that was tried.
 pub fn dial(address: &Address, deadline: Instant) -> io::Result<TcpStream> {

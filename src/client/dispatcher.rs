@@ -24,6 +24,10 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_model::Time;
+use raft_ops::config::Address;
+use raft_wire::{Reply, ReplyBody};
+
 pub(super) use self::detached::Detached;
 pub(super) use self::request::LeftOut;
 use self::request::{Request, Sent};
@@ -35,9 +39,6 @@ use super::reopening::is_left_out;
 use super::routes::Route;
 use super::run::{Judged, Retry, Run};
 use super::{Access, Ask, Doubt, Endpoint, Failure, Finder, Greeting, Options};
-use crate::config::Address;
-use crate::model::Time;
-use crate::wire::{Reply, ReplyBody};
 
 /// Carries out requests over sockets of type `S`. Each request has a tag of type `T`, which comes back
 /// with its outcome.

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddrV6};
 
-use crate::config::Address;
-use crate::model::NodeId;
+use raft_model::NodeId;
+use raft_ops::config::Address;
 
 /// A node that a client may connect to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use raft_model::Term;
+
 use super::Endpoint;
 use super::backoff::{Backoff, Growth};
-use crate::model::Term;
 
 /// After this many answers in a row that any node could have given, the client moves on to the next node.
 /// So clients spread over all nodes again after one was down and theirs moved away.
@@ -149,7 +150,7 @@ impl Finder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::backoff::{FIRST_PAUSE, MAX_PAUSE};
+    use crate::backoff::{FIRST_PAUSE, MAX_PAUSE};
 
     fn endpoint(port: u16) -> Endpoint {
         Endpoint::parse(&format!("10.0.0.1:{port}")).unwrap()

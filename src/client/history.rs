@@ -9,15 +9,15 @@ use std::mem;
 
 use bytes::Bytes;
 use prost::Message;
+use raft_model::Index;
+use raft_state::etcd::messages::{Event, EventType, KeyValue};
+use raft_state::etcd::{Changes, Poll, Span};
+use raft_state::kv::Query;
+use raft_wire::{Consistency, ReplyBody};
 
 use super::keys::values;
 use super::outcome::{UNEXPECTED, answer};
 use super::{Ask, Client, Failure, Seen, Value};
-use crate::etcd::messages::{Event, EventType, KeyValue};
-use crate::etcd::{Changes, Poll, Span};
-use crate::kv::Query;
-use crate::model::Index;
-use crate::wire::{Consistency, ReplyBody};
 
 /// The most memory that a [`History`] takes, unless its last value alone has more.
 const MAX_HISTORY_BYTES: usize = 16 << 20;
@@ -66,7 +66,7 @@ impl Client {
     /// The read is always linearizable. It needs the feature `history`, and nodes of version 0.7.
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options, ValueAt};
     ///
     /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;

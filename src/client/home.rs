@@ -3,9 +3,10 @@
 
 use std::sync::{Arc, OnceLock};
 
+use raft_model::{BootstrapEntry, ClusterId};
+use raft_wire::ReplyBody;
+
 use super::routes::Routes;
-use crate::model::{BootstrapEntry, ClusterId};
-use crate::wire::ReplyBody;
 
 /// The id of a client's cluster: the configured one, or that of the first cluster that has served it.
 /// Clones share it. Nodes of other clusters refuse a hello that names it.

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use raft_model::{Index, LogId, LogTime, Malformed};
+use raft_state::kv::{self, Inspection};
+use raft_wire::{Consistency, ReplyBody};
+
 use super::ask::Ask;
 use super::{Client, Failure, KeyLife, Reason, Seen};
-use crate::kv::{self, Inspection};
-use crate::model::{Index, LogId, LogTime, Malformed};
-use crate::wire::{Consistency, ReplyBody};
 
 /// What an inspection has found, all as of one entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -24,7 +25,7 @@ pub struct Inspected {
 /// What an inspection has found in a range of keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InspectedRange {
-    /// The keys, in order: all, or as many as the [`RangeQuery`](crate::kv::RangeQuery) allows.
+    /// The keys, in order: all, or as many as the [`RangeQuery`](raft_state::kv::RangeQuery) allows.
     pub keys: Vec<InspectedKey>,
     /// Whether the range has more keys.
     pub has_more: bool,
@@ -43,7 +44,7 @@ pub struct InspectedKey {
     pub length: u32,
     /// How often the key was written since it was created.
     pub version: u64,
-    /// The entry that created the key, or [`UNKNOWN_CREATION`](crate::kv::UNKNOWN_CREATION).
+    /// The entry that created the key, or [`UNKNOWN_CREATION`](raft_state::kv::UNKNOWN_CREATION).
     pub created: Index,
     /// The entry that wrote the key last.
     pub mod_index: Index,
@@ -70,7 +71,7 @@ impl Client {
     /// however much that is. This needs nodes that support feature level 5.
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options};
     /// use raft_node::kv::{Inspection, RangeQuery};
     ///
@@ -134,6 +135,7 @@ struct Partial {
 }
 
 impl Partial {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn take(&mut self, page: &[u8]) -> Result<(), Malformed> {
         let page = kv::InspectedPage::decode(page)?;
         (self.found.id, self.found.session_timeout) = (page.id, page.session_timeout);
@@ -152,6 +154,7 @@ impl Partial {
                         InspectedSession { opened_at, timeout, expires_at, keys }
                     }));
                 }
+                _ => unreachable!("the lint above checks that each variant has an arm"),
             }
         }
         Ok(())

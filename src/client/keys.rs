@@ -1,10 +1,11 @@
 //! Requests that read and change keys.
 
+use raft_state::kv::{Answer, Expected, Lifetime, Operation, Query, Scan, Transaction};
+
 use super::outcome::answer;
 use super::reopening::Bond;
 use super::values::Transacted;
 use super::{Changed, Client, Done, Failure, KeyLife, Page, Seen, Sum, Swap, Value};
-use crate::kv::{Answer, Expected, Lifetime, Operation, Query, Scan, Transaction};
 
 impl Client {
     /// Sets the value of a key. Returns the key's new version.
@@ -82,7 +83,7 @@ impl Client {
     /// Compares keys, then carries out one of two lists of steps, all at one index.
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options};
     /// use raft_node::kv::{Action, Condition, Operation, TransactionBuilder};
     ///
@@ -111,7 +112,7 @@ impl Client {
     /// to nested transactions, and returns what the caller needs of it.
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options};
     /// use raft_node::kv::{Action, Answer, Operation, Refusal, TransactionBuilder};
     ///

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{Client, Failure, Options, Reason, Record, Setup, Watch, WatchEnd};
-use crate::kv::{
+use raft_model::Index;
+use raft_state::kv::{
     Comparand, Condition, KeyRange, Lifetime, Refusal, Scan, Settings, Sign, TransactionBuilder,
 };
-use crate::model::Index;
-use crate::wire::Consistency;
+use raft_wire::Consistency;
+
+use super::{Client, Failure, Options, Reason, Record, Setup, Watch, WatchEnd};
 
 /// Comes after the name of a lock in the keys of its queue, before the number of the place.
 const PLACE: &[u8] = b"/lock-";
@@ -48,7 +49,7 @@ const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
 /// it has seen. Tokens rise from one holder to the next.
 ///
 /// ```
-/// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+/// # use raft_test_cluster::lone_node;
 /// use std::time::Duration;
 /// use raft_node::client::{Endpoint, Lock, Options};
 ///
@@ -266,7 +267,7 @@ impl Lock {
 /// The place of a [`Lock`] in the queue, watched over a connection of its own. See [`Lock::place`].
 ///
 /// ```
-/// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+/// # use raft_test_cluster::lone_node;
 /// use std::sync::Arc;
 /// use std::sync::atomic::{AtomicBool, Ordering};
 /// use std::thread;

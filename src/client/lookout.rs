@@ -10,9 +10,10 @@ use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_model::{NodeId, Term};
+
 pub(super) use self::threads::ThreadLookout;
 use super::{Endpoint, Greeting};
-use crate::model::{NodeId, Term};
 
 /// The bounds of the pause between two looks.
 const MIN_PAUSE: Duration = Duration::from_millis(10);

@@ -3,11 +3,12 @@
 use std::thread;
 use std::time::Duration;
 
-use super::{Client, Doubt, Endpoint, Failure, Options, Reason};
-use crate::model::{
+use raft_model::{
     Configuration, Index, MAX_ADDRESS_BYTES, MAX_MEMBERS, MemberInfo, MemberRole, NodeId,
 };
-use crate::wire::{RefusalCode, StatusReply, StatusRole};
+use raft_wire::{RefusalCode, StatusReply, StatusRole};
+
+use super::{Client, Doubt, Endpoint, Failure, Options, Reason};
 
 /// The pause between two questions for the leader's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use raft_model::NodeId;
+use raft_model::log_target;
+use raft_ops::config::Config;
+use raft_wire::Consistency;
+
 use super::Endpoint;
-use crate::config::Config;
-use crate::model::NodeId;
-use crate::wire::Consistency;
 
 /// After this time, a call that has no answer yet logs which nodes it tries.
 pub(super) const LATE: Duration = Duration::from_secs(1);
@@ -62,7 +64,7 @@ impl Options {
     /// Logs a warning if the cluster that is being changed has this name, but another is expected.
     pub fn check_name(&self, name: &str) {
         if let Some(expected) = self.cluster.as_ref().filter(|it| !name.is_empty() && *it != name) {
-            log::warn!(
+            log::warn!(target: log_target::CLIENT,
                 "the cluster that is being changed is named {name:?}, not {expected:?} as configured"
             );
         }
@@ -79,6 +81,6 @@ impl Options {
             return;
         }
         let nodes: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
-        log::info!("no answer yet; trying {}", nodes.join(", "));
+        log::info!(target: log_target::CLIENT, "no answer yet; trying {}", nodes.join(", "));
     }
 }

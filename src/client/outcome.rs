@@ -4,10 +4,11 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
+use raft_model::{Index, LogId, LogTime, Malformed};
+use raft_state::kv::{Answer, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Refusal};
+use raft_wire::{HelloRefusal, RefusalCause, RefusalCode, ReplyBody};
+
 use super::Endpoint;
-use crate::kv::{Answer, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Refusal};
-use crate::model::{Index, LogId, LogTime, Malformed};
-use crate::wire::{HelloRefusal, RefusalCause, RefusalCode, ReplyBody};
 
 /// The answer belongs to another kind of request.
 pub(super) const UNEXPECTED: Malformed =

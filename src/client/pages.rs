@@ -1,15 +1,15 @@
 //! All pages of a scan or an inspection, one after the other.
 
 use bytes::Bytes;
+use raft_model::Malformed;
+use raft_state::kv::{
+    InspectedPage, InspectedPart, Inspection, KeyRange, MAX_KEY_BYTES, RangeQuery, Scan,
+};
+use raft_wire::ReplyBody;
 
 use super::ask::Ask;
 use super::outcome::{UNEXPECTED, answer};
 use super::{AttemptResult, Client, Failure, InspectedKey, Page, Seen};
-use crate::kv::{
-    InspectedPage, InspectedPart, Inspection, KeyRange, MAX_KEY_BYTES, RangeQuery, Scan,
-};
-use crate::model::Malformed;
-use crate::wire::ReplyBody;
 
 /// The pages of a scan as they arrive: see [`Client::pages`].
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Client {
     /// [`Options::timeout`](super::Options).
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options};
     /// use raft_node::kv::Scan;
     ///
@@ -81,7 +81,7 @@ impl Client {
     /// the same bounds as [`Client::pages`]. This needs nodes that support feature level 5.
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options};
     /// use raft_node::kv::RangeQuery;
     ///

@@ -1,12 +1,13 @@
 //! Requests about users, roles and permissions.
 
+use raft_state::kv::{
+    KnownUsers, PermissionChange, PermissionRefusal, Permissions, TokenHash, UserQuery,
+};
+use raft_wire::{Intent, NodeQuestion, RefusalCause, RefusalCode};
+
 use super::ask::Ask;
 use super::outcome::UNEXPECTED;
 use super::{Client, Done, Failure, Reason, Seen};
-use crate::kv::{
-    KnownUsers, PermissionChange, PermissionRefusal, Permissions, TokenHash, UserQuery,
-};
-use crate::wire::{Intent, NodeQuestion, RefusalCause, RefusalCode};
 
 impl Client {
     /// Reads the users and roles. This needs a user with `admin`, if permissions are in force.
@@ -18,7 +19,7 @@ impl Client {
     /// can so check what they say of themselves.
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options};
     /// use raft_node::kv::TokenHash;
     ///
@@ -67,7 +68,7 @@ impl Client {
     /// unknown outcome, the change can be repeated without harm.
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options};
     /// use raft_node::kv::{PermissionChange, PermissionRefusal, Right, Role};
     ///

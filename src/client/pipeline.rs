@@ -4,6 +4,11 @@ use std::mem::take;
 use std::thread;
 use std::time::Duration;
 
+use raft_model::Malformed;
+use raft_state::kv::{Command, Operation, SessionPart, Transaction};
+#[cfg(feature = "serde")]
+use raft_state::machine::SerdeMachine;
+
 use super::dispatcher::LeftOut;
 use super::options::LATE;
 use super::outcome::{Decoder, answer};
@@ -14,10 +19,6 @@ use super::reopening::Bond;
 use super::run::Run;
 use super::session::Session;
 use super::{Ask, Changed, Client, Done, Failure, Options, Setup};
-use crate::kv::{Command, Operation, SessionPart, Transaction};
-#[cfg(feature = "serde")]
-use crate::machine::SerdeMachine;
-use crate::model::Malformed;
 
 /// The most bytes of changes in flight; the last change may exceed this. A node stops reading while
 /// its replies aren't read, so everything in flight must fit into the buffers between client and
@@ -31,7 +32,7 @@ const MAX_BYTES: usize = 1 << 20;
 /// time may take effect in any order. An expired session is replaced as [`Client::open_session`] says.
 ///
 /// ```
-/// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+/// # use raft_test_cluster::lone_node;
 /// use raft_node::client::{Endpoint, Options, Pipeline};
 /// use raft_node::kv::Operation;
 ///

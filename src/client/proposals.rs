@@ -4,14 +4,16 @@
 //! in `_bytes` leaves the encoding to the caller. The node wraps the machine's reply, to tell it from its own
 //! answers, and `own::decode_reply` unwraps it.
 
+use raft_model::log_target;
+use raft_model::{Malformed, Term};
+use raft_state::kv::{self, Answer, Query};
+#[cfg(feature = "serde")]
+use raft_state::machine::SerdeMachine;
+use raft_state::machine::own;
+
 use super::outcome::{Decoder, UNEXPECTED};
 use super::reopening::Bond;
 use super::{Ask, Client, Done, Failure, NumberOutcome, Seen};
-use crate::kv::{self, Answer, Query};
-#[cfg(feature = "serde")]
-use crate::machine::SerdeMachine;
-use crate::machine::own;
-use crate::model::{Malformed, Term};
 
 /// The reply that a session remembers for a number, or else why there is none.
 pub type Remembered<T> = Result<Done<T>, NumberOutcome>;
@@ -40,7 +42,7 @@ impl Client {
         self.read(ask, from_cbor)
     }
 
-    /// Like `propose`, for the [`Machine`](crate::machine::Machine) of this name, which has
+    /// Like `propose`, for the [`Machine`](raft_state::machine::Machine) of this name, which has
     /// encodings of its own.
     pub fn propose_bytes(
         &mut self,
@@ -158,7 +160,7 @@ pub(super) fn from_cbor<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result
     let reply = own::decode_reply(answer).ok_or(UNEXPECTED)?;
     own::from_cbor(reply).map_err(|error| {
         // `Malformed` can't carry this text, so it is logged.
-        log::warn!("the reply of the state machine can't be decoded: {:?}", error.to_string());
+        log::warn!(target: log_target::CLIENT, "the reply of the state machine can't be decoded: {:?}", error.to_string());
         UNEXPECTED
     })
 }

@@ -3,9 +3,10 @@
 //! A change is sent again in the successor only if it [was left out](is_left_out). The successor
 //! continues the numbers, so a number never stands for two changes. docs/embedding.md has the rules.
 
+use raft_model::LogTime;
+use raft_state::kv::{Action, Lifetime, Operation, SessionState, Transaction};
+
 use super::{Failure, Seen, Session};
-use crate::kv::{Action, Lifetime, Operation, SessionState, Transaction};
-use crate::model::LogTime;
 
 /// What a change makes depend on the life of its session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

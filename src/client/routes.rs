@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use raft_model::MAX_MEMBERS;
+use raft_model::log_target;
+use raft_ops::config::Address;
+use raft_wire::{Addressed, Sighting};
+
 use super::Endpoint;
-use crate::config::Address;
-use crate::model::MAX_MEMBERS;
-use crate::wire::{Addressed, Sighting};
 
 /// The most names that are remembered. Those of former members are dropped only at this bound.
 const MAX_NAMES: usize = 2 * MAX_MEMBERS as usize;
@@ -65,7 +67,7 @@ impl Routes {
             let Ok(address) = sighting.address.parse() else { continue };
             let before = all.remove(&address);
             if before.as_ref().is_none_or(|known| known.sighting.ip != sighting.ip) {
-                log::debug!("node {} is at {}", sighting.member.id, sighting.ip);
+                log::debug!(target: log_target::CLIENT, "node {} is at {}", sighting.member.id, sighting.ip);
             }
             let is_preferred = before
                 .is_some_and(|known| known.is_preferred || has_moved(&known.sighting, sighting));
@@ -113,8 +115,9 @@ fn has_moved(before: &Sighting, now: &Sighting) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Boot, Incarnation, Member, NodeId};
+
     use super::*;
-    use crate::model::{Boot, Incarnation, Member, NodeId};
 
     fn report(routes: &Routes, boot: u64, ip: &str) -> Endpoint {
         let member = Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(5) };

@@ -5,6 +5,10 @@ use std::io::ErrorKind;
 use std::mem::take;
 use std::time::Duration;
 
+use raft_model::{Index, Term, Time};
+use raft_state::kv::{Answer, Refusal};
+use raft_wire::{HelloRefusal, LeaderHint, RefusalCause, RefusalCode, ReplyBody};
+
 use super::ask::Ask;
 use super::call::Next;
 use super::connection::{Lost, Unopened};
@@ -12,9 +16,6 @@ use super::finder::{Finder, Step};
 use super::outcome::{SUSPECT, UNEXPECTED};
 use super::reopening::Bond;
 use super::{Attempt, AttemptResult, Channel, Doubt, Endpoint, Failure, Options, Reason};
-use crate::kv::{Answer, Refusal};
-use crate::model::{Index, Term, Time};
-use crate::wire::{HelloRefusal, LeaderHint, RefusalCause, RefusalCode, ReplyBody};
 
 /// The longest time for connecting to a node while there are others to try.
 const MAX_CONNECT_TIME: Duration = Duration::from_secs(1);

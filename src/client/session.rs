@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use super::ask::Ask;
-use super::{Doubt, Failure, Reason, Seen};
-use crate::kv::{
+use raft_model::LogTime;
+use raft_state::kv::{
     Command, MAX_SESSION_NAME_BYTES, Operation, Query, Refusal, SESSION_WINDOW, SessionId,
     SessionPart, SessionState, Transaction,
 };
-use crate::model::LogTime;
-use crate::wire::Consistency;
+use raft_wire::Consistency;
+
+use super::ask::Ask;
+use super::{Doubt, Failure, Reason, Seen};
 
 /// Numbers the changes of a client, so that each takes effect once, however often it is sent. The
 /// number of a change comes from the open session, or from [`Numbering::number_next`]. Without
@@ -255,8 +256,9 @@ fn lowest_kept(remembered: u64, number: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use raft_state::kv::TransactionBuilder;
+
     use super::*;
-    use crate::kv::TransactionBuilder;
 
     #[test]
     fn numbers_count_up_and_stay_in_the_window() {

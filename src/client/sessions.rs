@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use raft_model::LogTime;
+use raft_state::kv::{Answer, Inspection, Query, SessionState};
+use raft_wire::Consistency;
+
 use super::outcome::answer;
 use super::reopening::Reopening;
 use super::session::{Session, ask_state};
 use super::{Client, Done, Failure, NumberOutcome, Seen};
-use crate::kv::{Answer, Inspection, Query, SessionState};
-use crate::model::LogTime;
-use crate::wire::Consistency;
 
 /// Sessions by name, with what the cluster remembers of each.
 pub type NamedSessions = Vec<(Vec<u8>, SessionState)>;
@@ -21,7 +22,7 @@ impl Client {
     }
 
     /// Reads what the cluster remembers of the sessions whose names come after this one, in the
-    /// order of their names: [`MAX_KEYS`](crate::kv::MAX_KEYS) sessions, or all that are left.
+    /// order of their names: [`MAX_KEYS`](raft_state::kv::MAX_KEYS) sessions, or all that are left.
     pub fn sessions(&mut self, behind: &[u8]) -> Result<Seen<NamedSessions>, Failure> {
         self.query_store(&Query::Sessions { behind }, |answer| match answer {
             Answer::Sessions(sessions) => {
@@ -49,7 +50,7 @@ impl Client {
         number: u64,
     ) -> Result<Seen<Option<Done<Vec<u8>>>>, Failure> {
         self.query_store(&Query::Outcome { name, number }, |answer| match *answer {
-            Answer::Outcome(crate::kv::NumberOutcome::Done { id, answer }) => {
+            Answer::Outcome(raft_state::kv::NumberOutcome::Done { id, answer }) => {
                 Some(Some(Done { id, answer: answer.to_vec() }))
             }
             Answer::Outcome(_) => Some(None),
@@ -126,7 +127,7 @@ impl Client {
     }
 
     /// Opens a session that isn't for the changes of this client, but for keys: see
-    /// [`PutWithSession`](crate::kv::Action::PutWithSession). Any client can
+    /// [`PutWithSession`](raft_state::kv::Action::PutWithSession). Any client can
     /// [renew](Client::renew_session) it, and [`Client::end_session`] closes it.
     ///
     /// Returns after which time without a renewal the session expires: `timeout`, or that of the
@@ -135,7 +136,7 @@ impl Client {
     /// session replaces the earlier one.
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use std::time::Duration;
     /// use raft_node::client::{Client, Endpoint, Options};
     /// use raft_node::kv::{Action, Comparand, Condition, Sign, TransactionBuilder};

@@ -9,10 +9,11 @@ use std::net::{IpAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use raft_ops::config::Address;
+use raft_wire::FillEnd;
+
 use super::connection::{Broken, Connection, Lost, READ_BYTES};
 use super::dial::{dial, left};
-use crate::config::Address;
-use crate::wire::FillEnd;
 
 impl Connection<Paced> {
     /// Sends the output, with one write if the socket takes it all. At the deadline the rest stays in

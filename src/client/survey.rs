@@ -2,8 +2,9 @@
 
 use std::thread;
 
+use raft_wire::StatusReply;
+
 use super::{Access, Client, Endpoint, Failure, Options};
-use crate::wire::StatusReply;
 
 /// Reads the status of each endpoint, in their order. All are asked at the same time, each only
 /// once, and each may take the whole [`Options::timeout`].

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use raft_model::{Index, LogTime};
+use raft_state::kv::{self, Answer, EventKind, Found, KeyEnd, Refusal};
+
 use super::Done;
-use crate::kv::{self, Answer, EventKind, Found, KeyEnd, Refusal};
-use crate::model::{Index, LogTime};
 
 /// The value of a key, and when it was written.
 #[derive(Clone, PartialEq, Eq)]
@@ -285,10 +286,10 @@ impl From<kv::Event<'_>> for KeyEvent {
 /// What a detailed [`Watch`](super::Watch) tells of a key that was written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyDetails {
-    /// The entry that created the key, or [`UNKNOWN_CREATION`](crate::kv::UNKNOWN_CREATION).
+    /// The entry that created the key, or [`UNKNOWN_CREATION`](raft_state::kv::UNKNOWN_CREATION).
     pub created: Index,
     /// How long the key lives. `None` if the write has left that as it was: an increment or a
-    /// [`Replace`](crate::kv::Action::Replace) of a key that existed.
+    /// [`Replace`](raft_state::kv::Action::Replace) of a key that existed.
     pub life: Option<KeyLife>,
 }
 

@@ -3,6 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raft_model::{Index, Time};
+use raft_state::kv::{KeyRange, WatchQuery};
+
 use super::call::Event;
 use super::clock::Clock;
 use super::finder::Finder;
@@ -13,8 +16,6 @@ use super::{
     Broken, Connection, Endpoint, EventDetails, Greeting, Lost, Options, Setup, Told, Unopened,
     WatchEnd, WatchNext, Watching,
 };
-use crate::kv::{KeyRange, WatchQuery};
-use crate::model::{Index, Time};
 
 /// Reports every change of some keys, in the order of the log.
 ///
@@ -23,7 +24,7 @@ use crate::model::{Index, Time};
 /// then watch from the entry after the read index.
 ///
 /// ```
-/// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+/// # use raft_test_cluster::lone_node;
 /// use std::time::Duration;
 /// use raft_node::client::{Client, Endpoint, KeyEventKind, Options, Watch};
 /// use raft_node::kv::{KeyRange, Scan};
@@ -89,7 +90,7 @@ impl Watch {
     /// [`Watch::next_with_details`]. This needs nodes that support feature level 5.
     ///
     /// ```
-    /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+    /// # use raft_test_cluster::lone_node;
     /// use std::time::Duration;
     /// use raft_node::client::{Client, Endpoint, KeyLife, Options, Watch};
     /// use raft_node::kv::KeyRange;

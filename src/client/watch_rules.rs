@@ -1,13 +1,14 @@
 //! The rules of a watch, without socket, clock or randomness: at which node and entry it continues,
 //! and what it has already reported.
 
+use raft_model::{ClusterId, Epoch, Index, Malformed, Time};
+use raft_state::kv::{self, DetailedEvent, KeyRange, WatchQuery};
+use raft_wire::{HelloRefusal, ReplyBody, RequestBody};
+
 use super::call::{Call, Event, Next};
 use super::finder::Finder;
 use super::run::attempt_timeout;
 use super::{Ask, Endpoint, EventDetails, Failure, KeyDetails, KeyEvent, Options, Reason, Told};
-use crate::kv::{self, DetailedEvent, KeyRange, WatchQuery};
-use crate::model::{ClusterId, Epoch, Index, Malformed, Time};
-use crate::wire::{HelloRefusal, ReplyBody, RequestBody};
 
 /// A watch from start to end, without socket, clock or randomness.
 ///

@@ -9,12 +9,13 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::{ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Message, NodeId, Term};
+
 use super::core::{Raft, Role};
 use super::io::RoleKind;
 use super::progress::Progress;
 use super::reads::Reader;
 use super::step::MAX_TERM_JUMP;
-use crate::model::{ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Message, NodeId, Term};
 
 pub(super) const ABSTAINS: &str = "the node's directory may be an old copy";
 
@@ -35,11 +36,13 @@ impl Raft {
         !self.abstains() && self.has_committed_in_term() && self.has_heard_leader()
     }
 
-    pub(crate) fn is_vote_durable(&self) -> bool {
+    /// Whether the current term and vote are durable.
+    pub fn is_vote_durable(&self) -> bool {
         self.gates.vote_is_durable()
     }
 
-    pub(crate) fn set_election_floor(&mut self, floor: LogId) {
+    /// Sets the last entry that a candidate's log must reach to get this node's vote.
+    pub fn set_election_floor(&mut self, floor: LogId) {
         self.election_floor = floor;
         if self.abstains() {
             // The node must not help a deposed leader either.
@@ -48,7 +51,7 @@ impl Raft {
     }
 
     /// Enters `term`, unless the current term is later, and gives no other node a new vote in it.
-    pub(crate) fn fence_term(&mut self, term: Term) {
+    pub fn fence_term(&mut self, term: Term) {
         self.adopt_term(term);
         if self.gates.vote().is_none() {
             self.gates.vote_for(self.config.me);
@@ -64,7 +67,7 @@ impl Raft {
     }
 
     /// As the leader, forgets what `peer` has acknowledged and asked, because it may have lost its state.
-    pub(crate) fn reset_progress(&mut self, peer: Member) {
+    pub fn reset_progress(&mut self, peer: Member) {
         let Role::Leader(leading) = &mut self.role else { return };
         leading.reads.retain(|read| !matches!(read.reader, Reader::Member(by, _) if by == peer));
         let Some(progress) = leading.peer_mut(peer) else { return };
@@ -76,7 +79,7 @@ impl Raft {
     }
 
     /// As the leader, appends an empty entry, unless an entry is waiting for its commit already.
-    pub(crate) fn append_noop_if_idle(&mut self) {
+    pub fn append_noop_if_idle(&mut self) {
         let bytes = ENTRY_HEADER_BYTES as u64;
         if self.commit == self.log.last_index() && self.proposal_refusal(bytes).is_none() {
             self.append_own(None, EntryKind::NOOP, bytes, None);

@@ -1,6 +1,8 @@
 //! Sending entries to the followers. The leader pipelines them, within a window for each member,
 //! while its own disk still writes them (dissertation, section 10.2.1).
 
+use raft_model::{Append, Body, Index, LogId, Member, Message, Span, Term, Time};
+
 use super::core::{Raft, Role};
 use super::io::{Config, Output};
 use super::outputs::Outputs;
@@ -8,7 +10,6 @@ use super::progress::{Pace, Progress};
 use super::replication::Leading;
 use super::snapshots::SnapshotRetention;
 use super::view::LogView;
-use crate::model::{Append, Body, Index, LogId, Member, Message, Span, Term, Time};
 
 /// How many messages the entries of one read from disk may fill.
 const MESSAGES_PER_READ: u64 = 16;

@@ -2,6 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::{
+    Boot, Configuration, EntryHeader, EntryKind, Index, LogId, LogTime, Member, Restored, Span,
+    Term, Time,
+};
+
 use super::abstention::HeldRequests;
 use super::disk::DiskReport;
 use super::election::Votes;
@@ -19,10 +24,6 @@ use super::snapshots::SnapshotRetention;
 use super::stamp::{LogClock, Stamp};
 use super::timers::{Timer, Timers};
 use super::view::LogView;
-use crate::model::{
-    Boot, Configuration, EntryHeader, EntryKind, Index, LogId, LogTime, Member, Restored, Span,
-    Term, Time,
-};
 
 /// The consensus core of one node.
 ///
@@ -171,6 +172,7 @@ impl Raft {
         raft
     }
 
+    /// Processes one input. Call [`Raft::poll`] for its effects; several inputs may come first.
     pub fn handle(&mut self, now: Time, input: Input) {
         let before = self.marks();
         self.now = self.now.max(now);

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use raft_model::{Index, Time};
+
 use super::core::{Raft, Role};
-use crate::model::{Index, Time};
 
 /// The last report of how long the log thread has been waiting for the disk.
 #[derive(Clone, Copy, Debug)]
@@ -15,20 +16,20 @@ pub(super) struct DiskReport {
 
 /// The settings of [`Config`](super::Config) that a node lowers while its disk is too small for them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LogLimits {
-    pub(crate) max_unpersisted_bytes: u64,
-    pub(crate) keep_entries: u64,
+pub struct LogLimits {
+    pub max_unpersisted_bytes: u64,
+    pub keep_entries: u64,
 }
 
 impl Raft {
-    pub(crate) const fn log_limits(&self) -> LogLimits {
+    pub const fn log_limits(&self) -> LogLimits {
         LogLimits {
             max_unpersisted_bytes: self.config.max_unpersisted_bytes,
             keep_entries: self.config.keep_entries,
         }
     }
 
-    pub(crate) const fn set_log_limits(&mut self, limits: LogLimits) {
+    pub const fn set_log_limits(&mut self, limits: LogLimits) {
         self.config.max_unpersisted_bytes = limits.max_unpersisted_bytes;
         self.config.keep_entries = limits.keep_entries;
     }

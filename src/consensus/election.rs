@@ -1,6 +1,8 @@
 //! Leader election (dissertation, section 3.4), with PreVote (9.6). Votes are refused within an
 //! election timeout of the last message from a leader (4.2.3).
 
+use raft_model::{Body, ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Term, WriteSeq};
+
 use super::abstention::ABSTAINS;
 use super::core::{Raft, Role};
 use super::event::Event;
@@ -11,7 +13,6 @@ use super::quorum::Tally;
 use super::replication::Leading;
 use super::succession::Succession;
 use super::timers::Timer;
-use crate::model::{Body, ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Term, WriteSeq};
 
 pub(super) const NO_MESSAGE: &str = "no message from a leader";
 

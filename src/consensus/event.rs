@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use raft_model::{Configuration, Index, LogId, Member, SnapshotId, Term};
+
 use super::io::RoleKind;
-use crate::model::{Configuration, Index, LogId, Member, SnapshotId, Term};
 
 /// An event to be logged or counted. The protocol doesn't depend on it.
 #[derive(Clone, PartialEq, Eq, Debug)]

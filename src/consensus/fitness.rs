@@ -10,10 +10,11 @@
 //! 3. It may be elected all the same, for example because it has the newest log. It then transfers leadership
 //!    as soon as a voter that doesn't decline has the whole log.
 
+use raft_model::{Body, LogId, Member, Term, Time};
+
 use super::core::{Raft, Role};
 use super::progress::Progress;
 use super::timers::Timer;
-use crate::model::{Body, LogId, Member, Term, Time};
 
 pub(super) const HAS_BACKLOG: &str = "the node has too much of its log left to apply";
 

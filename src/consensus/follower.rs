@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use raft_model::{
+    Append, AppendReply, Batch, Body, Configuration, EntryKind, Index, LogId, LogTime, Member,
+    Round,
+};
+
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::fitness::EarlyPreVote;
 use super::io::Output;
 use super::membership::configuration_of;
 use super::snapshot_receiver::OfferedSnapshot;
-use crate::model::{
-    Append, AppendReply, Batch, Body, Configuration, EntryKind, Index, LogId, LogTime, Member,
-    Round,
-};
 
 /// What a follower knows of its leader's log, and which answers it owes the leader.
 #[derive(Clone, Debug)]

@@ -19,10 +19,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raft_model::{Body, HardState, Index, LogId, Member, Message, Span, Term, WriteSeq};
+
 use super::core::Raft;
 use super::io::{Output, Write};
 use super::view::LogView;
-use crate::model::{Body, HardState, Index, LogId, Member, Message, Span, Term, WriteSeq};
 
 /// The most messages that wait for a term to become durable. Beyond that, the oldest are dropped.
 const MAX_PARKED: usize = 128;
@@ -296,8 +297,9 @@ impl Raft {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Incarnation, NodeId};
+
     use super::*;
-    use crate::model::{Incarnation, NodeId};
 
     fn log(terms: &[u64]) -> LogView {
         let mut log = LogView::new(LogId::ORIGIN, Vec::new(), Index::ZERO);

@@ -1,10 +1,11 @@
 //! The invariants of the core: of its state, and of every step. A broken invariant is a bug. The
 //! process then aborts, since a node that restarts is better than one that is wrong.
 
+use raft_model::{HardState, Index, LogId, Member, MemberInfo, MemberRole, WriteSeq};
+
 use super::core::{Raft, Role};
 use super::follower::Following;
 use super::replication::Leading;
-use crate::model::{HardState, Index, LogId, Member, MemberInfo, MemberRole, WriteSeq};
 
 /// The values that a step may only change in certain ways.
 #[derive(Clone, Debug)]

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::event::Event;
-use super::membership_change::ChangeRefusal;
-use crate::model::{
+use raft_model::{
     Batch, Boot, Configuration, EntryHeader, EntryKind, HardState, Index, LogId, LogTime, Member,
     MemberInfo, Message, NodeId, SnapshotId, Span, Term, WriteSeq,
 };
+
+use super::event::Event;
+use super::membership_change::ChangeRefusal;
 
 /// The settings of a node's core. Only limits of memory and disk change while it runs.
 #[derive(Clone, Debug)]
@@ -43,6 +43,28 @@ pub struct Config {
     pub max_waiting_reads: usize,
     /// How many entries stay in the log although two snapshots cover them.
     pub keep_entries: u64,
+}
+
+impl Config {
+    /// Settings for `me` that suit a local network.
+    #[must_use]
+    pub const fn new(me: Member) -> Config {
+        Config {
+            me,
+            election_timeout: Duration::from_millis(500),
+            heartbeat_interval: Duration::from_millis(50),
+            pre_vote: true,
+            check_quorum: true,
+            lease_reads: false,
+            max_inflight_bytes: 16 << 20,
+            max_inflight_messages: 4096,
+            max_batch_bytes: 64 << 10,
+            max_unpersisted_bytes: 64 << 20,
+            recent_bytes: 64 << 20,
+            max_waiting_reads: 4096,
+            keep_entries: 0,
+        }
+    }
 }
 
 /// The caller's number for a proposal, a read or another request. The core returns it with the
@@ -111,8 +133,8 @@ pub enum Input {
         /// The log index of the configuration that the caller has seen. If another one is in force,
         /// the core refuses the change, unless it asks for the same members.
         expected: Index,
-        /// The wanted members, in any order, each a [`Voter`](crate::model::MemberRole::Voter) or a
-        /// [`Learner`](crate::model::MemberRole::Learner). New voters start as learners and get
+        /// The wanted members, in any order, each a [`Voter`](raft_model::MemberRole::Voter) or a
+        /// [`Learner`](raft_model::MemberRole::Learner). New voters start as learners and get
         /// their votes once all of them have caught up.
         members: Vec<MemberInfo>,
     },
@@ -123,7 +145,7 @@ pub enum Input {
         token: Token,
         member: Member,
         /// Where it is reached, as `host:port`, in at most
-        /// [`MAX_ADDRESS_BYTES`](crate::model::MAX_ADDRESS_BYTES). Neither raft.ini nor a hello can
+        /// [`MAX_ADDRESS_BYTES`](raft_model::MAX_ADDRESS_BYTES). Neither raft.ini nor a hello can
         /// hold a longer address.
         address: String,
     },
@@ -227,7 +249,7 @@ pub enum Output {
     Write(Write),
     /// Send a message without entries.
     Send(Message),
-    /// Send a [`crate::model::Body::Append`] with the entries of `span`. They are in memory, or
+    /// Send a [`raft_model::Body::Append`] with the entries of `span`. They are in memory, or
     /// were just read for this peer.
     Replicate {
         to: Member,
@@ -281,11 +303,11 @@ pub enum Output {
         snapshot: SnapshotId,
         /// The offset of the first byte in its file.
         offset: u64,
-        /// How many bytes to read, at most [`MAX_CHUNK_BYTES`](crate::model::MAX_CHUNK_BYTES). Read
+        /// How many bytes to read, at most [`MAX_CHUNK_BYTES`](raft_model::MAX_CHUNK_BYTES). Read
         /// fewer only where the file ends.
         max_bytes: u64,
     },
-    /// Send a [`crate::model::Body::Piece`] with the bytes that were just read for this peer.
+    /// Send a [`raft_model::Body::Piece`] with the bytes that were just read for this peer.
     SendChunk {
         to: Member,
         term: Term,
@@ -378,6 +400,7 @@ impl From<ChangeRefusal> for Refusal {
     }
 }
 
+/// The role of a node in its current term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleKind {
     /// Follows a leader, or waits for one.

@@ -2,12 +2,13 @@
 //! that shuts down. A leader also starts one by itself if its disk is stalled, it has lost its
 //! vote, or it was elected with a backlog.
 
+use raft_model::{Body, Member, MemberRole, NodeId, Time};
+
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::{Output, Refusal, Token};
 use super::progress::Progress;
 use super::timers::Timer;
-use crate::model::{Body, Member, MemberRole, NodeId, Time};
 
 /// A leadership transfer that is under way. Meanwhile the leader accepts no proposals.
 #[derive(Clone, Debug)]

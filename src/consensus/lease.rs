@@ -7,9 +7,10 @@
 
 use std::time::Duration;
 
+use raft_model::Time;
+
 use super::core::Raft;
 use super::replication::Leading;
-use crate::model::Time;
 
 /// The leader ignores the last tenth of a grant, so a member's clock may run a tenth faster.
 const DRIFT: u32 = 10;

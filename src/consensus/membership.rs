@@ -2,13 +2,14 @@
 
 use std::collections::VecDeque;
 
+use raft_model::{
+    Bootstrap, ByteReader, Configuration, EntryKind, EntryRef, Index, Malformed, Member, MemberInfo,
+};
+
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::{Output, Refusal, Token};
 use super::quorum::Voters;
-use crate::model::{
-    Bootstrap, ByteReader, Configuration, EntryKind, EntryRef, Index, Malformed, Member, MemberInfo,
-};
 
 /// The configurations in the log, each with its index. The last one is in force as soon as it is
 /// appended. If it is cut off, the one before it is in force again.

@@ -12,14 +12,16 @@
 //! Each step is a log entry that says everything that is left to do. So the next leader can
 //! continue the change without asking anybody.
 
-use super::core::{Raft, Role};
-use super::io::{Output, Refusal, Token};
-use super::replication::Leading;
-use crate::model::{
+use raft_model::{
     Configuration, ENTRY_HEADER_BYTES, EntryKind, Index, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member,
     MemberInfo, MemberRole, NodeId,
 };
 
+use super::core::{Raft, Role};
+use super::io::{Output, Refusal, Token};
+use super::replication::Leading;
+
+/// Why a membership change was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeRefusal {
     /// The leader hasn't committed the first entry of its term yet.
@@ -321,9 +323,9 @@ fn find<'a>(members: &'a [MemberInfo], wanted: &MemberInfo) -> Option<&'a Member
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use raft_model::Incarnation;
 
     use super::*;
-    use crate::model::Incarnation;
 
     /// Up to eight nodes, each with one of two incarnations: a wanted set of members, or a
     /// configuration without a change.

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
+use raft_model::EntryHeader;
+
 use super::io::{Output, Token};
-use crate::model::EntryHeader;
 
 /// Outputs that wait to be carried out, in order.
 ///
@@ -50,8 +51,9 @@ fn proposed((token, header): (Token, EntryHeader)) -> Output {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{EntryKind, Index, LogId, LogTime, Term};
+
     use super::*;
-    use crate::model::{EntryKind, Index, LogId, LogTime, Term};
 
     #[test]
     fn everything_comes_out_in_the_order_in_which_it_went_in() {

@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raft_model::{Index, Member, Round, Span, Time};
+
 use super::fitness::Fitness;
 use super::snapshot_sender::SnapshotSending;
-use crate::model::{Index, Member, Round, Span, Time};
 
 /// The leader's view of one member.
 ///
@@ -278,8 +279,9 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Incarnation, LogId, NodeId, SnapshotId, Term};
+
     use super::*;
-    use crate::model::{Incarnation, LogId, NodeId, SnapshotId, Term};
 
     const NOW: Time = Time::ZERO;
 

@@ -1,6 +1,6 @@
 //! Majorities: of one set of voters, or of two while a configuration is joint (paper, section 6).
 
-use crate::model::{Configuration, MAX_MEMBERS, Member};
+use raft_model::{Configuration, MAX_MEMBERS, Member};
 
 /// The voters of a configuration, prepared for counting.
 ///
@@ -21,13 +21,13 @@ pub(super) enum Tally {
 }
 
 /// Whether `holds` is true for a quorum of this configuration.
-pub(crate) fn is_quorum(configuration: &Configuration, holds: impl Fn(Member) -> bool) -> bool {
+pub fn is_quorum(configuration: &Configuration, holds: impl Fn(Member) -> bool) -> bool {
     Voters::new(configuration).agree(holds)
 }
 
 impl Voters {
     pub(super) fn new(configuration: &Configuration) -> Voters {
-        let set = |counts: fn(&crate::model::MemberInfo) -> bool| -> Vec<Option<Member>> {
+        let set = |counts: fn(&raft_model::MemberInfo) -> bool| -> Vec<Option<Member>> {
             let members = configuration.members().iter();
             members.filter(|member| counts(member)).map(|member| member.identity()).collect()
         };
@@ -83,9 +83,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
+    use raft_model::{Incarnation, MemberInfo, MemberRole, NodeId};
 
     use super::*;
-    use crate::model::{Incarnation, MemberInfo, MemberRole, NodeId};
 
     fn member_info(id: u16, vacant: bool, standing: MemberRole) -> MemberInfo {
         let incarnation = (!vacant).then_some(Incarnation(u128::from(id)));

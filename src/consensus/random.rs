@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::SplitMix64;
+use raft_model::SplitMix64;
 
 /// Draws the durations that spread timeouts.
 #[derive(Clone, Debug)]

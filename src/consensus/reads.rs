@@ -4,11 +4,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raft_model::{Body, Index, LogTime, Member, ReadQuestion, Round, Time};
+
 use super::core::{Raft, Role};
 use super::follower::Following;
 use super::io::{Output, Refusal, Token};
 use super::replication::Leading;
-use crate::model::{Body, Index, LogTime, Member, ReadQuestion, Round, Time};
 
 /// The most questions that a follower may have open at its leader. Reads that arrive while there
 /// are so many share the next one.

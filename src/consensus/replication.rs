@@ -4,6 +4,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raft_model::{
+    AppendReply, Body, Index, LogId, Member, Message, NodeId, PeerMatch, Round, Time,
+};
+
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::fitness::Fitness;
@@ -13,9 +17,6 @@ use super::lease::relied_on;
 use super::progress::Progress;
 use super::reads::WaitingRead;
 use super::timers::Timer;
-use crate::model::{
-    AppendReply, Body, Index, LogId, Member, Message, NodeId, PeerMatch, Round, Time,
-};
 
 /// For how many rounds the start time is kept, to measure round trips.
 const TIMED_ROUNDS: usize = 16;

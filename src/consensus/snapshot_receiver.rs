@@ -1,12 +1,13 @@
 //! The follower's side of a snapshot transfer, and how a received snapshot changes the log.
 
+use raft_model::{
+    Body, Chunk, ChunkReply, Configuration, Index, LogId, LogTime, Member, Receipt, SnapshotId,
+};
+
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::Output;
 use super::snapshot_sender::MAX_WINDOW_BYTES;
-use crate::model::{
-    Body, Chunk, ChunkReply, Configuration, Index, LogId, LogTime, Member, Receipt, SnapshotId,
-};
 
 /// A snapshot that this node is receiving. It outlives a change of leaders: any leader that has the
 /// same snapshot can continue the transfer.

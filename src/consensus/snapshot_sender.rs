@@ -7,15 +7,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::{
+    Body, Chunk, ChunkReply, MAX_CHUNK_BYTES, Member, Message, Receipt, SnapshotId, Time,
+};
 
 use super::append_sender::Sender;
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::Output;
 use super::progress::{Pace, Progress};
-use crate::model::{
-    Body, Chunk, ChunkReply, MAX_CHUNK_BYTES, Member, Message, Receipt, SnapshotId, Time,
-};
 
 /// How many chunks may be in flight to one member. Members rely on it, so it is part of the protocol.
 const CHUNKS: u64 = 4;

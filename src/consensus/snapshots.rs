@@ -1,9 +1,10 @@
 //! Which snapshots are kept, and how far the log may be compacted (dissertation, chapter 5).
 
+use raft_model::{Index, LogId, SnapshotId, Time};
+
 use super::core::{Raft, Role};
 use super::io::Output;
 use super::progress::Pace;
-use crate::model::{Index, LogId, SnapshotId, Time};
 
 /// How many snapshots are kept in addition to those being sent: the newest, and one in case the
 /// newest is damaged.
@@ -123,7 +124,7 @@ impl Raft {
     }
 
     /// Asks for the last compaction once more, because the caller would now keep less for members that lag.
-    pub(crate) const fn compact_again(&mut self) {
+    pub const fn compact_again(&mut self) {
         self.snapshots.asked = None;
     }
 
@@ -178,8 +179,9 @@ impl Raft {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::Term;
+
     use super::*;
-    use crate::model::Term;
 
     fn snapshot(index: u64) -> SnapshotId {
         SnapshotId { last: LogId::new(Term(1), Index(index)), bytes: 100, hash: index.into() }

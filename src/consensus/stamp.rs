@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::{LogTime, Term, Time};
+use raft_model::{LogTime, Term, Time};
 
 /// A log time, and the term of the leader whose clock has shown it.
 ///

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use raft_model::{
+    Configuration, HardState, Index, LogId, LogTime, Member, SnapshotId, Term, TermRun, Time,
+};
+
 use super::core::{Raft, Role};
 use super::io::RoleKind;
 use super::progress::Progress;
-use crate::model::{
-    Configuration, HardState, Index, LogId, LogTime, Member, SnapshotId, Term, TermRun, Time,
-};
 
 /// How many bytes of encoded entries are in memory. Entries that are durable and committed remain
 /// in memory as long as [`Config::recent_bytes`](super::Config::recent_bytes) allows.
@@ -22,6 +23,7 @@ pub struct Memory {
     pub uncommitted_bytes: u64,
 }
 
+/// How far a membership change has progressed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeStage {
     /// The last configuration of the change is in force, but this node doesn't know it to be
@@ -54,6 +56,7 @@ pub struct PeerStatus {
     pub caught_up: bool,
 }
 
+/// The state of a core, for monitoring.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
     pub role: RoleKind,
@@ -112,11 +115,13 @@ impl Raft {
         self.gates.hard_state()
     }
 
+    /// The current term, and its leader if that is known.
     #[must_use]
     pub const fn term_and_leader(&self) -> (Term, Option<Member>) {
         (self.gates.term(), self.leader())
     }
 
+    /// The configuration in force, and the index of its entry.
     #[must_use]
     pub fn configuration(&self) -> (Index, &Configuration) {
         (self.configurations.index(), self.configurations.current())
@@ -162,6 +167,7 @@ impl Raft {
         self.log.base()
     }
 
+    /// The id of the last entry in the log.
     #[must_use]
     pub fn last(&self) -> LogId {
         self.log.last()

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::core::{PeerContact, Raft, Role};
-use crate::model::{
+use raft_model::{
     Append, Body, Boot, Chunk, Index, LogId, MAX_CHUNK_BYTES, Member, Message, Round, Term,
 };
+
+use super::core::{PeerContact, Raft, Role};
 
 /// How far the term of a message may be above this node's own. The limit keeps a damaged or foreign
 /// message from using up the terms. It must not lock out a node that is new or was away for long:

@@ -15,10 +15,11 @@
 
 use std::cmp::Reverse;
 
+use raft_model::{LogId, Member, NodeId, Time};
+
 use super::core::{Raft, Role};
 use super::election::{NO_MESSAGE, Votes};
 use super::timers::Timer;
-use crate::model::{LogId, Member, NodeId, Time};
 
 /// The grace period is the election timeout divided by this.
 const GRACE_DIVISOR: u32 = 20;

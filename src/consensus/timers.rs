@@ -1,6 +1,6 @@
 //! The deadlines of the core.
 
-use crate::model::Time;
+use raft_model::Time;
 
 /// The events that a deadline can trigger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::model::{Index, LogId, Span, Term, TermRun};
+use raft_model::{Index, LogId, Span, Term, TermRun};
 
 /// What an entry takes in memory in addition to its encoding: its id and length, and its part of the batch
 /// that it came with. Alone in its batch it takes about half as much again.

@@ -2,19 +2,19 @@
 //! both.
 
 use bytes::Bytes;
-
-use super::executor;
-use crate::etcd::messages::{RangeRequest, TxnRequest};
-use crate::etcd::{self, range_of, session_name};
-use crate::kv::{
+use raft_commands::etcd::messages::{RangeRequest, TxnRequest};
+use raft_commands::etcd::{self, range_of, session_name};
+use raft_commands::redis::link::Update;
+use raft_commands::redis::typed_scan::{Detail, TypedScan};
+use raft_server::driver::{AuthorizeError, Denial, Requester};
+use raft_state::kv::{
     Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation, Query,
     RangeQuery, Right, Scan, State, Transaction, WatchQuery,
 };
-use crate::machine::command::Envelope;
-use crate::node::driver::{AuthorizeError, Denial, Requester};
-use crate::redis::link::Update;
-use crate::redis::typed_scan::{Detail, TypedScan};
-use crate::wire::RequestBody;
+use raft_state::machine::command::Envelope;
+use raft_wire::RequestBody;
+
+use super::executor;
 
 /// Kubernetes notes its compactions in this key. Whoever may write it may compact.
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
@@ -60,6 +60,7 @@ pub(super) fn command(
     Ok(())
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn authorize_transaction(
     requester: &Requester,
     transaction: &Transaction<'_>,
@@ -76,6 +77,7 @@ fn authorize_transaction(
             | Comparand::Version(_)
             | Comparand::ModIndex(_)
             | Comparand::State { .. } => requester.key(Right::Read, key)?,
+            _ => unreachable!("the lint above checks that each variant has an arm"),
         }
     }
     for action in transaction.actions(true).chain(transaction.actions(false)) {
@@ -93,6 +95,7 @@ fn authorize_transaction(
                 requester.keys(Right::Write, &KeyRange::between(from, to))?;
             }
             Action::Nested(nested) => authorize_transaction(requester, &nested, state)?,
+            _ => unreachable!("the lint above checks that each variant has an arm"),
         }
     }
     Ok(())

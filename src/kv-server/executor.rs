@@ -10,22 +10,22 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-
-use super::{PreparedStores, StoreService, authorize};
-use crate::etcd::{self, RangeParts, ReadLimits, ReadOutcome};
-use crate::kv::effect::{EXECUTE, EXECUTE_ETCD};
-use crate::kv::{Machine, SessionPart, State, UserCommand};
-use crate::machine::command::Rejected;
-use crate::machine::fields::reader_after;
-use crate::model::{EntryKind, EntryRef, Index, LogId, LogTime, Malformed};
-use crate::node::driver::{
+use raft_commands::etcd::{self, RangeParts, ReadLimits, ReadOutcome};
+use raft_commands::redis::{
+    self, Batch, Environment, ReadAnswer, ReplyParts, Scripts, Spare, Unanswered, Undecoded,
+};
+use raft_model::{EntryKind, EntryRef, Index, LogId, LogTime, Malformed};
+use raft_server::driver::{
     Allowance, AnswerParts, Answered, AuthorizeError, Denial, Executed, Executor, Job, LongAnswer,
     Read, ReadReply, RequestRefusal, Requester, Submitted, Unread, Writes, executor_job,
 };
-use crate::redis::{
-    self, Batch, Environment, ReadAnswer, ReplyParts, Scripts, Spare, Unanswered, Undecoded,
-};
-use crate::wire::{encode_answer, encode_done, open_part};
+use raft_state::kv::effect::{EXECUTE, EXECUTE_ETCD};
+use raft_state::kv::{Machine, SessionPart, State, UserCommand};
+use raft_state::machine::command::Rejected;
+use raft_state::machine::fields::reader_after;
+use raft_wire::{encode_answer, encode_done, open_part};
+
+use super::{PreparedStores, StoreService, authorize};
 
 /// A longer query isn't even decoded on the event loop.
 const QUICK_QUERY_BYTES: usize = 512 << 10;
@@ -45,7 +45,7 @@ pub(super) type SharedScripts = Arc<Mutex<dyn Scripts>>;
 
 pub(super) fn scripts() -> SharedScripts {
     #[cfg(feature = "lua")]
-    return Arc::new(Mutex::new(crate::lua::Process::default()));
+    return Arc::new(Mutex::new(raft_commands::lua::Process::default()));
     #[cfg(not(feature = "lua"))]
     Arc::new(Mutex::new(()))
 }
@@ -126,12 +126,12 @@ impl Executor for StoreService {
 
     fn is_heavy(&self, entry: EntryRef<'_>, effects: usize) -> bool {
         !self.prepared.is_next(entry.id())
-            && crate::kv::Executed::of(entry).is_some_and(|executed| {
+            && raft_state::kv::Executed::of(entry).is_some_and(|executed| {
                 executed.count() >= effects && self.store().may_prepare(&executed)
             })
     }
 
-    fn entry_job(&self, entry: crate::model::Batch) -> Job {
+    fn entry_job(&self, entry: raft_model::Batch) -> Job {
         let mut machine = Machine::of(self.machine.view());
         executor_job(move |_| {
             let entry = entry.iter().next().expect("no batch is empty");
@@ -202,37 +202,43 @@ enum NoAnswer {
     NotYet(Unanswered),
 }
 
-impl AnswerParts for RangeParts {
+#[derive(Debug)]
+struct EtcdParts(RangeParts);
+
+impl AnswerParts for EtcdParts {
     fn put_next(&mut self, out: &mut BytesMut) -> usize {
-        RangeParts::put_next(self, out);
+        self.0.put_next(out);
         // The job has found the keys.
         0
     }
 
     fn left_bytes(&self) -> usize {
-        RangeParts::left_bytes(self)
+        self.0.left_bytes()
     }
 
     fn own_bytes(&self) -> usize {
-        RangeParts::own_bytes(self)
+        self.0.own_bytes()
     }
 }
 
-impl AnswerParts for ReplyParts {
+#[derive(Debug)]
+struct RedisParts(ReplyParts);
+
+impl AnswerParts for RedisParts {
     fn put_next(&mut self, out: &mut BytesMut) -> usize {
-        ReplyParts::put_next(self, out)
+        self.0.put_next(out)
     }
 
     fn left_bytes(&self) -> usize {
-        ReplyParts::left_bytes(self)
+        self.0.left_bytes()
     }
 
     fn own_bytes(&self) -> usize {
-        ReplyParts::own_bytes(self)
+        self.0.own_bytes()
     }
 
     fn shared_bytes(&self) -> usize {
-        ReplyParts::shared_bytes(self)
+        self.0.shared_bytes()
     }
 }
 
@@ -311,7 +317,7 @@ fn read_for_redis(
     }
     let found = match answer {
         ReadAnswer::Whole(answer) => Found::Whole(answer),
-        ReadAnswer::InParts(parts) => Found::InParts(Box::new(parts)),
+        ReadAnswer::InParts(parts) => Found::InParts(Box::new(RedisParts(parts))),
     };
     found.within(read.allowance)
 }
@@ -345,7 +351,9 @@ fn read_for_etcd(
         ReadOutcome::Whole(answer) | ReadOutcome::NoMemory(answer) => {
             Found::Whole(answer).within(read.allowance)
         }
-        ReadOutcome::InParts(parts) => Found::InParts(Box::new(parts)).within(read.allowance),
+        ReadOutcome::InParts(parts) => {
+            Found::InParts(Box::new(EtcdParts(parts))).within(read.allowance)
+        }
         ReadOutcome::Slow => Err(NoAnswer::NotYet(Unanswered::Slow)),
     }
 }
@@ -407,7 +415,7 @@ fn execute_all(
     let room = prepared.room();
     // The new entries will follow the uncommitted ones, so the clone must apply those first.
     let mut answer = BytesMut::new();
-    for entry in writes.uncommitted.iter().flat_map(crate::model::Batch::iter) {
+    for entry in writes.uncommitted.iter().flat_map(raft_model::Batch::iter) {
         answer.clear();
         prepared.offer(entry.id(), &mut machine);
         machine.apply(entry, &mut answer).expect("this leader has made the entry");
@@ -508,9 +516,10 @@ fn execute(
         frames
     });
     let (kind, payload) = match sent {
-        Some(sent) => {
-            (EntryKind::USER_COMMAND, UserCommand { command: &done.command, ..sent }.encode())
-        }
+        Some(sent) => (
+            EntryKind::USER_COMMAND,
+            UserCommand::new(sent.user, &done.command, sent.opens_shared).encode(),
+        ),
         None => (EntryKind::COMMAND, done.command),
     };
     let denial = take_denial(environment);

@@ -1,10 +1,12 @@
 //! Classifies how a command may grow the store. While memory is short, the driver uses that to decide whether it
 //! accepts the command.
 
-use crate::kv::{Action, Command, Item, LEASE_PREFIX, Lifetime, Operation, State, sets_values};
-use crate::machine::command::Envelope;
-use crate::node::driver::Growth;
-use crate::redis::reserves::{COUNTER_BYTES, LOCK_BYTES, LOCK_TIME};
+use raft_commands::redis::reserves::{COUNTER_BYTES, LOCK_BYTES, LOCK_TIME};
+use raft_server::driver::Growth;
+use raft_state::kv::{
+    Action, Command, Item, LEASE_PREFIX, Lifetime, Operation, State, sets_values,
+};
+use raft_state::machine::command::Envelope;
 
 /// How a command may make this state larger; `None` if it can't.
 pub(super) fn of(command: &[u8], state: &State) -> Option<Growth> {
@@ -60,6 +62,7 @@ fn actions(command: &[u8]) -> Vec<Action<'_>> {
 
 /// The key whose value an action sets, and the length of the new value. For an increment the length is `None`,
 /// since it depends on the old value.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn value_set_by<'a>(action: &Action<'a>) -> Option<(&'a [u8], Option<usize>)> {
     match action {
         Action::Get { .. } | Action::DeleteRange { .. } | Action::Nested(_) => None,
@@ -71,6 +74,7 @@ fn value_set_by<'a>(action: &Action<'a>) -> Option<(&'a [u8], Option<usize>)> {
             let sets_value = length.is_some() || matches!(operation, Operation::Increment { .. });
             sets_value.then(|| (operation.key(), length))
         }
+        _ => unreachable!("the lint above checks that each variant has an arm"),
     }
 }
 

@@ -10,14 +10,13 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-
-use crate::kv::{
+use raft_commands::redis::notifications::Notifications;
+use raft_model::{Batch, EntryRef, Index};
+use raft_state::kv::{
     Applied, ApplyError, BatchChanges, Change, ChangeBuffer, ChangeKind, DetailedEvent, Executed,
     Machine,
 };
-use crate::machine::users::command_of;
-use crate::model::{Batch, EntryRef, Index};
-use crate::redis::notifications::Notifications;
+use raft_state::machine::users::command_of;
 
 /// The overhead of an [`AppliedBatch`] in memory, for the limit of the history.
 const BATCH_BYTES: usize = 256;

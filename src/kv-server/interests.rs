@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use raft_state::kv::KeyRange;
+
 use super::watches::WatchId;
-use crate::kv::KeyRange;
 
 /// The ranges of all watches, as an interval tree. It finds the watches of a key without checking
 /// each range.
@@ -104,9 +105,9 @@ const fn split(subtree: Range<usize>) -> (Range<usize>, usize, Range<usize>) {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use raft_server::driver::ClientId;
 
     use super::*;
-    use crate::node::driver::ClientId;
 
     fn ranges() -> impl Strategy<Value = Vec<KeyRange>> {
         let key = || prop::collection::vec(0..4_u8, 0..4);

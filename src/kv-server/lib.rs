@@ -1,5 +1,5 @@
-//! Serves the key-value store in a node: what [`kv`](crate::kv) needs beyond
-//! [`StateMachine`](crate::machine::StateMachine). That is scans, watches, rights to keys, the
+//! Serves the key-value store in a node: what [`kv`](raft_state::kv) needs beyond
+//! [`StateMachine`](raft_state::machine::StateMachine). That is scans, watches, rights to keys, the
 //! accounting of memory, and the execution of Redis commands and of etcd's calls.
 //!
 //! The driver calls a `StoreService` through the trait `Service`, which says what each method must do.
@@ -10,6 +10,12 @@
 //! | `StoreService` | what isn't replicated: history, streams, waiting clients |
 //! | [`Machine`], a wrapper of `Replicated` | sessions, users, settings and the applied index |
 //! | `Store` | the keys and values, and the journal of their old values |
+//!
+//! # Guarantees
+//!
+//! - A scan returns the state at one log index, and a watch reports changes in log order. If either can't continue
+//!   without a gap, it ends with an error.
+//! - A command runs with the permissions of the user who sent it.
 
 mod authorize;
 mod executor;
@@ -28,6 +34,22 @@ use std::any::Any;
 use std::mem;
 
 use bytes::BytesMut;
+use raft_commands::etcd;
+use raft_commands::redis::Cursors;
+use raft_commands::redis::link::Update;
+use raft_model::{Batch, EntryRef, Index, LogId, LogTime, Time};
+use raft_server::driver::{
+    AuthorizeError, Driver, Executor, Growth, Halt, Limits, MachineType, RequestRefusal, Requester,
+    Served, Service, Usage,
+};
+use raft_state::kv::{
+    Applied, Image, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value,
+    has_executed_answer, is_newer_answer, level_of_command,
+};
+use raft_state::machine::Error;
+use raft_state::machine::command::{Rejected, bounded};
+use raft_state::machine::state::{Common, Replicated};
+use raft_wire::{MAX_CALLS_BYTES, RequestBody};
 
 use self::history::History;
 use self::hub::Hub;
@@ -37,25 +59,9 @@ use self::scans::Scans;
 use self::streams::Budget;
 pub use self::summary::describe;
 use self::watches::Watches;
-use crate::etcd;
-use crate::kv::{
-    Applied, Image, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value,
-    has_executed_answer, is_newer_answer, level_of_command,
-};
-use crate::machine::Error;
-use crate::machine::command::{Rejected, bounded};
-use crate::machine::state::{Common, Replicated};
-use crate::model::{Batch, EntryRef, Index, LogId, LogTime, Time};
-use crate::node::driver::{
-    AuthorizeError, Driver, Executor, Growth, Halt, Limits, MachineType, RequestRefusal, Requester,
-    Served, Service, Usage,
-};
-use crate::redis::Cursors;
-use crate::redis::link::Update;
-use crate::wire::{MAX_CALLS_BYTES, RequestBody};
 
 /// The key-value store, as the machine of a node.
-pub const STORE: MachineType = MachineType::store::<Store>(describe);
+pub const STORE: MachineType = MachineType::store::<StoreService>(describe);
 
 /// The feature level of clients that can read the answer to a nested transaction.
 const NESTED_ANSWERS_LEVEL: u32 = 3;
@@ -71,7 +77,7 @@ pub fn store_of(driver: &Driver) -> &Machine {
 }
 
 /// The store with what this node keeps beside it. Only `machine` is replicated state.
-struct StoreService {
+pub struct StoreService {
     machine: Machine,
     /// The latest entries that it applied, for watches.
     history: History,
@@ -107,7 +113,9 @@ impl StoreService {
     }
 }
 
-impl Served for Store {
+impl Served for StoreService {
+    type Store = Store;
+
     fn serve(mut state: Replicated<Store>) -> Box<dyn Service> {
         let applied = state.applied().index;
         state.machine.begin_journal(applied);
@@ -233,7 +241,7 @@ impl Service for StoreService {
         let State(mut state) = self.machine.state;
         state.common.applied.index = index;
         state.common.log_time = time;
-        Store::serve(state)
+        StoreService::serve(state)
     }
 
     fn replay(&mut self, entries: &Batch) -> Result<(), Halt> {

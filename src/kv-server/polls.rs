@@ -15,15 +15,15 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
+use raft_commands::etcd::messages::{Event, EventType, KeyValue};
+use raft_commands::etcd::{Changes, Poll, header_of, key_value, range_of};
+use raft_model::{Index, Time};
+use raft_server::driver::{ClientId, ClientRead, Clients, Host, RequestRefusal, Requester};
+use raft_state::kv::{Change, ChangeKind, KeyEnd, KeyRange, Right, State, Store};
+use raft_wire::encode_answer;
 
 use super::executor::put_parts;
 use super::history::History;
-use crate::etcd::messages::{Event, EventType, KeyValue};
-use crate::etcd::{Changes, Poll, header_of, key_value, range_of};
-use crate::kv::{Change, ChangeKind, KeyEnd, KeyRange, Right, State, Store};
-use crate::model::{Index, Time};
-use crate::node::driver::{ClientId, ClientRead, Clients, Host, RequestRefusal, Requester};
-use crate::wire::encode_answer;
 
 /// The most polls that wait, of all clients together and of one. A client's only poll is always admitted, so
 /// others can't stop a gate's watches.

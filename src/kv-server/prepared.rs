@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
-use crate::kv::{Machine, Prepared};
-use crate::model::LogId;
+use raft_model::LogId;
+use raft_state::kv::{Machine, Prepared};
 
 /// The most stores that are kept, since each holds its own copy of what its entry has changed. An entry without a
 /// prepared store has its effects applied as on a follower.

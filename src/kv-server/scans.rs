@@ -12,13 +12,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::BytesMut;
-
-use crate::kv::living::FEW_HIDDEN;
-use crate::kv::{EmptyPage, Inspection, InspectionPage, InspectionPosition, Query, Scan, State};
-use crate::model::{LogTime, Time};
-use crate::node::driver::{ClientId, ClientRead, Clients, Host, RequestRefusal};
-use crate::redis::typed_scan::TypedScan;
-use crate::wire::open_part;
+use raft_commands::redis::typed_scan::TypedScan;
+use raft_model::{LogTime, Time};
+use raft_server::driver::{ClientId, ClientRead, Clients, Host, RequestRefusal};
+use raft_state::kv::living::FEW_HIDDEN;
+use raft_state::kv::{
+    EmptyPage, Inspection, InspectionPage, InspectionPosition, Query, Scan, State,
+};
+use raft_wire::open_part;
 
 /// The most scans that may be under way, of all clients together.
 const MAX_SCANS: usize = 64;

@@ -8,17 +8,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_commands::redis::link::Update;
+use raft_model::{Batch, Time};
+use raft_server::driver::{
+    AuthorizeError, ClientId, ClientRead, Clients, Host, RequestRefusal, Streams, Watch,
+};
+use raft_state::kv::{Right, WatchQuery};
+use raft_wire::{Reply, ReplyBody};
 
 use super::executor::is_of_etcd;
 use super::hub::{Context, Hub};
 use super::{Compaction, StoreService, authorize, scans};
-use crate::kv::{Right, WatchQuery};
-use crate::model::{Batch, Time};
-use crate::node::driver::{
-    AuthorizeError, ClientId, ClientRead, Clients, Host, RequestRefusal, Streams, Watch,
-};
-use crate::redis::link::Update;
-use crate::wire::{Reply, ReplyBody};
 
 /// The most bytes of pages that open scans get in one turn. The last page may exceed this.
 const PAGES_BYTES: usize = 1 << 20;

@@ -3,17 +3,17 @@
 //! Values stay out. So do the names of sessions, since only its name protects a session without an owner.
 
 use bytes::Bytes;
-
-use super::executor;
-use crate::etcd::{self, messages::RequestOp};
-use crate::kv::{
+use raft_commands::etcd::{self, messages::RequestOp};
+use raft_commands::redis::link::Update;
+use raft_commands::redis::typed_scan::TypedScan;
+use raft_commands::redis::{Batch, table};
+use raft_state::kv::{
     Action, Answer, Command, Inspection, Lookup, PermissionChange, Permissions, Query, SessionPart,
     Transaction, UserQuery, WatchQuery,
 };
-use crate::redis::link::Update;
-use crate::redis::typed_scan::TypedScan;
-use crate::redis::{Batch, table};
-use crate::wire::{Incoming, Reply, ReplyBody, RequestBody, Summary};
+use raft_wire::{Incoming, Reply, ReplyBody, RequestBody, Summary};
+
+use super::executor;
 
 /// The most memory for decoding a batch of Redis commands. Those of a larger one aren't named.
 const BATCH_MEMORY_BYTES: usize = 4 << 20;

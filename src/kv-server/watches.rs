@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use raft_model::{Index, Time};
+use raft_server::driver::{ClientId, Clients};
+use raft_state::kv::{DetailedEvent, KeyRange, WatchQuery};
+use raft_wire::{Reply, ReplyBody, open_events};
 
 use super::history::History;
 use super::interests::Interests;
-use crate::kv::{DetailedEvent, KeyRange, WatchQuery};
-use crate::model::{Index, Time};
-use crate::node::driver::{ClientId, Clients};
-use crate::wire::{Reply, ReplyBody, open_events};
 
 /// The most watches of all clients together, and of one client.
 const MAX_WATCHES: usize = 16_384;

@@ -148,7 +148,7 @@ impl Batch {
     }
 
     /// The same entries in a buffer of exactly their length.
-    pub(crate) fn copied(&self) -> Batch {
+    pub fn copied(&self) -> Batch {
         let start = self.offset(self.range.start) as u32;
         let marks = self.marks().iter().map(|mark| EntryMark { end: mark.end - start, ..*mark });
         let buffer = Bytes::copy_from_slice(&self.bytes());
@@ -303,7 +303,7 @@ impl BatchBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{LogTime, Term};
+    use crate::{LogTime, Term};
 
     #[test]
     fn a_builder_that_is_emptied_when_it_is_full_never_moves_an_entry() {

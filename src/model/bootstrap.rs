@@ -81,7 +81,6 @@ struct Shared {
 
 /// What tells two clusters apart, even if raft.ini gives them the same name and id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct History {
     /// The hash of the bootstrap entry, which has the random incarnations of the initial members.
     pub hash: u128,
@@ -159,7 +158,7 @@ impl BootstrapEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Incarnation, MemberInfo, MemberRole};
+    use crate::{Incarnation, MemberInfo, MemberRole};
 
     #[test]
     fn a_bootstrap_reads_back_and_no_cut_of_it_does() {

@@ -149,7 +149,8 @@ impl<'a> ByteReader<'a> {
     }
 
     /// Eight bytes with a value of at most `bound`.
-    pub(crate) fn u64_up_to(&mut self, field: &'static str, bound: u64) -> Result<u64, Malformed> {
+    #[doc(hidden)]
+    pub fn u64_up_to(&mut self, field: &'static str, bound: u64) -> Result<u64, Malformed> {
         let found = self.u64(field)?;
         self.bounded(field, 8, found, bound)?;
         Ok(found)

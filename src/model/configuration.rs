@@ -316,8 +316,9 @@ fn decode_member(reader: &mut ByteReader<'_>) -> Result<MemberInfo, Malformed> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use bytes::BufMut;
+
+    use super::*;
 
     fn member_info(id: u16, incarnation: Option<u128>, standing: MemberRole) -> MemberInfo {
         MemberInfo {

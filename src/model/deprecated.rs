@@ -1,12 +1,11 @@
 //! The names of earlier versions.
 
-use super::*;
-
 // Variants can't be imported through a type alias, so enums are re-exported.
 #[deprecated = "use `ChunkReply`"]
 pub use super::ChunkReply as PieceReply;
 #[deprecated = "use `MemberRole`"]
 pub use super::MemberRole as Standing;
+use super::*;
 
 #[deprecated = "use `MemberInfo`"]
 pub type Seat = MemberInfo;

@@ -183,8 +183,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// The length and the index that the start of `bytes` has, if it is an entry. Nothing is verified.
-    #[cfg(feature = "node")]
-    pub(crate) fn peek(bytes: &[u8]) -> Option<(usize, Index)> {
+    pub fn peek(bytes: &[u8]) -> Option<(usize, Index)> {
         let mut reader = ByteReader::new(bytes);
         let length = reader.u32("length").ok()? as usize;
         reader.take("checksum, format, flags and kind", 8).ok()?;

@@ -121,7 +121,7 @@ impl Hash128 {
 
 /// At most 16 bytes as a number, the first one lowest. The two reads may overlap.
 #[inline(always)]
-pub(crate) fn little_endian(bytes: &[u8]) -> u128 {
+pub fn little_endian(bytes: &[u8]) -> u128 {
     match bytes.len() {
         len @ 8.. => {
             let last = u128::from(LittleEndian::read_u64(&bytes[len - 8..]));

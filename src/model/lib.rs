@@ -1,10 +1,14 @@
-//! The types that all modules share. This module depends on none of the others.
+//! The types that the other crates share.
 //!
-//! - identifiers and numbers: [`NodeId`], [`Member`], [`Term`], [`Index`], [`LogId`] and others;
-//! - time: [`Time`] is measured by one process, [`LogTime`] is carried by the log;
-//! - the cluster: [`Configuration`] lists its members, and [`SnapshotId`] names a snapshot.
+//! - Identifiers: [`NodeId`], [`Member`], [`Term`], [`Index`] and [`LogId`].
+//! - Log entries: [`EntryRef`] and [`Batch`]. An entry has one encoding, in memory, on disk and on the wire.
+//! - Raft's RPCs and persistent state: [`Message`], [`HardState`] and [`Configuration`].
+//! - Time: [`Time`] is measured by one process, and [`LogTime`] is replicated in the log.
 //!
-//! Log entries and the messages between members are here too, hidden because no client needs them.
+//! # Guarantees
+//!
+//! - A [`Batch`] holds consecutive entries with valid checksums.
+//! - Decoders return an error for malformed input, and never panic.
 
 use std::time::Duration;
 
@@ -16,14 +20,14 @@ mod date;
 #[doc(hidden)]
 mod deprecated;
 mod entry;
-#[doc(hidden)]
 pub mod etcd_trailer;
 mod hash;
 mod ids;
 mod incident;
 mod lineage;
+pub mod log_target;
 mod message;
-pub(crate) mod names;
+pub mod names;
 mod permission_entries;
 mod provenance;
 mod restored;
@@ -33,43 +37,38 @@ mod splitmix;
 mod time;
 
 pub use batch::BatchError;
+pub use batch::{Batch, BatchBuilder, EntryMark};
+pub use bootstrap::{Bootstrap, BootstrapEntry, History};
 pub use codec::{ByteReader, Malformed, PutBytes, printable};
 pub use configuration::{
     Configuration, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REMOVED, MemberInfo, MemberRole,
 };
+pub use date::ClockOffset;
+#[doc(hidden)]
+pub use deprecated::*;
+pub use entry::{ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef};
 pub use entry::{EntryError, MAX_ENTRY_BYTES};
-pub(crate) use hash::little_endian;
+pub use hash::Hash128;
+pub use hash::little_endian;
 pub use ids::{
     Boot, ClusterId, Epoch, Incarnation, Index, LogId, Member, NodeId, StartNumber, Term,
 };
-pub use snapshot::{MAX_CHUNK_BYTES, SnapshotId};
-pub use time::{LogTime, Time};
-
-// For this project's programs and tests.
-#[doc(hidden)]
-pub use self::{
-    batch::{Batch, BatchBuilder, EntryMark},
-    bootstrap::{Bootstrap, BootstrapEntry, History},
-    date::ClockOffset,
-    deprecated::*,
-    entry::{ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef},
-    hash::Hash128,
-    ids::{Round, WriteSeq},
-    incident::{Actor, Incident, IncidentKind},
-    lineage::Lineage,
-    message::{
-        Append, AppendReply, Body, Chunk, ChunkReply, Message, PeerMatch, ReadQuestion, Receipt,
-    },
-    permission_entries::PermissionEntries,
-    provenance::{Doubt, Provenance},
-    restored::Restored,
-    span::{Span, TermRun},
-    splitmix::SplitMix64,
+pub use ids::{Round, WriteSeq};
+pub use incident::{Actor, Incident, IncidentKind};
+pub use lineage::Lineage;
+pub use message::{
+    Append, AppendReply, Body, Chunk, ChunkReply, Message, PeerMatch, ReadQuestion, Receipt,
 };
+pub use permission_entries::PermissionEntries;
+pub use provenance::{Doubt, Provenance};
+pub use restored::Restored;
+pub use snapshot::{MAX_CHUNK_BYTES, SnapshotId, SnapshotSource};
+pub use span::{Span, TermRun};
+pub use splitmix::SplitMix64;
+pub use time::{LogTime, Time};
 
 /// What a node must remember across restarts: its term and its vote in that term (paper, figure 2),
 /// and how long a leader may rely on that vote.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
     /// The latest term that the node has seen.

@@ -23,7 +23,7 @@ pub(super) struct TermSpan {
 pub struct Lineage {
     pub(super) committed: LogId,
     /// A term by which that entry was committed, so that the leaders from then on must have it.
-    pub(crate) committed_in: Option<Term>,
+    pub committed_in: Option<Term>,
     pub(super) spans: Vec<TermSpan>,
 }
 
@@ -52,7 +52,7 @@ impl Lineage {
     }
 
     /// The terms of a log. `firsts` has its base, and the first entry of each term after it.
-    pub(crate) fn of_log(firsts: impl Iterator<Item = LogId>, last: Index) -> Lineage {
+    pub fn of_log(firsts: impl Iterator<Item = LogId>, last: Index) -> Lineage {
         let mut spans: Vec<TermSpan> = firsts.map(TermSpan::of).collect();
         spans.dedup_by_key(|span| span.term);
         spans.drain(..spans.len().saturating_sub(MAX_TERMS));
@@ -65,7 +65,7 @@ impl Lineage {
     }
 
     /// Names the process that has made the entries of `term`, if the log has some.
-    pub(crate) fn led_by(mut self, term: Term, leader: StartNumber) -> Lineage {
+    pub fn led_by(mut self, term: Term, leader: StartNumber) -> Lineage {
         if let Some(span) = self.spans.iter_mut().find(|span| span.term == term) {
             span.leader = Some(leader);
         }
@@ -73,13 +73,13 @@ impl Lineage {
     }
 
     /// Where this log has forked from that of the process `leader`, if another one has made its entries of `term`.
-    pub(crate) fn fork_from_leader(&self, term: Term, leader: StartNumber) -> Option<Index> {
+    pub fn fork_from_leader(&self, term: Term, leader: StartNumber) -> Option<Index> {
         let span = self.span_of(term)?;
         (span.leader? != leader).then_some(span.first)
     }
 
     /// Where this log has forked from that of a current leader, if the leader's entry `id` contradicts a committed one.
-    pub(crate) fn fork_from_entry(&self, id: LogId) -> Option<Index> {
+    pub fn fork_from_entry(&self, id: LogId) -> Option<Index> {
         // If the term of the commit is unknown, this may be a leader that was deposed before it.
         self.committed_in?;
         self.committed_spans().find_map(|own| own.conflict(TermSpan::of(id)))
@@ -163,13 +163,12 @@ impl Lineage {
     }
 
     /// Release 0.10 doesn't know this field, so it has an encoding of its own.
-    pub(crate) fn encode_commit_term(&self, out: &mut impl PutBytes) {
+    pub fn encode_commit_term(&self, out: &mut impl PutBytes) {
         out.put_u64_le(self.committed_in.unwrap_or_default().0);
     }
 
-    pub(crate) fn decode_commit_term(
-        reader: &mut ByteReader<'_>,
-    ) -> Result<Option<Term>, Malformed> {
+    /// Reads the term in which the commit became known.
+    pub fn decode_commit_term(reader: &mut ByteReader<'_>) -> Result<Option<Term>, Malformed> {
         Ok(Some(Term(reader.u64("term of the commit")?)).filter(|term| *term > Term::ZERO))
     }
 }

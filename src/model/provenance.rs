@@ -15,19 +15,20 @@ pub struct Provenance {
     /// A term is recorded before its first entry is written. Each names its predecessor, so the last entry alone
     /// selects the lineage, whichever writes a crash has interrupted.
     terms: BTreeMap<Term, TermStart>,
-    pub(crate) committed: LogId,
-    pub(crate) committed_in: Option<Term>,
+    /// The last entry that is known to be committed.
+    pub committed: LogId,
+    /// The term in which that became known, if it was recorded.
+    pub committed_in: Option<Term>,
     /// The node votes for no log that ends before this entry.
     pub election_floor: LogId,
     /// Present from the first evidence of lost state until the node has caught up.
     pub doubt: Option<Doubt>,
     /// During the doubt after a quarantine, the index of the fork. A shorter log may not know the voters.
-    pub(crate) fork_index: Index,
+    pub fork_index: Index,
 }
 
 /// Why a node can't trust its own disk. The variants are named after their events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Doubt {
     /// A peer has seen it acknowledge entries or terms that it lacks.
     Regressed,
@@ -51,7 +52,7 @@ impl Provenance {
     }
 
     /// The lineage of the log that ends with `last`.
-    pub(crate) fn lineage(&self, last: LogId) -> Lineage {
+    pub fn lineage(&self, last: LogId) -> Lineage {
         let mut spans = Vec::new();
         let mut end = Some(last);
         while let Some(LogId { term, index: last }) = end.filter(|_| spans.len() < MAX_TERMS)
@@ -66,7 +67,7 @@ impl Provenance {
     }
 
     /// The latest entry that this record names, for a log whose end is unreadable.
-    pub(crate) fn last_known(&self) -> LogId {
+    pub fn last_known(&self) -> LogId {
         let latest = self.terms.last_key_value();
         latest
             .map_or(LogId::ORIGIN, |(term, start)| LogId::new(*term, start.first))
@@ -74,7 +75,7 @@ impl Provenance {
     }
 
     /// Records the terms of `lineage`. Returns whether anything was new.
-    pub(crate) fn record_terms(&mut self, lineage: &Lineage) -> bool {
+    pub fn record_terms(&mut self, lineage: &Lineage) -> bool {
         let before = self.terms.clone();
         let mut previous = None;
         for &TermSpan { term, first, leader, .. } in &lineage.spans {
@@ -92,7 +93,7 @@ impl Provenance {
     }
 
     /// Whether a term of `lineage` is recorded with another leader.
-    pub(crate) fn has_other_leader(&self, lineage: &Lineage) -> bool {
+    pub fn has_other_leader(&self, lineage: &Lineage) -> bool {
         lineage.spans.iter().any(|span| {
             let known = self.terms.get(&span.term).and_then(|start| start.leader);
             known.zip(span.leader).is_some_and(|(known, leader)| known != leader)
@@ -100,7 +101,7 @@ impl Provenance {
     }
 
     /// Forgets the terms, and the commit, that aren't in the log that ends with `last`.
-    pub(crate) fn retain_log(&mut self, last: LogId) {
+    pub fn retain_log(&mut self, last: LogId) {
         let lineage = self.lineage(last);
         self.terms.retain(|term, _| lineage.span_of(*term).is_some());
         if lineage.span_of(self.committed.term).is_none_or(|span| span.last < self.committed.index)
@@ -110,7 +111,7 @@ impl Provenance {
     }
 
     /// Adds what the unsynced file `lineage` knows. Release 0.10 stored its terms only there.
-    pub(crate) fn add_hint(&mut self, hint: &Lineage) {
+    pub fn add_hint(&mut self, hint: &Lineage) {
         if self.terms.is_empty() {
             self.record_terms(hint);
         }
@@ -120,7 +121,7 @@ impl Provenance {
     }
 
     /// Appends the encoding that docs/file-formats.md describes.
-    pub(crate) fn encode(&self, out: &mut impl PutBytes) {
+    pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u64_le(u64::from(self.doubt == Some(Doubt::Suspended)));
         out.put_u64_le(self.fork_index.0);
         for id in [self.election_floor, self.committed] {
@@ -139,10 +140,7 @@ impl Provenance {
 
     /// Reads what [`Provenance::encode`] wrote, or the zeros of an earlier release. `is_in_doubt` is stored where
     /// release 0.10 looks for it.
-    pub(crate) fn decode(
-        reader: &mut ByteReader<'_>,
-        is_in_doubt: bool,
-    ) -> Result<Provenance, Malformed> {
+    pub fn decode(reader: &mut ByteReader<'_>, is_in_doubt: bool) -> Result<Provenance, Malformed> {
         let doubt = if reader.u64("doubt")? == 0 { Doubt::Regressed } else { Doubt::Suspended };
         let fork_index = Index(reader.u64("index of the fork")?);
         let mut id = |field| Ok(LogId::new(Term(reader.u64(field)?), Index(reader.u64(field)?)));

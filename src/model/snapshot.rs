@@ -1,6 +1,9 @@
 //! The identity of a snapshot, which is the same on every node.
 
 use std::fmt;
+use std::fmt::Debug;
+
+use bytes::BytesMut;
 
 use super::{ByteReader, Index, LogId, Malformed, PutBytes, Term};
 
@@ -45,5 +48,28 @@ impl SnapshotId {
 impl fmt::Display for SnapshotId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({} bytes)", self.last, self.bytes)
+    }
+}
+
+/// The content of a snapshot: an image of the state, which doesn't change any more.
+pub trait SnapshotSource: Send + Debug {
+    /// Appends about `max_bytes` more bytes of the payload to `out`. Returns whether there are
+    /// more. The payload doesn't depend on how it is divided. A source that has nothing ready appends
+    /// nothing, which ends the step.
+    fn next(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool;
+
+    /// A lower bound for the length of the payload. If it doesn't fit on the disk, the snapshot
+    /// isn't begun.
+    fn least_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Whether the payload, which has been read completely, is the state that the image was taken
+    /// of. If not, memory was damaged, and the snapshot doesn't count.
+    fn is_sound(&self) -> bool;
+
+    /// Why the payload has ended early, if it has. The snapshot then doesn't count.
+    fn failure(&self) -> Option<&str> {
+        None
     }
 }

@@ -83,24 +83,3 @@ fn huge_page_bytes() -> Option<u64> {
     let text = str::from_utf8(&buffer[..length]).ok()?;
     text.trim().parse().ok()
 }
-
-/// The size of the block that mimalloc takes for a request, which its documentation doesn't promise.
-#[cfg(test)]
-pub(crate) fn block_bytes(requested_bytes: usize) -> usize {
-    use std::alloc::{GlobalAlloc, Layout};
-
-    unsafe extern "C" {
-        fn mi_usable_size(block: *const u8) -> usize;
-    }
-
-    let layout = Layout::from_size_align(requested_bytes.max(1), align_of::<usize>()).unwrap();
-    let layout = layout.pad_to_align();
-    // SAFETY: The layout isn't empty. The block is mimalloc's, and is measured before it is freed with that layout.
-    unsafe {
-        let block = MiMalloc.alloc(layout);
-        assert!(!block.is_null());
-        let bytes = mi_usable_size(block);
-        MiMalloc.dealloc(block, layout);
-        bytes
-    }
-}

@@ -2,9 +2,8 @@
 
 use std::io;
 
+use raft_storage::{COME_IN_ANEW, StorageError};
 use rustix::io::Errno;
-
-use crate::storage::{COME_IN_ANEW, StorageError};
 
 /// The error, what it means for a node that stops because of it, and what to do.
 pub(super) fn with_advice(error: &StorageError) -> String {

@@ -11,13 +11,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::config::Address;
-use crate::machine::settings::Settings;
-use crate::model::{
+use raft_model::{
     Bootstrap, BootstrapEntry, ClusterId, Configuration, Epoch, Incarnation, LogId, LogTime,
     Member, MemberInfo, MemberRole, NodeId, SnapshotId, Term, Time,
 };
-use crate::wire::{Awaited, HelloRefusal};
+use raft_ops::config::Address;
+use raft_state::machine::settings::Settings;
+use raft_wire::{Awaited, HelloRefusal};
 
 /// With `--form`: how long the set of connected nodes must stay the same before a quorum bootstraps
 /// the cluster. So nodes that are started together all become members with their incarnation.
@@ -480,7 +480,7 @@ fn nodes(ids: &[NodeId]) -> String {
 
 /// Whether a log with this last entry may contain nothing but elections after its bootstrap entry.
 /// Then each entry has a term of its own, so the index is at most the term plus one.
-pub(crate) const fn may_be_undecided(last: LogId) -> bool {
+pub const fn may_be_undecided(last: LogId) -> bool {
     last.index.0 <= last.term.0.saturating_add(1)
 }
 

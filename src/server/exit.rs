@@ -3,9 +3,10 @@
 use std::io;
 use std::time::Duration;
 
+use raft_ops::daemon::exit;
+
 use super::connections::sockets::LOOK_UP_FOR;
 use super::driver::Halt;
-use crate::daemon::exit;
 
 /// Why a node has stopped. The text is for its operator: what failed, what that means for the data,
 /// and what to do.

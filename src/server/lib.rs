@@ -1,25 +1,35 @@
-//! A node: connects the protocol, the encoding, the storage and the state machine with the
-//! operating system.
+//! A Raft node for any state machine: it connects consensus, wire protocol and storage to the operating system.
 //!
-//! [`run`] starts a node and runs it until it stops.
+//! [`run`] runs a node in three layers. The single-threaded mio event loop waits for sockets and helper threads. The
+//! *shell*, [`Server`], manages connections and forms the cluster. The [`driver`] turns requests into inputs of the
+//! consensus core, and carries out its outputs. docs/architecture.md follows a write through all three.
 //!
-//! Public only for the programs and tests of this project: any version may change it.
+//! # Guarantees
+//!
+//! - A write is acknowledged only after it is committed and applied.
+//! - Once the node serves, the event loop never waits for the disk.
+//! - Each client and peer takes bounded memory, and a bounded share of each loop iteration.
+//! - The shell reaches the operating system only through [`Outside`], so the simulator runs the real code.
+
+#![allow(missing_docs, reason = "this is no stable API")]
 
 mod advice;
 mod bootstrap;
 mod connections;
-pub(crate) mod data;
+pub mod data;
 pub mod driver;
 mod exit;
+pub mod identity;
 mod memory;
 mod monitoring;
 mod outside;
 mod process;
-mod server;
+pub mod repair;
+pub mod replay;
+mod shell;
 
-pub use crate::daemon::{ONE_REQUEST, TO_TERMINAL};
 pub use bootstrap::Begin;
-pub(crate) use bootstrap::may_be_undecided;
+pub use bootstrap::may_be_undecided;
 pub use connections::connection::{Callee, ConnectionId};
 pub use data::directory::{BlankStore, Formed, Store, open_on};
 pub use data::own_machine::INCONSISTENT_MACHINE;
@@ -27,10 +37,11 @@ pub use driver::{Job, JobReport, MachineType};
 pub use exit::Exit;
 pub use outside::{FileThreadWorker, LogWorker, Outside, Readiness, Report, Workers};
 pub use process::banner::Banner;
-pub(crate) use process::banner::warnings;
+pub use process::banner::warnings;
 pub use process::misplaced::holds_data;
-pub(crate) use process::signals::Hooks;
+pub use process::signals::Hooks;
 pub use process::signals::Signals;
-pub(crate) use process::start::find_node;
+pub use process::start::find_node;
 pub use process::start::{Start, run, run_with};
-pub use server::{Server, Unsent};
+pub use raft_ops::daemon::{ONE_REQUEST, TO_TERMINAL};
+pub use shell::{Server, Unsent};

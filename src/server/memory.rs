@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::daemon::size_in_proc;
-use crate::model::Time;
+use raft_model::Time;
+use raft_ops::daemon::size_in_proc;
 
 /// One of so many parts of the memory is left to the kernel, to buffers, and to what is there twice
 /// while a snapshot is written.

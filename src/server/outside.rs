@@ -9,13 +9,14 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use raft_model::{LogTime, Time};
+use raft_ops::config::Address;
+use raft_state::machine::checkpoint::FEATURE_LEVEL;
+use raft_storage::{FileReport, FileWork, LogReport, LogWork, StorageError};
+use raft_wire::NodeQuestion;
+
 use super::connections::connection::{Callee, ConnectionId};
 use super::driver::{Job, JobReport};
-use crate::config::Address;
-use crate::machine::checkpoint::FEATURE_LEVEL;
-use crate::model::{LogTime, Time};
-use crate::storage::{FileReport, FileWork, LogReport, LogWork, StorageError};
-use crate::wire::NodeQuestion;
 
 /// The operating system as the server uses it. No method blocks.
 pub trait Outside {

@@ -6,11 +6,10 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::client::{AttemptResult, Client, Failure, Reason};
-use crate::model::{ByteReader, LogId, SnapshotId};
-use crate::storage::{HeldLog, Holder, PeerLineage};
-use crate::wire::{LogPart, LogQuestion, NodeQuestion, PeerState, RefusalCode};
+use raft_client::{AttemptResult, Client, Failure, Reason};
+use raft_model::{ByteReader, LogId, SnapshotId};
+use raft_storage::{HeldLog, Holder, PeerLineage};
+use raft_wire::{LogPart, LogQuestion, NodeQuestion, PeerState, RefusalCode};
 
 /// The pause before a request is repeated because the other node is still reading its disk.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);

@@ -14,12 +14,12 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use byteorder::{LittleEndian, ReadBytesExt, WriteBytesExt};
+use raft_model::{Batch, ByteReader, Configuration, EntryKind, LogTime};
+use raft_state::machine::Error;
+use raft_storage::{RealDisk, SnapshotFile, SnapshotHead, write_snapshot};
 
-use crate::machine::Error;
-use crate::model::{Batch, ByteReader, Configuration, EntryKind, LogTime};
-use crate::node::driver::{Loading, MachineState, check_end};
-use crate::node::{Exit, MachineType};
-use crate::storage::{RealDisk, SnapshotFile, SnapshotHead, write_snapshot};
+use crate::driver::{Loading, MachineState, check_end};
+use crate::{Exit, MachineType};
 
 /// The only argument of a program that is to replay. Its standard input is then a socket.
 pub const OPTION: &str = "--replay";
@@ -84,7 +84,7 @@ impl Replay {
     }
 
     /// Answers the requests on standard input until that is closed.
-    pub(crate) fn serve(mut self) -> io::Result<()> {
+    pub fn serve(mut self) -> io::Result<()> {
         let mut connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         loop {
             let (tag, payload) = match read_message(&mut connection) {

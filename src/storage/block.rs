@@ -1,8 +1,7 @@
 //! The head of a block. A block is what one group commit, or one mark, adds to a segment.
 
 use byteorder::{ByteOrder, LittleEndian};
-
-use crate::model::{Index, LogId, Term};
+use raft_model::{Index, LogId, Term};
 
 use super::page::{MAX_COUNTER, checksum};
 

@@ -16,6 +16,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
+/// How a file is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
     /// An existing file, for reading.
@@ -62,6 +63,7 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 }
 
+/// An open file of a [`Disk`].
 pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// A mapping of a file for writing.
     type Region: Region;

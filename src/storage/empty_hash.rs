@@ -7,16 +7,16 @@ use super::disk::{if_found, read_small_file};
 use super::identity::replace_file;
 use super::{Disk, StorageError};
 
-pub(crate) const FILE: &str = "empty-hash";
+pub const FILE: &str = "empty-hash";
 
 const DIGITS: usize = 32;
 
-pub(crate) fn write<D: Disk>(disk: &D, directory: &Path, hash: u128) -> Result<(), StorageError> {
+pub fn write<D: Disk>(disk: &D, directory: &Path, hash: u128) -> Result<(), StorageError> {
     replace_file(disk, directory, &directory.join(FILE), format!("{hash:0DIGITS$x}").as_bytes())
 }
 
 /// `None` if the file is missing, or holds no hash.
-pub(crate) fn read<D: Disk>(disk: &D, directory: &Path) -> Result<Option<u128>, StorageError> {
+pub fn read<D: Disk>(disk: &D, directory: &Path) -> Result<Option<u128>, StorageError> {
     let path = directory.join(FILE);
     let bytes = if_found(read_small_file(disk, &path, DIGITS as u64));
     let bytes = bytes.map_err(StorageError::disk("read", &path))?.unwrap_or_default();

@@ -9,7 +9,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::model::{Batch, Boot, ClusterId, EntryKind, Epoch, HardState, LogId, Member, Term};
+use raft_model::{Batch, Boot, ClusterId, EntryKind, Epoch, HardState, LogId, Member, Term};
 
 use super::block::BLOCK_HEAD_BYTES;
 use super::hard_state::{self, Floor, HardStateFile, RecordFound};

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::model::{Incarnation, Index, LogId, NodeId};
+use raft_model::{Incarnation, Index, LogId, NodeId};
 
 /// Why the storage couldn't do what was asked.
 ///

@@ -4,8 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-
-use crate::model::{Batch, Index, MAX_ENTRY_BYTES, SnapshotId};
+use raft_model::{Batch, Index, MAX_ENTRY_BYTES, SnapshotId};
 
 use super::log_map::Extent;
 use super::outline::Outliner;

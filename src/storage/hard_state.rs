@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use bytes::BufMut;
-
-use crate::model::{
+use raft_model::{
     Boot, ByteReader, HardState, Incarnation, Index, Member, NodeId, Provenance, Term,
 };
 

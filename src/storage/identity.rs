@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::model::{BootstrapEntry, ByteReader, ClusterId, Epoch, Incarnation, NodeId, PutBytes};
+use raft_model::{BootstrapEntry, ByteReader, ClusterId, Epoch, Incarnation, NodeId, PutBytes};
 
 use super::disk::if_found;
 use super::layout::Layout;

@@ -5,8 +5,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use bytes::Bytes;
-
-use crate::model::{Boot, EntryHeader, HardState, Index, LogId, Term};
+use raft_model::{Boot, EntryHeader, HardState, Index, LogId, Term};
 
 use super::hard_state::{self, Record, RecordFound};
 use super::identity::{self, IdentityFound};
@@ -52,6 +51,7 @@ pub struct StoredEntry {
     pub ends_block: bool,
 }
 
+/// What one segment file contains.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentSummary {
     pub name: String,
@@ -81,6 +81,7 @@ pub enum Integrity {
     Corrupt,
 }
 
+/// The result of verifying a data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Verification {
     /// The worst of the findings.

@@ -2,13 +2,14 @@
 
 use std::io;
 
-use crate::model::{LogId, SnapshotId};
+use raft_model::{LogId, SnapshotId};
 
 use super::inspect::Inspection;
 use super::layout::{SNAPSHOT, snapshot_name};
 use super::snapshot;
 use super::{Corruption, Disk, SnapshotFault, SnapshotFile, SnapshotHead, StorageError};
 
+/// A snapshot file in a data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredSnapshot {
     pub name: String,

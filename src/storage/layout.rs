@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::model::{Epoch, Index, LogId, Term};
+use raft_model::{Epoch, Index, LogId, Term};
 
 use super::{Corruption, empty_hash};
 
@@ -41,7 +41,7 @@ pub(super) const RECEIPT: &str = "receipt";
 pub const EVENT_FILES: [&str; 2] = ["events.old.jsonl", "events.jsonl"];
 
 /// The directory in which a program's own machine may keep its files.
-pub(crate) const MACHINE_DIRECTORY: &str = "machine";
+pub const MACHINE_DIRECTORY: &str = "machine";
 
 impl Layout {
     pub(super) fn new(root: &Path) -> Layout {

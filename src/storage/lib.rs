@@ -1,8 +1,6 @@
-//! Everything on disk: segments, hard state, identity, snapshots, recovery, and the work of the log
-//! thread and the file thread. All of it goes through the trait [`Disk`], which a simulated disk
-//! can implement too.
-//!
-//! The formats are described byte by byte in `docs/file-formats.md`.
+//! The Raft log as CRC-checked, memory-mapped segments, and the other files of a node: hard state, identity and
+//! snapshots. All I/O goes through the trait [`Disk`], which the simulator implements too. docs/file-formats.md
+//! describes every byte.
 //!
 //! - [`Directory::open`] opens a data directory: it formats an empty one and recovers the log.
 //! - [`Unformed::bootstrap`] stores the first entry of a cluster, [`Unformed::restore`] the state that
@@ -13,11 +11,68 @@
 //! - [`Repair`] repairs a damaged log with the entries that other nodes hold.
 //! - [`SettingAside`] keeps data that the cluster has left behind.
 //! - [`Inspection`] reads a directory without changing it, and a [`LogView`] its entries.
+//!
+//! # Guarantees
+//!
+//! - With [`SyncMode::Always`], a write that [`LogWriter::perform`] has reported as done survives a power cut. Its
+//!   term and vote are durable before its entries.
+//! - Recovery discards a torn write at the end of the log. Damage to entries that are known to have been durable is
+//!   reported as [`Corruption`], and never truncated silently.
+//! - After a failed write or sync, the writer rejects all further work, because the content of the disk is unknown.
+//!
+//! # Example: read a segment
+//!
+//! ```
+//! use std::ops::ControlFlow;
+//!
+//! use raft_model::Index;
+//! use raft_storage::{LogItem, LogView, RealDisk};
+//!
+//! # use raft_model::*;
+//! # use raft_storage::{Directory, OpenOptions, Opened, SyncMode};
+//! # let temporary = tempfile::tempdir()?;
+//! # let data_directory = temporary.path().join("data");
+//! # let (node, incarnation) = (NodeId::new(1).unwrap(), Incarnation(1));
+//! # let sync = SyncMode::Always;
+//! # let options = OpenOptions { node, incarnation, seed: 1, segment_bytes: 1 << 20, sync, min_free_bytes: 0 };
+//! # let opened = Directory::open(RealDisk, &data_directory, options, &mut || unreachable!())?;
+//! # let Opened::Unformed(empty) = opened else { unreachable!() };
+//! # let address = "host1:3111".to_owned();
+//! # let voter = MemberInfo { id: node, incarnation: Some(incarnation), standing: MemberRole::Voter, address };
+//! # let bootstrap = Bootstrap {
+//! #     cluster: ClusterId(7),
+//! #     epoch: Epoch(1),
+//! #     founder: node,
+//! #     name: "raft".to_owned(),
+//! #     configuration: Configuration::new(vec![voter]),
+//! #     settings: Vec::new(),
+//! #     restored: None,
+//! # };
+//! # empty.bootstrap(&BootstrapEntry::make(bootstrap, LogTime(1)))?;
+//! // The first segment of a node that has just bootstrapped its cluster.
+//! let path = data_directory.join("log/0000000000000001-00000000000000000001.seg");
+//! let segment = LogView::of_segment(RealDisk, &path)?;
+//! assert!(segment.damage().is_empty());
+//!
+//! let (first, last) = segment.range().expect("the segment has entries");
+//! let mut indexes = Vec::new();
+//! segment.read(first..=last, &mut |item| {
+//!     if let LogItem::Entry(placed) = item {
+//!         println!("entry {} is at offset {}", placed.entry.id(), placed.offset);
+//!         indexes.push(placed.entry.id().index);
+//!     }
+//!     ControlFlow::Continue(())
+//! })?;
+//! assert_eq!(indexes, [Index(1)]);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+#![allow(missing_docs, reason = "this is no stable API")]
 
 mod block;
 mod directory;
 mod disk;
-pub(crate) mod empty_hash;
+pub mod empty_hash;
 mod epoch;
 mod error;
 mod file_worker;
@@ -73,12 +128,12 @@ pub use inspect::{
 };
 pub use inspect_snapshots::StoredSnapshot;
 pub use layout::EVENT_FILES;
-pub(crate) use layout::MACHINE_DIRECTORY;
+pub use layout::MACHINE_DIRECTORY;
 pub use log_writer::LogWriter;
 pub use mapping::end_on_bus_error;
 pub use memory::MemoryDisk;
 pub use options::{OpenOptions, SyncMode};
-pub(crate) use presence::Presence;
+pub use presence::Presence;
 pub use real::RealDisk;
 pub use recovered::Recovered;
 pub use repair::{
@@ -89,7 +144,7 @@ pub use set_aside::{SetAside, SettingAside};
 /// The earlier name of [`PayloadError`].
 #[doc(hidden)]
 pub use snapshot::PayloadError as Refusal;
-pub(crate) use snapshot::write_snapshot;
+pub use snapshot::write_snapshot;
 pub use snapshot::{
     LoadedSnapshot, PayloadError, SnapshotFault, SnapshotFile, SnapshotHead, SnapshotSink,
     SnapshotSource,

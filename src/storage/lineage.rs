@@ -1,13 +1,14 @@
 //! The file with the log's [`Lineage`]. Its commit index is more recent than the hard state's, but only a hint: it is
 //! written without a sync, and ignored if it is damaged.
 
+use raft_model::{ByteReader, Lineage, Provenance};
+
 use super::disk::read_small_file;
 use super::hard_state::Record;
 use super::identity::Identity;
 use super::layout::Layout;
 use super::page::{PAGE_BYTES, PageKind};
 use super::{Access, Disk, DiskFile};
-use crate::model::{ByteReader, Lineage, Provenance};
 
 const PAGE: PageKind = PageKind { magic: "RAFTLINE", format: 1 };
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::model::Index;
+use raft_model::Index;
 
 use super::disk::if_found;
 use super::identity::Identity;

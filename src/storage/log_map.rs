@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use crate::model::{Index, LogId, Term, TermRun};
+use raft_model::{Index, LogId, Term, TermRun};
 
 use super::block::BlockHead;
 use super::segment::{FIRST_BLOCK, SegmentHead};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
+use raft_model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
 
 use super::block::BLOCK_HEAD_BYTES;
 use super::hard_state::{Floor, HardStateFile};

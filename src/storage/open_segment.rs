@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use crate::model::{Batch, LogId, TermRun};
+use raft_model::{Batch, LogId, TermRun};
 
 use super::block::{BLOCK_HEAD_BYTES, BlockHead};
 use super::log_map::{BlockPlace, EXTENT_BYTES, Extent, ExtentCutter, LogMap};

@@ -1,6 +1,6 @@
 //! How a data directory is opened.
 
-use crate::model::{Incarnation, NodeId};
+use raft_model::{Incarnation, NodeId};
 
 /// The options for [`Directory::open`](super::Directory::open).
 #[derive(Clone, Debug)]

@@ -10,8 +10,7 @@ use std::io;
 use std::path::PathBuf;
 
 use bytes::BufMut;
-
-use crate::model::{
+use raft_model::{
     ByteReader, Index, LogId, LogTime, Malformed, PermissionEntries, PutBytes, Term, TermRun,
 };
 

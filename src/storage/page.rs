@@ -4,7 +4,7 @@
 //! The first 16 bytes have the same layout in all formats of all versions. So a newer format can be
 //! told from damage.
 
-use crate::model::{ByteReader, Malformed};
+use raft_model::{ByteReader, Malformed};
 
 pub(super) const PAGE_BYTES: usize = 4096;
 

@@ -16,7 +16,7 @@ use super::{Disk, RealDisk, StorageError};
 
 /// The files without which a data directory loses what the node has acknowledged.
 #[derive(Debug)]
-pub(crate) struct Presence {
+pub struct Presence {
     layout: Layout,
     /// The files that the node never replaces while it runs. They are kept open, so that no other file can
     /// get their inodes and pass for them.
@@ -28,7 +28,7 @@ pub(crate) struct Presence {
 
 impl Presence {
     /// Remembers the files of a directory that this process has opened.
-    pub(crate) fn of(directory: &Path) -> Result<Presence, StorageError> {
+    pub fn of(directory: &Path) -> Result<Presence, StorageError> {
         let layout = Layout::new(directory);
         let mut permanent = Vec::new();
         for path in [&layout.lock, &layout.hard_state] {
@@ -41,7 +41,7 @@ impl Presence {
 
     /// Returns the path of something that was deleted or replaced. I/O errors other than "not found" are
     /// ignored: they prove nothing, and the next write reports a disk that has failed.
-    pub(crate) fn find_missing(&mut self) -> Option<PathBuf> {
+    pub fn find_missing(&mut self) -> Option<PathBuf> {
         for (path, file) in &self.permanent {
             if is_same_file(path, file).is_ok_and(|is_same| !is_same) {
                 return Some(path.clone());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use crate::model::{ENTRY_FORMAT, EntryError, EntryRef, Index};
+use raft_model::{ENTRY_FORMAT, EntryError, EntryRef, Index};
 
 use super::block::{BLOCK_HEAD_BYTES, BlockHead};
 use super::layout::Layout;

@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use crate::model::{BootstrapEntry, Configuration, Index, LogId, LogTime, PermissionEntries};
+use raft_model::{BootstrapEntry, Configuration, Index, LogId, LogTime, PermissionEntries};
 
 use super::hard_state::Record;
 use super::layout::Layout;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::model::{
+use raft_model::{
     BootstrapEntry, ClusterId, Configuration, Epoch, Index, LogTime, PermissionEntries, Provenance,
     Restored, SnapshotId,
 };

@@ -1,6 +1,6 @@
 //! What a start found and did.
 
-use crate::model::{Index, SnapshotId};
+use raft_model::{Index, SnapshotId};
 
 /// What a start found and did, for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -4,8 +4,7 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-
-use crate::model::{
+use raft_model::{
     Batch, BootstrapEntry, ByteReader, Configuration, ENTRY_FORMAT, EntryError, EntryKind,
     EntryRef, Index, LogTime, MAX_ENTRY_BYTES, PermissionEntries, TermRun,
 };

@@ -1,8 +1,7 @@
 //! The head of a segment, which is its first page.
 
 use bytes::BufMut;
-
-use crate::model::{Boot, ByteReader, Index, LogId, SplitMix64, Term};
+use raft_model::{Boot, ByteReader, Index, LogId, SplitMix64, Term};
 
 use super::identity::Identity;
 use super::layout::segment_name;

@@ -7,6 +7,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use raft_model::{BootstrapEntry, Doubt, Index, LogId, Provenance};
+
 use super::block::BLOCK_HEAD_BYTES;
 use super::disk::if_found;
 use super::hard_state::{self, Floor, HardStateFile, Judgement, Record, RecordFound};
@@ -18,7 +20,6 @@ use super::segment::{FIRST_BLOCK, NewSegment};
 use super::shared::{Shared, SharedParts};
 use super::start::{lock, make_durable};
 use super::{Access, Disk, DiskFile, OpenOptions, StorageError, SyncMode, empty_hash, snapshot};
-use crate::model::{BootstrapEntry, Doubt, Index, LogId, Provenance};
 
 /// The most folders that a node sets aside before a person must remove some.
 const MAX_FOLDERS: usize = 4;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use crate::model::{ClusterId, Epoch};
+use raft_model::{ClusterId, Epoch};
 
 use super::layout::Layout;
 use super::log_map::LogMap;

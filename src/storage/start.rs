@@ -9,7 +9,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use crate::model::{
+use raft_model::{
     Boot, BootstrapEntry, ClusterId, Configuration, Epoch, HardState, Index, LogId, LogTime,
 };
 

@@ -1,8 +1,6 @@
 //! What the directory of one survivor says after a majority was lost for good.
 
-use crate::model::{
-    Configuration, Index, Lineage, LogId, LogTime, Provenance, SnapshotId, TermRun,
-};
+use raft_model::{Configuration, Index, Lineage, LogId, LogTime, Provenance, SnapshotId, TermRun};
 
 use super::inspect::{Inspection, Meta};
 use super::recover::{LogFound, read_log};

@@ -1,6 +1,6 @@
 //! A directory without a log. The log begins with a bootstrap entry or after a restored state.
 
-use crate::model::{Boot, Bootstrap, BootstrapEntry, Epoch, LogId, LogTime, PermissionEntries};
+use raft_model::{Boot, Bootstrap, BootstrapEntry, Epoch, LogId, LogTime, PermissionEntries};
 
 use super::block::BLOCK_HEAD_BYTES;
 use super::hard_state::{Floor, HardStateFile};

@@ -3,8 +3,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
-
-use crate::model::{
+use raft_model::{
     Batch, Boot, BootstrapEntry, HardState, Index, Lineage, LogId, Provenance, SnapshotId, WriteSeq,
 };
 
@@ -72,6 +71,7 @@ pub struct LogReport {
     pub spares_wanted: usize,
 }
 
+/// The work that the log thread has completed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogDone {
     /// The write with this number, and all earlier ones.
@@ -135,7 +135,7 @@ pub enum FileWork {
         snapshot: SnapshotId,
         offset: u64,
         /// How many bytes at most; never more than
-        /// [`MAX_CHUNK_BYTES`](crate::model::MAX_CHUNK_BYTES).
+        /// [`MAX_CHUNK_BYTES`](raft_model::MAX_CHUNK_BYTES).
         max_bytes: usize,
     },
     /// Store a chunk of a snapshot that is being received. If it belongs to another snapshot than

@@ -1,9 +1,9 @@
 //! Frames with entries. Each receiver gets its own frame header, and all share the entries.
 
 use bytes::{BufMut, BytesMut};
+use raft_model::{Append, Batch, Index, LogId, Term};
 
 use super::{FRAME_HEADER_BYTES, Kind, MAX_BULK_FRAME_BYTES, OpenFrame, fields};
-use crate::model::{Append, Batch, Index, LogId, Term};
 
 /// The length of an append's body before its entries: term, log id before them, commit index.
 pub(super) const APPEND_HEAD_BYTES: usize = 8 + 16 + 8;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::{ByteReader, Index, Malformed, PutBytes};
+use raft_model::{ByteReader, Index, Malformed, PutBytes};
 
 /// All that archivers and nodes of version 0.9 know of an [`ArchiverStatus`].
 #[doc(hidden)]
@@ -17,7 +17,6 @@ pub struct ArchiveReport {
 /// How far an archiver has got, and whether its archive is whole.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[non_exhaustive]
 pub struct ArchiverStatus {
     /// Random for each start, and 0 if unknown.
     pub archiver: u32,

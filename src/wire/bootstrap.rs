@@ -1,9 +1,9 @@
 //! The messages by which the initial members of a cluster pass on its first entry.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raft_model::{Batch, BootstrapEntry, ByteReader, ClusterId};
 
 use super::{Frame, Kind, OpenFrame, WireError, fields};
-use crate::model::{Batch, BootstrapEntry, ByteReader, ClusterId};
 
 /// The longest bootstrap entry. It has room for 64 members with the longest addresses.
 pub(super) const MAX_BOOTSTRAP_BYTES: usize = 32 << 10;

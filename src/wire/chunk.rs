@@ -1,9 +1,9 @@
 //! Chunks of snapshots, which a leader sends to a follower.
 
 use bytes::{BufMut, BytesMut};
+use raft_model::{ByteReader, Chunk, ChunkReply, Malformed, Receipt, SnapshotId, Term};
 
 use super::{Frame, WireError};
-use crate::model::{ByteReader, Chunk, ChunkReply, Malformed, Receipt, SnapshotId, Term};
 
 /// The length of a chunk's body before its bytes: term, log id, length, hash, offset.
 pub(super) const CHUNK_HEAD_BYTES: usize = 8 + SNAPSHOT_BYTES + 8;

@@ -109,7 +109,7 @@ pub const FOREIGN_SESSION: &str = "permission denied: the session belongs to ano
 pub const MEMORY_FULL: &str = "no memory is left for more data: ";
 
 /// How the text of a [`RefusalCode::DiskFull`] begins if deletions still work.
-pub(crate) const VOLUME_FULL: &str = "the leader's disk is too small for more data: ";
+pub const VOLUME_FULL: &str = "the leader's disk is too small for more data: ";
 
 /// How the text of an `unsupported` begins if the request is for another state machine.
 pub const OTHER_MACHINE: &str = "this cluster runs ";

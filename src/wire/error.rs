@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use raft_model::{BatchError, Malformed};
+
 use super::{Kind, Traffic};
-use crate::model::{BatchError, Malformed};
 
 /// The received bytes violate the protocol. The caller must close this connection; other
 /// connections aren't affected. No part of the frame that the error names was carried out.

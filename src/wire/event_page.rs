@@ -1,8 +1,7 @@
 //! The answer to [`NodeQuestion::Events`](super::NodeQuestion::Events).
 
 use bytes::Bytes;
-
-use crate::model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, Malformed, PutBytes};
 
 /// Some of the events that a node has recorded, in their order.
 #[derive(Clone, PartialEq, Eq, Debug)]

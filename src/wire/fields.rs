@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-
-use super::{MAX_COUNTER, MAX_TEXT_BYTES};
-use crate::model::{
+use raft_model::{
     ByteReader, Incarnation, Index, LogId, LogTime, Malformed, Member, NodeId, PutBytes, Term,
     printable,
 };
+
+use super::{MAX_COUNTER, MAX_TEXT_BYTES};
 
 /// A term, index, round or boot number: eight bytes, at most [`MAX_COUNTER`].
 pub(super) fn counter(reader: &mut ByteReader<'_>, field: &'static str) -> Result<u64, Malformed> {

@@ -3,6 +3,10 @@
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raft_model::{
+    BatchError, Body, BootstrapEntry, ByteReader, Index, MAX_ADDRESS_BYTES, MAX_CHUNK_BYTES,
+    MAX_ENTRY_BYTES, Malformed, Member, Term,
+};
 
 use super::append::APPEND_HEAD_BYTES;
 use super::chunk::CHUNK_HEAD_BYTES;
@@ -10,10 +14,6 @@ use super::peer;
 use super::peer_state::{MAX_PEER_STATE_BYTES, PeerState};
 use super::{BootstrapReply, Reply, Request, WireError, bootstrap, fields};
 use super::{reply, request};
-use crate::model::{
-    BatchError, Body, BootstrapEntry, ByteReader, Index, MAX_ADDRESS_BYTES, MAX_CHUNK_BYTES,
-    MAX_ENTRY_BYTES, Malformed, Member, Term,
-};
 
 /// The length of a frame's header: length (4), CRC-32 (4), kind (1), flags (1).
 pub const FRAME_HEADER_BYTES: usize = 10;

@@ -1,9 +1,9 @@
 //! The parts that a hello and its answer have in common: magic bytes, length and checksum.
 
 use bytes::{BufMut, BytesMut};
+use raft_model::ByteReader;
 
 use super::{ANSWER_MAGIC, Foreign, HELLO_MAGIC, MAX_HELLO_BYTES, WireError};
-use crate::model::ByteReader;
 
 const MAGIC_BYTES: usize = 8;
 

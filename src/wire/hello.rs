@@ -3,15 +3,15 @@
 use std::fmt;
 
 use bytes::{BufMut, BytesMut};
+use raft_model::{
+    Boot, ByteReader, ClusterId, Epoch, Incarnation, Index, LogId, Malformed, Member, NodeId,
+    SnapshotId, StartNumber, Term,
+};
 
 use super::chunk::SNAPSHOT_BYTES;
 use super::handshake::{HEADER_BYTES, after_header, begin, seal};
 use super::identity::IdentityTags;
 use super::{HelloRefusal, Sighting, fields};
-use crate::model::{
-    Boot, ByteReader, ClusterId, Epoch, Incarnation, Index, LogId, Malformed, Member, NodeId,
-    SnapshotId, StartNumber, Term,
-};
 
 /// The first bytes of the side that opened the connection. The first byte is neither ASCII nor the
 /// start of TLS. The line break shows whether something treated the stream as text.
@@ -52,29 +52,32 @@ const SIGHTINGS: u16 = 8;
 
 /// A node with an empty directory asks to become a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Application {
+pub struct Application {
     /// Whether its raft.ini makes it a voter.
-    pub(crate) votes: bool,
+    pub votes: bool,
     /// The only cluster that it would join, if its raft.ini names one.
-    pub(crate) cluster: Option<ClusterId>,
+    pub cluster: Option<ClusterId>,
 }
 
 /// The tagged fields that [`Party`] lacks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tags {
+pub struct Tags {
     /// The most memory that the sender may take, in bytes.
-    pub(crate) max_memory: Option<u64>,
+    pub max_memory: Option<u64>,
     /// The sender's state machine; `None` for the key-value store.
-    pub(crate) machine: Option<String>,
+    pub machine: Option<String>,
     /// The sender's priority as a leader.
-    pub(crate) priority: u16,
+    pub priority: u16,
     /// The feature level at which the sender holds the cluster.
-    pub(crate) max_feature_level: Option<u32>,
-    pub(crate) application: Option<Application>,
+    pub max_feature_level: Option<u32>,
+    /// The sender's request to become a member.
+    pub application: Option<Application>,
     /// The leader that the sender follows, and its address.
-    pub(crate) leader: Option<(NodeId, String)>,
-    pub(crate) sightings: Vec<Sighting>,
-    pub(crate) identity: IdentityTags,
+    pub leader: Option<(NodeId, String)>,
+    /// Where the sender has seen other members.
+    pub sightings: Vec<Sighting>,
+    /// The fields of the rollback protocol.
+    pub identity: IdentityTags,
 }
 
 const PEER: u8 = 1;
@@ -182,17 +185,18 @@ pub struct Authentication {
 
 /// What a client says of itself.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Claim<'a> {
-    pub(crate) token: Option<&'a [u8]>,
+pub struct Claim<'a> {
+    /// The token that authenticates the client.
+    pub token: Option<&'a [u8]>,
     /// The user as whom it wants to act.
-    pub(crate) on_behalf_of: Option<&'a str>,
+    pub on_behalf_of: Option<&'a str>,
 }
 
 impl Claim<'_> {
     /// # Panics
     ///
     /// If the name has more than 255 bytes.
-    pub(crate) fn encode(self) -> Authentication {
+    pub fn encode(self) -> Authentication {
         let token = self.token.unwrap_or_default();
         match self.on_behalf_of {
             Some(user) => {
@@ -208,7 +212,7 @@ impl Claim<'_> {
 
 impl Authentication {
     /// What a client claims with it. `None` if the method is unknown, or the proof is malformed.
-    pub(crate) fn claim(&self) -> Option<Claim<'_>> {
+    pub fn claim(&self) -> Option<Claim<'_>> {
         match self.method {
             0 => Some(Claim::default()),
             TOKEN => Some(Claim { token: Some(&self.proof), on_behalf_of: None }),
@@ -298,7 +302,8 @@ impl Hello {
         self.encode_tagged(&Tags { max_memory, ..Tags::default() }, out);
     }
 
-    pub(crate) fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
+    #[doc(hidden)]
+    pub fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
         let start = begin(HELLO_MAGIC, out);
         put_party(&self.party, self.to, self.purpose, out);
         let proof = &self.authentication.proof;
@@ -336,7 +341,8 @@ impl HelloAnswer {
         self.encode_tagged(&Tags { max_memory, ..Tags::default() }, out);
     }
 
-    pub(crate) fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
+    #[doc(hidden)]
+    pub fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
         let start = begin(ANSWER_MAGIC, out);
         put_party(&self.party, self.to, self.purpose, out);
         match &self.verdict {

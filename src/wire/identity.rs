@@ -1,12 +1,12 @@
 //! The tagged fields of a handshake that say whose history a node holds, and what it knows of the other side.
 
 use bytes::{BufMut, BytesMut};
-
-use super::{Party, PeerState, fields};
-use crate::model::{
+use raft_model::{
     Boot, ByteReader, History, Incarnation, Index, Lineage, LogTime, Malformed, PeerMatch,
     SnapshotId, StartNumber, Term,
 };
+
+use super::{Party, PeerState, fields};
 
 const HISTORY: u16 = 9;
 const LINEAGE: u16 = 10;
@@ -19,34 +19,37 @@ const ADMITTED_START: u16 = 16;
 
 /// Nodes up to version 0.9 send none of these.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct IdentityTags {
-    pub(crate) history: Option<History>,
-    pub(crate) lineage: Option<Lineage>,
+pub struct IdentityTags {
+    /// The history of the sender's cluster.
+    pub history: Option<History>,
+    /// The branch of the sender's log.
+    pub lineage: Option<Lineage>,
     /// What the sender knows of this incarnation of the addressed node.
-    pub(crate) known_progress: Option<(Incarnation, KnownMatch)>,
+    pub known_progress: Option<(Incarnation, KnownMatch)>,
     /// With a guard's refusal, unless no member has the number of the refused node. [`Seat::Free`] needs no refusal.
-    pub(crate) seat: Option<Seat>,
+    pub seat: Option<Seat>,
     /// Whether the sender runs release 0.10, and has withdrawn because it has lost durable state.
-    pub(crate) is_regressed: bool,
+    pub is_regressed: bool,
     /// From an empty node: hashes of the addresses in its raft.ini, if that lists other nodes.
-    pub(crate) addresses: Vec<u64>,
+    pub addresses: Vec<u64>,
     /// Absent up to release 0.10. A sender of this field also sends and accepts frames with the state.
-    pub(crate) state: Option<PeerState>,
+    pub state: Option<PeerState>,
     /// The process of the addressed node that the sender has admitted under the boot of the known progress.
-    pub(crate) admitted_start: Option<StartNumber>,
+    pub admitted_start: Option<StartNumber>,
 }
 
 /// What leaders have reported about a member's log, and the boot in which it acknowledged that.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KnownMatch {
     /// The latest term in which it acknowledged entries.
-    pub(crate) term: Term,
+    pub term: Term,
     /// The last entry that it acknowledged in that term.
-    pub(crate) matched: Index,
+    pub matched: Index,
     /// The last entry that it acknowledged, in any term, and that its leader had committed. Such an
     /// entry is never replaced, so the member must still have it.
-    pub(crate) floor: Index,
-    pub(crate) boot: Boot,
+    pub floor: Index,
+    /// The highest boot number seen.
+    pub boot: Boot,
 }
 
 impl KnownMatch {
@@ -63,7 +66,7 @@ impl KnownMatch {
 
 /// The state of the member that has the number of a refused node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Seat {
+pub enum Seat {
     /// Another process answers under that number.
     Taken = 1,
     /// None is known to, but the cluster may still need the refused directory.
@@ -74,7 +77,7 @@ pub(crate) enum Seat {
 
 impl IdentityTags {
     /// The state of the sender, which describes itself as `party`.
-    pub(crate) fn peer_state(&self, party: &Party) -> PeerState {
+    pub fn peer_state(&self, party: &Party) -> PeerState {
         self.state
             .clone()
             .unwrap_or_else(|| PeerState::of_earlier_release(party, self.lineage.as_ref()))

@@ -1,9 +1,9 @@
 //! Parts of a node's log, sent to a node that has lost them.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raft_model::{ByteReader, LogId, Malformed, PutBytes, Term};
 
 use super::{Frame, fields};
-use crate::model::{ByteReader, LogId, Malformed, PutBytes, Term};
 
 /// The most positions that a request for entries can name.
 pub const MAX_PLACES: usize = 128;

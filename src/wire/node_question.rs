@@ -1,10 +1,10 @@
 //! Questions about a node itself. They are sent as reads, since every version of the protocol has those.
 
 use bytes::Bytes;
+use raft_model::{ByteReader, Incident, Index, Malformed, PutBytes};
 
 use super::Announcement;
 use super::archive::{ArchiveReport, ArchiverStatus, put_age, read_age};
-use crate::model::{ByteReader, Incident, Index, Malformed, PutBytes};
 
 /// The first bytes of the questions. The queries of the state machine have lower ones.
 const EVENTS: u8 = 64;
@@ -188,8 +188,9 @@ impl NodeQuestion {
 mod tests {
     use std::time::Duration;
 
+    use raft_model::{Actor, IncidentKind};
+
     use super::*;
-    use crate::model::{Actor, IncidentKind};
 
     #[test]
     fn a_question_is_read_as_it_was_written_and_a_cut_one_is_refused() {

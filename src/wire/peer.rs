@@ -1,14 +1,14 @@
 //! Messages between members, as frames.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raft_model::{
+    Append, AppendReply, Batch, BatchError, Body, Boot, ByteReader, ENTRY_HEADER_BYTES, Index,
+    LogTime, MAX_MEMBERS, Malformed, PeerMatch, PutBytes, ReadQuestion, Round, Term,
+};
 
 use super::append::encode_append_head;
 use super::chunk::{put_chunk, put_chunk_reply, read_chunk, read_chunk_reply};
 use super::{Frame, Kind, OpenFrame, WireError, fields};
-use crate::model::{
-    Append, AppendReply, Batch, BatchError, Body, Boot, ByteReader, ENTRY_HEADER_BYTES, Index,
-    LogTime, MAX_MEMBERS, Malformed, PeerMatch, PutBytes, ReadQuestion, Round, Term,
-};
 
 /// The length of one `PeerMatch` in a heartbeat: node, incarnation, match, boot.
 pub(super) const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;

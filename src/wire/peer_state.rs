@@ -1,16 +1,15 @@
 //! What a member tells its peers about its log, so that they can detect forks and recover from a rollback.
 
 use bytes::{BufMut, BytesMut};
+use raft_model::{ByteReader, Configuration, Lineage, LogId, Malformed, Term};
 
 use super::{Kind, OpenFrame, Party, fields};
-use crate::model::{ByteReader, Configuration, Lineage, LogId, Malformed, Term};
 
 /// An upper bound for the encoding, most of which is the configuration.
 pub(super) const MAX_PEER_STATE_BYTES: usize = 34 << 10;
 
 /// A member's state, including what isn't durable yet.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct PeerState {
     /// Its current term.
     pub term: Term,
@@ -54,7 +53,8 @@ impl PeerState {
         frame.seal(out);
     }
 
-    pub(crate) fn encode(&self, out: &mut BytesMut) {
+    /// Appends the state to `out`.
+    pub fn encode(&self, out: &mut BytesMut) {
         self.lineage.encode(out);
         self.encode_without_lineage(out);
     }
@@ -70,7 +70,8 @@ impl PeerState {
         }
     }
 
-    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<PeerState, Malformed> {
+    /// Reads an encoded state.
+    pub fn decode(reader: &mut ByteReader<'_>) -> Result<PeerState, Malformed> {
         PeerState::decode_with(Lineage::decode(reader)?, reader)
     }
 

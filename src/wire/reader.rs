@@ -204,35 +204,32 @@ impl FrameReader {
     }
 
     /// The other side's priority as a leader; 0 if it has told none.
-    #[cfg(feature = "node")]
-    pub(crate) const fn priority(&self) -> u16 {
+    pub const fn priority(&self) -> u16 {
         self.tags.priority
     }
 
     /// The feature level at which the other side holds the cluster, if it does.
-    pub(crate) const fn max_feature_level(&self) -> Option<u32> {
+    pub const fn max_feature_level(&self) -> Option<u32> {
         self.tags.max_feature_level
     }
 
     /// The other side's request to become a member, if it has made one.
-    #[cfg(feature = "node")]
-    pub(crate) const fn application(&self) -> Option<super::Application> {
+    pub const fn application(&self) -> Option<super::Application> {
         self.tags.application
     }
 
     /// The other side's leader and its address, if it has answered an applicant.
-    #[cfg(feature = "node")]
-    pub(crate) const fn leader(&self) -> Option<&(crate::model::NodeId, String)> {
+    pub const fn leader(&self) -> Option<&(raft_model::NodeId, String)> {
         self.tags.leader.as_ref()
     }
 
     /// Where the other side sees the other members, if it is a node that has accepted a hello.
-    pub(crate) fn sightings(&self) -> &[Sighting] {
+    pub fn sightings(&self) -> &[Sighting] {
         &self.tags.sightings
     }
 
     /// Whose history the other side holds, and what it knows of this one.
-    pub(crate) const fn identity(&self) -> &super::identity::IdentityTags {
+    pub const fn identity(&self) -> &super::identity::IdentityTags {
         &self.tags.identity
     }
 

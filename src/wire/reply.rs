@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raft_model::{ByteReader, Index, LogId, LogTime, Malformed, NodeId, SnapshotId, Term};
 
 use super::log_part::{self, LogPart};
 use super::{Frame, Kind, OpenFrame, RefusalCode, StatusReply, chunk, fields, status};
-use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, NodeId, SnapshotId, Term};
 
 const DONE: u8 = 1;
 const ANSWER: u8 = 2;

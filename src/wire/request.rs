@@ -1,10 +1,10 @@
 //! Requests of clients.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raft_model::{ByteReader, Configuration, Index, Malformed, NodeId, SnapshotId};
 
 use super::log_part::{self, LogQuestion};
 use super::{Frame, Kind, OpenFrame, chunk, fields};
-use crate::model::{ByteReader, Configuration, Index, Malformed, NodeId, SnapshotId};
 
 const WRITE: u8 = 1;
 const READ: u8 = 2;
@@ -54,7 +54,7 @@ pub enum RequestBody {
     /// List the snapshots that this node keeps.
     Snapshots,
     /// Read a snapshot file from an offset on, at most
-    /// [`MAX_CHUNK_BYTES`](crate::model::MAX_CHUNK_BYTES).
+    /// [`MAX_CHUNK_BYTES`](raft_model::MAX_CHUNK_BYTES).
     SnapshotPiece {
         /// The snapshot to read.
         snapshot: SnapshotId,

@@ -1,8 +1,7 @@
 //! How gates with a Sentinel port find each other: each announces itself to the leader, and gets the roster.
 
 use bytes::BufMut;
-
-use crate::model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, Malformed, PutBytes};
 
 /// Where clients reach one port of a gate.
 #[doc(hidden)]

@@ -3,26 +3,29 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use bytes::{BufMut, BytesMut};
+use raft_model::{Boot, ByteReader, Malformed, Member};
 
 use super::fields;
-use crate::model::{Boot, ByteReader, Malformed, Member};
 
 /// The longest list, which leaves room for the rest of an answer to a hello.
 const MAX_LIST_BYTES: usize = 5 << 10;
 
 /// The other end of a node's connection to a member. Behind NAT or a proxy, nobody may reach it there.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Sighting {
-    pub(crate) member: Member,
-    pub(crate) boot: Boot,
+pub struct Sighting {
+    /// The member that was seen.
+    pub member: Member,
+    /// Its boot number at that time.
+    pub boot: Boot,
     /// The address in the member's hello, as `name:port`.
-    pub(crate) address: String,
-    pub(crate) ip: IpAddr,
+    pub address: String,
+    /// The address at which it was seen.
+    pub ip: IpAddr,
 }
 
 impl Sighting {
     /// Encodes as many as fit into [`MAX_LIST_BYTES`].
-    pub(crate) fn encode_list(sightings: &[Sighting]) -> BytesMut {
+    pub fn encode_list(sightings: &[Sighting]) -> BytesMut {
         let mut out = BytesMut::new();
         for sighting in sightings {
             let before = out.len();
@@ -35,7 +38,7 @@ impl Sighting {
     }
 
     /// Reads sightings until the reader is empty.
-    pub(crate) fn decode_list(reader: &mut ByteReader<'_>) -> Result<Vec<Sighting>, Malformed> {
+    pub fn decode_list(reader: &mut ByteReader<'_>) -> Result<Vec<Sighting>, Malformed> {
         let mut sightings = Vec::new();
         while reader.left() > 0 {
             sightings.push(Sighting {
@@ -62,8 +65,9 @@ impl Sighting {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Incarnation, NodeId};
+
     use super::*;
-    use crate::model::{Incarnation, NodeId};
 
     #[test]
     fn a_long_list_is_cut_between_two_sightings() {

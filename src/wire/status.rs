@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-
-use super::fields;
-use crate::model::{
+use raft_model::{
     Boot, ByteReader, ClusterId, Configuration, Epoch, Index, LogTime, MAX_MEMBERS, Malformed,
     Member, NodeId, PutBytes, Term,
 };
+
+use super::fields;
 
 /// The most health problems in one status.
 const MAX_REASONS: u32 = 16;

@@ -5,11 +5,12 @@
 
 use std::fmt::Display;
 
+use raft_model::{Append, AppendReply, Batch, Body, ChunkReply, NodeId, Receipt};
+
 use super::{
     BootstrapReply, Consistency, Frame, Hello, HelloAnswer, HelloVerdict, Incoming, NodeQuestion,
     Party, Purpose, Reply, ReplyBody, Request, RequestBody, VersionRange, WireError,
 };
-use crate::model::{Append, AppendReply, Batch, Body, ChunkReply, NodeId, Receipt};
 
 /// A longer key is cut.
 const SHOWN_KEY_BYTES: usize = 64;
@@ -29,7 +30,6 @@ pub struct Summary {
 
 /// The value of a field.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Field {
     /// An index, a count or a length.
     Number(u64),
@@ -40,7 +40,8 @@ pub enum Field {
 }
 
 impl Summary {
-    pub(crate) fn of_hello(hello: &Hello) -> Summary {
+    /// Summarizes a hello.
+    pub fn of_hello(hello: &Hello) -> Summary {
         Summary::new("hello")
             .party(hello.purpose, &hello.party)
             .text("versions", range(hello.party.protocol))
@@ -48,7 +49,8 @@ impl Summary {
             .number("authentication", hello.authentication.method)
     }
 
-    pub(crate) fn of_answer(answer: &HelloAnswer) -> Summary {
+    /// Summarizes the answer to a hello.
+    pub fn of_answer(answer: &HelloAnswer) -> Summary {
         let summary = Summary::new("hello_answer").party(answer.purpose, &answer.party);
         match &answer.verdict {
             HelloVerdict::Accepted { protocol, feature_level } => summary
@@ -62,7 +64,8 @@ impl Summary {
         }
     }
 
-    pub(crate) fn of_frame(frame: &Frame, describe: Describe) -> Result<Summary, WireError> {
+    /// Decodes and summarizes a frame. `describe` adds the details of commands and queries.
+    pub fn of_frame(frame: &Frame, describe: Describe) -> Result<Summary, WireError> {
         let incoming = frame.decode()?;
         let summary = Summary::new(frame.kind().name());
         let summary = match &incoming {
@@ -100,11 +103,13 @@ impl Summary {
         self
     }
 
-    pub(crate) fn number(self, name: &'static str, number: impl Into<u64>) -> Summary {
+    /// Adds a numeric field.
+    pub fn number(self, name: &'static str, number: impl Into<u64>) -> Summary {
         self.with(name, Field::Number(number.into()))
     }
 
-    pub(crate) fn count(self, name: &'static str, count: usize) -> Summary {
+    /// Adds a field with a count or length.
+    pub fn count(self, name: &'static str, count: usize) -> Summary {
         self.number(name, count as u64)
     }
 
@@ -112,12 +117,13 @@ impl Summary {
         self.with(name, Field::Flag(flag))
     }
 
-    pub(crate) fn text(self, name: &'static str, text: impl Display) -> Summary {
+    /// Adds a text field.
+    pub fn text(self, name: &'static str, text: impl Display) -> Summary {
         self.with(name, Field::Text(escaped(text.to_string().as_bytes())))
     }
 
     /// Adds the beginning of a key, if there is one.
-    pub(crate) fn key(self, key: Option<&[u8]>) -> Summary {
+    pub fn key(self, key: Option<&[u8]>) -> Summary {
         let text = match key {
             None => return self,
             Some(key) if key.len() <= SHOWN_KEY_BYTES => escaped(key),

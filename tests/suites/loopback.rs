@@ -1,17 +1,16 @@
 //! Tests the event loop of one node over a real socket, with the binary protocol.
 
-mod lone_node;
-
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raft_node::kv::{Command, Operation, Query};
-use raft_node::model::{Boot, Epoch, LogId, StartNumber, Term};
-use raft_node::node::Exit;
-use raft_node::wire::{
+use raft_model::{Boot, Epoch, LogId, StartNumber, Term};
+use raft_server::Exit;
+use raft_state::kv::{Command, Operation, Query};
+use raft_test_cluster::lone_node;
+use raft_wire::{
     Addressed, Authentication, Consistency, FrameReader, Hello, HelloAnswer, HelloRefusal,
     Incoming, PROTOCOL, Party, Purpose, RefusalCode, Reply, ReplyBody, Request, RequestBody,
     Verdict, VersionRange,

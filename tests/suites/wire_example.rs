@@ -1,10 +1,10 @@
-//! The worked example of tests/wire-vectors.md means what the page says: its opaque bytes are
+//! The worked example of tests/data/wire-vectors.md means what the page says: its opaque bytes are
 //! the command and the answer that docs/state-machine.md describes.
 
-use raft_node::kv::{Answer, Command, Operation};
-use raft_node::wire::{FrameReader, Incoming, ReplyBody, RequestBody, Traffic};
+use raft_state::kv::{Answer, Command, Operation};
+use raft_wire::{FrameReader, Incoming, ReplyBody, RequestBody, Traffic};
 
-const PAGE: &str = include_str!("wire-vectors.md");
+const PAGE: &str = include_str!("../data/wire-vectors.md");
 
 /// The message of the block of this name.
 fn message(name: &str, traffic: Traffic) -> Incoming {

@@ -2,8 +2,9 @@
 
 use std::sync::OnceLock;
 
+use raft_server::Exit;
+
 use super::Stopped;
-use crate::node::Exit;
 
 #[derive(Default)]
 pub(super) struct End {

@@ -17,15 +17,16 @@ use std::thread::{self, JoinHandle};
 use env_logger::Logger;
 use log::{Level, Log, Metadata, Record};
 use mio::net::UnixStream;
+use raft_client::{Access, AccessFiles, Client};
+use raft_model::log_target;
+use raft_model::{Index, NodeId, Term};
+use raft_ops::config::NO_FILE;
+use raft_ops::daemon::{Speaker, TO_RECORD};
+use raft_server::{Begin, Exit, Hooks, MachineType, Signals, Start};
+use raft_state::machine::{Machine, StateMachine};
 
 use self::end::End;
 use self::settings::InCode;
-use crate::client::{self, Access, AccessFiles, Client};
-use crate::config::NO_FILE;
-use crate::daemon::{Speaker, TO_RECORD};
-use crate::machine::{Machine, StateMachine};
-use crate::model::{Index, NodeId, Term};
-use crate::node::{self, Begin, Exit, Hooks, MachineType, Signals, Start};
 
 /// How a [`Node`] starts.
 #[non_exhaustive]
@@ -109,7 +110,7 @@ pub struct Node<M> {
     thread: JoinHandle<()>,
     end: Arc<End>,
     /// How its clients reach the cluster.
-    setup: client::Setup,
+    setup: raft_client::Setup,
     machine: PhantomData<fn() -> M>,
 }
 
@@ -137,7 +138,7 @@ impl<M> Node<M> {
         let Options { config: config_path, node, join, access, .. } = options;
         let Options { on_leadership, on_applied, own_metrics, .. } = options;
         let hooks = Hooks { on_leadership, on_applied, own_metrics };
-        let me = node::find_node(&loaded.config, &node).map_err(misconfigured)?.clone();
+        let me = raft_server::find_node(&loaded.config, &node).map_err(misconfigured)?.clone();
 
         let access = match access {
             Some(access) => access,
@@ -146,7 +147,7 @@ impl<M> Node<M> {
                 .map_err(|error| misconfigured(error.to_string()))?,
         };
         let access = access.cluster_id(loaded.config.cluster.cluster_id);
-        let setup = client::Options::from_config(&loaded.config).with(&access);
+        let setup = raft_client::Options::from_config(&loaded.config).with(&access);
 
         let system_error = |error| Exit::System { what: "to start a node", error };
         let (stop, stop_receiver) = UnixStream::pair().map_err(system_error)?;
@@ -159,7 +160,7 @@ impl<M> Node<M> {
                 begin: if join { Begin::Join(None) } else { Begin::Together },
                 // The node shows its banner as soon as it listens.
                 banner: Box::new(move |banner| {
-                    banner.log(module_path!());
+                    banner.log(log_target::EMBEDDED);
                     let _ = report_listening.send(());
                 }),
                 ..Start::new(machine, loaded, me.id, config_path, overrides)
@@ -194,8 +195,8 @@ impl<M> Node<M> {
     /// Outside a tokio runtime.
     #[cfg(feature = "tokio")]
     #[must_use]
-    pub fn async_client(&self) -> client::AsyncClient {
-        client::AsyncClient::beginning_at(self.setup.clone(), Some(self.id))
+    pub fn async_client(&self) -> raft_client::AsyncClient {
+        raft_client::AsyncClient::beginning_at(self.setup.clone(), Some(self.id))
     }
 
     /// The number of this node.
@@ -265,9 +266,9 @@ fn run_event_loop(start: Start, speaker: Speaker, signals: Signals) -> Exit {
     RECORDER.with(|slot| {
         slot.get_or_init(|| recorder.logger(speaker));
     });
-    let exit = node::run_with(start, signals);
+    let exit = raft_server::run_with(start, signals);
     let level = if matches!(exit, Exit::Clean) { Level::Info } else { Level::Error };
-    log::log!(level, code = exit.code(), reason:% = exit; "stopped");
+    log::log!(target: log_target::EMBEDDED, level, code = exit.code(), reason:% = exit; "stopped");
     recorder.finish();
     // The process may start the node again, so wait until the event files are closed. On a stuck
     // disk they never are.

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::{env, iter};
 
+use raft_model::log_target;
+use raft_ops::config::{self, Address, Loaded, Overrides};
+
 use super::Options;
-use crate::config::{self, Address, Loaded, Overrides};
-use crate::node;
 
 /// What messages call the settings, in place of a file's name.
 const SOURCE_NAME: &str = "embedded::Options";
@@ -47,10 +48,12 @@ pub(super) fn load(options: &Options) -> Result<(Loaded, Overrides), String> {
         }
     };
     let loaded = loaded
-        .and_then(|loaded| loaded.check_start(Some(&options.node), options.join, node::holds_data))
+        .and_then(|loaded| {
+            loaded.check_start(Some(&options.node), options.join, raft_server::holds_data)
+        })
         .map_err(|mistakes| mistakes.to_string())?;
     for warning in &loaded.warnings {
-        log::warn!("{warning}");
+        log::warn!(target: log_target::EMBEDDED, "{warning}");
     }
     Ok((loaded, overrides))
 }

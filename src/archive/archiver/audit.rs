@@ -7,8 +7,8 @@ use super::copier::Copier;
 use super::outside::Event;
 use super::source::Source;
 use super::state::{Audit, State, Verdict};
-use crate::archive::catalog::MAX_CLOCK_SKEW;
-use crate::archive::{Catalog, Error, Name, Target};
+use crate::catalog::MAX_CLOCK_SKEW;
+use crate::{Catalog, Error, Name, Target};
 
 /// An audit follows so many rounds of entries, but at least three fit into a minute.
 const ROUNDS_PER_AUDIT: u32 = 20;

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use raft_model::{SnapshotId, Time};
+use raft_wire::KeptSnapshot;
+
 use super::outside::Event;
 use super::source::{ROLLED_BACK, Source};
 use super::state::{State, Verdict};
 use super::{Archiver, SHORT_BACKOFF, audit, with_retries};
-use crate::archive::name::Tag;
-use crate::archive::{Error, Kind, Name};
-use crate::model::{SnapshotId, Time};
-use crate::wire::KeptSnapshot;
+use crate::name::Tag;
+use crate::{Error, Kind, Name};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -1,12 +1,13 @@
 //! Writes log files and gaps.
 
+use raft_model::{Batch, Index};
+
 use super::Archiver;
 use super::merge::SMALL_BYTES;
 use super::outside::{Event, Front};
 use super::source::Source;
-use crate::archive::name::{Fingerprint, Tag};
-use crate::archive::{Error, Kind, LogFile, Moment, Name, Target};
-use crate::model::{Batch, Index};
+use crate::name::{Fingerprint, Tag};
+use crate::{Error, Kind, LogFile, Moment, Name, Target};
 
 /// Copies entries from one source to one timeline.
 pub(super) struct Copier<'a> {

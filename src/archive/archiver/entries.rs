@@ -3,16 +3,17 @@
 use std::mem;
 use std::time::Duration;
 
+use raft_model::{Index, Time};
+
 use super::copier::Copier;
 use super::outside::{Event, Front};
 use super::source::{Lookup, Source};
 use super::state::State;
 use super::tail::Tail;
 use super::{Archiver, retention};
-use crate::archive::log_file::FULL_BYTES;
-use crate::archive::name::Fingerprint;
-use crate::archive::{Error, Name};
-use crate::model::{Index, Time};
+use crate::log_file::FULL_BYTES;
+use crate::name::Fingerprint;
+use crate::{Error, Name};
 
 /// After a round with so many bytes, the next one comes sooner. At full load, the leader's log holds only
 /// the entries of about a second.

@@ -9,13 +9,14 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::log_target;
 
 use super::Archiver;
-use crate::archive::catalog::MAX_CLOCK_SKEW;
-use crate::archive::log_file::Merged;
-use crate::archive::name::{Tag, folder_of_hour};
-use crate::archive::reader::{decode_plain, take_for_one_round};
-use crate::archive::{Error, Kind, Name, Target};
+use crate::catalog::MAX_CLOCK_SKEW;
+use crate::log_file::Merged;
+use crate::name::{Tag, folder_of_hour};
+use crate::reader::{decode_plain, take_for_one_round};
+use crate::{Error, Kind, Name, Target};
 
 /// A file with more bytes of entries isn't worth being downloaded and uploaded again.
 pub(super) const SMALL_BYTES: usize = 256 << 10;
@@ -48,7 +49,7 @@ impl Merger {
         }
         match self.merge_two_hours(archiver) {
             Err(denied) if denied.is_of_target(ErrorKind::PermissionDenied) => {
-                log::warn!(
+                log::warn!(target: log_target::ARCHIVE,
                     "{denied}; so files aren't merged, and a restore is slower. If that is intended, pass --merge 0"
                 );
                 Ok(LONG_PAUSE)
@@ -179,7 +180,7 @@ fn is_fit(
     if !name.is_encrypted()
         && let Err(finding) = decode_plain(name, content)?
     {
-        log::warn!("{finding}");
+        log::warn!(target: log_target::ARCHIVE, "{finding}");
         archiver.update(target, |state| state.require_base_from(name.last.index));
         return Ok(false);
     }
@@ -209,7 +210,7 @@ fn replace(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::archive::KeysId;
+    use crate::KeysId;
 
     fn log(after: u64, last: u64, second: u64) -> Name {
         Name::example(Kind::Log, after, last, second * 1000)

@@ -24,6 +24,9 @@ use std::io::Write;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use raft_model::log_target;
+use raft_model::{Index, LogId};
+
 use self::bases::Bases;
 use self::entries::Entries;
 use self::merge::Merger;
@@ -31,7 +34,6 @@ pub use self::outside::{Event, Front, Leader, Outside, Sink};
 use self::state::State;
 use super::name::{Tag, folder_of_hour};
 use super::{BASES, Catalog, Error, KeysId, Kind, Lineage, Moment, Name, Target, WallTime};
-use crate::model::{Index, LogId};
 
 /// The first pause after a failure, and the longest. It doubles with each further failure.
 type Backoff = (Duration, Duration);
@@ -240,7 +242,9 @@ fn with_retries<T>(
 ) -> Result<T, Error> {
     loop {
         match attempt() {
-            Err(error) if !error.is_fatal() => log::warn!("{error}; trying again"),
+            Err(error) if !error.is_fatal() => {
+                log::warn!(target: log_target::ARCHIVE, "{error}; trying again")
+            }
             result => return result,
         }
         outside.sleep(backoff)?;

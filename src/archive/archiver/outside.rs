@@ -3,10 +3,11 @@
 use std::io;
 use std::time::Duration;
 
-use crate::archive::{Error, Lineage, Moment, Upload, WallTime};
-use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Index, LogId, LogTime, SnapshotId, Time};
-use crate::wire::{ArchiverStatus, KeptSnapshot, LogPart, LogQuestion};
+use raft_model::{Index, LogId, LogTime, SnapshotId, Time};
+use raft_state::machine::checkpoint::CheckpointReport;
+use raft_wire::{ArchiverStatus, KeptSnapshot, LogPart, LogQuestion};
+
+use crate::{Error, Lineage, Moment, Upload, WallTime};
 
 /// Takes the next bytes of a file.
 pub type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Error>;

@@ -3,11 +3,13 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use raft_model::log_target;
+
 use super::copier::Copier;
 use super::outside::Event;
 use super::{Archiver, REPORT_INTERVAL};
-use crate::archive::name::folder_of_hour;
-use crate::archive::{BASES, Error, Kind, Moment, Name, Target};
+use crate::name::folder_of_hour;
+use crate::{BASES, Error, Kind, Moment, Name, Target};
 
 /// The pause between two rounds is the kept time, within these bounds.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +38,7 @@ pub(super) fn make_room(copier: &mut Copier<'_>) -> Result<(), Error> {
     let limit = copier.source.front.moment.earlier_by(keep);
     let has_expired = |name: &Name| name.moment.is_certainly_before(limit);
     if !archiver.state().end.as_ref().is_some_and(has_expired) {
-        log::warn!(
+        log::warn!(target: log_target::ARCHIVE,
             "{target} is full of files that are still kept: add space, or lower the archiver's --keep"
         );
         return Ok(());
@@ -93,7 +95,7 @@ fn delete_expired(archiver: &Archiver, target: &Target, limit: Moment) -> Result
 /// An earlier timeline has ended before the oldest needed base, unless an archiver of version 0.9 continues it.
 fn delete_timeline(archiver: &Archiver, earlier: &Target, limit: Moment) -> Result<u64, Error> {
     if archiver.list_logs(earlier, limit.wall)?.iter().any(|name| name.moment.wall > limit.wall) {
-        log::warn!(
+        log::warn!(target: log_target::ARCHIVE,
             "timeline {} has files from after the rollback: stop old archivers",
             earlier.timeline()
         );
@@ -128,7 +130,7 @@ fn delete_where(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::archive::WallTime;
+    use crate::WallTime;
 
     #[test]
     fn the_last_base_before_the_limit_stays_whatever_the_wall_clock_says() {

@@ -4,14 +4,14 @@
 //! its term, and the node sends only what precedes that very entry.
 
 use bytes::BytesMut;
+use raft_model::{Batch, Index, LogId, LogTime, Term};
+use raft_wire::{LogPart, LogQuestion, MAX_PLACES};
 
 use super::outside::{Front, Leader};
-use crate::archive::log_file::FULL_BYTES;
-use crate::archive::moment::milliseconds;
-use crate::archive::name::Fingerprint;
-use crate::archive::{Error, Kind, Name};
-use crate::model::{Batch, Index, LogId, LogTime, Term};
-use crate::wire::{LogPart, LogQuestion, MAX_PLACES};
+use crate::log_file::FULL_BYTES;
+use crate::moment::milliseconds;
+use crate::name::Fingerprint;
+use crate::{Error, Kind, Name};
 
 const NOT_SENT: Error = Error::NotYet("the leader doesn't send the entries that the archive needs");
 

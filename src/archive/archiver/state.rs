@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use raft_model::{Index, Time};
+use raft_wire::ArchiverStatus;
+
 use super::Settings;
-use crate::archive::{FIRST_TIMELINE, Moment, Name, WallTime};
-use crate::model::{Index, Time};
-use crate::wire::ArchiverStatus;
+use crate::{FIRST_TIMELINE, Moment, Name, WallTime};
 
 /// Without a failure, a base may be late by this time, or by a whole interval.
 const MIN_GRACE: Duration = Duration::from_secs(3600);

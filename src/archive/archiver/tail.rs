@@ -5,13 +5,14 @@
 
 use std::io::ErrorKind;
 
+use raft_model::Index;
+
 use super::Archiver;
 use super::source::{Lookup, Source};
 use super::state::State;
-use crate::archive::log_file::{LogFile, Merged};
-use crate::archive::name::Fingerprint;
-use crate::archive::{Error, Name, Target};
-use crate::model::Index;
+use crate::log_file::{LogFile, Merged};
+use crate::name::Fingerprint;
+use crate::{Error, Name, Target};
 
 /// The newest files of a timeline.
 pub(super) struct Tail {

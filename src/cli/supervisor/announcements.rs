@@ -1,11 +1,12 @@
 //! Says when the cluster of `--all` or `--single` serves.
 
 use log::{info, warn};
+use raft_model::log_target;
+use raft_ops::daemon::LogFormat;
 
 use super::Supervisor;
 use super::events::Event;
 use super::readiness::Readiness;
-use crate::daemon::LogFormat;
 
 impl Supervisor<'_> {
     /// Starts to ask the running nodes whether the cluster serves. The result arrives as
@@ -36,14 +37,16 @@ impl Supervisor<'_> {
         let Some(found) = self.unannounced.take() else { return };
         match (found, self.log.format()) {
             (Readiness::Serves { nodes, leader }, LogFormat::Json) => {
-                info!(nodes, leader; "cluster_serves")
+                info!(target: log_target::CLI, nodes, leader; "cluster_serves")
             }
             (Readiness::Serves { nodes, leader }, LogFormat::Text) => {
                 let is_or_are = if nodes == 1 { "node is" } else { "nodes are" };
                 let next = self.next_command();
                 self.log.say(&format!("{nodes} {is_or_are} up, {leader} leads; {next}\n"));
             }
-            (Readiness::Waits(reason), LogFormat::Json) => warn!(reason; "cluster_waits"),
+            (Readiness::Waits(reason), LogFormat::Json) => {
+                warn!(target: log_target::CLI, reason; "cluster_waits")
+            }
             (Readiness::Waits(reason), LogFormat::Text) => {
                 self.log.say(&format!("no leader yet: {reason}\n"))
             }

@@ -8,11 +8,11 @@ use std::process::{self, Command, ExitStatus};
 use std::sync::mpsc::Sender;
 use std::thread;
 
+use raft_ops::daemon::{self, SUPERVISOR_VARIABLE};
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Socket, Type};
 
 use super::events::Event;
-use crate::daemon::{self, SUPERVISOR_VARIABLE};
 
 /// Longer lines of a child's log are split into lines of this many bytes.
 const MAX_LINE_BYTES: u64 = 64 << 10;

@@ -5,13 +5,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use log::{error, info, log, warn};
+use raft_model::log_target;
 use rustix::process::Signal;
 
 use super::child::{Child, ChildPhase};
 use super::events::Event;
 use super::own_cluster::OwnCluster;
 use super::{Supervisor, own_cluster};
-use crate::cli::exit;
+use crate::exit;
 
 /// What its lines in the log begin with.
 const LABEL: &str = "gate";
@@ -45,7 +46,7 @@ impl Supervisor<'_> {
             let _ = to.send(Event::OwnCluster(own_cluster::read(&directory)));
         };
         if let Err(error) = thread::Builder::new().name("own cluster".to_owned()).spawn(read) {
-            error!(reason = "no thread can be started", error:%; "not_started");
+            error!(target: log_target::CLI, reason = "no thread can be started", error:%; "not_started");
             self.gate_failed(exit::UNAVAILABLE);
         }
     }
@@ -60,11 +61,11 @@ impl Supervisor<'_> {
         let lines = self.log.lines_of(self.plan.loaded.config.nodes.len(), LABEL);
         match Child::start(self.plan.gate_command(program, cluster), lines, &self.sender) {
             Ok(child) => {
-                info!(process = child.pid.as_raw_pid(); "gate_started");
+                info!(target: log_target::CLI, process = child.pid.as_raw_pid(); "gate_started");
                 self.gate.child = Some(child);
             }
             Err(error) => {
-                error!(program:% = program.display(), error:%; "gate_not_started");
+                error!(target: log_target::CLI, program:% = program.display(), error:%; "gate_not_started");
                 self.gate_failed(exit::UNAVAILABLE);
             }
         }
@@ -97,7 +98,7 @@ impl Supervisor<'_> {
 
     pub(super) fn kill_gate(&self, reason: &str) {
         if let Some(child) = &self.gate.child {
-            warn!(reason; "gate_killed");
+            warn!(target: log_target::CLI, reason; "gate_killed");
             child.signal(Signal::KILL);
         }
     }
@@ -105,7 +106,7 @@ impl Supervisor<'_> {
     pub(super) fn gate_ended(&mut self, status: ExitStatus) {
         self.gate.child = None;
         let (code, how) = self.judge(status);
-        log!(self.level_of_end(code), how; "gate_ended");
+        log!(target: log_target::CLI, self.level_of_end(code), how; "gate_ended");
         if self.is_stopping() {
             self.set_exit(code);
             self.stop_next();
@@ -122,7 +123,7 @@ impl Supervisor<'_> {
         }
         let hint =
             "the gate takes its options from [Gate], for example --set Gate.Redis=127.0.0.1:6390";
-        error!(reason = "the gate has failed", hint; "not_started");
+        error!(target: log_target::CLI, reason = "the gate has failed", hint; "not_started");
         self.set_exit(code);
         self.stop();
     }

@@ -6,9 +6,9 @@
 
 use std::path::Path;
 
-use crate::model::{Bootstrap, BootstrapEntry, ClusterId, Index};
-use crate::node::may_be_undecided;
-use crate::storage::{Inspection, RealDisk};
+use raft_model::{Bootstrap, BootstrapEntry, ClusterId, Index};
+use raft_server::may_be_undecided;
+use raft_storage::{Inspection, RealDisk};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OwnCluster {

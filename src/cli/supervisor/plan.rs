@@ -5,10 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use raft_ops::config::{Loaded, Node, StorageClass};
+use raft_ops::daemon::{self, LogFormat};
+
 use super::own_cluster::OwnCluster;
-use crate::cli::arguments::Arguments;
-use crate::config::{Loaded, Node, StorageClass};
-use crate::daemon::{self, LogFormat};
+use crate::arguments::Arguments;
 
 /// Overrides `ClusterId` in raft.ini.
 const CLUSTER_ID_VARIABLE: &str = "RAFT_CLUSTER_CLUSTERID";

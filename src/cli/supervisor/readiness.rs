@@ -6,12 +6,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use log::Level;
-
-use crate::client::{Access, AccessFiles, Client, Endpoint, Options, Setup};
-use crate::config::{Config, Loaded, Node};
-use crate::daemon::Lines;
-use crate::model::NodeId;
-use crate::wire::StatusReply;
+use raft_client::{Access, AccessFiles, Client, Endpoint, Options, Setup};
+use raft_model::NodeId;
+use raft_ops::config::{Config, Loaded, Node};
+use raft_ops::daemon::Lines;
+use raft_wire::StatusReply;
 
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -1,10 +1,11 @@
 //! Finds the nodes that `--all` starts.
 
 use log::{Level, error, info, warn};
+use raft_model::log_target;
+use raft_ops::config::{Config, Node, StorageClass};
+use raft_ops::daemon::Lines;
 
-use crate::cli::{exit, local};
-use crate::config::{Config, Node, StorageClass};
-use crate::daemon::Lines;
+use crate::{exit, local};
 
 /// The nodes whose host is this machine.
 pub(super) struct LocalNodes {
@@ -22,11 +23,11 @@ pub(super) fn local_nodes(config: &Config) -> LocalNodes {
             Ok(true) => nodes.push(node.clone()),
             Ok(false) => {
                 let reason = "its host is another machine";
-                info!(node:% = id, label, host, reason; "not_started");
+                info!(target: log_target::CLI, node:% = id, label, host, reason; "not_started");
             }
             Err(error) => {
                 let reason = "its host can't be looked up";
-                warn!(node:% = id, label, host, reason, error:%; "not_started");
+                warn!(target: log_target::CLI, node:% = id, label, host, reason, error:%; "not_started");
             }
         }
     }
@@ -39,13 +40,13 @@ impl LocalNodes {
     pub(super) fn check(&self, config: &Config, lines: &Lines) -> Result<(), u8> {
         if self.nodes.is_empty() {
             let reason = "no node of the file is of this host";
-            error!(reason, hint = "start a node with -n"; "not_started");
+            error!(target: log_target::CLI, reason, hint = "start a node with -n"; "not_started");
             return Err(exit::CONFIGURATION);
         }
         let all_run = self.busy.len() == self.nodes.len();
         if all_run || !self.busy.is_empty() && self.would_be_new(config) {
             for (Node { id, label, .. }, reason) in &self.busy {
-                error!(node:% = id, label, reason; "not_started");
+                error!(target: log_target::CLI, node:% = id, label, reason; "not_started");
             }
             let hint = match all_run {
                 true => {

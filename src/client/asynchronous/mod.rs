@@ -18,6 +18,15 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+#[cfg(feature = "history")]
+use raft_model::Index;
+use raft_model::{NodeId, Term, Time};
+use raft_state::kv::{
+    Answer, Command, Expected, Lifetime, Operation, Query, Scan, SessionPart, Transaction,
+};
+#[cfg(feature = "serde")]
+use raft_state::machine::SerdeMachine;
+use raft_wire::ReplyBody;
 use tokio::sync::{RwLock, mpsc, oneshot};
 
 pub use self::parts::RemainingParts;
@@ -39,15 +48,6 @@ use super::{
     Ask, Done, Doubt, Failure, Options, Page, Reason, Seen, Session, Setup, Sum, Swap, Transacted,
     Value,
 };
-use crate::kv::{
-    Answer, Command, Expected, Lifetime, Operation, Query, Scan, SessionPart, Transaction,
-};
-#[cfg(feature = "serde")]
-use crate::machine::SerdeMachine;
-#[cfg(feature = "history")]
-use crate::model::Index;
-use crate::model::{NodeId, Term, Time};
-use crate::wire::ReplyBody;
 
 /// As `max_joined_bytes`: the caller gets the whole answer, however long it is.
 const JOIN_ALL: usize = usize::MAX;
@@ -62,7 +62,7 @@ const JOIN_ALL: usize = usize::MAX;
 /// not at all, possibly after later calls.
 ///
 /// ```
-/// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+/// # use raft_test_cluster::lone_node;
 /// use raft_node::client::{AsyncClient, Endpoint, Options};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
@@ -118,7 +118,8 @@ impl AsyncClient {
     }
 
     /// Like [`AsyncClient::with`], but asks this node first.
-    pub(crate) fn beginning_at(setup: Setup, first: Option<NodeId>) -> AsyncClient {
+    #[doc(hidden)]
+    pub fn beginning_at(setup: Setup, first: Option<NodeId>) -> AsyncClient {
         let mut dispatcher =
             Dispatcher::new(setup.options.clone(), setup.greeting(), rand::random());
         if let Some(endpoint) = first.and_then(|node| setup.options.endpoint_of(node)) {

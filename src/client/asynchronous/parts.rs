@@ -4,13 +4,13 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_wire::{Reply, ReplyBody};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::task::Socket;
-use crate::client::ReplyReader;
-use crate::client::dispatcher::Detached;
-use crate::wire::{Reply, ReplyBody};
+use crate::ReplyReader;
+use crate::dispatcher::Detached;
 
 /// The parts of an answer that are still to come. They have a connection of their own. Dropping this closes it, and
 /// the node then drops the answer.

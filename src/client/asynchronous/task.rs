@@ -7,6 +7,8 @@ use std::future::pending;
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
 
+use raft_model::Time;
+use raft_wire::ReplyBody;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -15,11 +17,9 @@ use tokio::time::sleep;
 
 use super::parts::RemainingParts;
 use super::window::Number;
-use crate::client::clock::Clock;
-use crate::client::run::Run;
-use crate::client::{Ask, Connection, Dispatcher, Failure, dial};
-use crate::model::Time;
-use crate::wire::ReplyBody;
+use crate::clock::Clock;
+use crate::run::Run;
+use crate::{Ask, Connection, Dispatcher, Failure, dial};
 
 /// The most requests in the dispatcher. The queue holds as many again, and further callers wait for room.
 pub(super) const MAX_REQUESTS: usize = 1024;

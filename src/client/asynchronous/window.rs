@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use raft_state::kv::{SESSION_WINDOW, SessionPart};
 use tokio::sync::Semaphore;
 
-use crate::client::Session;
-use crate::client::reopening::Reopening;
-use crate::kv::{SESSION_WINDOW, SessionPart};
+use crate::Session;
+use crate::reopening::Reopening;
 
 /// A session, and the range of its numbers that may be in use at the same time.
 #[derive(Debug)]

@@ -3,10 +3,11 @@
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
 
+use raft_model::Time;
+
 use super::{Dial, DispatchState, Dispatcher};
-use crate::client::routes::Route;
-use crate::client::{Connection, Unopened};
-use crate::model::Time;
+use crate::routes::Route;
+use crate::{Connection, Unopened};
 
 impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Asks the loop for a socket to the endpoint, by this route or else by the preferred one.

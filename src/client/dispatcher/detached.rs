@@ -6,18 +6,19 @@
 use std::io::{Read, Write};
 use std::mem::take;
 
+use raft_wire::ReplyBody;
+
 use super::Dispatcher;
-use crate::client::connection::{Connection, Lost};
-use crate::client::run::Judged;
-use crate::wire::ReplyBody;
+use crate::connection::{Connection, Lost};
+use crate::run::Judged;
 
 /// A connection on which the rest of an answer arrives.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the async client reads it"))]
-pub(in crate::client) struct Detached<S> {
-    pub(in crate::client) connection: Connection<S>,
+pub(crate) struct Detached<S> {
+    pub(crate) connection: Connection<S>,
     /// The id of the request. Replies to others may still arrive, too.
-    pub(in crate::client) id: u64,
+    pub(crate) id: u64,
 }
 
 impl<S: Read + Write, T> Dispatcher<S, T> {

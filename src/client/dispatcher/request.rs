@@ -3,11 +3,12 @@
 use std::mem::take;
 use std::time::Duration;
 
-use crate::client::reopening::Bond;
-use crate::client::run::Run;
-use crate::client::{Ask, Failure};
-use crate::model::Time;
-use crate::wire::ReplyBody;
+use raft_model::Time;
+use raft_wire::ReplyBody;
+
+use crate::reopening::Bond;
+use crate::run::Run;
+use crate::{Ask, Failure};
 
 /// A request that hasn't ended. `T` is the caller's tag, which comes back with the outcome.
 #[derive(Debug)]
@@ -26,11 +27,11 @@ pub(super) struct Request<T> {
 
 /// A change of a pipeline that was left out at the end of its session.
 #[derive(Debug)]
-pub(in crate::client) struct LeftOut<T> {
-    pub(in crate::client) tag: T,
-    pub(in crate::client) ask: Ask,
-    pub(in crate::client) bond: Bond,
-    pub(in crate::client) failure: Failure,
+pub(crate) struct LeftOut<T> {
+    pub(crate) tag: T,
+    pub(crate) ask: Ask,
+    pub(crate) bond: Bond,
+    pub(crate) failure: Failure,
 }
 
 /// An attempt that awaits its reply.

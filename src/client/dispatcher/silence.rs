@@ -13,11 +13,12 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_model::{Term, Time};
+use raft_wire::{LISTENING_PING, RequestBody};
+
 use super::{DispatchState, Dispatcher, Request};
-use crate::client::lookout::{Leader, Lookout, pause_after};
-use crate::client::{Connection, Greeting, Unopened};
-use crate::model::{Term, Time};
-use crate::wire::{LISTENING_PING, RequestBody};
+use crate::lookout::{Leader, Lookout, pause_after};
+use crate::{Connection, Greeting, Unopened};
 
 /// After this time without an answer, a node that may be working on a long request is pinged.
 const PING_AFTER: Duration = Duration::from_millis(50);
@@ -114,7 +115,7 @@ fn is_superseded<S>(connection: &Connection<S>, by: &Leader) -> bool {
 
 impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Pings the node, or looks for another leader, if that is due.
-    pub(in crate::client) fn break_silence(&mut self, now: Time) {
+    pub(crate) fn break_silence(&mut self, now: Time) {
         let Some(Wait { since, .. }) = self.silence.wait.filter(|wait| wait.act_at <= now) else {
             return;
         };
@@ -167,7 +168,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     /// Whether there is another node to ask, and a request that a new leader could answer as well.
-    pub(in crate::client) fn may_ask_lookout(&self) -> bool {
+    pub(crate) fn may_ask_lookout(&self) -> bool {
         self.silence.lookout.is_some()
             && self.options.endpoints.iter().any(|other| other.address != self.endpoint.address)
             && !self.requests.iter().all(|request| request.run.ask.is_local())

@@ -14,10 +14,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raft_model::{NodeId, Term};
+use raft_wire::StatusReply;
+
 use super::{Leader, Lookout, MAX_PAUSE, pause_after};
-use crate::client::{Client, Endpoint, Greeting, Options};
-use crate::model::{NodeId, Term};
-use crate::wire::StatusReply;
+use crate::{Client, Endpoint, Greeting, Options};
 
 /// A node is asked for this long after a client has last needed it, and has as long to answer.
 const LINGER: Duration = Duration::from_secs(1);
@@ -34,7 +35,7 @@ static LOOKOUTS: Mutex<Vec<Weak<ThreadLookout>>> = Mutex::new(Vec::new());
 /// Finds the leader for all clients with the same endpoints, cluster name and TLS credentials, whatever
 /// their tokens. They trust the same nodes, so no token goes where its owner wouldn't send it.
 #[derive(Debug)]
-pub(in crate::client) struct ThreadLookout {
+pub(crate) struct ThreadLookout {
     endpoints: Vec<Endpoint>,
     /// What the greetings of these clients have in common.
     common: Greeting,
@@ -102,7 +103,7 @@ impl Lookout for ThreadLookout {
 
 impl ThreadLookout {
     /// The lookout that this process has for such clients, or else a new one.
-    pub(in crate::client) fn shared(endpoints: &[Endpoint], greeting: &Greeting) -> Arc<Self> {
+    pub(crate) fn shared(endpoints: &[Endpoint], greeting: &Greeting) -> Arc<Self> {
         // Without the token, and the user on whose behalf the client acts.
         let common = greeting.without_claim();
         let mut all = lock(&LOOKOUTS);
@@ -220,16 +221,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::StartNumber;
+    use raft_test_cluster::fake;
+
     use super::*;
-    use crate::model::StartNumber;
-    use crate::wire::tests::samples;
 
     #[test]
     fn a_leader_keeps_the_address_at_which_it_has_answered() {
         let endpoints = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| Endpoint::parse(it).unwrap());
         let greeting = Greeting::new(None, StartNumber(1));
         let lookout = ThreadLookout::shared(&endpoints, &greeting);
-        let mut status = samples::status();
+        let mut status = fake::status();
         let leader = status.configuration.members()[0].id;
         (status.leader, status.heard_ago) = (Some(leader), Some(Duration::ZERO));
         let follower = NodeId::new(99).unwrap();

@@ -5,19 +5,19 @@ use std::net::IpAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::SystemTime;
 
+use raft_model::{NodeId, StartNumber};
+use raft_ops::config::{Tls, TlsMode};
+use raft_wire::{Authentication, HelloRefusal};
 use tempfile::TempDir;
 
 use super::certificates::{Authority, DAY, Issued};
 use super::fake::FakeNode;
-use super::parts::{LONG, PUT, done, reason};
-use crate::client::rules::{Connection, Greeting};
-use crate::client::{
+use super::parts::{FakeNodeExt, LONG, PUT, done, reason};
+use crate::rules::{Connection, Greeting};
+use crate::tls::{Credentials, Files, Stream};
+use crate::{
     Access, AccessFiles, Client, Failure, Lock, Options, Pipeline, Reason, Watch, survey_with,
 };
-use crate::config::{Tls, TlsMode};
-use crate::model::{NodeId, StartNumber};
-use crate::tls::{Credentials, Files, Stream};
-use crate::wire::{Authentication, HelloRefusal};
 
 /// The files of a CA and of what it has issued.
 fn files(authority: &Authority, issued: Option<&Issued>) -> (TempDir, Files) {
@@ -192,7 +192,8 @@ fn raft_ini_says_whether_clients_use_tls_and_options_override_it() {
     authority.issue("user-alice.raft.raft.internal", 2).write(path, "client");
     let node = node_of(&authority);
     let works = |files: &AccessFiles, mode| {
-        let settings = Tls { mode, directory: path.to_owned(), ..Tls::default() };
+        let mut settings = Tls::default();
+        (settings.mode, settings.directory) = (mode, path.to_owned());
         put(node.options(LONG), &files.load(Some(&settings)).unwrap()).is_ok()
     };
     let none = AccessFiles::default();

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use raft_model::{LogTime, Time};
+use raft_state::kv::{Answer, Refusal};
+use raft_wire::{HelloRefusal, RefusalCode, ReplyBody};
 
 use super::asked::{Asked, connection_refused, cut, numbered_write, read, write};
 use super::parts::{PUT, applied, endpoint, refusal};
-use crate::client::{Ask, Event, Failure, Lost, Next, Options, Unopened};
-use crate::kv::{Answer, Refusal};
-use crate::model::{LogTime, Time};
-use crate::wire::{HelloRefusal, RefusalCode, ReplyBody};
+use crate::{Ask, Event, Failure, Lost, Next, Options, Unopened};
 
 #[derive(Clone, Copy, Debug)]
 struct Whim {

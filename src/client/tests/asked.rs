@@ -3,14 +3,15 @@
 use std::io;
 use std::time::Duration;
 
+use raft_model::{LogTime, Time};
+use raft_state::kv::{Answer, Operation, Query};
+use raft_wire::{Consistency, RefusalCode, ReplyBody};
+
 use super::parts::{PUT, applied, doubt, endpoint, reason, refusal};
-use crate::client::{
+use crate::{
     Ask, Call, Doubt, Event, Failure, Finder, Lost, Next, Numbering, Options, Reason, Session,
     Unopened,
 };
-use crate::kv::{Answer, Operation, Query};
-use crate::model::{LogTime, Time};
-use crate::wire::{Consistency, RefusalCode, ReplyBody};
 
 pub(super) const CHANGE: Operation<'static> = Operation::Put { key: b"k", value: b"v" };
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6);

@@ -5,13 +5,13 @@ use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use raft_state::kv::{Answer, SESSION_WINDOW};
+use raft_wire::{HelloRefusal, RequestBody};
 use tokio::task::JoinSet;
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{LONG, PUT, by_number, done, numbers, reason, referred, seen};
-use crate::client::{AsyncClient, Failure, Reason};
-use crate::kv::{Answer, SESSION_WINDOW};
-use crate::wire::{HelloRefusal, RequestBody};
+use super::parts::{FakeNodeExt, LONG, PUT, by_number, done, numbers, reason, referred, seen};
+use crate::{AsyncClient, Failure, Reason};
 
 /// The outcomes of so many puts at once.
 async fn put_many(client: &AsyncClient, count: u64) -> Vec<Result<(), Failure>> {
@@ -47,7 +47,7 @@ async fn writes_that_a_follower_refuses_reach_the_leader_once_and_without_doubt(
 #[tokio::test]
 async fn every_waiting_task_learns_why_no_node_accepts_the_client() {
     let node = FakeNode::refusing(HelloRefusal::WRONG_NAME);
-    let options = crate::client::Options { patient: false, ..node.options(LONG) };
+    let options = crate::Options { patient: false, ..node.options(LONG) };
     for result in put_many(&AsyncClient::new(options), 20).await {
         assert!(matches!(reason(result.unwrap_err()), Reason::Door { .. }));
     }
@@ -140,7 +140,7 @@ async fn tls_and_a_token_work_as_in_the_blocking_client() {
 
     let authority = super::certificates::Authority::new("CA");
     let node = node_of(&authority);
-    let access = crate::client::Access::new().tls(credentials(&authority, None));
+    let access = crate::Access::new().tls(credentials(&authority, None));
     let client = AsyncClient::with(node.options(LONG).with(&access.token(b"secret").unwrap()));
     // Together these are more than the socket takes at once.
     let put = |client: AsyncClient| async move { client.put(b"k", &vec![7; 900_000]).await };

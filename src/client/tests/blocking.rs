@@ -6,21 +6,21 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-
-use super::fake::{FakeNode, Reaction};
-use super::parts::{
-    LONG, OPEN, PUT, SHORT, applied, by_number, code, done, doubt, endpoint, idle, numbers, reason,
-    referred, refusal, refused, seen, session_reaction,
-};
-use crate::client::{
-    AttemptResult, Client, Doubt, Endpoint, Finder, Options, Reason, Swap, Value, Watch, survey,
-};
-use crate::kv::{
+use raft_model::{Configuration, Index, LogId, LogTime, SnapshotId, Term};
+use raft_state::kv::{
     Answer, Command, Expected, Found, InspectedKey, InspectedPage, InspectedPart, Item, KeyEnd,
     KeyRange, MAX_KEY_BYTES, Query, RangeQuery, Refusal, Scan,
 };
-use crate::model::{Configuration, Index, LogId, LogTime, SnapshotId, Term};
-use crate::wire::{HelloRefusal, KeptSnapshot, RefusalCode, ReplyBody, RequestBody};
+use raft_wire::{HelloRefusal, KeptSnapshot, RefusalCode, ReplyBody, RequestBody};
+
+use super::fake::{FakeNode, Reaction};
+use super::parts::{
+    FakeNodeExt, LONG, OPEN, PUT, SHORT, applied, by_number, code, done, doubt, endpoint, idle,
+    numbers, reason, referred, refusal, refused, seen, session_reaction,
+};
+use crate::{
+    AttemptResult, Client, Doubt, Endpoint, Finder, Options, Reason, Swap, Value, Watch, survey,
+};
 
 /// Longer than anything takes that doesn't wait for a timeout, however busy the machine is.
 const LATE: Duration = Duration::from_secs(30);

@@ -3,20 +3,21 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use raft_model::{Index, LogTime, StartNumber};
+use raft_state::kv::{Answer, KeyRange, Operation, Query, Refusal, WatchQuery};
+use raft_wire::{
+    Consistency, FrameReader, HelloRefusal, Incoming, MEMORY_FULL, PERMISSION_DENIED, RefusalCode,
+    ReplyBody, Request,
+};
+
 use super::asked::{
     Asked, CHANGE, TIMEOUT, asked, asked_with, connection_refused, cut, numbered_write, read, sent,
     write,
 };
 use super::parts::{OPEN, PUT, code, doubt, endpoint, numbers, reason, refusal};
-use crate::client::{
+use crate::{
     Ask, AttemptResult, Call, Channel, Doubt, Event, Failure, Greeting, Lost, Next, Numbering,
     Reason, Seen, Session, Unopened,
-};
-use crate::kv::{Answer, KeyRange, Operation, Query, Refusal, WatchQuery};
-use crate::model::{Index, LogTime, StartNumber};
-use crate::wire::{
-    Consistency, FrameReader, HelloRefusal, Incoming, MEMORY_FULL, PERMISSION_DENIED, RefusalCode,
-    ReplyBody, Request,
 };
 
 /// The time that one node gets if another one could be asked.

@@ -5,10 +5,12 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::thread;
 use std::time::Duration;
 
+use raft_model::{Index, LogTime, StartNumber, Time};
+use raft_wire::{Consistency, LISTENING_PING, ReplyBody, RequestBody};
+
 use super::fake::{FakeNode, Reaction};
-use crate::client::{Ask, AttemptResult, Dispatcher, Endpoint, Failure, Greeting, Options};
-use crate::model::{Index, LogTime, StartNumber, Time};
-use crate::wire::{Consistency, LISTENING_PING, ReplyBody, RequestBody};
+use super::parts::FakeNodeExt;
+use crate::{Ask, AttemptResult, Dispatcher, Endpoint, Failure, Greeting, Options};
 
 const TIMEOUT: Duration = Duration::from_secs(9);
 

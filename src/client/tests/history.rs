@@ -2,14 +2,14 @@
 
 use bytes::BytesMut;
 use prost::Message;
+use raft_model::{Index, LogTime};
+use raft_state::etcd::Changes;
+use raft_state::etcd::messages::{Event, EventType, KeyValue};
+use raft_state::kv::{Answer, Item};
+use raft_wire::ReplyBody;
 
-use crate::client::history::{Collector, value_at};
-use crate::client::{History, Seen, Value, ValueAt};
-use crate::etcd::Changes;
-use crate::etcd::messages::{Event, EventType, KeyValue};
-use crate::kv::{Answer, Item};
-use crate::model::{Index, LogTime};
-use crate::wire::ReplyBody;
+use crate::history::{Collector, value_at};
+use crate::{History, Seen, Value, ValueAt};
 
 fn reply(read_index: u64, answer: Vec<u8>) -> ReplyBody {
     ReplyBody::Answer {

@@ -6,13 +6,13 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::Index;
+use raft_state::kv::{Answer, Command, PageItem, Query};
+use raft_wire::{ReplyBody, Request, RequestBody};
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{LONG, OPEN, command, done, seen, session_reaction};
-use crate::client::Lock;
-use crate::kv::{Answer, Command, PageItem, Query};
-use crate::model::Index;
-use crate::wire::{ReplyBody, Request, RequestBody};
+use super::parts::{FakeNodeExt, LONG, OPEN, command, done, seen, session_reaction};
+use crate::Lock;
 
 /// The session of the place that entry 4 wrote, and the end of its key.
 const OTHER: &[u8] = b"lock-0123456789abcdef";

@@ -1,7 +1,5 @@
 //! The rules of the client, and the client against nodes that do what a test says.
 
-use crate::{model, wire};
-
 #[cfg(feature = "tls")]
 mod access;
 mod adversary;
@@ -10,13 +8,7 @@ mod asked;
 mod asynchronous;
 mod blocking;
 mod call;
-#[cfg(feature = "tls")]
-#[expect(dead_code, reason = "the tests of TLS itself need more of it")]
-#[allow(clippy::duplicate_mod, reason = "those tests have it in a module of their own")]
-#[path = "../../../tests/certificates/mod.rs"]
-mod certificates;
 mod dispatcher;
-mod fake;
 #[cfg(feature = "history")]
 mod history;
 mod lock;
@@ -29,3 +21,6 @@ mod reopening;
 mod sessions;
 mod silence;
 mod watching;
+
+use raft_test_cluster::fake;
+use raft_test_support::certificates;

@@ -4,12 +4,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use raft_model::{Index, LogId, LogTime, NodeId, Term};
+use raft_state::kv::{Answer, Command, SessionState};
+use raft_wire::{LeaderHint, RefusalCode, ReplyBody, Request, RequestBody};
 
 use super::fake::{FakeNode, Reaction};
-use crate::client::{Client, Doubt, Endpoint, Failure, Options, Reason};
-use crate::kv::{Answer, Command, SessionState};
-use crate::model::{Index, LogId, LogTime, NodeId, Term};
-use crate::wire::{LeaderHint, RefusalCode, ReplyBody, Request, RequestBody};
+use crate::{Client, Doubt, Endpoint, Failure, Options, Reason};
 
 pub(super) const PUT: Answer<'static> = Answer::Put { version: 1 };
 
@@ -28,22 +28,30 @@ pub(super) const OPEN: SessionState = SessionState {
     timeout: None,
 };
 
-impl FakeNode {
-    pub(super) fn endpoint(&self) -> Endpoint {
+/// What a mock node offers with the types of this crate.
+pub(super) trait FakeNodeExt {
+    fn endpoint(&self) -> Endpoint;
+    /// Options for this node alone.
+    fn options(&self, timeout: Duration) -> Options;
+    fn client(&self, timeout: Duration) -> Client;
+    /// The names of the commands that have arrived.
+    fn commands(&self) -> Vec<&'static str>;
+}
+
+impl FakeNodeExt for FakeNode {
+    fn endpoint(&self) -> Endpoint {
         endpoint(self.port())
     }
 
-    /// Options for this node alone.
-    pub(super) fn options(&self, timeout: Duration) -> Options {
+    fn options(&self, timeout: Duration) -> Options {
         Options { timeout, ..Options::new(vec![self.endpoint()]) }
     }
 
-    pub(super) fn client(&self, timeout: Duration) -> Client {
+    fn client(&self, timeout: Duration) -> Client {
         Client::new(self.options(timeout))
     }
 
-    /// The names of the commands that have arrived.
-    pub(super) fn commands(&self) -> Vec<&'static str> {
+    fn commands(&self) -> Vec<&'static str> {
         self.requests().iter().filter_map(|request| Some(command(request)?.name())).collect()
     }
 }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use raft_state::kv::{Answer, Operation, Refusal, SESSION_WINDOW};
+use raft_wire::{RefusalCode, ReplyBody};
+
 use super::fake::{FakeNode, Reaction};
 use super::parts::{
-    LONG, PUT, SHORT, applied, by_number, code, done, idle, numbers, referred, refused,
+    FakeNodeExt, LONG, PUT, SHORT, applied, by_number, code, done, idle, numbers, referred, refused,
 };
-use crate::client::{Failure, Pipeline, Ticket};
-use crate::kv::{Answer, Operation, Refusal, SESSION_WINDOW};
-use crate::wire::{RefusalCode, ReplyBody};
+use crate::{Failure, Pipeline, Ticket};
 
 /// A pipeline to this node, to which so many changes were submitted.
 fn open(node: &FakeNode, timeout: Duration, changes: u64) -> Pipeline {
@@ -55,8 +56,7 @@ fn a_pipeline_that_is_never_empty_changes_to_a_new_token() {
     let node = by_number(|number| done(number, &PUT));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "old").unwrap();
-    let files =
-        crate::client::AccessFiles { token: Some(file.path().into()), ..Default::default() };
+    let files = crate::AccessFiles { token: Some(file.path().into()), ..Default::default() };
     let access = files.load(None).unwrap();
     let mut pipeline = Pipeline::open_with(node.options(LONG).with(&access), b"p").unwrap();
     put(&mut pipeline, 1).unwrap();

@@ -1,14 +1,14 @@
 //! Commands and queries of another machine than the store.
 
+use raft_model::LogId;
+use raft_state::kv::{self, Answer, Query, Refusal};
+use raft_state::machine::{Context, SerdeMachine, own};
+use raft_wire::{ReplyBody, RequestBody};
 use serde::{Deserialize, Serialize};
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{LONG, done, doubt, encoded, seen, session_reaction};
-use crate::client::{Doubt, Failure, NumberOutcome, Pipeline};
-use crate::kv::{self, Answer, Query, Refusal};
-use crate::machine::{Context, SerdeMachine, own};
-use crate::model::LogId;
-use crate::wire::{ReplyBody, RequestBody};
+use super::parts::{FakeNodeExt, LONG, done, doubt, encoded, seen, session_reaction};
+use crate::{Doubt, Failure, NumberOutcome, Pipeline};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Echo;

@@ -4,15 +4,15 @@ use std::mem::take;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::BytesMut;
+use raft_model::{EntryHeader, EntryKind, EntryRef, LogId, LogTime, Term};
+use raft_state::kv::{Action, Answer, Command, Lifetime, Machine, Operation, TransactionBuilder};
+use raft_state::machine::own;
+use raft_wire::{ReplyBody, RequestBody};
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{LONG, seen};
-use crate::client::reopening::is_left_out;
-use crate::client::{AsyncClient, Client, Failure, Options, Pipeline, Ticket};
-use crate::kv::{Action, Answer, Command, Lifetime, Machine, Operation, TransactionBuilder};
-use crate::machine::own;
-use crate::model::{EntryHeader, EntryKind, EntryRef, LogId, LogTime, Term};
-use crate::wire::{ReplyBody, RequestBody};
+use super::parts::{FakeNodeExt, LONG, seen};
+use crate::reopening::is_left_out;
+use crate::{AsyncClient, Client, Failure, Options, Pipeline, Ticket};
 
 const NAME: &[u8] = b"session";
 const COUNTER: &[u8] = b"counter";
@@ -267,7 +267,7 @@ fn a_full_pipeline_keeps_its_tickets_in_the_successor() {
             assert_eq!(ticket, expected);
         }
     }
-    assert_eq!(server.store().count(), 2 * crate::kv::SESSION_WINDOW);
+    assert_eq!(server.store().count(), 2 * raft_state::kv::SESSION_WINDOW);
 }
 
 #[tokio::test]

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use raft_model::{Index, LogId, LogTime, Term};
+use raft_state::kv::{Answer, Command, InspectedPage, Inspection, SessionState};
+use raft_wire::{ReplyBody, RequestBody};
+
 use super::fake::{FakeNode, Reaction};
-use super::parts::{LONG, OPEN, done, seen};
-use crate::kv::{Answer, Command, InspectedPage, Inspection, SessionState};
-use crate::model::{Index, LogId, LogTime, Term};
-use crate::wire::{ReplyBody, RequestBody};
+use super::parts::{FakeNodeExt, LONG, OPEN, done, seen};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);

@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use raft_model::{Index, NodeId, Term, Time};
+use raft_state::kv::Answer;
+use raft_test_cluster::fake;
+use raft_wire::{Consistency, ReplyBody, RequestBody};
+
 use super::fake::{FakeNode, Reaction};
-use super::parts::{PUT, done, endpoint, seen};
-use crate::client::{Access, Ask, Client, Endpoint, Finder, Options};
-use crate::kv::Answer;
-use crate::model::{Index, NodeId, Term, Time};
-use crate::wire::tests::samples;
-use crate::wire::{Consistency, ReplyBody, RequestBody};
+use super::parts::{FakeNodeExt, PUT, done, endpoint, seen};
+use crate::{Access, Ask, Client, Endpoint, Finder, Options};
 
 /// No timeout helps a client before its test has run out of time.
 const FOREVER: Duration = Duration::from_secs(86_400);
@@ -26,7 +27,7 @@ struct Witness {
 
 impl Witness {
     fn start(leader: u16) -> Arc<Witness> {
-        let (mut status, leader) = (Box::new(samples::status()), Arc::new(AtomicU16::new(leader)));
+        let (mut status, leader) = (Box::new(fake::status()), Arc::new(AtomicU16::new(leader)));
         status.node.id = NodeId::new(2).unwrap();
         (status.term, status.heard_ago) = (Term(2), Some(Duration::ZERO));
         let named = Arc::clone(&leader);

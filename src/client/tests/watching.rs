@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
+use raft_model::{ClusterId, Epoch, Index, Time};
+use raft_state::kv::{self, EventKind, KeyRange};
+use raft_wire::{RefusalCode, ReplyBody};
 
 use super::asked::{connection_refused, cut};
 use super::parts::{endpoint, refusal};
-use crate::client::{Event, Finder, Options, Told, WatchEnd, WatchNext, Watching};
-use crate::kv::{self, EventKind, KeyRange};
-use crate::model::{ClusterId, Epoch, Index, Time};
-use crate::wire::{RefusalCode, ReplyBody};
+use crate::{Event, Finder, Options, Told, WatchEnd, WatchNext, Watching};
 
 const CLUSTER: Option<(ClusterId, Epoch)> = Some((ClusterId(7), Epoch(1)));
 

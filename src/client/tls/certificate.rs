@@ -4,6 +4,8 @@ use std::fmt;
 use std::slice;
 use std::time::{Duration, SystemTime};
 
+use raft_model::NodeId;
+use raft_ops::config::Names;
 use rustls::pki_types::CertificateDer;
 use webpki::{EndEntityCert, KeyUsage};
 
@@ -11,8 +13,6 @@ use super::failure::expired;
 use super::names::{CertificateName, Holder};
 use super::subject;
 use super::validity::Validity;
-use crate::config::Names;
-use crate::model::NodeId;
 
 /// The most names that are read from one certificate.
 const MAX_NAMES: usize = 64;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use raft_ops::config::Names;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -22,7 +23,6 @@ use super::reasons;
 use super::session::Session;
 use super::validity::Validity;
 use super::verifier::{Expected, NodeVerifier};
-use crate::config::Names;
 
 /// What nodes and their own clients speak.
 const NODE_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13];
@@ -54,7 +54,7 @@ impl Credentials {
         Credentials::load_with(files, &Names::default())
     }
 
-    /// Like [`Credentials::load`], with the [`names`](crate::config::Tls::names) that raft.ini gives nodes
+    /// Like [`Credentials::load`], with the [`names`](raft_ops::config::Tls::names) that raft.ini gives nodes
     /// and users.
     ///
     /// # Errors

@@ -5,16 +5,15 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use raft_model::NodeId;
+use raft_ops::config;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::VerifierBuilderError;
 use rustls::{CertificateError, Error};
-
 use webpki::{BorrowedCertRevocationList, CertRevocationList};
 
 use super::reasons;
-use crate::config;
-use crate::model::NodeId;
 
 /// The longest file that is read.
 const MAX_FILE_BYTES: u64 = 4 << 20;

@@ -8,6 +8,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use raft_model::log_target;
+
 use super::files::{LoadError, Stamp};
 
 /// The least time between two checks of the files by [`Followed::revision`]. It bounds their cost under
@@ -169,7 +171,7 @@ impl<T> Source<T> {
         match &mut self.failed {
             Some(earlier) if earlier.error == *error => {
                 if !earlier.is_logged {
-                    log::warn!("{error}; what was loaded earlier stays in use");
+                    log::warn!(target: log_target::TLS, "{error}; what was loaded earlier stays in use");
                 }
                 earlier.is_logged = true;
                 earlier.failed_at = Instant::now();

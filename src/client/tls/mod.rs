@@ -4,7 +4,7 @@
 //! with its key.
 //!
 //! A [`CertificateName`] says for whom a certificate is, unless raft.ini has other
-//! [`Names`](crate::config::Names). The address at which a node is called doesn't matter.
+//! [`Names`](raft_ops::config::Names). The address at which a node is called doesn't matter.
 
 mod certificate;
 mod credentials;
@@ -26,20 +26,14 @@ pub use failure::Failure;
 pub use files::{Files, LoadError, Stamp};
 pub(crate) use followed::Followed;
 pub use names::{CertificateName, Holder, NameError, cluster_label};
+pub use server_certificate::ServerCertificate;
+pub use session::{Decrypted, Session};
+pub use stream::Stream;
 pub use validity::Validity;
-
-// For this project's programs and tests.
-#[doc(hidden)]
-pub use self::{
-    server_certificate::ServerCertificate,
-    session::{Decrypted, Session},
-    stream::Stream,
-    verifier::Expected,
-};
+pub use verifier::Expected;
 
 /// The first byte of a TLS connection. One of the plain protocol begins with the first byte of
-/// [`HELLO_MAGIC`](crate::wire::HELLO_MAGIC).
-#[doc(hidden)]
+/// [`HELLO_MAGIC`](raft_wire::HELLO_MAGIC).
 pub const FIRST_BYTE: u8 = 0x16;
 
 #[cfg(test)]

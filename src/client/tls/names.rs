@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::model::NodeId;
-use crate::model::names::{MAX_NAME_BYTES, is_name};
+use raft_model::NodeId;
+use raft_model::names::{MAX_NAME_BYTES, is_name};
 
 /// What all names end with. No public name does (`internal` is reserved for private use).
 const SUFFIX: &str = ".raft.internal";

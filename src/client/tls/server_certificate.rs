@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use raft_ops::config::Names;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ALL_VERSIONS, ServerConfig, ServerConnection};
@@ -14,7 +15,6 @@ use super::followed::Followed;
 use super::session::Session;
 use super::subject;
 use super::validity::Validity;
-use crate::config::Names;
 
 /// The certificate of a server for clients that know it by its host name, such as those of Redis.
 ///

@@ -8,12 +8,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use raft_ops::config::Names;
 use rustls::pki_types::CertificateDer;
 use rustls::{Connection, ServerConfig, ServerConnection};
 
 use super::certificate::Certificate;
 use super::failure::Failure;
-use crate::config::Names;
 
 /// The most bytes that one read takes from the socket: one record of the largest size, about.
 const READ_BYTES: usize = 16 << 10;

@@ -3,6 +3,8 @@
 use std::slice;
 use std::sync::Arc;
 
+use raft_model::NodeId;
+use raft_ops::config::Names;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -15,8 +17,6 @@ use rustls::{
 
 use super::certificate::Certificate;
 use super::names::{Holder, NameError, cluster_label};
-use crate::config::Names;
-use crate::model::NodeId;
 
 /// The end of the name for a node of any cluster.
 const ANY_CLUSTER: &str = ".any.internal";

@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use raft_state::kv::MAX_KEY_BYTES;
+
 use super::key_set::KeySet;
 use super::messages::{PutRequest, RequestOp, TxnRequest};
 use super::problem::{
@@ -9,7 +11,6 @@ use super::problem::{
     VALUE_PROVIDED,
 };
 use super::{TxnLimit, range_of};
-use crate::kv::MAX_KEY_BYTES;
 
 /// Checks that the key isn't empty, and that neither the key nor the end of the range is too long.
 fn check_range(key: &[u8], range_end: &[u8]) -> Result<(), Problem> {

@@ -8,6 +8,11 @@
 //! Both make an encoded [`Answer`]. A request that fails has changed nothing, and its answer has the problem.
 
 use prost::Message;
+use raft_model::{LogId, LogTime};
+use raft_state::kv::effect::{EXECUTED_ANSWER, EffectLog};
+use raft_state::kv::execution::PAGE_BYTES;
+use raft_state::kv::{Execution, KeyRange, SessionPart, State, UserCommand};
+use raft_state::machine::state::Common;
 
 use super::check::check_txn;
 use super::messages::{ResponseHeader, TxnRequest};
@@ -15,11 +20,6 @@ use super::problem::{NO_MEMORY, Problem};
 use super::range::Budget;
 use super::txn::{Run, Target};
 use super::{Answer, RangeParts, Request, TxnLimit, range_of};
-use crate::kv::effect::{EXECUTED_ANSWER, EffectLog};
-use crate::kv::execution::PAGE_BYTES;
-use crate::kv::{Execution, KeyRange, SessionPart, State, UserCommand};
-use crate::machine::state::Common;
-use crate::model::{LogId, LogTime};
 
 /// After a request with more bytes of effects than this, the executor thread ends its job, to let other writes in.
 /// Even a short request can have that many, such as the deletion of a range.
@@ -187,7 +187,7 @@ fn answer(run: &mut Run<'_>, request: &Request) -> Result<Answer, Problem> {
 }
 
 /// The header of an answer as of this entry.
-pub(crate) fn header_of(id: LogId) -> Option<ResponseHeader> {
+pub fn header_of(id: LogId) -> Option<ResponseHeader> {
     let revision = id.index.0.cast_signed();
     Some(ResponseHeader { revision, raft_term: id.term.0, ..ResponseHeader::default() })
 }

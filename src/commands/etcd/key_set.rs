@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
-use crate::kv::KeyRange;
+use raft_state::kv::KeyRange;
 
 /// Ranges that don't overlap, by their first key. A look-up takes logarithmic time.
 #[derive(Default)]

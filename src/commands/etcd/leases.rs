@@ -2,48 +2,16 @@
 //! it with the ordinary commands of sessions; only the reads are here.
 
 use bytes::Bytes;
+use raft_model::LogTime;
+use raft_state::kv::{KeyEnd, LEASE_PREFIX, State};
 
 use super::executor::{ReadLimits, ReadOutcome, outcome_of};
 use super::problem::Problem;
 use super::range::Budget;
-use super::{Answer, Request, lease_of, session_name};
-use crate::kv::{KeyEnd, LEASE_PREFIX, State};
-use crate::model::LogTime;
+use super::{Answer, Lease, LeaseQuery, Request, lease_of, session_name};
 
 /// What the id of a lease takes in a growing vector, and encoded.
 const ID_MEMORY_BYTES: usize = 32;
-
-crate::messages! {
-    /// A question about one lease.
-    LeaseQuery {
-        1 id: i64 [int64],
-        /// Whether the answer has the lease's keys.
-        2 keys: bool [bool],
-    }
-
-    /// The answer to a [`LeaseQuery`].
-    Lease {
-        /// The log time of the answer.
-        1 log_time: u64 [uint64],
-        /// The opening time of its session, if there is such a lease.
-        2 opened_at: Option<u64> [uint64, optional],
-        /// The time to live that each renewal grants.
-        3 timeout_nanos: u64 [uint64],
-        /// The time until it expires, counted from `log_time`.
-        4 left_nanos: u64 [uint64],
-        5 keys: Vec<Bytes> [bytes = "bytes", repeated],
-        /// The longest lease that the cluster grants at its feature level.
-        6 max_seconds: i64 [int64],
-    }
-}
-
-impl Request {
-    /// Whether [`read_leases`] answers it.
-    #[must_use]
-    pub const fn is_about_leases(&self) -> bool {
-        self.lease.is_some() || self.lists_leases
-    }
-}
 
 /// Answers a query for one lease, or for the ids of all. With an `owner`, the list has only that user's leases.
 #[must_use]

@@ -13,11 +13,11 @@ use std::{mem, vec};
 use bytes::{BufMut, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message};
+use raft_state::kv::effect::EXECUTED_ANSWER;
 
 use super::Answer;
 use super::messages::{KeyValue, RangeResponse, ResponseHeader, TxnResponse};
-use super::request::{ANSWER_TXN_TAG, RESPONSE_RANGE_TAG, RESPONSES_TAG};
-use crate::kv::effect::EXECUTED_ANSWER;
+use super::{ANSWER_TXN_TAG, RESPONSE_RANGE_TAG, RESPONSES_TAG};
 
 /// The field number of `kvs` in a [`RangeResponse`].
 const KVS_TAG: u32 = 2;

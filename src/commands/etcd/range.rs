@@ -6,13 +6,13 @@
 //! values.
 
 use bytes::Bytes;
+use raft_model::Index;
+use raft_state::kv::living::Living;
+use raft_state::kv::{KeyRange, KeyVersion};
 
 use super::messages::{KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use super::problem::{COMPACTED, Code, NO_MEMORY, Problem};
 use super::{lease_of, range_of};
-use crate::kv::living::Living;
-use crate::kv::{KeyRange, KeyVersion};
-use crate::model::Index;
 
 /// What a key takes in an answer, and in memory before that, beside its own bytes and its value.
 const OVERHEAD_BYTES_PER_KEY: usize = 160;
@@ -147,7 +147,7 @@ pub(super) enum Shown {
     WithValue,
 }
 
-pub(crate) fn key_value(key: KeyVersion<'_>) -> KeyValue {
+pub fn key_value(key: KeyVersion<'_>) -> KeyValue {
     KeyValue { value: key.value.shared(), ..key_only(key) }
 }
 
@@ -162,7 +162,7 @@ fn key_only(key: KeyVersion<'_>) -> KeyValue {
     }
 }
 
-/// The keys of a range as they are now, without [hidden](crate::kv::living) ones.
+/// The keys of a range as they are now, without [hidden](raft_state::kv::living) ones.
 pub(super) fn present<'a>(
     living: Living<'a>,
     range: &'a KeyRange,

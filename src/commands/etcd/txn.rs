@@ -10,6 +10,12 @@
 //!
 //! A key is *hidden* if it has expired but is still stored. It counts as absent.
 
+use raft_model::Index;
+use raft_state::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
+use raft_state::kv::execution::PAGE_BYTES;
+use raft_state::kv::{Effect, Expiration, KEY_BYTES, KeyEnd, KeyVersion, Store};
+use raft_state::machine::state::Common;
+
 use super::executor::Environment;
 use super::messages::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
@@ -21,11 +27,6 @@ use super::problem::{
 };
 use super::range::{BYTES_PER_STEP, Budget, Shown, present, range};
 use super::{lease_of, range_of, session_name};
-use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
-use crate::kv::execution::PAGE_BYTES;
-use crate::kv::{Effect, Expiration, KEY_BYTES, KeyEnd, KeyVersion, Store};
-use crate::machine::state::Common;
-use crate::model::Index;
 
 /// The most keys that one entry deletes. Applying it takes each node a few microseconds for each.
 const MAX_DELETED_KEYS: usize = 100_000;

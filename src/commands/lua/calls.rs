@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use mlua::{Error, Lua, MultiValue, Result, Value};
+use raft_model::{ByteReader, PutBytes};
 
 use super::errors::Coded;
 use super::limits::Limit;
@@ -10,7 +11,6 @@ use super::link::CALL;
 use super::memory::without_limit_if_safe;
 use super::state::State;
 use super::values::{Room, number, to_lua};
-use crate::model::{ByteReader, PutBytes};
 use crate::redis::{Reply, digits};
 
 /// A longer reply goes to Lua item by item, since its tree would take several times its length.

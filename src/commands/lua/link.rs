@@ -17,10 +17,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::{ByteReader, Malformed, PutBytes};
 
 use super::limits::MAX_MEMORY;
 use super::mailbox::{CHUNK_BYTES, Mailbox};
-use crate::model::{ByteReader, Malformed, PutBytes};
 use crate::redis::Reply;
 
 /// To the interpreter: a [`Job`].

@@ -15,8 +15,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::{Duration, Instant};
 
+use raft_model::little_endian;
+
 use super::shared::{self, SharedMemory};
-use crate::model::little_endian;
 
 const CELL_BYTES: usize = size_of::<AtomicU64>();
 const MEMORY_BYTES: usize = 64 << 10;
@@ -252,8 +253,9 @@ impl Mailbox {
 mod tests {
     use std::thread;
 
+    use raft_model::SplitMix64;
+
     use super::*;
-    use crate::model::SplitMix64;
 
     /// The ends of the node and of the interpreter.
     fn ends() -> (Mailbox, Mailbox) {

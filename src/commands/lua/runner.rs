@@ -21,6 +21,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use raft_model::ByteReader;
+use raft_model::log_target;
 
 use super::child::{ARGUMENT, CAN_BE_CHILD, NAME, serve};
 use super::limits::{
@@ -33,7 +35,6 @@ use super::mailbox::{Descriptors, Mailbox};
 use super::pinning::Pinned;
 use super::placement::{Chooser, Placement};
 use super::timed::Timed;
-use crate::model::ByteReader;
 use crate::redis::{Halt, Invocation, Reply, Scripts};
 
 /// Once scripts have run for so long, the executor ends its batch, so that other work gets a turn.
@@ -180,7 +181,7 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
             Some(status) if error.kind() != ErrorKind::TimedOut => status.to_string(),
             _ => error.to_string(),
         };
-        log::warn!(cause; "interpreter_ended");
+        log::warn!(target: log_target::LUA, cause; "interpreter_ended");
         match error.downcast::<Limit>() {
             Ok(limit) => limit.into(),
             Err(_) => Reply::error(format_args!(
@@ -404,7 +405,7 @@ impl Drop for Handle {
 fn keep_line(line: Bytes, kept: &mut Vec<Bytes>) {
     let whole = String::from_utf8_lossy(&line);
     let (level, text) = whole.split_once(' ').unwrap_or_default();
-    log::debug!(level, text = text.trim_end(); "script_log");
+    log::debug!(target: log_target::LUA, level, text = text.trim_end(); "script_log");
     if kept.len() < MAX_LOG_LINES {
         kept.push(line);
     }

@@ -10,14 +10,14 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
+use raft_model::{ByteReader, Index, LogTime, Malformed, PutBytes};
+use raft_state::kv::MapKind;
+use raft_state::kv::effect::EXECUTED_ANSWER;
+use raft_state::machine::fields::reader_after;
 
 use super::reply_codec::{read_bytes, read_list};
 use super::report::{REPORT, Report, ReportRequest};
 use super::{Database, Reply};
-use crate::kv::MapKind;
-use crate::kv::effect::EXECUTED_ANSWER;
-use crate::machine::fields::reader_after;
-use crate::model::{ByteReader, Index, LogTime, Malformed, PutBytes};
 
 /// The highest accepted wall clock, in milliseconds. It is far below `i64::MAX`, so sums of times can't overflow.
 pub(super) const MAX_WALL: i64 = 1 << 52;

@@ -1,8 +1,8 @@
 //! The number of clients for each name: the subscribers of a channel, or the clients that wait for a key.
 //! The tree is copy-on-write, so the executor thread gets a cheap clone.
 
-use crate::machine::key::Key;
-use crate::machine::tree::{Tree, Value};
+use raft_state::machine::key::Key;
+use raft_state::machine::tree::{Tree, Value};
 
 #[derive(Clone, Debug, Default)]
 pub struct Counts(Tree<Key, Count>);

@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use raft_model::Hash128;
 
 use super::Reply;
 use super::scan_progress::Progress;
-use crate::model::Hash128;
 
 /// How many names are remembered. Each has at most 4 KiB.
 const MAX_CURSORS: usize = 4096;

@@ -14,13 +14,13 @@
 //! - `end`, last id, entries added, greatest deleted id
 
 use bytes::Bytes;
+use raft_state::kv::{Map, MapKind};
 
 use super::batch::MAX_WALL;
 use super::commands::{
     double, scored_members, stream_elements, stream_entries, stream_length, unhashed,
 };
 use super::{Batch, Call, Database, integer};
-use crate::kv::{Map, MapKind};
 
 pub type Element = Vec<Bytes>;
 

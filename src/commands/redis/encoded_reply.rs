@@ -4,11 +4,11 @@
 //! answer as the node has [encoded](super::reply_codec) them, and translates them straight into Redis' protocol.
 
 use bytes::{Bytes, BytesMut};
+use raft_model::{ByteReader, Malformed};
 
 use super::reply::{Shape, encode_bulk};
 use super::reply_codec::{BULK, MAX_DEPTH, shape_of};
 use super::{Reply, Version};
-use crate::model::{ByteReader, Malformed};
 
 /// By how much a string is longer in Redis' protocol, at most: its length is in digits there.
 const ADDED_BYTES: usize = 8;

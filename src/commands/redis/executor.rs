@@ -21,6 +21,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::{Index, LogId, LogTime, SplitMix64, Term};
+use raft_state::kv::effect::{EXECUTED_ANSWER, PATCH_LEVEL};
+use raft_state::kv::execution::can_remember;
+use raft_state::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
 
 pub(super) use self::reporter::Reporter;
 use super::batch::put_line;
@@ -36,10 +40,6 @@ use super::table::find;
 use super::{
     Batch, Call, CallOutcome, Counts, Mistake, Reply, Scripts, Subscriptions, Words, quoted,
 };
-use crate::kv::effect::{EXECUTED_ANSWER, PATCH_LEVEL};
-use crate::kv::execution::can_remember;
-use crate::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
-use crate::model::{Index, LogId, LogTime, SplitMix64, Term};
 
 /// What a batch may use on the executor thread, and so the most for one call. It is about a second of work.
 const FULL_BUDGET: Budget =

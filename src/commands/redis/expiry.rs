@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::kv::MAX_TIME_TO_LIVE;
+use raft_state::kv::MAX_TIME_TO_LIVE;
 
 use super::words::Mistake;
 

@@ -24,6 +24,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::{Index, LogTime, SplitMix64};
+use raft_state::kv::effect::EffectLog;
+use raft_state::kv::living::Living;
+use raft_state::kv::{Effect, KeyEnd, KeyRange, Map, MapKind, Right, Store, Typed};
 
 pub(super) use self::omission::Omission;
 pub(super) use self::removals::Removals;
@@ -36,10 +40,6 @@ use super::reserves::Footprint;
 use super::stop::{Halt, Result, Stop};
 use super::words::check_key;
 use super::{Batch, Database, Reply, Wait, glob};
-use crate::kv::effect::EffectLog;
-use crate::kv::living::Living;
-use crate::kv::{Effect, KeyEnd, KeyRange, Map, MapKind, Right, Store, Typed};
-use crate::model::{Index, LogTime, SplitMix64};
 
 /// The most changes of an entry. Every node applies them in one turn, in less than 0.1 s.
 pub(super) const MAX_CHANGES: usize = 150_000;

@@ -13,12 +13,12 @@
 //!    the client must go on waiting.
 
 use bytes::{BufMut, Bytes};
+use raft_model::{ByteReader, Index, Malformed, PutBytes};
+use raft_state::kv::{MAX_KEY_BYTES, MapKind};
+use raft_state::machine::fields::reader_after;
 
 use super::glob;
 use super::reply_codec::read_bytes;
-use crate::kv::{MAX_KEY_BYTES, MapKind};
-use crate::machine::fields::reader_after;
-use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
 /// The first byte of an [`Update`]. An update travels as the query of a scan, and this byte tells them apart.
 const LINK: u8 = 13;

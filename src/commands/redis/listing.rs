@@ -7,14 +7,14 @@ use std::ops::Range;
 use std::{iter, vec};
 
 use bytes::Bytes;
+use raft_model::SplitMix64;
+use raft_state::kv::{Map, Typed};
 
 use super::Reply;
 use super::keyspace::{Keyspace, Target};
 use super::parts::{LongReply, PART_BYTES, Source};
 use super::reply::Shape;
 use super::stop::{Result, Stop};
-use crate::kv::{Map, Typed};
-use crate::model::SplitMix64;
 
 /// One item of a reply. It borrows from the store.
 #[derive(Clone, Copy)]

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use raft_model::{EntryHeader, EntryKind, EntryRef, LogId, LogTime, Term};
+use raft_state::kv::{
+    Effect, Executed, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, SessionPart,
+};
 
 use super::table::find;
 use super::{Batch, Call, CallOutcome, Database, Environment, Reply, Request, Scripts, Unanswered};
-use crate::kv::{
-    Effect, Executed, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, SessionPart,
-};
-use crate::model::{EntryHeader, EntryKind, EntryRef, LogId, LogTime, Term};
 
 /// Does what a leader does, and commits each entry at once.
 pub struct Local {

@@ -4,8 +4,6 @@
 //! A command is a function of a `Keyspace` and its words. Each module of `commands` has those of one type,
 //! and says how that type lies in the fields of a map.
 
-#![allow(missing_docs, reason = "only this project's programs use the module")]
-
 mod batch;
 mod commands;
 mod counts;
@@ -28,7 +26,7 @@ mod prefixes;
 mod reply;
 mod reply_codec;
 pub mod report;
-pub(crate) mod reserves;
+pub mod reserves;
 mod scan_progress;
 pub mod set_options;
 mod stop;

@@ -6,18 +6,19 @@
 
 use std::fmt::{self, Write};
 
+use raft_state::kv::{Effect, Store, Typed};
+
 use super::Database;
-use crate::kv::{Effect, Store, Typed};
 
 /// The key of the store that has the value of `notify-keyspace-events`. It is absent while they are off. It belongs
 /// to no database, so no Redis client can name it.
 pub const SETTING_KEY: &[u8] = b"\xffredis/notify-keyspace-events";
 
 /// What the channels of all notifications begin with.
-pub(crate) const CHANNEL_PREFIX: &[u8] = b"__key";
+pub const CHANNEL_PREFIX: &[u8] = b"__key";
 
 /// The channel of the mark for [`Omitted`] notifications. It is a shard channel, so no pattern matches it.
-pub(crate) const OMISSION_CHANNEL: &[u8] = b"\xffshard/\xffomitted";
+pub const OMISSION_CHANNEL: &[u8] = b"\xffshard/\xffomitted";
 
 /// The letters of the setting. The first [`CLASSES_OF_A`] are in the order in which Redis shows them. `e` (evictions)
 /// and `d` (modules) are accepted, but never happen here.
@@ -48,7 +49,7 @@ pub enum Class {
 
 /// The notifications for which an entry had no room. They belong to the effects before the mark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Omitted {
+pub enum Omitted {
     /// The event `del` for each deleted key, which the leader can derive.
     Deletions,
     /// Unknown events, which subscribers miss.
@@ -56,7 +57,7 @@ pub(crate) enum Omitted {
 }
 
 impl Omitted {
-    pub(crate) const fn message(self) -> &'static [u8] {
+    pub const fn message(self) -> &'static [u8] {
         match self {
             Omitted::Deletions => b"del",
             Omitted::Any => b"any",
@@ -64,7 +65,7 @@ impl Omitted {
     }
 
     /// What an effect says, if it is the mark.
-    pub(crate) fn of_mark(channel: &[u8], effect: Effect<'_>) -> Option<Omitted> {
+    pub fn of_mark(channel: &[u8], effect: Effect<'_>) -> Option<Omitted> {
         let is_marked = |omitted: &Omitted| {
             channel == OMISSION_CHANNEL && effect == Effect::Publish(omitted.message())
         };
@@ -99,7 +100,7 @@ impl Notifications {
     }
 
     /// The setting that a value of [`SETTING_KEY`] means. Any program can write the key, so it may be invalid.
-    pub(crate) fn of_value(value: &[u8]) -> Notifications {
+    pub fn of_value(value: &[u8]) -> Notifications {
         if value.len() > LETTERS.len() {
             return Notifications::OFF;
         }
@@ -107,14 +108,14 @@ impl Notifications {
     }
 
     /// The setting in a store.
-    pub(crate) fn of(store: &Store) -> Notifications {
+    pub fn of(store: &Store) -> Notifications {
         match store.typed(SETTING_KEY) {
             Some((Typed::String(value), _)) => Notifications::of_value(value),
             _ => Notifications::OFF,
         }
     }
 
-    pub(crate) const fn are_off(self) -> bool {
+    pub const fn are_off(self) -> bool {
         self.0 == 0
     }
 
@@ -123,7 +124,7 @@ impl Notifications {
     }
 
     /// The channels on which an event of this key of the store is published, each with its message.
-    pub(crate) fn messages<'a>(
+    pub fn messages<'a>(
         self,
         class: Class,
         event: &'a str,

@@ -6,10 +6,10 @@
 use std::{mem, vec};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raft_state::kv::{Map, Value};
 
 use super::listing::{Extent, Item, Listing};
 use super::reply::Shape;
-use crate::kv::{Map, Value};
 
 /// A part ends with the item that takes it to this length, or to this count.
 pub(super) const PART_BYTES: usize = 256 << 10;
@@ -17,7 +17,6 @@ const PART_ITEMS: usize = 4096;
 
 /// The answer to a batch that changes nothing.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum ReadAnswer {
     Whole(Vec<u8>),
     InParts(ReplyParts),
@@ -99,7 +98,7 @@ impl ReplyParts {
     }
 
     /// How much it shares with the store. That is the whole collection, however little of it the reply has.
-    pub(crate) fn shared_bytes(&self) -> usize {
+    pub fn shared_bytes(&self) -> usize {
         match &self.source {
             Source::Map(value, _) => value.as_ref().map().map_or(0, Map::bytes) as usize,
             Source::Strings(_) => self.left_bytes,

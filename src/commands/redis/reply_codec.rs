@@ -2,11 +2,11 @@
 //! version that a client speaks, so a remembered reply serves any client.
 
 use bytes::{BufMut, Bytes};
+use raft_model::{ByteReader, Malformed, PutBytes};
 
 use super::Reply;
 use super::listing::Item;
 use super::reply::Shape;
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// How deep replies can be nested: above what scripts may return.
 pub(super) const MAX_DEPTH: usize = 128;

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
+use raft_model::{ByteReader, Malformed, Term};
 
 use super::batch::{put_list, put_words, read_words};
 use super::reply_codec::read_list;
-use crate::model::{ByteReader, Malformed, Term};
 
 /// The feature level from which all nodes make reports, and send keyspace notifications and changed keys.
 pub const REPORTS_LEVEL: u32 = 10;

@@ -15,15 +15,16 @@
 
 use std::time::Duration;
 
+use raft_state::kv::MapKind;
+
 use super::{Halt, MEMORY_FULL, Reply, VOLUME_FULL};
-use crate::kv::MapKind;
 
 /// A lock or lease has at most this many bytes, and belongs to a session or expires within this time.
-pub(crate) const LOCK_BYTES: usize = 4 << 10;
-pub(crate) const LOCK_TIME: Duration = Duration::from_secs(3600);
+pub const LOCK_BYTES: usize = 4 << 10;
+pub const LOCK_TIME: Duration = Duration::from_secs(3600);
 
 /// An existing string may grow to this length from the reserve for locks, whose holders often change a counter.
-pub(crate) const COUNTER_BYTES: usize = 128;
+pub const COUNTER_BYTES: usize = 128;
 
 /// How large each kind of call may make the store, as `Store::size` counts it. A call that doesn't grow it always runs.
 #[derive(Clone, Copy, Debug)]

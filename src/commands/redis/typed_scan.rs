@@ -9,14 +9,14 @@
 //! of that key were already sent.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raft_model::{ByteReader, Index, Malformed, PutBytes};
+use raft_state::kv::living::FEW_HIDDEN;
+use raft_state::kv::{Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Store, Typed};
+use raft_state::machine::fields::{read_up_to, reader_after};
 
 use super::batch::{bytes_of_words, put_list, put_words, read_words};
 use super::elements::{self, Element};
 use super::reply_codec::{read_bytes, read_list};
-use crate::kv::living::FEW_HIDDEN;
-use crate::kv::{Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Store, Typed};
-use crate::machine::fields::{read_up_to, reader_after};
-use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
 /// The first byte of the query, and that of each page of its answer.
 const TYPED_SCAN: u8 = 16;

@@ -1,7 +1,7 @@
 //! The words of a request, read one after the other.
 
-use crate::kv::MAX_KEY_BYTES;
 use bytes::Bytes;
+use raft_state::kv::MAX_KEY_BYTES;
 
 use super::Reply;
 

@@ -20,16 +20,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft_commands::redis::link::{Change, Notice, Topic, Waiter};
+use raft_model::Index;
+use raft_server::driver::{ClientId, Clients, Requester};
+use raft_state::kv::{KeyRange, Right};
+use raft_wire::{Reply, ReplyBody};
 
 use super::Context;
 use super::notices::{EncodedNotices, encode_batch};
 use super::topics::Topics;
-use crate::kv::{KeyRange, Right};
-use crate::kv_server::history::AppliedBatch;
-use crate::model::Index;
-use crate::node::driver::{ClientId, Clients, Requester};
-use crate::redis::link::{Change, Notice, Topic, Waiter};
-use crate::wire::{Reply, ReplyBody};
+use crate::history::AppliedBatch;
 
 #[derive(Debug)]
 pub(super) struct Link {

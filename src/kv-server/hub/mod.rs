@@ -34,18 +34,19 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_commands::redis::link::{Change, Notice, Refusal, Update};
+use raft_commands::redis::notifications::Notifications;
+use raft_commands::redis::{Counts, Subscriptions};
+use raft_model::Time;
+use raft_server::driver::{ClientId, Clients, RequestRefusal, Requester};
+use raft_state::kv::{ChangeKind, Effect, Executed, State};
+use raft_wire::open_answer;
+
 use self::link::{Link, PendingUpdate};
 use self::subscribers::Subscribers;
 use self::topics::Topics;
 use self::waiters::{WaiterId, Waiters, WakeOutcome};
 use super::history::{AppliedBatch, History};
-use crate::kv::{ChangeKind, Effect, Executed, State};
-use crate::model::Time;
-use crate::node::driver::{ClientId, Clients, RequestRefusal, Requester};
-use crate::redis::link::{Change, Notice, Refusal, Update};
-use crate::redis::notifications::Notifications;
-use crate::redis::{Counts, Subscriptions};
-use crate::wire::open_answer;
 
 const MAX_LINKS: usize = 1024;
 

@@ -4,14 +4,17 @@
 //! All of that follows from the entry and its record of changes, which are the same on every node. So the next
 //! leader sends exactly what a gate has missed.
 
+use raft_commands::redis::Database;
+use raft_commands::redis::link::{Cause, FLUSH_CHANNEL, Notice};
+use raft_commands::redis::notifications::{
+    CHANNEL_PREFIX, Class, Notifications, Omitted, SETTING_KEY,
+};
+use raft_model::{EntryKind, EntryRef, Index};
+use raft_state::kv::{Change, ChangeKind, Effect, Executed, KeyEnd, MAX_COMMAND_BYTES};
+
 use super::TURN_STEPS;
 use super::link::Link;
-use crate::kv::{Change, ChangeKind, Effect, Executed, KeyEnd, MAX_COMMAND_BYTES};
-use crate::kv_server::history::AppliedBatch;
-use crate::model::{EntryKind, EntryRef, Index};
-use crate::redis::Database;
-use crate::redis::link::{Cause, FLUSH_CHANNEL, Notice};
-use crate::redis::notifications::{CHANNEL_PREFIX, Class, Notifications, Omitted, SETTING_KEY};
+use crate::history::AppliedBatch;
 
 /// A reply takes the messages of a further entry only while it stays below this size.
 const REPLY_BYTES: usize = 64 << 10;

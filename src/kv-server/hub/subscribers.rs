@@ -3,8 +3,8 @@
 //! The *weight* of a topic is an estimate of its memory in bytes. It counts once for each link that
 //! has the topic.
 
-use crate::redis::Subscriptions;
-use crate::redis::link::{Topic, TopicKind};
+use raft_commands::redis::Subscriptions;
+use raft_commands::redis::link::{Topic, TopicKind};
 
 const MAX_WEIGHT: usize = 64 << 20;
 

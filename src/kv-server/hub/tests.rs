@@ -3,17 +3,17 @@
 mod keys;
 
 use bytes::Bytes;
+use raft_commands::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Topic, TopicKind, Waiter};
+use raft_model::{BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term};
+use raft_state::kv::effect::EffectLog;
+use raft_state::kv::{
+    Command, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, MapKind, Operation,
+};
+use raft_wire::{FrameReader, Incoming, Reply, ReplyBody, Traffic};
 
 use super::subscribers::MAX_PATTERN_WEIGHT;
 use super::waiters::CLAIM_TIME;
 use super::*;
-use crate::kv::effect::EffectLog;
-use crate::kv::{
-    Command, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, MapKind, Operation,
-};
-use crate::model::{BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term};
-use crate::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Topic, TopicKind, Waiter};
-use crate::wire::{FrameReader, Incoming, Reply, ReplyBody, Traffic};
 
 const A: ClientId = ClientId(1);
 const B: ClientId = ClientId(2);

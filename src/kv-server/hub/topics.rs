@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::redis::link::{Topic, TopicKind};
-use crate::redis::prefixes_of;
+use raft_commands::redis::link::{Topic, TopicKind};
+use raft_commands::redis::prefixes_of;
 
 /// A count for each name. Names whose count is 0 are absent.
 type NameCounts = BTreeMap<Bytes, u32>;

@@ -24,12 +24,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::kv::{MapKind, State, Typed};
-use crate::model::{Index, Time};
-use crate::node::driver::ClientId;
-use crate::redis::Counts;
-use crate::redis::link::{Awaited, Ticket, Waiter};
+use raft_commands::redis::Counts;
+use raft_commands::redis::link::{Awaited, Ticket, Waiter};
+use raft_model::{Index, Time};
+use raft_server::driver::ClientId;
+use raft_state::kv::{MapKind, State, Typed};
 
 /// How long an element is reserved for a woken client whose gate doesn't report.
 pub(super) const CLAIM_TIME: Duration = Duration::from_secs(1);

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raft_model::MAX_MEMBERS;
+
 use super::names::Names;
 use super::report::{Origin, Origins, Report};
 use super::settings::{Config, Node, Role};
 use super::table::SEGMENT_RESERVE;
 use super::values::{show_duration, show_size};
-use crate::model::MAX_MEMBERS;
 
 /// With fewer heartbeats in an election timeout, a single late one would start an election. That is
 /// an error.

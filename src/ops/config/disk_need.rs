@@ -9,7 +9,7 @@ const SHORT_LOG_SEGMENT_BYTES: u64 = 32 << 20;
 const COVERED_SEGMENT_BYTES: u64 = 2 * SHORT_LOG_SEGMENT_BYTES;
 
 /// Says what each node needs; `None` with `InMemoryStorage`.
-pub(crate) fn disk_need(config: &Config) -> Option<String> {
+pub fn disk_need(config: &Config) -> Option<String> {
     if config.cluster.storage_class == StorageClass::Memory {
         return None;
     }

@@ -66,7 +66,7 @@ pub(super) struct Document {
 }
 
 /// The text without the mark that some editors on Windows write at the beginning of UTF-8.
-pub(crate) fn without_byte_order_mark(text: &[u8]) -> &[u8] {
+pub fn without_byte_order_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 

@@ -10,6 +10,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use raft_model::NodeId;
+
 use super::check;
 use super::diagnostics::{Diagnostic, Diagnostics, printable};
 use super::gate::{GATE, Gate};
@@ -23,7 +25,6 @@ use super::table::{self, ClientDraft, ClusterDraft, MaxArchiveAge, StorageDraft}
 use super::tls::{TLS, Tls};
 use super::unknown;
 use super::{effective, values};
-use crate::model::NodeId;
 
 /// The longest file that is read. A longer one can't be a configuration.
 const LARGEST_FILE: u64 = 256 << 10;
@@ -32,7 +33,7 @@ const LARGEST_FILE: u64 = 256 << 10;
 pub const USUAL_FILES: [&str; 2] = ["raft.ini", "/etc/raft/raft.ini"];
 
 /// Stands for the file if the environment and the flags are the whole configuration.
-pub(crate) const NO_FILE: &str = "/dev/null";
+pub const NO_FILE: &str = "/dev/null";
 
 /// The first of the [`USUAL_FILES`] that exists. If none does and `RAFT_NODES` lists the nodes, no
 /// file is needed, and this is `/dev/null`.
@@ -52,10 +53,14 @@ pub struct Loaded {
     pub warnings: Vec<Diagnostic>,
     /// Paths and names that were probably not meant as they are written.
     pub(super) literals: Vec<Literal>,
-    pub(crate) auto_join: bool,
-    pub(crate) form_cluster: bool,
-    pub(crate) max_feature_level: Option<u32>,
-    pub(crate) max_archive_age: MaxArchiveAge,
+    #[doc(hidden)]
+    pub auto_join: bool,
+    #[doc(hidden)]
+    pub form_cluster: bool,
+    #[doc(hidden)]
+    pub max_feature_level: Option<u32>,
+    #[doc(hidden)]
+    pub max_archive_age: MaxArchiveAge,
     pub(super) max_memory: Option<u64>,
     pub(super) max_script_time: Duration,
     pub(super) tls: Tls,
@@ -67,8 +72,8 @@ pub struct Loaded {
     pub(super) file: String,
     pub(super) origins: Origins,
     /// The flags as environment variables, for a program that doesn't have these flags.
-    #[cfg(feature = "node")]
-    pub(crate) flag_variables: BTreeMap<String, String>,
+    #[doc(hidden)]
+    pub flag_variables: BTreeMap<String, String>,
 }
 
 impl Loaded {
@@ -263,7 +268,6 @@ impl Loader<'_> {
             priorities,
             file,
             origins,
-            #[cfg(feature = "node")]
             flag_variables: self.flags.as_variables(),
         })
     }

@@ -30,40 +30,28 @@ mod unknown;
 mod values;
 
 pub use diagnostics::{Diagnostic, Diagnostics, Place, Severity};
-#[cfg(feature = "node")]
-pub(crate) use disk_need::disk_need;
-#[cfg(feature = "tls")]
-pub(crate) use ini::without_byte_order_mark;
-#[cfg(feature = "node")]
-pub(crate) use load::NO_FILE;
+pub use disk_need::disk_need;
+pub use gate::Gate;
+pub use ini::without_byte_order_mark;
+pub use load::NO_FILE;
+pub use load::USUAL_FILES;
 pub use load::{Loaded, load, parse, usual_file};
 pub use names::Names;
-#[cfg(feature = "node")]
-pub(crate) use overrides::NODES_VARIABLE;
+pub use overrides::NODES_VARIABLE;
 pub use overrides::Overrides;
-#[cfg(feature = "node")]
-pub(crate) use settings::AUTO_LOG_RATIO;
+pub use reference::reference;
+pub use settings::AUTO_LOG_RATIO;
 pub use settings::{
     Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,
     SyncPolicy,
 };
-#[doc(hidden)]
 pub use table::MaxArchiveAge;
-#[cfg(feature = "node")]
-pub(crate) use table::default_max_script_time;
+pub use table::default_max_script_time;
 pub use tls::{Tls, TlsMode};
-
-// For this project's programs and tests.
-#[doc(hidden)]
-pub use self::{
-    gate::Gate,
-    load::USUAL_FILES,
-    reference::reference,
-    values::{parse_duration, parse_size},
-};
+pub use values::{parse_duration, parse_size};
 
 #[cfg(test)]
 mod tests;
 
 /// The name of a cluster whose raft.ini gives none.
-pub(crate) const DEFAULT_NAME: &str = "raft";
+pub const DEFAULT_NAME: &str = "raft";

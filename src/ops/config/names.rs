@@ -6,11 +6,12 @@
 
 use std::net::IpAddr;
 
+use raft_model::NodeId;
+use raft_model::names::is_name;
+
 use super::diagnostics::printable;
 use super::tls::Tls;
 use super::values::parse_node_id;
-use crate::model::NodeId;
-use crate::model::names::is_name;
 
 /// The kinds of names, as OpenSSL writes them. All but the last are subject alternative names.
 const KINDS: [&str; 5] = ["DNS", "URI", "email", "IP", "CN"];

@@ -2,13 +2,14 @@
 
 use std::ffi::OsStr;
 
+use raft_model::NodeId;
+
 use super::check::MAX_NODES;
 use super::diagnostics::printable;
 use super::overrides::{NODES_VARIABLE, variable_part};
 use super::report::{Origin, Report};
 use super::settings::Address;
 use super::values;
-use crate::model::NodeId;
 
 /// One entry of the list.
 pub(super) struct ListedNode {

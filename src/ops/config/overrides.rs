@@ -25,7 +25,7 @@ pub struct Overrides {
 }
 
 /// The variable that lists the nodes.
-pub(crate) const NODES_VARIABLE: &str = "RAFT_NODES";
+pub const NODES_VARIABLE: &str = "RAFT_NODES";
 
 /// In `--set`, this section stands for that of the node to start.
 const OWN_SECTION: &str = "Node";
@@ -184,7 +184,6 @@ impl Flags {
     }
 
     /// The variables that would have the same effect as the flags.
-    #[cfg(feature = "node")]
     pub(super) fn as_variables(&self) -> BTreeMap<String, String> {
         let as_variable =
             |flag: &Flag| Some((variable(&flag.section, &flag.key), flag.given.value.clone()?));

@@ -67,7 +67,7 @@ Debug = False
 ...
 ```
 
-This page is generated from `src/config/`. Each key is followed by its allowed values and its default.
+This page is generated from `src/ops/config/`. Each key is followed by its allowed values and its default.
 
 ## Format
 

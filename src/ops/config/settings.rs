@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::model::{ClusterId, NodeId};
+use raft_model::{ClusterId, NodeId};
 
 /// A checked configuration.
 ///
@@ -153,7 +153,7 @@ pub enum SyncPolicy {
 }
 
 /// The value of [`Snapshot::log_ratio`] for `LogRatio = auto`.
-pub(crate) const AUTO_LOG_RATIO: u64 = 0;
+pub const AUTO_LOG_RATIO: u64 = 0;
 
 /// `[Snapshot]`: when a snapshot replaces the beginning of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]

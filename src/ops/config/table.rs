@@ -7,6 +7,8 @@ mod cluster;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use raft_model::{MAX_ENTRY_BYTES, NodeId};
+
 pub use self::cluster::MaxArchiveAge;
 pub(super) use self::cluster::{CLUSTER, ClusterDraft};
 use super::keys::Fallback::{Absent, Required, Text as Given};
@@ -15,7 +17,6 @@ use super::settings::{
     AUTO_LOG_RATIO, Address, Client, Listen, Node, Role, Snapshot, Storage, SyncPolicy,
 };
 use super::values;
-use crate::model::{MAX_ENTRY_BYTES, NodeId};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -362,8 +363,7 @@ impl Default for ClientDraft {
 }
 
 /// `MaxScriptTime` if nothing sets it.
-#[cfg(feature = "node")]
-pub(crate) fn default_max_script_time() -> Duration {
+pub fn default_max_script_time() -> Duration {
     ClientDraft::default().max_script_time
 }
 

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
+use raft_model::NodeId;
+
 use super::keys::Fallback::{Absent, Text as Given};
 use super::keys::{Key, Kind};
 use super::names::Names;
 use super::table::with_defaults;
-use crate::model::NodeId;
 
 /// `[Tls]`: whether connections are encrypted, and the files that this takes. The default has the
 /// default of each key.

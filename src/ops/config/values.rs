@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use raft_model::{ClusterId, MAX_ADDRESS_BYTES, NodeId};
+
 use super::settings::{Address, Listen};
-use crate::model::{ClusterId, MAX_ADDRESS_BYTES, NodeId};
 
 /// The units of durations, in milliseconds, the largest first.
 const DURATION_UNITS: &[(&str, u64)] =

@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use log::kv::Value;
 use log::{Level, Record};
-
-use crate::model::{Actor, Incident, IncidentKind, Time};
+use raft_model::{Actor, Incident, IncidentKind, Time};
 
 /// Refusals that repeat within this time are summed up at its end.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -127,7 +126,7 @@ pub fn log_incident(target: &str, context: &[(&str, Value<'_>)], incident: &Inci
 }
 
 /// Logs an event that a client has caused.
-pub(crate) fn log_action(
+pub fn log_action(
     target: &str,
     level: Level,
     event: &str,

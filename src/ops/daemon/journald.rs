@@ -17,7 +17,7 @@ pub(super) fn reads(output: &impl AsFd) -> bool {
 }
 
 /// If the journal reads this process's log, makes a child that logs into `pipe` write priorities, too.
-pub(crate) fn pass_on(child: &mut Command, pipe: &impl AsFd) {
+pub fn pass_on(child: &mut Command, pipe: &impl AsFd) {
     if reads(&stderr())
         && let Some(stream) = stream_of(pipe)
     {

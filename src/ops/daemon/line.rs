@@ -7,11 +7,11 @@ use std::fmt::{self, Display, Write as _};
 use std::io::{self, Write};
 use std::time::SystemTime;
 
-use crate::model::NodeId;
 use clap::ValueEnum;
 use env_logger::fmt::style::{Effects, Style};
 use log::Record;
 use log::kv::{self, Error, Key, Value, VisitSource, VisitValue};
+use raft_model::NodeId;
 
 /// In JSON, this comes before the key of a detail if the frame of the line has the same key.
 pub const DETAIL_PREFIX: &str = "detail_";

@@ -9,6 +9,7 @@ use std::thread;
 
 use env_logger::{Builder, Target, WriteStyle};
 use log::{Level, LevelFilter};
+use raft_model::log_target;
 
 use super::filter::Filter;
 use super::line::{self, LogFormat, Speaker};
@@ -108,8 +109,12 @@ impl Log {
     pub fn end(&self, code: u8, why: &impl Display) {
         let is_asked_for = code == exit::CLEAN || code >= exit::stopped_by(0);
         match self.format {
-            _ if is_asked_for => log::info!(code, reason:% = why; "stopped"),
-            LogFormat::Json => log::error!(code, reason:% = why; "stopped"),
+            _ if is_asked_for => {
+                log::info!(target: log_target::DAEMON, code, reason:% = why; "stopped")
+            }
+            LogFormat::Json => {
+                log::error!(target: log_target::DAEMON, code, reason:% = why; "stopped")
+            }
             LogFormat::Text => {
                 self.lines.report(Level::Error, &format!("error: {why}\n"));
                 log::error!(target: TO_RECORD, code, reason:% = why; "stopped");

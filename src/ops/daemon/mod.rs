@@ -2,6 +2,8 @@
 //! the log, the exit codes, the service manager, the limit of open files, and the protection of
 //! keys.
 
+#![allow(missing_docs, reason = "this is no stable API")]
+
 mod audit;
 mod descriptors;
 pub mod exit;
@@ -24,22 +26,22 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-pub(crate) use audit::log_action;
+pub use audit::log_action;
 pub use audit::{Throttle, log_incident};
 pub use descriptors::{bound_clients, raise_file_limit};
 pub use filter::Filter;
-pub(crate) use journald::pass_on as pass_on_journal;
+pub use journald::pass_on as pass_on_journal;
 pub use levels::log_levels;
 pub use line::{DETAIL_PREFIX, LogFormat, Quoted, Speaker, write_event};
 pub use logging::{Log, LogOptions};
 pub use memory::{resident_bytes, size_in_proc};
 pub use pages::{manual_page, write_pages};
-pub(crate) use panics::{applying, panicked_at};
+pub use panics::{applying, panicked_at};
 pub use queue::Lines;
 pub use recorder::Recorder;
 pub use secrets::keep_secrets;
 pub use supervised::supervised_history;
-pub(crate) use supervised::{HISTORY_VARIABLE, SUPERVISOR_VARIABLE, is_supervised};
+pub use supervised::{HISTORY_VARIABLE, SUPERVISOR_VARIABLE, is_supervised};
 pub use systemd::ServiceManager;
 pub use terminal::{has_colour, is_attached};
 

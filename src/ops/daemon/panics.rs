@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use crate::model::LogId;
+use raft_model::LogId;
 
 thread_local! {
     static APPLYING: Cell<Option<LogId>> = const { Cell::new(None) };
@@ -10,7 +10,7 @@ thread_local! {
 
 /// Runs `apply`. If it panics, the panic hook names this entry. `apply` must catch the panic
 /// itself, or the entry would stay set.
-pub(crate) fn applying<T>(entry: LogId, apply: impl FnOnce() -> T) -> T {
+pub fn applying<T>(entry: LogId, apply: impl FnOnce() -> T) -> T {
     APPLYING.set(Some(entry));
     let result = apply();
     APPLYING.set(None);
@@ -23,7 +23,7 @@ pub(super) fn advice() -> Option<String> {
 }
 
 /// What a panic in applying this entry means.
-pub(crate) fn panicked_at(entry: LogId) -> String {
+pub fn panicked_at(entry: LogId) -> String {
     format!(
         "the state machine panicked while it applied entry {entry}. The entry is committed, so every \
          node meets it, also at its next start: mend the machine, then start the nodes again. Nothing \

@@ -12,10 +12,10 @@ use rustix::fs::{FileType, Stat, fstat};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
 /// The variable with the supervisor's process id.
-pub(crate) const SUPERVISOR_VARIABLE: &str = "RAFT_SUPERVISOR_PID";
+pub const SUPERVISOR_VARIABLE: &str = "RAFT_SUPERVISOR_PID";
 
 /// The variable that binds a gate to the history of its node.
-pub(crate) const HISTORY_VARIABLE: &str = "RAFT_SUPERVISOR_HISTORY";
+pub const HISTORY_VARIABLE: &str = "RAFT_SUPERVISOR_HISTORY";
 
 /// The hash of that history, if the supervisor knows it.
 #[must_use]
@@ -28,7 +28,7 @@ fn supervisor() -> Option<i32> {
 }
 
 /// A program that a child starts inherits the variable, but doesn't get the socket.
-pub(crate) fn is_supervised() -> bool {
+pub fn is_supervised() -> bool {
     let is_socket = |input: Stat| FileType::from_raw_mode(input.st_mode) == FileType::Socket;
     supervisor().is_some() && fstat(stdin()).is_ok_and(is_socket)
 }

@@ -42,7 +42,7 @@ impl ServiceManager {
         ServiceManager::at(env::var_os("NOTIFY_SOCKET").as_deref(), watchdog)
     }
 
-    pub(crate) fn at(socket: Option<&OsStr>, watchdog: Option<Duration>) -> ServiceManager {
+    pub fn at(socket: Option<&OsStr>, watchdog: Option<Duration>) -> ServiceManager {
         // Whoever sets an address that can't be used sees that the service doesn't get ready.
         let socket = socket.and_then(|name| open(name).ok());
         ServiceManager::with(socket.map(|(socket, address)| (socket, Some(address))), watchdog)
@@ -58,12 +58,12 @@ impl ServiceManager {
     }
 
     /// Returns the timeout of the watchdog, and leaves it to a child to feed it.
-    pub(crate) const fn take_watchdog(&mut self) -> Option<Duration> {
+    pub const fn take_watchdog(&mut self) -> Option<Duration> {
         self.watchdog.take()
     }
 
     /// Passes on a child's report, except that it is ready or stops: that depends on all children.
-    pub(crate) fn pass_on(&mut self, report: &str) {
+    pub fn pass_on(&mut self, report: &str) {
         const PASSED: [&str; 5] =
             ["STATUS", "WATCHDOG", "WATCHDOG_USEC", "RELOADING", "MONOTONIC_USEC"];
         for (name, value) in report.lines().filter_map(|line| line.split_once('=')) {

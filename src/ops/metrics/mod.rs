@@ -1,6 +1,8 @@
 //! Metrics in the text format of Prometheus. A node's `/metrics` and `raft-ctl metrics` both print
 //! those that follow from a node's status, so their names and meanings are here.
 
+#![allow(missing_docs, reason = "this is no stable API")]
+
 mod histogram;
 mod quorum;
 
@@ -8,10 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use crate::model::NodeId;
-use crate::wire::{StatusReply, StatusRole};
-
 pub use histogram::Histogram;
+use raft_model::NodeId;
+use raft_wire::{StatusReply, StatusRole};
 
 /// The name and the meaning of a metric. Names contain the unit; those of counters end in `_total`.
 ///

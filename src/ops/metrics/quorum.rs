@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::model::{Index, MemberInfo, MemberRole};
-use crate::wire::{PeerReport, StatusReply, StatusRole};
+use raft_model::{Index, MemberInfo, MemberRole};
+use raft_wire::{PeerReport, StatusReply, StatusRole};
 
 /// A voter that the leader hasn't heard for this long counts as failed, although it is still connected.
 const SILENCE: Duration = Duration::from_secs(5);

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use raft_model::Time;
+use raft_ops::config::Address;
+
 use super::connection::{Callee, ConnectionId};
-use crate::config::Address;
-use crate::model::Time;
 
 /// The pause after the first failed call. Each further failure doubles it.
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
@@ -289,8 +290,9 @@ impl Calls {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::NodeId;
+
     use super::*;
-    use crate::model::NodeId;
 
     fn at(port: u16) -> Address {
         Address { host: "127.0.0.1".to_owned(), port }

@@ -3,13 +3,14 @@
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 
+use raft_client::tls::Credentials;
+use raft_model::{ClusterId, Epoch, LogId, Member, NodeId, StartNumber};
+use raft_wire::{Filled, FrameReader, PeerState, Purpose};
+
 use super::handshake::Relation;
 use super::outbound::{Outbound, SLICES};
 use super::transport::Transport;
-use crate::model::{ClusterId, Epoch, LogId, Member, NodeId, StartNumber};
-use crate::node::driver::{ClientId, Identity};
-use crate::tls::Credentials;
-use crate::wire::{Filled, FrameReader, PeerState, Purpose};
+use crate::driver::{ClientId, Identity};
 
 /// The number of a connection. Numbers are never reused, so a late event can't reach another
 /// connection.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::Time;
+use raft_model::Time;
 
 /// Deadlines by key, at most one for each.
 #[derive(Debug)]

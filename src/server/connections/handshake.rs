@@ -10,15 +10,16 @@ mod witness;
 
 use std::collections::BTreeMap;
 
-use crate::model::{
+use raft_model::{
     Boot, ClusterId, Configuration, Epoch, Index, LogId, Member, NodeId, SnapshotId, StartNumber,
     Term, Time,
 };
-use crate::node::bootstrap::may_be_undecided;
-use crate::wire::{
+use raft_wire::{
     Addressed, Authentication, Hello, HelloAnswer, HelloRefusal, KnownMatch, PROTOCOL, Party,
     Purpose, Verdict, VersionRange,
 };
+
+use crate::bootstrap::may_be_undecided;
 
 /// What a node says about itself in each hello, from its start to its end. Only the boot may rise.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::{Boot, Member};
+
 use super::connection::ConnectionId;
-use crate::model::{Boot, Member};
 
 /// The connections to the other members. Every member connects to every other one, so there may be
 /// two connections between them. The node sends on the one whose hello came last, and receives on
@@ -79,8 +80,9 @@ impl Links {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Incarnation, NodeId};
+
     use super::*;
-    use crate::model::{Incarnation, NodeId};
 
     fn member() -> Member {
         Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(5) }

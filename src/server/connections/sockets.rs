@@ -7,9 +7,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use mio::net::{TcpListener, TcpStream};
+use raft_ops::config::Address;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-
-use crate::config::Address;
 
 /// How many connections the kernel queues until they are accepted.
 const BACKLOG: i32 = 1024;

@@ -2,8 +2,8 @@
 
 use std::io::{self, IoSlice, Read, Write};
 
-use crate::tls::{Credentials, Decrypted, FIRST_BYTE, Session};
-use crate::wire::{FillEnd, Filled, FrameReader, Polled};
+use raft_client::tls::{Credentials, Decrypted, FIRST_BYTE, Session};
+use raft_wire::{FillEnd, Filled, FrameReader, Polled};
 
 /// Whether a connection uses TLS.
 #[derive(Debug)]

@@ -7,7 +7,7 @@
 //!
 //! Such an index stays exact in a double, as in JSON and Lua, until the year 2255.
 
-use crate::model::{Index, LogTime};
+use raft_model::{Index, LogTime};
 
 const NANOS_PER_INDEX: u64 = 1000;
 

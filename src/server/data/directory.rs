@@ -6,28 +6,29 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rustix::process::geteuid;
-
-use super::own_machine::{self, Verdict};
-use super::restore::{Backup, Restores, beginning};
-use crate::config::{Config, Node, StorageClass, SyncPolicy};
-use crate::identity::remedy::describe_set_aside;
-use crate::machine::own::{describe as describe_machine, split_name};
-use crate::model::{
+use raft_consensus::Restored;
+use raft_model::log_target;
+use raft_model::{
     Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
     Provenance, SnapshotId,
 };
-use crate::node::advice::with_advice;
-use crate::node::driver::{Loading, MachineState, MachineType, check_end};
-use crate::node::exit::Exit;
-use crate::node::outside::Workers;
-use crate::raft::Restored;
-use crate::storage::{
+use raft_ops::config::{Config, Node, StorageClass, SyncPolicy};
+use raft_state::machine::own::{describe as describe_machine, split_name};
+use raft_storage::{
     Directory, Disk, ErrorClass, Judgement, LoadedSnapshot, MemoryDisk, OpenOptions, Opened,
     RealDisk, Recovered, RecoveryReport, SetAside, SettingAside, SnapshotSink, StorageError,
     SyncMode, Unformed,
 };
-use crate::wire::KeptSnapshot;
+use raft_wire::KeptSnapshot;
+use rustix::process::geteuid;
+
+use super::own_machine::{self, Verdict};
+use super::restore::{Backup, Restores, beginning};
+use crate::advice::with_advice;
+use crate::driver::{Loading, MachineState, MachineType, check_end};
+use crate::exit::Exit;
+use crate::identity::remedy::describe_set_aside;
+use crate::outside::Workers;
 
 /// An open data directory.
 pub enum Store {
@@ -241,8 +242,10 @@ fn set_aside<D: Disk>(
     let folder = due.finish().map_err(exit_of)?;
     let detail = describe_set_aside(&folder);
     match folder {
-        SetAside::Directory(_) => log::warn!(detail; "directory_set_aside"),
-        SetAside::Entries(_) => log::error!(detail; "entries_set_aside"),
+        SetAside::Directory(_) => {
+            log::warn!(target: log_target::NODE, detail; "directory_set_aside")
+        }
+        SetAside::Entries(_) => log::error!(target: log_target::NODE, detail; "entries_set_aside"),
     }
     Ok(())
 }
@@ -387,12 +390,12 @@ fn formed<D: Disk>(
 }
 
 /// The state of the snapshot, or else the empty one.
-pub(crate) fn loaded(machine: &MachineType, snapshot: Option<LoadedSnapshot>) -> MachineState {
+pub fn loaded(machine: &MachineType, snapshot: Option<LoadedSnapshot>) -> MachineState {
     snapshot.map_or_else(|| machine.empty(), |snapshot| Loading::machine(snapshot.sink))
 }
 
 /// The snapshots as clients see them.
-pub(crate) fn kept_snapshots(
+pub fn kept_snapshots(
     newest: Option<&LoadedSnapshot>,
     snapshots: &[SnapshotId],
     older_time: Option<LogTime>,

@@ -2,7 +2,7 @@
 //! repairing damage.
 
 mod continuation;
-pub(crate) mod directory;
+pub mod directory;
 pub(super) mod new_epoch;
 pub(super) mod own_machine;
 pub(super) mod repair;

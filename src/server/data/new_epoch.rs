@@ -5,13 +5,14 @@
 //! [later index](super::continuation). The next start resets the log to that snapshot, and the other
 //! survivors receive it. A crash before the snapshot is complete loses nothing.
 
+use raft_model::{Index, LogId, LogTime, Restored};
+use raft_storage::{FileReport, FileWork, SnapshotHead, SnapshotSource};
+
 use super::continuation::continued_index;
 use super::directory::{Formed, exit_of};
-use crate::model::{Index, LogId, LogTime, Restored};
-use crate::node::driver::MachineState;
-use crate::node::exit::Exit;
-use crate::node::outside::Workers;
-use crate::storage::{FileReport, FileWork, SnapshotHead, SnapshotSource};
+use crate::driver::MachineState;
+use crate::exit::Exit;
+use crate::outside::Workers;
 
 /// How much one step reads of the log, or writes of the snapshot.
 const STEP_BYTES: u64 = 4 << 20;
@@ -91,8 +92,9 @@ fn write_snapshot(
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Boot, Configuration, HardState, Term, TermRun};
+
     use super::*;
-    use crate::model::{Boot, Configuration, HardState, Term, TermRun};
 
     /// A log of the entries 6 to 9, in which the last one begins term 4 with a configuration.
     fn recovered() -> Restored {

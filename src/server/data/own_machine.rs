@@ -8,13 +8,15 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
+use raft_model::log_target;
+use raft_model::{Incarnation, Index, LogId, Restored};
+use raft_state::machine::own::MachineFailure;
+use raft_state::machine::snapshot::Seal;
+use raft_storage::{Disk, Opened, empty_hash};
+
 use super::directory::exit_of;
-use crate::machine::own::MachineFailure;
-use crate::machine::snapshot::Seal;
-use crate::model::{Incarnation, Index, LogId, Restored};
-use crate::node::driver::{Instance, MachineState};
-use crate::node::exit::Exit;
-use crate::storage::{Disk, Opened, empty_hash};
+use crate::driver::{Instance, MachineState};
+use crate::exit::Exit;
 
 /// The reason for a rebuild that is the machine's fault.
 pub const INCONSISTENT_MACHINE: &str = "its state doesn't match its bookmark: `commit` must store \
@@ -59,7 +61,7 @@ pub(super) fn judge<D: Disk>(
         Ok(_) => Ok(Verdict::Rebuild { reason: "it is behind the snapshot, or ahead of the log" }),
         Err(error) if error.is::<MachineFailure>() => Err(failed(error)),
         Err(_) => {
-            log::warn!(detail = INCONSISTENT_MACHINE; "machine_inconsistent");
+            log::warn!(target: log_target::NODE, detail = INCONSISTENT_MACHINE; "machine_inconsistent");
             Ok(Verdict::Rebuild { reason: INCONSISTENT_MACHINE })
         }
     }

@@ -6,16 +6,16 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::client::{Access, Client, Endpoint, Failure, Options, Reason};
-use crate::config::{Config, Node};
-use crate::repair::{RepairSource, reason};
-use crate::storage::{Attempt, Lack, Looked, OpenOptions, RealDisk, Repair, Repaired};
+use raft_client::{Access, Client, Endpoint, Failure, Options, Reason};
+use raft_ops::config::{Config, Node};
+use raft_storage::{Attempt, Lack, Looked, OpenOptions, RealDisk, Repair, Repaired};
 
 use super::directory::{counted, exit_of};
+use crate::driver::{Loading, MachineType};
+use crate::exit::Exit;
 use crate::identity::strangers::shares_members;
-use crate::node::driver::{Loading, MachineType};
-use crate::node::exit::Exit;
-use crate::node::monitoring::journal::Journal;
+use crate::monitoring::journal::Journal;
+use crate::repair::{RepairSource, reason};
 
 /// How long connecting and a reply may take.
 const CONNECT: Duration = Duration::from_secs(2);

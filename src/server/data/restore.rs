@@ -2,15 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use super::continuation::continued_index;
-use crate::machine::settings::Settings;
-use crate::model::{BootstrapEntry, ClusterId, SnapshotId};
-use crate::node::advice::{is_wrong_name, with_advice};
-use crate::node::driver::{Loading, MachineState, MachineType, check_end};
-use crate::node::exit::Exit;
-use crate::storage::{
+use raft_model::log_target;
+use raft_model::{BootstrapEntry, ClusterId, SnapshotId};
+use raft_state::machine::settings::Settings;
+use raft_storage::{
     Beginning, Disk, Refusal, SnapshotFault, SnapshotFile, SnapshotSink, StorageError,
 };
+
+use super::continuation::continued_index;
+use crate::advice::{is_wrong_name, with_advice};
+use crate::driver::{Loading, MachineState, MachineType, check_end};
+use crate::exit::Exit;
 
 /// From this feature level on, a restored cluster skips the indexes that the lost one may have used. A
 /// node of an earlier version would continue right after the backup, so then all must.
@@ -110,7 +112,7 @@ pub(super) fn beginning(mut machine: MachineState, bootstrap: &BootstrapEntry) -
     } else {
         let detail = "a node of a version before 0.9 takes part in the restore, so revisions and \
                       fencing tokens of the lost cluster will be used again";
-        log::warn!(detail; "indexes_reused");
+        log::warn!(target: log_target::NODE, detail; "indexes_reused");
     }
     let last = machine.0.common().applied();
     let time = machine.0.common().log_time();

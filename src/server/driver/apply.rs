@@ -1,5 +1,10 @@
 //! What follows from a change of the state: by a committed entry, or by a snapshot.
 
+use raft_model::{Batch, EntryKind, EntryRef, LogId, SnapshotId};
+use raft_state::machine::apply::Applied;
+use raft_state::machine::checkpoint::CheckpointReport;
+use raft_wire::ReplyBody;
+
 use super::Driver;
 use super::clients::RequestRefusal;
 use super::core::{Halt, Notice, Waiter};
@@ -7,10 +12,6 @@ use super::execution::AppliedEntry;
 use super::replica::DecidedWrite;
 use super::service::MachineState;
 use super::turn::Budget;
-use crate::machine::apply::Applied;
-use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Batch, EntryKind, EntryRef, LogId, SnapshotId};
-use crate::wire::ReplyBody;
 
 /// Entries.
 impl Driver {

@@ -1,11 +1,12 @@
 //! Passes what the core asks for to the parts that do it, in order.
 
+use raft_consensus::{Event, Output, Refusal, Token};
+use raft_wire::ReplyBody;
+
 use super::Driver;
 use super::clients::RequestRefusal;
 use super::core::{Notice, TokenKind};
 use super::log::{DiskRead, EntriesFor, Reader, Source};
-use crate::raft::{Event, Output, Refusal, Token};
-use crate::wire::ReplyBody;
 
 impl Driver {
     /// Carries out all outputs of the core, and then what follows from a change of leader.

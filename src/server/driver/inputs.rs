@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use raft_consensus::Input;
+use raft_model::{Boot, Incident, Member, Message, NodeId, Time};
+use raft_state::machine::checkpoint::CheckpointReport;
+use raft_storage::{FileReport, LogReport};
+use raft_wire::Request;
+
 use super::Driver;
 use super::clients::{Identity, Origin, RequestRefusal};
 use super::core::{ClientId, JobReport};
-use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Boot, Incident, Member, Message, NodeId, Time};
-use crate::raft::Input;
-use crate::storage::{FileReport, LogReport};
-use crate::wire::Request;
 
 /// Something that has happened.
 #[derive(Debug)]

@@ -37,41 +37,38 @@ mod threads;
 mod turn;
 mod writes;
 
-use self::access::Access;
-use self::capacity::Capacity;
-use self::core::Core;
-use self::execution::Execution;
-use self::log::Log;
-use self::members::Members;
-use self::replica::Replica;
-use self::snapshots::Snapshots;
-use self::turn::Budget;
-use crate::model::{BootstrapEntry, Time};
-use crate::raft::Raft;
-use crate::wire::KeptSnapshot;
+use raft_consensus::Raft;
+use raft_model::{BootstrapEntry, Time};
+use raft_wire::KeptSnapshot;
 
-#[cfg(test)]
-pub(crate) use self::access::authorize;
+use self::access::Access;
+pub use self::access::authorize;
+use self::capacity::Capacity;
 pub use self::clients::Identity;
-pub(crate) use self::clients::{
-    AuthorizeError, ClientRead, Clients, Denial, RequestRefusal, Requester,
-};
+pub use self::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestRefusal, Requester};
+use self::core::Core;
 pub use self::core::{
     About, AuditedChange, ChangeSubject, ClientId, Download, DriverOutput, Halt, Job, JobReport,
     Limits, Notice, PeerFigures,
 };
+use self::execution::Execution;
 pub use self::inputs::DriverInput;
 pub use self::log::ArchiveWatch;
+use self::log::Log;
+use self::members::Members;
 pub(crate) use self::members::{Applicant, Loss};
+use self::replica::Replica;
 pub(crate) use self::replica::entries_to_replay;
-pub(crate) use self::service::{
+pub use self::service::{
     Allowance, AnswerParts, Answered, Executed, Executor, Growth, Host, Instance, Loading,
     LongAnswer, Read, ReadReply, Served, Service, Streams, Submitted, Unread, Usage, Watch, Writes,
     check_end, executor_job,
 };
 pub use self::service::{MachineState, MachineType};
 pub use self::snapshots::SnapshotRules;
+use self::snapshots::Snapshots;
 pub use self::status::{Figures, Waiting};
+use self::turn::Budget;
 
 /// The driver of one node that is part of a cluster.
 #[derive(Debug)]

@@ -1,6 +1,8 @@
 //! Chooses who answers a read that has waited long enough: the machine, its streams, or the executor.
 
 use bytes::BytesMut;
+use raft_state::machine::Error;
+use raft_state::machine::state::Common;
 
 use super::Driver;
 use super::access::{audit_download, audit_read};
@@ -8,8 +10,6 @@ use super::clients::{ClientRead, RequestRefusal};
 use super::core::Download;
 use super::execution::read_for_executor;
 use super::service::{Allowance, Watch};
-use crate::machine::Error;
-use crate::machine::state::Common;
 
 impl Driver {
     /// Answers a read from the present state, unless it has to wait again. Returns how much work that was, in bytes

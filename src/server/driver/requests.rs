@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_consensus::Input;
+use raft_wire::{Consistency, NodeQuestion, ReplyBody, Request, RequestBody, open_answer};
 
 use super::Driver;
 use super::access::audit_download_part;
@@ -10,8 +12,6 @@ use super::clients::{ClientRead, RequestRefusal};
 use super::core::{ClientId, Download, DriverOutput, Waiter};
 use super::service::Watch;
 use super::writes::check_term;
-use crate::raft::Input;
-use crate::wire::{Consistency, NodeQuestion, ReplyBody, Request, RequestBody, open_answer};
 
 /// The longest timeout that a request can set.
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);

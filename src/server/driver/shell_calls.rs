@@ -3,18 +3,19 @@
 use std::any::Any;
 use std::time::Duration;
 
+use raft_consensus::Raft;
+use raft_model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Time};
+use raft_ops::config::MaxArchiveAge;
+use raft_state::machine::state::Common;
+use raft_storage::{Memo, SetAside};
+use raft_wire::HealthReason;
+
 use super::Driver;
 use super::core::{ClientId, Limits};
 use super::members::{Applicant, JoinRefusal, Loss};
 use super::replica::ReplayProgress;
 use super::service::MachineType;
-use crate::config::MaxArchiveAge;
 use crate::identity::claimants::Claim;
-use crate::machine::state::Common;
-use crate::model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Time};
-use crate::raft::Raft;
-use crate::storage::{Memo, SetAside};
-use crate::wire::HealthReason;
 
 /// Settings and measurements.
 impl Driver {
@@ -31,7 +32,7 @@ impl Driver {
         self.access.start_with(&self.core, entries);
     }
 
-    pub(crate) const fn treat_as_large(&mut self) {
+    pub const fn treat_as_large(&mut self) {
         self.replica.treat_as_large();
     }
 
@@ -123,7 +124,7 @@ impl Driver {
         self.core.limits().max_memory
     }
 
-    pub(crate) fn relocates_values(&self) -> bool {
+    pub fn relocates_values(&self) -> bool {
         self.capacity.relocates_values(&self.replica, &self.snapshots, &self.execution)
     }
 
@@ -138,7 +139,7 @@ impl Driver {
         self.members.required_level(&self.replica)
     }
 
-    pub(crate) fn initial_members_support(&mut self, level: u32) {
+    pub fn initial_members_support(&mut self, level: u32) {
         self.members.initial_members_support(level);
     }
 

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use raft_consensus::RoleKind;
+use raft_model::{Index, NodeId};
+use raft_ops::metrics::Histogram;
+use raft_wire::{HealthReason, PeerReport, StatusReply, StatusRole};
+
 use super::Driver;
 use super::access::RefusalCounts;
 use super::core::{PeerFigures, Problem};
 use super::log::sync_problem;
 use super::members::is_still_joining;
-use crate::metrics::Histogram;
-use crate::model::{Index, NodeId};
-use crate::node::bootstrap::missing_votes;
-use crate::raft::RoleKind;
-use crate::wire::{HealthReason, PeerReport, StatusReply, StatusRole};
+use crate::bootstrap::missing_votes;
 
 /// The health problems with which a node should get no new clients.
 const UNREADY: &[&str] = &[

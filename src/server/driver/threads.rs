@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use raft_model::Time;
+use raft_storage::{FileReport, LogReport};
+
 use super::Driver;
 use super::core::JobReport;
 use super::execution::MachineResult;
 use super::log::FileResult;
-use crate::model::Time;
-use crate::storage::{FileReport, LogReport};
 
 /// The log thread, the file thread and the snapshot thread.
 impl Driver {

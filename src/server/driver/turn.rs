@@ -1,11 +1,12 @@
 //! What the driver does in each turn, and the budgets that keep a turn short.
 
+use raft_consensus::Input;
+use raft_model::Time;
+
 use super::Driver;
 use super::capacity::{held_by_replies, reserve_for_replies};
 use super::core::{DriverOutput, earliest};
 use super::status::Waiting;
-use crate::model::Time;
-use crate::raft::Input;
 
 /// How many steps the store does in one turn. Entries, steps of transactions, and expired
 /// keys and sessions count as steps. A single entry may exceed this.

@@ -1,16 +1,16 @@
 //! A write from its admission until it is an entry. `apply.rs` has the rest of its way.
 
 use bytes::Bytes;
+use raft_consensus::Refusal;
+use raft_model::{Configuration, EntryHeader, EntryKind, LogTime};
+use raft_state::machine::own::split_term;
+use raft_wire::RequestBody;
 
 use super::Driver;
 use super::capacity::held_by_replies;
 use super::clients::RequestRefusal;
 use super::core::{Core, Proposal, Waiter};
 use super::execution::is_machine_overloaded;
-use crate::machine::own::split_term;
-use crate::model::{Configuration, EntryHeader, EntryKind, LogTime};
-use crate::raft::Refusal;
-use crate::wire::RequestBody;
 
 impl Driver {
     /// Proposes a command, or lets it wait for the executor.

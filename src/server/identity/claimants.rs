@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::{NodeId, Time};
-use crate::wire::HealthReason;
+use raft_model::{NodeId, Time};
+use raft_wire::HealthReason;
 
 /// How long a claim is reported. A refused process may exit at once, and return only after a pause.
 const CLAIM_LASTS: Duration = Duration::from_secs(30);

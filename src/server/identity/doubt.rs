@@ -7,9 +7,10 @@
 
 use std::time::Duration;
 
+use raft_consensus::{Input, Raft, is_quorum};
+use raft_model::{Configuration, Doubt, Index, LogId, MemberInfo, NodeId, Time};
+
 use super::protection::{PeerVerdict, RollbackProtection};
-use crate::model::{Configuration, Doubt, Index, LogId, MemberInfo, NodeId, Time};
-use crate::raft::{Input, Raft, is_quorum};
 
 /// How long a silent member delays a node's start. A running member calls at least this often.
 const OBJECTION_TIMEOUT: Duration = Duration::from_secs(2);

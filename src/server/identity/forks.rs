@@ -1,9 +1,10 @@
 //! Keeps the log's [`Lineage`] up to date, and keeps the messages of other branches away from the core.
 
+use raft_consensus::Raft;
+use raft_model::{Body, Index, Lineage, LogId, MAX_MEMBERS, Member, Message, StartNumber};
+use raft_wire::PeerState;
+
 use super::protection::{ForkedPeer, PeerVerdict, RECONNECT_WINDOW, RollbackProtection};
-use crate::model::{Body, Index, Lineage, LogId, MAX_MEMBERS, Member, Message, StartNumber};
-use crate::raft::Raft;
-use crate::wire::PeerState;
 
 impl RollbackProtection {
     /// Judges a message before the core sees it. `start` and `state` are the latest from its connection.

@@ -1,9 +1,10 @@
 //! What `health` says about a doubt or a fork.
 
+use raft_consensus::Raft;
+use raft_model::Doubt;
+use raft_wire::HealthReason;
+
 use super::protection::RollbackProtection;
-use crate::model::Doubt;
-use crate::raft::Raft;
-use crate::wire::HealthReason;
 
 const IF_GONE: &str = "If that is impossible, see `raft-ctl recover`";
 

@@ -1,7 +1,7 @@
 //! Whether a member still has what it has acknowledged.
 
-use crate::model::{Boot, Index, NodeId, Term};
-use crate::wire::KnownMatch;
+use raft_model::{Boot, Index, NodeId, Term};
+use raft_wire::KnownMatch;
 
 /// What follows a node's number wherever its loss is told. `raft-ctl explain` looks for it.
 pub const HAS_LOST_STATE: &str = "has lost durable state";

@@ -9,8 +9,6 @@
 //! - `strangers`: whether an empty node was meant for another cluster.
 //! - `claimants`: other processes that claim a member's number.
 //! - `remedy`: what an operator does about a member without its data.
-//!
-//! Public only for the programs of this project: any version may change it.
 
 pub(crate) mod claimants;
 mod doubt;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
+use raft_consensus::{Input, Raft, is_quorum};
+use raft_model::{Doubt, Index, Member, NodeId, Provenance, StartNumber, Term, Time};
+use raft_wire::{KnownMatch, PeerState};
+
 use super::loss::{describe_loss, lost_state};
-use crate::model::{Doubt, Index, Member, NodeId, Provenance, StartNumber, Term, Time};
-use crate::raft::{Input, Raft, is_quorum};
-use crate::wire::{KnownMatch, PeerState};
 
 /// How long a rejected handshake or a lost connection is remembered. A running peer calls at least every 2 s.
 pub(super) const RECONNECT_WINDOW: Duration = Duration::from_secs(5);

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::{NodeId, Time};
+use raft_wire::Seat;
+
 use super::protection::RECONNECT_WINDOW;
-use crate::model::{NodeId, Time};
-use crate::wire::Seat;
 
 /// What follows from a rejection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

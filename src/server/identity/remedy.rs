@@ -1,7 +1,7 @@
 //! What an operator does about a member that has lost its data.
 
-use crate::model::{Configuration, MemberInfo, NodeId};
-use crate::storage::SetAside;
+use raft_model::{Configuration, MemberInfo, NodeId};
+use raft_storage::SetAside;
 
 /// The advice for the member `node`. `lost` has all members that are known to have lost their data.
 #[must_use]

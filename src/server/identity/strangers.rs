@@ -1,8 +1,8 @@
 //! Recognises a node that was meant for another cluster, and has reached this one by a stale name or address.
 
-use crate::config::DEFAULT_NAME;
-use crate::model::{ClusterId, Configuration, Hash128, Member, MemberInfo};
-use crate::wire::Application;
+use raft_model::{ClusterId, Configuration, Hash128, Member, MemberInfo};
+use raft_ops::config::DEFAULT_NAME;
+use raft_wire::Application;
 
 /// What the cluster is called and where its nodes are, as a member knows it.
 pub(crate) struct Home<'a> {

@@ -29,15 +29,16 @@ use std::time::Duration;
 
 use log::Level::{self, Debug, Error, Info, Warn};
 use log::{info, log};
+use raft_consensus::{Event, RoleKind};
+use raft_model::log_target::{NODE, RAFT, STORAGE, WIRE};
+use raft_model::{Configuration, Member, NodeId, Term, Time};
+use raft_ops::config::Config;
+use raft_ops::daemon::TO_RECORD;
+use raft_wire::Awaited;
 
 use self::repeats::{REPEAT_INTERVAL, Repeats};
-use crate::config::Config;
-use crate::daemon::TO_RECORD;
-use crate::model::{Configuration, Member, NodeId, Term, Time};
-use crate::node::driver::Notice;
-use crate::node::outside::ThreadTime;
-use crate::raft::{Event, RoleKind};
-use crate::wire::Awaited;
+use crate::driver::Notice;
+use crate::outside::ThreadTime;
 
 /// How long a node waits before it logs which nodes are missing. Nodes that are started together
 /// find each other in less.
@@ -45,12 +46,6 @@ const SETTLING_TIME: Duration = Duration::from_secs(2);
 
 /// How long an election may lack votes before that is logged. A normal election takes less.
 const USUAL_ELECTION_TIME: Duration = Duration::from_secs(3);
-
-/// The log targets, so that each group of events can have a level of its own.
-const NODE: &str = module_path!();
-const RAFT: &str = "raft_node::raft";
-const STORAGE: &str = "raft_node::storage";
-pub(crate) const WIRE: &str = "raft_node::wire";
 
 /// Writes the log events.
 #[derive(Debug, Default)]

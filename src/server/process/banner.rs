@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use log::Level;
+use raft_model::{Boot, ClusterId, Incarnation};
+use raft_ops::config::{Config, StorageClass, SyncPolicy, TlsMode};
+use raft_ops::daemon::{Log, LogFormat, TO_RECORD};
 
-use crate::config::{Config, StorageClass, SyncPolicy, TlsMode};
-use crate::daemon::{Log, LogFormat, TO_RECORD};
-use crate::model::{Boot, ClusterId, Incarnation};
-use crate::node::data::directory::counted;
+use crate::data::directory::counted;
 
 /// Settings that make it possible to lose acknowledged writes.
-pub(crate) fn warnings(config: &Config) -> Vec<&'static str> {
+pub fn warnings(config: &Config) -> Vec<&'static str> {
     let mut warnings = Vec::new();
     if config.cluster.storage_class == StorageClass::Memory {
         warnings.push("StorageClass = InMemoryStorage: all data is lost at a restart");
@@ -63,7 +63,7 @@ pub struct Banner {
 
 impl Banner {
     /// Writes the banner to the log. If it is text, the event is only recorded.
-    pub(crate) fn show(&self, log: &Log) {
+    pub fn show(&self, log: &Log) {
         match log.format() {
             LogFormat::Text => {
                 log.say(&self.text());
@@ -78,7 +78,7 @@ impl Banner {
     }
 
     /// Writes the banner in one line, for a node of `--all` whose events aren't shown.
-    pub(crate) fn show_briefly(&self, log: &Log) {
+    pub fn show_briefly(&self, log: &Log) {
         let data = match &self.directory {
             Some(directory) => format!("data in {}", directory.display()),
             None => "data in memory".to_owned(),
@@ -116,7 +116,7 @@ impl Banner {
     }
 
     /// The banner as a log event for programs.
-    pub(crate) fn log(&self, target: &str) {
+    pub fn log(&self, target: &str) {
         let Banner { cluster, configuration, .. } = self;
         let directory = self.directory.as_ref().map(|path| path.display().to_string());
         let level = if self.warnings.is_empty() { Level::Info } else { Level::Warn };
@@ -143,9 +143,11 @@ impl Banner {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::config::{self, Overrides};
     use std::path::PathBuf;
+
+    use raft_ops::config::{self, Overrides};
+
+    use super::*;
 
     fn banner() -> Banner {
         Banner {

@@ -4,12 +4,13 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use crate::client::Access;
-use crate::config::{self, TlsMode};
-use crate::daemon::keep_secrets;
-use crate::model::{NodeId, Time};
-use crate::node::exit::Exit;
-use crate::tls::{CertificateName, Credentials, Files, Holder, Stamp};
+use raft_client::Access;
+use raft_client::tls::{CertificateName, Credentials, Files, Holder, Stamp};
+use raft_model::{NodeId, Time};
+use raft_ops::config::{self, TlsMode};
+use raft_ops::daemon::keep_secrets;
+
+use crate::exit::Exit;
 
 /// How often the node checks whether the files have changed.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,9 +1,10 @@
 //! How many of the process's file descriptors clients may use.
 
-use crate::config::Client;
-use crate::daemon;
-use crate::node::monitoring::http::MAX_CONNECTIONS;
-use crate::node::server::MAX_OTHERS;
+use raft_ops::config::Client;
+use raft_ops::daemon;
+
+use crate::monitoring::http::MAX_CONNECTIONS;
+use crate::shell::MAX_OTHERS;
 
 /// The descriptors that the node needs besides accepted connections: for log and snapshot files,
 /// its own calls, and polling. A generous number, since the node exits if it can't open a file.

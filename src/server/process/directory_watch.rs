@@ -5,10 +5,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
+use raft_storage::{Presence, RealDisk, SetAside};
+
 use super::misplaced::holds_data;
-use crate::node::advice::with_advice;
-use crate::node::exit::Exit;
-use crate::storage::{Presence, RealDisk, SetAside};
+use crate::advice::with_advice;
+use crate::exit::Exit;
 
 /// How often the directory is checked.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -14,6 +14,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
+use raft_model::{Index, LogTime, NodeId, Term, Time};
+use raft_ops::config::{self, Address, Diagnostics, Overrides, TlsMode};
+use raft_ops::daemon::{ONE_REQUEST, TO_TERMINAL};
+use raft_ops::daemon::{Recorder, ServiceManager, log_levels};
+use raft_storage::{FileWork, LogWork};
+use raft_wire::{EventPage, NodeQuestion};
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -22,20 +28,14 @@ use super::descriptors::bound_clients;
 use super::directory_watch::DirectoryWatch;
 use super::signals::Signals;
 use super::threads::{Mailbox, Threads, look_up};
-use crate::config::{self, Address, Diagnostics, Overrides, TlsMode};
-use crate::daemon::{ONE_REQUEST, TO_TERMINAL};
-use crate::daemon::{Recorder, ServiceManager, log_levels};
-use crate::model::{Index, LogTime, NodeId, Term, Time};
-use crate::node::connections::connection::{Callee, ConnectionId};
-use crate::node::connections::sockets;
-use crate::node::driver::{Driver, Job};
-use crate::node::exit::Exit;
-use crate::node::memory::{self, MemoryWatch};
-use crate::node::monitoring::http::{self, Http, process_lines};
-use crate::node::outside::{Outside, Readiness, Report, ThreadTime, Workers};
-use crate::node::server::Server;
-use crate::storage::{FileWork, LogWork};
-use crate::wire::{EventPage, NodeQuestion};
+use crate::connections::connection::{Callee, ConnectionId};
+use crate::connections::sockets;
+use crate::driver::{Driver, Job};
+use crate::exit::Exit;
+use crate::memory::{self, MemoryWatch};
+use crate::monitoring::http::{self, Http, process_lines};
+use crate::outside::{Outside, Readiness, Report, ThreadTime, Workers};
+use crate::shell::Server;
 
 const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
@@ -420,14 +420,7 @@ impl Outside for System {
             }
             NodeQuestion::LogLevels { set } => log_levels(set.as_deref()).map(String::into_bytes),
             NodeQuestion::Clients => Ok(process_lines().into_bytes()),
-            NodeQuestion::Sightings | NodeQuestion::PeerState => unreachable!("the server answers"),
-            NodeQuestion::Permits(_)
-            | NodeQuestion::Report(_)
-            | NodeQuestion::Archive { .. }
-            | NodeQuestion::Archiver(_)
-            | NodeQuestion::Roster(_) => {
-                unreachable!("the driver answers")
-            }
+            _ => unreachable!("the shell or the driver answers"),
         }
     }
 

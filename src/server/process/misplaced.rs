@@ -7,13 +7,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use raft_model::NodeId;
+use raft_ops::config::{Config, Node, StorageClass};
+use raft_storage::{Inspection, RealDisk, StorageError};
+
 use super::start::Start;
-use crate::config::{Config, Node, StorageClass};
-use crate::model::NodeId;
-use crate::node::bootstrap::Begin;
-use crate::node::exit::Exit;
-use crate::node::monitoring::journal::Journal;
-use crate::storage::{Inspection, RealDisk, StorageError};
+use crate::bootstrap::Begin;
+use crate::exit::Exit;
+use crate::monitoring::journal::Journal;
 
 /// How many entries of the parent directory are searched at most. One with more than this is hardly
 /// meant for data directories.

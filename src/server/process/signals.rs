@@ -6,10 +6,10 @@ use std::sync::mpsc::{Receiver, Sender};
 
 use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
+use raft_model::{Index, Term};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use crate::model::{Index, Term};
-use crate::node::exit::Exit;
+use crate::exit::Exit;
 
 /// Keeps SIGTERM, SIGINT and SIGHUP for the node. Without it, they would end the process.
 pub struct Signals {
@@ -19,10 +19,10 @@ pub struct Signals {
 }
 
 /// What the event loop calls in the program around an embedded node. `embedded::Options` describes them.
-pub(crate) struct Hooks {
-    pub(crate) on_leadership: Box<dyn FnMut(bool, Term) + Send>,
-    pub(crate) on_applied: Box<dyn FnMut(Index) + Send>,
-    pub(crate) own_metrics: Box<dyn Fn() -> String + Send>,
+pub struct Hooks {
+    pub on_leadership: Box<dyn FnMut(bool, Term) + Send>,
+    pub on_applied: Box<dyn FnMut(Index) + Send>,
+    pub own_metrics: Box<dyn Fn() -> String + Send>,
 }
 
 enum Source {
@@ -53,7 +53,7 @@ impl Signals {
     }
 
     /// For a node in another program's process, which stops when the other end of `stop` closes.
-    pub(crate) fn embedded(
+    pub fn embedded(
         stop: UnixStream,
         hooks: Hooks,
         metrics_requests: Receiver<Sender<String>>,

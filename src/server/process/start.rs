@@ -6,6 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mio::net::TcpListener;
+use raft_model::log_target;
+use raft_model::{NodeId, Time};
+use raft_ops::config::{self, Address, Config, Loaded, Node, Overrides, StorageClass};
+use raft_ops::daemon::{self, Recorder, ServiceManager};
+use raft_storage::{Directory, EVENT_FILES, RealDisk, end_on_bus_error};
 use socket2::Socket;
 
 use super::banner::{Banner, warnings};
@@ -16,20 +21,16 @@ use super::event_loop::{self, EventLoop, Reload};
 use super::misplaced::Search;
 use super::signals::Signals;
 use super::start_monitor::{Activity, monitored};
-use crate::config::{self, Address, Config, Loaded, Node, Overrides, StorageClass};
-use crate::daemon::{self, Recorder, ServiceManager};
-use crate::model::{NodeId, Time};
-use crate::node::bootstrap::Begin;
-use crate::node::connections::sockets::{self, LOOK_UP_FOR, Unbound};
-use crate::node::data::directory::{Opening, Store, open, options, whole_directory};
-use crate::node::data::new_epoch;
-use crate::node::data::repair::Repairing;
-use crate::node::driver::{MachineType, entries_to_replay};
-use crate::node::exit::Exit;
-use crate::node::memory;
-use crate::node::monitoring::http::Http;
-use crate::node::server::Server;
-use crate::storage::{Directory, EVENT_FILES, RealDisk, end_on_bus_error};
+use crate::bootstrap::Begin;
+use crate::connections::sockets::{self, LOOK_UP_FOR, Unbound};
+use crate::data::directory::{Opening, Store, open, options, whole_directory};
+use crate::data::new_epoch;
+use crate::data::repair::Repairing;
+use crate::driver::{MachineType, entries_to_replay};
+use crate::exit::Exit;
+use crate::memory;
+use crate::monitoring::http::Http;
+use crate::shell::Server;
 
 /// What a node needs to start.
 pub struct Start {
@@ -117,7 +118,7 @@ impl Start {
 }
 
 /// The node with this number or label. The error lists those that there are.
-pub(crate) fn find_node<'a>(config: &'a Config, name: &str) -> Result<&'a Node, String> {
+pub fn find_node<'a>(config: &'a Config, name: &str) -> Result<&'a Node, String> {
     config.node(name).ok_or_else(|| {
         let nodes: Vec<String> =
             config.nodes.iter().map(|node| format!("{} ({})", node.id, node.label)).collect();
@@ -318,7 +319,7 @@ fn bind(wanted: &Address, signals: &mut Signals) -> Result<Vec<Socket>, Exit> {
     let host = wanted.host.as_str();
     let tell = |error: &io::Error| {
         let seconds = LOOK_UP_FOR.as_secs();
-        log::warn!(host, reason:% = error, tries_for_seconds = seconds; "host_not_found");
+        log::warn!(target: log_target::NODE, host, reason:% = error, tries_for_seconds = seconds; "host_not_found");
     };
     let addresses = sockets::look_up(wanted, || signals.has_stop_signal(), tell)
         .map_err(|error| Exit::Unresolved { host: host.to_owned(), error })?
@@ -331,7 +332,7 @@ fn bind(wanted: &Address, signals: &mut Signals) -> Result<Vec<Socket>, Exit> {
         Exit::Listen { place, error }
     })?;
     for Unbound { address, error } in taken {
-        log::warn!(address:%, reason:% = error; "not_listening");
+        log::warn!(target: log_target::NODE, address:%, reason:% = error; "not_listening");
     }
     Ok(bound)
 }
@@ -357,7 +358,7 @@ fn listen_for_http(
         Err(Exit::Listen { error, .. } | Exit::Unresolved { error, .. }) => {
             let detail = "the node runs, but answers no HTTP. Free the port, or correct Http in \
                           raft.ini; then restart the node";
-            log::warn!(address:% = wanted, reason:% = error, detail; "http_off");
+            log::warn!(target: log_target::NODE, address:% = wanted, reason:% = error, detail; "http_off");
             Ok(Vec::new())
         }
         Err(other) => Err(other),

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpListener;
 use mio::{Events, Poll, Token, Waker};
+use raft_model::Time;
+use raft_model::log_target;
 
-use crate::model::Time;
-use crate::node::monitoring::http::{Http, MAX_CONNECTIONS, answer_while_starting};
+use crate::monitoring::http::{Http, MAX_CONNECTIONS, answer_while_starting};
 
 /// Wakes the thread when the work is done.
 const DONE: Token = Token(0);
@@ -95,7 +96,7 @@ impl Monitor<'_> {
                 // A repair logs its own progress, and may wait for other nodes without limit.
                 if !activity.is_repairing() {
                     let seconds = began.elapsed().as_secs();
-                    log::info!(bytes = read(), seconds; "reading_data");
+                    log::info!(target: log_target::NODE, bytes = read(), seconds; "reading_data");
                 }
             }
             let until_report = report_at.since(now);

@@ -11,12 +11,12 @@ use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use mio::Waker;
+use raft_ops::config::Address;
+use raft_storage::{FileWork, LogWork};
 
-use crate::config::Address;
-use crate::node::connections::connection::Callee;
-use crate::node::driver::{Job, JobReport};
-use crate::node::outside::{Report, Workers};
-use crate::storage::{FileWork, LogWork};
+use crate::connections::connection::Callee;
+use crate::driver::{Job, JobReport};
+use crate::outside::{Report, Workers};
 
 /// Sends reports to the event loop and wakes it up.
 #[derive(Clone)]
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_panic_on_a_disk_thread_ends_the_process() {
-        crate::deadline::start();
+        raft_test_support::deadline::start();
         if env::var_os(CHILD).is_some() {
             start_thread("raft-log", || panic!("a broken rule")).unwrap();
             thread::sleep(Duration::from_secs(60));

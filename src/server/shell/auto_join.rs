@@ -2,18 +2,19 @@
 //! as they do any stranger, but the leader also begins to add it. Once that is committed, the node is
 //! admitted, and gets the bootstrap entry.
 
+use raft_model::{Bootstrap, Member};
+use raft_ops::config::{Address, Role};
+use raft_wire::{Application, HelloRefusal, Party};
+
 use super::Server;
 use super::phase::Phase;
 use super::rejections::OTHER_BACKUP;
-use crate::config::{Address, Role};
-use crate::model::{Bootstrap, Member};
-use crate::node::connections::calls::Source;
-use crate::node::connections::connection::{Callee, ConnectionId};
-use crate::node::connections::handshake::{Rejection, reject};
-use crate::node::driver::{Applicant, Loss};
-use crate::node::monitoring::http::AutoJoined;
-use crate::node::outside::Outside;
-use crate::wire::{Application, HelloRefusal, Party};
+use crate::connections::calls::Source;
+use crate::connections::connection::{Callee, ConnectionId};
+use crate::connections::handshake::{Rejection, reject};
+use crate::driver::{Applicant, Loss};
+use crate::monitoring::http::AutoJoined;
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// Sets `AutoJoin`. Call it before [`Server::start`], and after each reload.

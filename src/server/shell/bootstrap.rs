@@ -3,19 +3,19 @@
 use std::mem;
 
 use log::Level;
+use raft_consensus::Restored;
+use raft_model::{Boot, BootstrapEntry, Epoch, Index, LogId, Member, Provenance, Term, TermRun};
+use raft_storage::LogWork;
+use raft_wire::{BootstrapReply, Incoming, encode_bootstrap};
 
 use super::Server;
 use super::phase::{Phase, Rebootstrap, Rival, Serving};
-use crate::model::{Boot, BootstrapEntry, Epoch, Index, LogId, Member, Provenance, Term, TermRun};
-use crate::node::bootstrap::{absent_initial_members, may_be_undecided, may_change_to};
-use crate::node::connections::connection::{ConnectionId, ConnectionStage};
-use crate::node::connections::handshake::Relation;
-use crate::node::data::directory::exit_of;
-use crate::node::exit::Exit;
-use crate::node::outside::Outside;
-use crate::raft::Restored;
-use crate::storage::LogWork;
-use crate::wire::{BootstrapReply, Incoming, encode_bootstrap};
+use crate::bootstrap::{absent_initial_members, may_be_undecided, may_change_to};
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::connections::handshake::Relation;
+use crate::data::directory::exit_of;
+use crate::exit::Exit;
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// Bootstraps the cluster if it is this node's turn to do so. Otherwise logs which nodes it

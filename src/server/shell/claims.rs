@@ -4,18 +4,19 @@
 //! it answers, and is disconnected if it is silent for an election timeout. The probe is an offer of the bootstrap
 //! entry, which a member has already.
 
+use raft_model::{MAX_MEMBERS, Member, NodeId, StartNumber};
+use raft_wire::{HelloRefusal, IdentityTags, Party, PeerState, Seat};
+
 use super::phase::Phase;
 use super::{Due, Server};
+use crate::bootstrap::Begin;
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::connections::handshake::{Rejection, Relation, reject};
+use crate::driver::Loss;
 use crate::identity::claimants::Claim;
 use crate::identity::loss::{describe_loss, lost_state};
 use crate::identity::strangers::{Home, address_hash};
-use crate::model::{MAX_MEMBERS, Member, NodeId, StartNumber};
-use crate::node::bootstrap::Begin;
-use crate::node::connections::connection::{ConnectionId, ConnectionStage};
-use crate::node::connections::handshake::{Rejection, Relation, reject};
-use crate::node::driver::Loss;
-use crate::node::outside::Outside;
-use crate::wire::{HelloRefusal, IdentityTags, Party, PeerState, Seat};
+use crate::outside::Outside;
 
 /// Whether another process is connected under the number of a node that calls.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use raft_model::{LogTime, Time};
+
 use super::Server;
 use super::phase::Phase;
-use crate::model::{LogTime, Time};
-use crate::node::outside::{Outside, ThreadTime};
+use crate::outside::{Outside, ThreadTime};
 
 /// The wall clock was set if it differs by this much from the time that has passed. NTP corrects
 /// smaller differences little by little.

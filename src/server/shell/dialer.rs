@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use log::Level;
+use raft_model::{Member, NodeId};
+use raft_ops::config::Address;
 
 use super::phase::Phase;
 use super::{Due, HELLO_TIMEOUT, Server};
-use crate::config::Address;
-use crate::model::{Member, NodeId};
-use crate::node::bootstrap::Begin;
-use crate::node::connections::calls::Source;
-use crate::node::connections::connection::{Callee, Connection, ConnectionId, ConnectionStage};
-use crate::node::driver::DriverInput;
-use crate::node::outside::Outside;
+use crate::bootstrap::Begin;
+use crate::connections::calls::Source;
+use crate::connections::connection::{Callee, Connection, ConnectionId, ConnectionStage};
+use crate::driver::DriverInput;
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// Calls the nodes of raft.ini and the address given with `--join`. That is how a cluster

@@ -5,9 +5,9 @@ use std::mem;
 use bytes::BytesMut;
 
 use super::{Due, STALLED, Server};
-use crate::node::connections::connection::{ConnectionId, ConnectionStage};
-use crate::node::driver::DriverInput;
-use crate::node::outside::Outside;
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::driver::DriverInput;
+use crate::outside::Outside;
 
 /// The data that waits to be written to a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,22 +3,22 @@
 use std::net::SocketAddr;
 
 use log::Level;
-
-use super::phase::Phase;
-use super::{Due, STALLED, Server};
-use crate::machine::own::describe;
-use crate::model::{
+use raft_model::{
     Actor, ClusterId, Epoch, History, Incident, IncidentKind, LogId, MAX_MEMBERS, Member,
     MemberInfo,
 };
-use crate::node::connections::connection::{Callee, ConnectionId, ConnectionStage};
-use crate::node::connections::handshake::{Rejection, Relation, reject};
-use crate::node::connections::links::Link;
-use crate::node::driver::{Driver, DriverInput, Identity};
-use crate::node::exit::Exit;
-use crate::node::outside::Outside;
-use crate::node::server::inbound::client_id;
-use crate::wire::{Hello, HelloAnswer, HelloRefusal, IdentityTags, Party, Purpose, Tags, Verdict};
+use raft_state::machine::own::describe;
+use raft_wire::{Hello, HelloAnswer, HelloRefusal, IdentityTags, Party, Purpose, Tags, Verdict};
+
+use super::phase::Phase;
+use super::{Due, STALLED, Server};
+use crate::connections::connection::{Callee, ConnectionId, ConnectionStage};
+use crate::connections::handshake::{Rejection, Relation, reject};
+use crate::connections::links::Link;
+use crate::driver::{Driver, DriverInput, Identity};
+use crate::exit::Exit;
+use crate::outside::Outside;
+use crate::shell::inbound::client_id;
 
 /// The most connections to other nodes: two for each member that a cluster may have, and as many
 /// again for nodes that are joining or leaving.

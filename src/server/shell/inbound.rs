@@ -4,22 +4,22 @@ use std::io;
 use std::mem;
 
 use log::Level;
+use raft_client::tls::Failure;
+use raft_model::{Body, Index, Member, Message, StartNumber};
+use raft_state::machine::checkpoint::CheckpointReport;
+use raft_wire::{FillEnd, Foreign, Incoming, Summary, WireError};
 
 use super::Server;
 use super::over_limit::is_about_data;
 use super::phase::Phase;
 use super::trace::next_frame;
+use crate::connections::connection::{Connection, ConnectionId, ConnectionStage};
+use crate::connections::handshake::Relation;
+use crate::connections::transport::Transport;
+use crate::driver::{ClientId, DriverInput};
+use crate::exit::Exit;
 use crate::identity::PeerVerdict;
-use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Body, Index, Member, Message, StartNumber};
-use crate::node::connections::connection::{Connection, ConnectionId, ConnectionStage};
-use crate::node::connections::handshake::Relation;
-use crate::node::connections::transport::Transport;
-use crate::node::driver::{ClientId, DriverInput};
-use crate::node::exit::Exit;
-use crate::node::outside::Outside;
-use crate::tls::Failure;
-use crate::wire::{FillEnd, Foreign, Incoming, Summary, WireError};
+use crate::outside::Outside;
 
 /// The most bytes that one turn reads from one connection.
 const READ_BYTES: usize = 256 << 10;

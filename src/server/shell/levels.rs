@@ -1,10 +1,11 @@
 //! The feature levels that nodes support, and the ones at which they hold the cluster (`MaxFeatureLevel`).
 
+use raft_model::Member;
+
 use super::Server;
 use super::phase::Phase;
-use crate::model::Member;
-use crate::node::driver::DriverInput;
-use crate::node::outside::Outside;
+use crate::driver::DriverInput;
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// Sets `MaxFeatureLevel`, and tells the other nodes, since any of them may lead.

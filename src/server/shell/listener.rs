@@ -7,8 +7,8 @@ use std::time::Duration;
 use log::Level;
 
 use super::{Due, Server};
-use crate::node::connections::connection::{Connection, ConnectionStage};
-use crate::node::outside::Outside;
+use crate::connections::connection::{Connection, ConnectionStage};
+use crate::outside::Outside;
 
 /// The most connections that one turn accepts.
 const ACCEPTS: usize = 64;

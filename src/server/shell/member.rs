@@ -3,23 +3,24 @@
 
 use std::time::Duration;
 
+use raft_consensus::{Raft, Restored};
+use raft_model::{Boot, BootstrapEntry, ClusterId, Epoch, Index, Provenance, Term};
+use raft_ops::config::{self, Config, StorageClass, SyncPolicy};
+use raft_storage::{ErrorClass, LogDone, LogReport, StorageError};
+use raft_wire::{KeptSnapshot, MAX_BULK_FRAME_BYTES, StorageKind};
+
 use super::Server;
 use super::phase::{Phase, Serving};
-use crate::config::{self, Config, StorageClass, SyncPolicy};
-use crate::identity::RollbackProtection;
-use crate::identity::rejections::Rejections;
-use crate::model::{Boot, BootstrapEntry, ClusterId, Epoch, Index, Provenance, Term};
-use crate::node::connections::connection::{ConnectionId, ConnectionStage};
-use crate::node::connections::outbound::Outbound;
-use crate::node::data::directory::{Formed, exit_of};
-use crate::node::driver::{
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::connections::outbound::Outbound;
+use crate::data::directory::{Formed, exit_of};
+use crate::driver::{
     About, Driver, DriverInput, DriverOutput, Limits, MachineState, Setup, SnapshotRules,
 };
-use crate::node::exit::Exit;
-use crate::node::outside::Outside;
-use crate::raft::{self, Raft, Restored};
-use crate::storage::{ErrorClass, LogDone, LogReport, StorageError};
-use crate::wire::{KeptSnapshot, MAX_BULK_FRAME_BYTES, StorageKind};
+use crate::exit::Exit;
+use crate::identity::RollbackProtection;
+use crate::identity::rejections::Rejections;
+use crate::outside::Outside;
 
 /// The most unanswered messages with entries to one member.
 const INFLIGHT_MESSAGES: usize = 4096;
@@ -39,7 +40,7 @@ const URGENT_BYTES: usize = 1 << 20;
 
 impl<O: Outside> Server<O> {
     /// Begins to serve with the log and state of the data directory.
-    pub(in crate::node) fn serve(&mut self, formed: Formed, is_founder: bool) -> Result<(), Exit> {
+    pub(crate) fn serve(&mut self, formed: Formed, is_founder: bool) -> Result<(), Exit> {
         let Formed { cluster, epoch, log_bytes, segments, .. } = formed;
         let bootstrap = formed.bootstrap.clone();
         let Formed { restored, provenance, workers, machine, snapshots, permissions, .. } = formed;
@@ -140,9 +141,9 @@ impl<O: Outside> Server<O> {
         self.config.cluster.recent_bytes.min(most)
     }
 
-    fn core_config(&self) -> raft::Config {
+    fn core_config(&self) -> raft_consensus::Config {
         let cluster = &self.config.cluster;
-        raft::Config {
+        raft_consensus::Config {
             me: self.handshake.me().member,
             election_timeout: cluster.election_timeout,
             heartbeat_interval: cluster.heartbeat_interval,

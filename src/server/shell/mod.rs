@@ -35,14 +35,17 @@ mod teardown;
 mod tls;
 mod trace;
 
-pub use self::flush::Unsent;
-
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raft_model::{Index, NodeId, StartNumber, Time};
+use raft_ops::config::{Config, MaxArchiveAge, Node, Role, StorageClass, default_max_script_time};
+use raft_state::machine::own::put_name;
+use raft_state::machine::settings::Settings;
 
 use self::clocks::Clocks;
+pub use self::flush::Unsent;
 use self::phase::{FormingNode, Phase};
 use self::priority::Priority;
 use self::tls::Tls;
@@ -60,10 +63,6 @@ use super::memory::MemoryLimit;
 use super::monitoring::http::AutoJoined;
 use super::monitoring::journal::Journal;
 use super::outside::{Outside, Readiness, Report};
-use crate::config::{Config, MaxArchiveAge, Node, Role, StorageClass, default_max_script_time};
-use crate::machine::own::put_name;
-use crate::machine::settings::Settings;
-use crate::model::{Index, NodeId, StartNumber, Time};
 
 /// The most connections that don't count towards `MaxConnections`, which limits only clients.
 pub(super) const MAX_OTHERS: usize = hellos::MAX_NODES

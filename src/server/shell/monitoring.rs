@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use log::Level;
+use raft_client::tls::Credentials;
 
 use super::Server;
 use super::phase::Phase;
-use crate::node::connections::connection::{Callee, ConnectionStage};
-use crate::node::driver::DriverInput;
-use crate::node::monitoring::http::View;
-use crate::node::outside::Outside;
-use crate::tls::Credentials;
+use crate::connections::connection::{Callee, ConnectionStage};
+use crate::driver::DriverInput;
+use crate::monitoring::http::View;
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// Why new clients should use another node for now, if there is a reason.
-    pub(in crate::node) fn unready(&self) -> Option<String> {
+    pub(crate) fn unready(&self) -> Option<String> {
         self.refused_certificate().or_else(|| match &self.phase {
             _ if self.state.is_stopping() => Some("the node is shutting down".to_owned()),
             Phase::Serving(serving) => serving.driver.unready(),
@@ -23,7 +23,7 @@ impl<O: Outside> Server<O> {
     }
 
     /// The node as monitoring shows it.
-    pub(in crate::node) fn view(&self, program_metrics: String) -> View<'_> {
+    pub(crate) fn view(&self, program_metrics: String) -> View<'_> {
         let driver = self.driver();
         let own = self.state.tls.credentials().map(Credentials::validity);
         View {
@@ -44,7 +44,7 @@ impl<O: Outside> Server<O> {
 
     /// Takes in whether the process may open too few files for `MaxConnections` clients. If so,
     /// `detail` says how many may connect.
-    pub(in crate::node) fn note_descriptors(&mut self, detail: Option<&str>) {
+    pub(crate) fn note_descriptors(&mut self, detail: Option<&str>) {
         if let Some(detail) = detail {
             self.journal.warn("few_descriptors", detail);
         }
@@ -60,7 +60,7 @@ impl<O: Outside> Server<O> {
     }
 
     /// Takes in how many bytes of memory the process takes.
-    pub(in crate::node) fn note_memory(&mut self, taken: u64) {
+    pub(crate) fn note_memory(&mut self, taken: u64) {
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.note_memory(taken);
         }

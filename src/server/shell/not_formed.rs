@@ -1,15 +1,16 @@
 //! Answers to clients while the node is in no cluster.
 
-use super::Server;
-use super::phase::Phase;
-use crate::model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
-use crate::node::connections::connection::{ConnectionId, ConnectionStage};
-use crate::node::driver::RequestRefusal;
-use crate::node::outside::Outside;
-use crate::wire::{
+use raft_model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
+use raft_wire::{
     Awaited, HealthReason, NodeQuestion, Reply, ReplyBody, Request, RequestBody, StatusReply,
     StatusRole,
 };
+
+use super::Server;
+use super::phase::Phase;
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::driver::RequestRefusal;
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// Answers a request while the node is in no cluster. Only `ping`, `status` and `events` succeed,

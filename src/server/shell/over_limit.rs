@@ -1,12 +1,13 @@
 //! Clients beyond `MaxConnections`. A few are admitted, so that an operator, or a node that repairs
 //! its log, still gets through. They may ask about the cluster, but not read or write its data.
 
+use raft_wire::{NodeQuestion, Request, RequestBody, encode_goodbye};
+
 use super::Server;
 use super::inbound::Closed;
-use crate::node::connections::connection::{ConnectionId, ConnectionStage};
-use crate::node::driver::{ClientId, DriverInput, RequestRefusal};
-use crate::node::outside::Outside;
-use crate::wire::{NodeQuestion, Request, RequestBody, encode_goodbye};
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::driver::{ClientId, DriverInput, RequestRefusal};
+use crate::outside::Outside;
 
 /// The most clients beyond `MaxConnections`.
 pub(super) const MAX_OVER_LIMIT: usize = 16;

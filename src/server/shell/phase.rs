@@ -1,20 +1,21 @@
 //! The phases of a node: without a cluster, a member, or changing from one bootstrap entry to
 //! another.
 
-use crate::identity::RollbackProtection;
-use crate::identity::rejections::Rejections;
-use crate::model::{
+use raft_model::{
     BootstrapEntry, ClusterId, Epoch, HardState, History, Index, LogId, Member, NodeId, Term, Time,
 };
-use crate::node::bootstrap::{Claim, Forming};
-use crate::node::connections::handshake::LocalState;
-use crate::node::data::directory::BlankStore;
-use crate::node::driver::Driver;
-use crate::node::exit::Exit;
-use crate::wire::Party;
+use raft_wire::Party;
+
+use crate::bootstrap::{Claim, Forming};
+use crate::connections::handshake::LocalState;
+use crate::data::directory::BlankStore;
+use crate::driver::Driver;
+use crate::exit::Exit;
+use crate::identity::RollbackProtection;
+use crate::identity::rejections::Rejections;
 
 /// What the node is doing.
-pub(in crate::node) enum Phase {
+pub(crate) enum Phase {
     /// It is in no cluster yet.
     Forming(Box<FormingNode>),
     /// It is a member of a cluster.
@@ -26,13 +27,13 @@ pub(in crate::node) enum Phase {
 }
 
 /// A node that is in no cluster.
-pub(in crate::node) struct FormingNode {
-    pub(in crate::node) forming: Forming,
-    pub(in crate::node) blank: BlankStore,
+pub(crate) struct FormingNode {
+    pub(crate) forming: Forming,
+    pub(crate) blank: BlankStore,
 }
 
 /// A member of a cluster.
-pub(in crate::node) struct Serving {
+pub(crate) struct Serving {
     pub(super) driver: Driver,
     pub(super) cluster: ClusterId,
     pub(super) epoch: Epoch,
@@ -60,14 +61,14 @@ pub(in crate::node) struct Serving {
 }
 
 /// Another node's bootstrap entry, for which this node may give up its own.
-pub(in crate::node) struct Rival {
+pub(crate) struct Rival {
     pub(super) offer: BootstrapEntry,
     /// The term of the other node's last entry.
     pub(super) last_term: Term,
 }
 
 /// What must be kept while the bootstrap entry is replaced.
-pub(in crate::node) struct Rebootstrap {
+pub(crate) struct Rebootstrap {
     pub(super) hard_state: HardState,
     pub(super) rival: Rival,
 }

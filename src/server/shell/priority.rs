@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use raft_model::Time;
+
 use super::Server;
-use crate::model::Time;
-use crate::node::driver::{Driver, DriverInput};
-use crate::node::outside::Outside;
+use crate::driver::{Driver, DriverInput};
+use crate::outside::Outside;
 
 /// The least time between two changes. Each needs new handshakes, and so replaces the connections.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::fmt::Write;
 
 use bytes::BytesMut;
+use raft_wire::{NodeQuestion, Sighting};
 
 use super::Server;
-use crate::node::connections::connection::{ConnectionId, ConnectionStage};
-use crate::node::driver::{ClientId, DriverInput};
-use crate::node::outside::Outside;
-use crate::node::server::phase::Phase;
-use crate::wire::{NodeQuestion, Sighting};
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::driver::{ClientId, DriverInput};
+use crate::outside::Outside;
+use crate::shell::phase::Phase;
 
 /// The most clients that an answer lists.
 const LISTED_CLIENTS: usize = 20;

@@ -1,13 +1,14 @@
 //! Acts when peers reject this node as removed, replaced or cloned: see [`crate::identity::rejections`].
 
+use raft_model::{Index, NodeId};
+use raft_storage::Judgement;
+use raft_wire::{HelloAnswer, HelloRefusal, IdentityTags, Seat, Verdict};
+
 use super::Server;
 use super::phase::Phase;
+use crate::exit::Exit;
 use crate::identity::rejections::{Consequence, RejectionContext};
-use crate::model::{Index, NodeId};
-use crate::node::exit::Exit;
-use crate::node::outside::Outside;
-use crate::storage::Judgement;
-use crate::wire::{HelloAnswer, HelloRefusal, IdentityTags, Seat, Verdict};
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// A node of a cluster has refused this one with a guard.

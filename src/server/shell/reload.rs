@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use raft_ops::config::{Config, MaxArchiveAge};
+
 use super::Server;
 use super::phase::Phase;
-use crate::config::{Config, MaxArchiveAge};
-use crate::node::driver::DriverInput;
-use crate::node::outside::Outside;
+use crate::driver::DriverInput;
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// Sets how long Lua may compute for the scripts of a call.
-    pub(in crate::node) fn set_max_script_time(&mut self, time: Duration) {
+    pub(crate) fn set_max_script_time(&mut self, time: Duration) {
         self.max_script_time = time;
         let limits = self.limits();
         if let Phase::Serving(serving) = &mut self.phase {
@@ -18,7 +19,7 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    pub(in crate::node) fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
+    pub(crate) fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
         self.max_archive_age = max_age;
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.set_max_archive_age(max_age);

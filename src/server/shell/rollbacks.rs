@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use log::Level;
+use raft_consensus::Input;
+use raft_model::{Doubt, Member, NodeId};
+use raft_ops::config::SyncPolicy;
+use raft_storage::{Judgement, Memo, SetAside};
+use raft_wire::{HelloRefusal, IdentityTags, Party, PeerState, Seat};
 
 use super::phase::{Phase, Serving};
 use super::{Due, Server};
-use crate::config::SyncPolicy;
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::connections::handshake::{Rejection, Relation, reject};
+use crate::exit::Exit;
 use crate::identity::loss::describe_loss;
 use crate::identity::{Evidence, PeerVerdict};
-use crate::model::{Doubt, Member, NodeId};
-use crate::node::connections::connection::{ConnectionId, ConnectionStage};
-use crate::node::connections::handshake::{Rejection, Relation, reject};
-use crate::node::exit::Exit;
-use crate::node::outside::Outside;
-use crate::raft::Input;
-use crate::storage::{Judgement, Memo, SetAside};
-use crate::wire::{HelloRefusal, IdentityTags, Party, PeerState, Seat};
+use crate::outside::Outside;
 
 /// How soon the commit index is written, so that it survives a crash of the process.
 const COMMIT_WRITE_DELAY: Duration = Duration::from_millis(50);
@@ -272,7 +272,7 @@ impl<O: Outside> Server<O> {
     }
 
     /// Takes in which folders the data directory has in `set-aside/`.
-    pub(in crate::node) fn note_set_aside(&mut self, folders: Vec<SetAside>) {
+    pub(crate) fn note_set_aside(&mut self, folders: Vec<SetAside>) {
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.note_set_aside(folders);
         }

@@ -3,13 +3,14 @@
 use std::mem;
 use std::time::Duration;
 
+use raft_wire::encode_goodbye;
+
 use super::phase::Phase;
 use super::{Due, Server};
-use crate::node::connections::connection::ConnectionStage;
-use crate::node::driver::DriverInput;
-use crate::node::exit::Exit;
-use crate::node::outside::Outside;
-use crate::wire::encode_goodbye;
+use crate::connections::connection::ConnectionStage;
+use crate::driver::DriverInput;
+use crate::exit::Exit;
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// How long ago the node was told to stop, if it was.

@@ -5,13 +5,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use raft_model::{Member, NodeId};
+use raft_ops::config::Address;
+use raft_wire::Sighting;
+
 use super::Server;
-use crate::config::Address;
-use crate::model::{Member, NodeId};
-use crate::node::connections::connection::{Callee, ConnectionId};
-use crate::node::connections::links::Link;
-use crate::node::outside::Outside;
-use crate::wire::Sighting;
+use crate::connections::connection::{Callee, ConnectionId};
+use crate::connections::links::Link;
+use crate::outside::Outside;
 
 impl<O: Outside> Server<O> {
     /// Where this node sees the connected members that have host names.

@@ -5,14 +5,14 @@ use std::mem;
 use std::time::Duration;
 
 use log::Level;
+use raft_model::{NodeId, Time};
+use raft_wire::{WireError, encode_goodbye};
 
 use super::{Due, Server};
-use crate::model::{NodeId, Time};
-use crate::node::connections::connection::{Callee, ConnectionId, ConnectionStage};
-use crate::node::connections::handshake::Relation;
-use crate::node::driver::{ClientId, DriverInput};
-use crate::node::outside::Outside;
-use crate::wire::{WireError, encode_goodbye};
+use crate::connections::connection::{Callee, ConnectionId, ConnectionStage};
+use crate::connections::handshake::Relation;
+use crate::driver::{ClientId, DriverInput};
+use crate::outside::Outside;
 
 /// How long the last frames may take to be sent and read.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,19 +5,19 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use log::Level;
+use raft_client::tls::{Certificate, Credentials, Expected, Failure, Holder, cluster_label};
+use raft_model::Member;
+use raft_ops::config::TlsMode;
+use raft_state::machine::users::TokenHash;
+use raft_wire::{Hello, HelloRefusal, Purpose, encode_goodbye};
 
 use super::phase::Phase;
 use super::{Due, Server};
-use crate::config::TlsMode;
-use crate::machine::users::TokenHash;
-use crate::model::Member;
-use crate::node::connections::connection::{Callee, Connection, ConnectionId, ConnectionStage};
-use crate::node::connections::handshake::{Rejection, reject};
-use crate::node::connections::transport::Transport;
-use crate::node::driver::{DriverInput, Identity};
-use crate::node::outside::Outside;
-use crate::tls::{Certificate, Credentials, Expected, Failure, Holder, cluster_label};
-use crate::wire::{Hello, HelloRefusal, Purpose, encode_goodbye};
+use crate::connections::connection::{Callee, Connection, ConnectionId, ConnectionStage};
+use crate::connections::handshake::{Rejection, reject};
+use crate::connections::transport::Transport;
+use crate::driver::{DriverInput, Identity};
+use crate::outside::Outside;
 
 /// The most steps of handshakes with clients in one turn. One takes up to a millisecond, and after a
 /// failure all clients may connect at once.

@@ -7,12 +7,13 @@ use std::io::{Read, Write};
 
 use log::kv::Value;
 use log::{Level, Record, log_enabled};
+use raft_model::log_target::WIRE;
+use raft_wire::{Capture, Describe, Field, Frame, Summary, WireError};
 
 use super::Server;
-use crate::node::connections::connection::{Connection, ConnectionId};
-use crate::node::monitoring::journal::{Journal, WIRE};
-use crate::node::outside::Outside;
-use crate::wire::{Capture, Describe, Field, Frame, Summary, WireError};
+use crate::connections::connection::{Connection, ConnectionId};
+use crate::monitoring::journal::Journal;
+use crate::outside::Outside;
 
 const SENT: &str = "sent";
 const RECEIVED: &str = "received";

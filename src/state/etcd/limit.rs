@@ -73,8 +73,9 @@ impl TxnLimit {
 
 #[cfg(test)]
 mod tests {
+    use raft_ops::config::Gate;
+
     use super::*;
-    use crate::config::Gate;
 
     #[test]
     fn nodes_grant_exactly_the_limits_that_a_gate_can_have() {

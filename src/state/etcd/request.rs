@@ -44,9 +44,9 @@ const MAX_POLL_FIELDS: usize = MAX_SPANS + 3;
 /// The numbers of `header` and `txn` in an [`Answer`], of `responses` in a [`TxnResponse`], and of `response_range` in
 /// one of those.
 const ANSWER_HEADER_TAG: u32 = 1;
-pub(super) const ANSWER_TXN_TAG: u32 = 4;
-pub(super) const RESPONSES_TAG: u32 = 3;
-pub(super) const RESPONSE_RANGE_TAG: u32 = 1;
+pub const ANSWER_TXN_TAG: u32 = 4;
+pub const RESPONSES_TAG: u32 = 3;
+pub const RESPONSE_RANGE_TAG: u32 = 1;
 
 /// A session's name has the id of its lease in so many hexadecimal digits.
 const LEASE_DIGITS: usize = 16;
@@ -166,7 +166,7 @@ impl Request {
     }
 
     /// Whether it is what [`Request::of`] makes of a range.
-    pub(super) fn is_lone_range(&self) -> bool {
+    pub fn is_lone_range(&self) -> bool {
         let Some(txn) = self.txn.as_ref().filter(|_| self.is_lone) else { return false };
         txn.compare.is_empty() && matches!(&txn.success[..], [only] if only.request_range.is_some())
     }

@@ -1,10 +1,11 @@
 //! Actions: what the two lists of a transaction consist of.
 
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use super::fields::{MAX_KEY_BYTES, VALUE_BOUND, read_key, read_session_name};
 use super::lifetime::Lifetime;
 use super::operation::Operation;
 use super::transaction::Transaction;
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 const GET: u8 = 0;
 const REPLACE: u8 = 7;
@@ -83,7 +84,8 @@ impl<'a> Action<'a> {
     }
 
     /// The key that it names, unless it has a range or other actions.
-    pub(crate) const fn only_key(&self) -> Option<&'a [u8]> {
+    #[doc(hidden)]
+    pub const fn only_key(&self) -> Option<&'a [u8]> {
         match self {
             Action::Change(operation) | Action::Attempt(operation) => Some(operation.key()),
             Action::Get { key }
@@ -103,7 +105,8 @@ impl<'a> Action<'a> {
     }
 
     /// The lifetime that the action sets for its key, if it sets one.
-    pub(crate) const fn lifetime(&self) -> Option<Lifetime> {
+    #[doc(hidden)]
+    pub const fn lifetime(&self) -> Option<Lifetime> {
         match self {
             Action::Change(operation) | Action::Attempt(operation) => operation.lifetime(),
             Action::Get { .. }

@@ -1,12 +1,13 @@
 //! The answers to commands and queries.
 
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use super::CommandRefusal;
 use super::fields::{MAX_STEPS, read_up_to};
 use super::item::{self, Found, Item, PageItem};
 use super::lifetime::KeyEnd;
 use crate::machine::command::{CLOSE_SESSION, OPEN_SESSION};
 use crate::machine::sessions::{NumberOutcome, SessionAnswer, SessionState};
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 const REFUSED: u8 = CommandRefusal::ANSWER;
 const PUT: u8 = 1;
@@ -235,8 +236,7 @@ pub fn is_newer_answer(answer: &[u8]) -> bool {
 }
 
 /// Whether an answer to a query contains that to an executed batch, which needs feature level 7.
-#[cfg(feature = "server")]
-pub(crate) fn has_executed_answer(answer: &[u8]) -> bool {
+pub fn has_executed_answer(answer: &[u8]) -> bool {
     SessionAnswer::is_outcome(answer)
         && matches!(Answer::decode(answer), Ok(Answer::Outcome(NumberOutcome::Done { answer, .. }))
             if answer.first() == Some(&super::effect::EXECUTED_ANSWER))

@@ -47,7 +47,7 @@ impl Store {
     }
 
     /// Whether a change of the present entry was recorded so far, such as the expiry of a key.
-    pub(crate) const fn has_changes(&self) -> bool {
+    pub const fn has_changes(&self) -> bool {
         !self.changes.is_empty()
     }
 

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use arrayvec::ArrayVec;
 use bytes::BytesMut;
+use raft_model::{Index, LogTime};
 
 use super::CommandRefusal;
 use super::action::Action;
@@ -19,7 +20,6 @@ use super::store::{Store, Typed};
 use super::transaction::Transaction;
 use crate::machine::Context;
 use crate::machine::key::Key;
-use crate::model::{Index, LogTime};
 
 impl Store {
     /// Applies an operation and appends the answer.

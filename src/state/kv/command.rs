@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use super::action::Action;
 use super::fields::MAX_COMMAND_BYTES;
 use super::operation::Operation;
@@ -10,7 +12,6 @@ use super::store::Store;
 use super::transaction::Transaction;
 use crate::machine::Native;
 use crate::machine::command::{Envelope, Rejected, SessionId, SessionPart, bounded};
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 const TRANSACTION: u8 = 8;
 

@@ -2,8 +2,9 @@
 
 use std::cmp::Ordering;
 
+use raft_model::{ByteReader, Index, LogTime, Malformed, PutBytes};
+
 use super::fields::{MAX_KEY_BYTES, MAX_SESSION_NAME_BYTES, VALUE_BOUND, read_key};
-use crate::model::{ByteReader, Index, LogTime, Malformed, PutBytes};
 
 const VALUE: u8 = 1;
 const VERSION: u8 = 2;

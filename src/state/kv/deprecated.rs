@@ -6,12 +6,12 @@
 
 #![allow(deprecated)]
 
-use super::{Action, Comparand, Condition, Operation, Sign, Transaction, TransactionBuilder};
-use crate::model::Index;
+pub use PointVerdict as Verdict;
+use raft_model::Index;
 
 #[deprecated = "use `CheckpointVerdict`"]
 pub use super::CheckpointVerdict as PointVerdict;
-pub use PointVerdict as Verdict;
+use super::{Action, Comparand, Condition, Operation, Sign, Transaction, TransactionBuilder};
 
 #[deprecated = "use `Checkpoint`"]
 pub type Point = super::Checkpoint;

@@ -2,11 +2,12 @@
 
 use std::borrow::Cow;
 
+use raft_model::{ByteReader, EntryRef, Index, Malformed, PutBytes};
+
 use super::KeyRange;
 use super::event::{Event, EventKind, each_event};
 use super::fields::{VALUE_BOUND, read_key};
 use super::lifetime::KeyEnd;
-use crate::model::{ByteReader, EntryRef, Index, Malformed, PutBytes};
 
 /// The first byte of a write with its details. The others are as for [`Event`].
 const WRITTEN: u8 = 4;

@@ -14,6 +14,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
+use raft_model::{ByteReader, EntryRef, Index, LogTime, Malformed, PutBytes};
 
 use super::fields::{MAX_COMMAND_BYTES, VALUE_BOUND, read_key};
 use super::lifetime::KeyEnd;
@@ -21,17 +22,17 @@ use super::map::MapKind;
 use super::{CommandRefusal, SessionPart};
 use crate::machine::fields::reader_after;
 use crate::machine::users::command_of;
-use crate::model::{ByteReader, EntryRef, Index, LogTime, Malformed, PutBytes};
 
 /// The first byte of a request that a node is to execute: a write, or a query.
-pub(crate) const EXECUTE: u8 = 12;
+pub const EXECUTE: u8 = 12;
 
 /// The same for a request of etcd's API. As the query of a scan, it begins a poll for changes.
-pub(crate) const EXECUTE_ETCD: u8 = 14;
+pub const EXECUTE_ETCD: u8 = 14;
 
 /// The first byte of an [`Executed`] command, and that of its answer.
 const EXECUTED: u8 = 11;
-pub(crate) const EXECUTED_ANSWER: u8 = 20;
+/// The first byte of the answer to an executed command.
+pub const EXECUTED_ANSWER: u8 = 20;
 
 // The tags of the encoded effects. `KEY` is no effect: it names the key of the effects that follow.
 const KEY: u8 = 1;
@@ -49,15 +50,13 @@ const COMPACT: u8 = 12;
 const PATCH: u8 = 13;
 
 /// The feature level from which entries may have [`Effect::Patch`].
-#[cfg(feature = "redis")]
-pub(crate) const PATCH_LEVEL: u32 = 8;
+pub const PATCH_LEVEL: u32 = 8;
 
 /// The most bytes of an entry's effects. The rest is for its session, and a short answer.
-pub(crate) const MAX_EFFECT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
+pub const MAX_EFFECT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 
 /// A change of one key. Each can be applied to any state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Effect<'a> {
     /// Sets the key's value to these bytes, and keeps its expiry.
     Put(&'a [u8]),
@@ -110,7 +109,6 @@ pub enum Effect<'a> {
 
 /// The command that a leader makes of what it has executed. No client can send one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Executed<'a> {
     /// The session and number of the client's request.
     pub session: Option<SessionPart<'a>>,
@@ -137,11 +135,7 @@ impl<'a> Executed<'a> {
     }
 
     /// The encoding. docs/state-machine.md describes it byte by byte.
-    pub(crate) fn encode(
-        session: Option<&SessionPart<'_>>,
-        answer: &[u8],
-        log: &EffectLog,
-    ) -> Vec<u8> {
+    pub fn encode(session: Option<&SessionPart<'_>>, answer: &[u8], log: &EffectLog) -> Vec<u8> {
         // This is a guess for the tag, the session and the length of the answer.
         const HEAD_BYTES: usize = 128;
         let mut out = Vec::with_capacity(HEAD_BYTES + answer.len() + log.bytes.len());
@@ -176,7 +170,7 @@ impl<'a> Executed<'a> {
     }
 
     /// Whether it has effects of etcd. An entry never mixes those with effects of Redis.
-    pub(crate) fn is_of_etcd(&self) -> bool {
+    pub fn is_of_etcd(&self) -> bool {
         // Both kinds may begin by deleting an expired key.
         let first =
             self.effects().map(|(_, effect)| effect).find(|effect| *effect != Effect::Expire);
@@ -278,7 +272,7 @@ fn read_effect<'a>(
 
 /// Collects and encodes the effects of a request while it is executed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct EffectLog {
+pub struct EffectLog {
     /// The encoded effects so far.
     bytes: Vec<u8>,
     /// The key that was named last; empty if the next effect must name its own.
@@ -289,23 +283,22 @@ pub(crate) struct EffectLog {
 
 impl EffectLog {
     /// The length of the encoded effects, in bytes.
-    pub(crate) const fn len(&self) -> usize {
+    pub const fn len(&self) -> usize {
         self.bytes.len()
     }
 
     /// How many effects it has.
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         effects(&self.bytes).count()
     }
 
     /// Whether the last effect with a key had this one.
-    #[cfg(feature = "redis")]
-    pub(crate) fn ends_with_key(&self, key: &[u8]) -> bool {
+    pub fn ends_with_key(&self, key: &[u8]) -> bool {
         self.key == key
     }
 
     /// Appends an effect. For [`Effect::Publish`], `key` is the channel.
-    pub(crate) fn push(&mut self, key: &[u8], effect: Effect<'_>) {
+    pub fn push(&mut self, key: &[u8], effect: Effect<'_>) {
         let out = &mut self.bytes;
         // A message, such as the put's own notification, may lie between two puts that are merged.
         let last_put = self.last_put.take_if(|_| !matches!(effect, Effect::Publish(_)));
@@ -367,21 +360,20 @@ impl EffectLog {
     }
 
     /// Returns the present position, to which [`EffectLog::cut`] can roll the log back.
-    pub(crate) fn mark(&mut self) -> usize {
+    pub fn mark(&mut self) -> usize {
         // A later put must not replace one before the mark.
         self.last_put = None;
         self.bytes.len()
     }
 
     /// The effects after a [mark](EffectLog::mark).
-    #[cfg(feature = "redis")]
-    pub(crate) fn since(&self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
+    pub fn since(&self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
         // Decode from the start, because the key of the first effect may be named before the mark.
         effects(&self.bytes).skip(effects(&self.bytes[..mark]).count())
     }
 
     /// Drops the effects after a [mark](EffectLog::mark), and returns those before it.
-    pub(crate) fn cut(&mut self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
+    pub fn cut(&mut self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
         self.bytes.truncate(mark);
         // The last key may have been named in the dropped part.
         self.key.clear();

@@ -5,6 +5,8 @@
 
 use std::borrow::Cow;
 
+use raft_model::{ByteReader, EntryRef, Index, LogTime, Malformed, PutBytes};
+
 use super::action::Action;
 use super::answer::Answer;
 use super::command::Command;
@@ -13,7 +15,6 @@ use super::lifetime::{KeyEnd, Lifetime};
 use super::operation::Operation;
 use super::transaction::Transaction;
 use crate::machine::users::command_of;
-use crate::model::{ByteReader, EntryRef, Index, LogTime, Malformed, PutBytes};
 
 const PUT: u8 = 1;
 const DELETED: u8 = 2;

@@ -5,16 +5,16 @@
 //! nodes reach the same state without running the request.
 
 use bytes::BytesMut;
+use raft_model::{LogId, LogTime};
 
 use super::effect::{EffectLog, Executed, MAX_EFFECT_BYTES, put_answer};
 use super::{Prepared, SessionPart, State, Store, UserCommand};
 use crate::machine::Context;
 use crate::machine::command::Envelope;
 use crate::machine::fields::MAX_REMEMBERED_BYTES;
-use crate::model::{LogId, LogTime};
 
 /// A request runs on a clone of the store, so the first change of a key copies its page, of about this size.
-pub(crate) const PAGE_BYTES: usize = 2 << 10;
+pub const PAGE_BYTES: usize = 2 << 10;
 
 /// The result of executing a request.
 #[derive(Debug)]
@@ -28,16 +28,16 @@ pub struct Execution {
     /// Whether the request was so much work that the job should end after it, to let other writes in.
     pub is_enough: bool,
     /// The store after this entry, which the leader can adopt instead of applying the effects again.
-    pub(crate) prepared: Option<Prepared>,
+    pub prepared: Option<Prepared>,
     /// About how much memory that store doesn't share with the one before it.
-    pub(crate) copied_bytes: usize,
+    pub copied_bytes: usize,
     /// Whether the answer says that the request, or its first call, needs more memory than it may take.
-    pub(crate) has_lacked_memory: bool,
+    pub has_lacked_memory: bool,
 }
 
 /// Whether a session can remember an answer for retries. A short answer always fits. A long one must fit into
 /// `room`, the sessions' spare memory, and together with the effects into the entry.
-pub(crate) const fn can_remember(answer_bytes: usize, effect_bytes: usize, room: usize) -> bool {
+pub const fn can_remember(answer_bytes: usize, effect_bytes: usize, room: usize) -> bool {
     answer_bytes as u64 <= MAX_REMEMBERED_BYTES
         || (answer_bytes <= room && answer_bytes + effect_bytes <= MAX_EFFECT_BYTES)
 }
@@ -57,7 +57,8 @@ impl State {
     ///
     /// `run` changes the store and logs the effects. Its last argument is the most bytes of an answer that the
     /// session could remember. It returns the answer and [`Execution::is_enough`].
-    pub(crate) fn execute(
+    #[doc(hidden)]
+    pub fn execute(
         &mut self,
         (id, time): (LogId, LogTime),
         (session, sent): (Option<SessionPart<'_>>, Option<UserCommand<'_>>),

@@ -2,11 +2,12 @@
 
 use std::ops::Bound;
 
+use raft_model::{Hash128, LogTime};
+
 use super::KeyRange;
 use super::lifetime::KeyEnd;
 use crate::machine::key::{Key, Sought};
 use crate::machine::tree::{Tree, TreeBuilder, Value};
-use crate::model::{Hash128, LogTime};
 
 /// The tags of both kinds in the state hash.
 const TIME_ELEMENT: u8 = 7;
@@ -28,8 +29,10 @@ pub(super) struct Expirations {
 
 /// The expiry of a key that isn't permanent. Unlike a [`KeyEnd`], it borrows nothing.
 #[derive(Clone, Debug)]
-pub(crate) enum Expiration {
+pub enum Expiration {
+    /// At this log time.
     Time(LogTime),
+    /// When the session with this name ends.
     Session(Key),
 }
 
@@ -268,8 +271,9 @@ fn just_after(time: LogTime) -> (LogTime, Key) {
 }
 
 impl Expiration {
+    /// `None` for a key that doesn't expire.
     #[inline]
-    pub(crate) fn of(end: KeyEnd<'_>) -> Option<Expiration> {
+    pub fn of(end: KeyEnd<'_>) -> Option<Expiration> {
         match end {
             KeyEnd::Never => None,
             KeyEnd::At(at) => Some(Expiration::Time(at)),
@@ -277,7 +281,8 @@ impl Expiration {
         }
     }
 
-    pub(crate) fn key_end(&self) -> KeyEnd<'_> {
+    /// The borrowed form, as clients see it.
+    pub fn key_end(&self) -> KeyEnd<'_> {
         match self {
             Expiration::Time(at) => KeyEnd::At(*at),
             Expiration::Session(name) => KeyEnd::WithSession(name.bytes()),

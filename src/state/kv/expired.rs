@@ -1,12 +1,13 @@
 //! Keys that have expired since the last entry: which queries would show them.
 
+use raft_model::LogTime;
+
 use super::inspection::{Inspection, RangeQuery};
 use super::lifetime::KeyEnd;
 use super::lookup::Lookup;
 use super::query::Query;
 use super::state::State;
 use crate::machine::state::Common;
-use crate::model::LogTime;
 
 impl State {
     /// The earliest end of a time to live, of the keys that queries show.
@@ -26,8 +27,8 @@ impl State {
     }
 
     /// Whether `query` is a scan that may have to pass many hidden keys to find its first one.
-    #[cfg(feature = "server")]
-    pub(crate) fn might_pass_many_hidden(&self, query: &[u8]) -> bool {
+    #[doc(hidden)]
+    pub fn might_pass_many_hidden(&self, query: &[u8]) -> bool {
         let living = self.living();
         living.hides_any()
             && matches!(Query::decode(query), Ok(Query::Scan(scan))

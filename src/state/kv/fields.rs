@@ -1,10 +1,11 @@
 //! Fields that several encodings of the store share, and how long they may be.
 
-pub(super) use crate::machine::fields::{
+use raft_model::{ByteReader, Malformed};
+
+pub(crate) use crate::machine::fields::{
     MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES, put_capped_timeout, put_id,
     put_timeout, read_id, read_session_name, read_timeout, read_up_to, reader_after,
 };
-use crate::model::{ByteReader, Malformed};
 
 /// The longest value that the encodings allow. Nodes accept only shorter ones from clients.
 pub(super) const VALUE_BOUND: u32 = MAX_COMMAND_BYTES as u32;

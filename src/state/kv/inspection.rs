@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use raft_model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
+
 use super::KeyRange;
 use super::fields::{
     MAX_KEY_BYTES, MAX_KEYS, VALUE_BOUND, put_capped_timeout, put_id, put_timeout, read_id,
     read_key, read_session_name, read_timeout, read_up_to, reader_after,
 };
 use super::lifetime::KeyEnd;
-use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
 
 /// The first byte of the query, and that of each page of its answer.
 const INSPECTION: u8 = 9;

@@ -1,7 +1,8 @@
 //! What a client is told about keys: values, pages, and what a command found.
 
+use raft_model::{ByteReader, Index, MAX_ENTRY_BYTES, Malformed, PutBytes};
+
 use super::fields::{MAX_KEYS, read_key};
-use crate::model::{ByteReader, Index, MAX_ENTRY_BYTES, Malformed, PutBytes};
 
 const FOUND_ABSENT: u8 = 0;
 const FOUND_WITH_VALUE: u8 = 1;

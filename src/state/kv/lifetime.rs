@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use raft_model::{ByteReader, LogTime, Malformed, PutBytes};
+
 use super::fields::read_session_name;
-use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
 
 /// The longest time that a key can be given: 100 years.
 pub const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(100 * 366 * 24 * 3600);

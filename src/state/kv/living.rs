@@ -7,19 +7,20 @@
 
 use std::ops::Bound;
 
+use raft_model::LogTime;
+
 use super::KeyRange;
 use super::item::{Item, Stored};
 use super::lifetime::KeyEnd;
 use super::store::Store;
 use crate::machine::state::Common;
-use crate::model::LogTime;
 
 /// The feature level from which keys are hidden. Below it, commands still find expired keys that are stored, so
 /// reads must show them, too.
 pub(super) const HIDING_LEVEL: u32 = 9;
 
 /// An iterator can step over this many hidden keys in less than a millisecond.
-pub(crate) const FEW_HIDDEN: usize = 16_384;
+pub const FEW_HIDDEN: usize = 16_384;
 
 /// After so many hidden keys in a row, it is worth looking for the end of their run.
 const LONG_RUN: usize = 4096;
@@ -33,15 +34,16 @@ enum Direction {
 
 /// The store as clients see it: without hidden keys.
 #[derive(Clone, Copy)]
-pub(crate) struct Living<'a> {
-    pub(crate) store: &'a Store,
+pub struct Living<'a> {
+    /// The whole store, including expired keys.
+    pub store: &'a Store,
     /// Keys that expire at this time or earlier are hidden.
-    pub(crate) time: LogTime,
+    pub time: LogTime,
 }
 
 impl Store {
     /// The keys that are living after the last entry of `common`.
-    pub(crate) const fn living(&self, common: &Common) -> Living<'_> {
+    pub const fn living(&self, common: &Common) -> Living<'_> {
         let hides = common.feature_level() >= HIDING_LEVEL;
         // No key expires at time 0, so that time hides nothing.
         Living { store: self, time: if hides { common.log_time() } else { LogTime(0) } }
@@ -50,11 +52,12 @@ impl Store {
 
 impl<'a> Living<'a> {
     /// Whether any key is hidden. That is cheap to tell and seldom true, so most methods ask it first.
-    pub(crate) fn hides_any(self) -> bool {
+    pub fn hides_any(self) -> bool {
         self.store.next_expiry().is_some_and(|end| end <= self.time)
     }
 
-    pub(crate) fn hides(self, key: &[u8]) -> bool {
+    /// Whether the key has expired, but isn't deleted yet.
+    pub fn hides(self, key: &[u8]) -> bool {
         self.hides_any() && self.has_expired(self.store.end_of(key))
     }
 
@@ -67,12 +70,12 @@ impl<'a> Living<'a> {
     }
 
     /// The time at which the next visible key expires.
-    pub(crate) fn next_expiry(self) -> Option<LogTime> {
+    pub fn next_expiry(self) -> Option<LogTime> {
         self.store.expirations.after(self.time).next().map(|(end, _)| end)
     }
 
     /// The keys that aren't hidden and have expired by `now`.
-    pub(crate) fn expired_by(self, now: LogTime) -> impl Iterator<Item = &'a [u8]> {
+    pub fn expired_by(self, now: LogTime) -> impl Iterator<Item = &'a [u8]> {
         let later = self.store.expirations.after(self.time);
         later.take_while(move |(end, _)| *end <= now).map(|(_, key)| key)
     }
@@ -91,10 +94,7 @@ impl<'a> Living<'a> {
     }
 
     /// Like [`Living::stored`], but without creation indexes.
-    pub(crate) fn from(
-        self,
-        from: &[u8],
-    ) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> + use<'a> {
+    pub fn from(self, from: &[u8]) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> + use<'a> {
         self.stored(from).map(|(key, stored)| (key, stored.map(|stored| stored.item)))
     }
 
@@ -203,18 +203,18 @@ impl<'a> Living<'a> {
     }
 
     /// How many keys are hidden.
-    pub(crate) fn hidden(self) -> usize {
+    pub fn hidden(self) -> usize {
         self.store.expirations.count_due(self.time)
     }
 
     /// An upper bound for the hidden keys of a range. It takes logarithmic time.
-    pub(crate) fn most_hidden(self, range: &KeyRange) -> usize {
+    pub fn most_hidden(self, range: &KeyRange) -> usize {
         if self.hides_any() { self.hidden().min(self.store.expirations.count_in(range)) } else { 0 }
     }
 
     /// Counts the hidden keys of a range, in the cheapest of three ways. Before it counts, it calls `spend` with
     /// the number of keys that it will look at, so that the caller can refuse the work.
-    pub(crate) fn count_hidden<E>(
+    pub fn count_hidden<E>(
         self,
         range: &KeyRange,
         spend: impl FnOnce(usize) -> Result<(), E>,

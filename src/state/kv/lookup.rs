@@ -1,9 +1,10 @@
 //! Lookups: a query for all that the state holds about some keys.
 
+use raft_model::{ByteReader, Index, Malformed, PutBytes};
+
 use super::fields::{MAX_KEYS, VALUE_BOUND, reader_after};
 use super::lifetime::KeyEnd;
 use super::query::{put_keys, read_keys};
-use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
 /// The first byte of the query, and that of its answer.
 const LOOKUP: u8 = 7;

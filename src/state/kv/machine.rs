@@ -1,6 +1,7 @@
 //! The store as a state machine.
 
 use bytes::BytesMut;
+use raft_model::{LogTime, Malformed};
 
 use super::action::Action;
 use super::answer::Answer;
@@ -16,7 +17,6 @@ use crate::machine::fields::MAX_REMOVED;
 use crate::machine::key::Key;
 use crate::machine::sessions::GATE_SESSION_PREFIX;
 use crate::machine::{Chunks, Context, Error, Native};
-use crate::model::{LogTime, Malformed};
 
 /// A command of an entry.
 #[derive(Debug)]

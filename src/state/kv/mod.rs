@@ -14,9 +14,9 @@ mod condition;
 #[doc(hidden)]
 mod deprecated;
 mod detailed_event;
-pub(crate) mod effect;
+pub mod effect;
 mod event;
-pub(crate) mod execution;
+pub mod execution;
 mod expirations;
 mod expired;
 mod fields;
@@ -24,7 +24,7 @@ mod inspection;
 mod inspection_pages;
 mod item;
 mod lifetime;
-pub(crate) mod living;
+pub mod living;
 mod lookup;
 mod machine;
 mod map;
@@ -40,11 +40,9 @@ mod transaction;
 mod value;
 
 pub use action::Action;
-#[cfg(feature = "server")]
-pub(crate) use answer::has_executed_answer;
+pub use answer::has_executed_answer;
 pub use answer::{Answer, is_newer_answer};
-#[cfg(feature = "server")]
-pub(crate) use changes::{BatchChanges, Change, ChangeBuffer, ChangeKind};
+pub use changes::{BatchChanges, Change, ChangeBuffer, ChangeKind};
 pub use command::{Command, check_command, level_of_command, sets_values};
 pub use condition::{Comparand, Condition, Sign};
 #[doc(hidden)]
@@ -61,18 +59,15 @@ pub use lifetime::{KeyEnd, Lifetime, MAX_TIME_TO_LIVE};
 pub use lookup::{KeyState, Lookup};
 pub use operation::{Expected, Operation};
 pub use query::{MAX_ANSWER_BYTES, Query, Scan};
-pub(crate) use read::EmptyPage;
+pub use read::EmptyPage;
 pub use read::PageEnd;
 pub use snapshot::Loader;
 pub use state::{Machine, State};
-#[cfg(any(feature = "etcd", feature = "redis"))]
-pub(crate) use store::KEY_BYTES;
-pub(crate) use store::{Prepared, Store};
+pub use store::KEY_BYTES;
+pub use store::{Prepared, Store};
 pub use transaction::{Transaction, TransactionBuilder};
-#[cfg(feature = "redis")]
-pub(crate) use value::Value;
-#[cfg(feature = "etcd")]
-pub(crate) use {changes::KeyVersion, expirations::Expiration};
+pub use value::Value;
+pub use {changes::KeyVersion, expirations::Expiration};
 #[doc(hidden)]
 pub use {
     effect::{Effect, Executed},

@@ -1,8 +1,9 @@
 //! Changes of one key.
 
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use super::fields::{VALUE_BOUND, read_key};
 use super::lifetime::Lifetime;
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -104,7 +105,8 @@ impl<'a> Operation<'a> {
     }
 
     /// The lifetime that the operation sets for the key, if it sets one.
-    pub(crate) const fn lifetime(&self) -> Option<Lifetime> {
+    #[doc(hidden)]
+    pub const fn lifetime(&self) -> Option<Lifetime> {
         match self {
             Operation::PutFor { lifetime, .. } | Operation::SetLifetime { lifetime, .. } => {
                 Some(*lifetime)

@@ -1,9 +1,10 @@
 //! Queries: reads of the state. They change nothing and aren't in the log.
 
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use super::KeyRange;
 use super::fields::{MAX_KEY_BYTES, MAX_KEYS, read_key, read_up_to};
 use crate::machine::sessions::SessionQuery;
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// The most bytes of the items of one answer, unless the first item alone is longer: 1 MiB.
 pub const MAX_ANSWER_BYTES: u32 = 1 << 20;
@@ -143,8 +144,8 @@ impl<'a> Scan<'a> {
 
 impl<'a> Query<'a> {
     /// Whether this is the encoding of a [`Query::Scan`], if it is that of any query.
-    #[cfg(feature = "server")]
-    pub(crate) fn is_scan(bytes: &[u8]) -> bool {
+    #[doc(hidden)]
+    pub fn is_scan(bytes: &[u8]) -> bool {
         bytes.first() == Some(&SCAN)
     }
 

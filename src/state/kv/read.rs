@@ -5,6 +5,7 @@
 //! a cursor for the next one.
 
 use bytes::{BufMut, BytesMut};
+use raft_model::Malformed;
 
 use super::answer::{Answer, PAGE, VALUES};
 use super::item::{self, Item, PageItem};
@@ -12,7 +13,6 @@ use super::lifetime::KeyEnd;
 use super::living::{FEW_HIDDEN, Living};
 use super::lookup::{KeyState, Lookup};
 use super::query::{MAX_ANSWER_BYTES, Query, Scan};
-use crate::model::Malformed;
 
 /// Where a page of keys ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,8 +25,10 @@ pub struct PageEnd<'a> {
 
 /// Whether a scan may end a page early although it has met only hidden keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum EmptyPage {
+pub enum EmptyPage {
+    /// The client continues after an empty page.
     Allowed,
+    /// The client needs at least one key to continue.
     Forbidden,
 }
 
@@ -95,12 +97,7 @@ impl<'a> Living<'a> {
     }
 
     /// Appends one page of a scan. To bound the work, the page ends early after [`FEW_HIDDEN`] hidden keys.
-    pub(crate) fn scan(
-        self,
-        scan: &Scan<'_>,
-        empty_page: EmptyPage,
-        out: &mut BytesMut,
-    ) -> PageEnd<'a> {
+    pub fn scan(self, scan: &Scan<'_>, empty_page: EmptyPage, out: &mut BytesMut) -> PageEnd<'a> {
         match scan.backward {
             false => put_page(scan, self.from(scan.prefix.max(scan.from)), empty_page, out),
             true => put_page(scan, self.before(scan.end().as_deref()), empty_page, out),
@@ -108,11 +105,7 @@ impl<'a> Living<'a> {
     }
 
     /// The keys that a scan covers, in its order, with `None` for those that are hidden.
-    #[cfg(feature = "redis")]
-    pub(crate) fn scanned(
-        self,
-        scan: &'a Scan<'_>,
-    ) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> {
+    pub fn scanned(self, scan: &'a Scan<'_>) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> {
         let all: Box<dyn Iterator<Item = _>> = match scan.backward {
             false => Box::new(self.from(scan.prefix.max(scan.from))),
             true => Box::new(self.before(scan.end().as_deref())),

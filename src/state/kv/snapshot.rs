@@ -13,6 +13,8 @@
 use std::iter;
 use std::ops::Bound;
 
+use raft_model::{ByteReader, Index, Malformed, PutBytes};
+
 use super::fields::{MAX_STEPS, VALUE_BOUND, read_key};
 use super::item::{CREATION_LEVEL, Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
@@ -22,7 +24,6 @@ use super::{Machine, State, expirations};
 use crate::machine::snapshot::{self, BadPart, LoadError, require};
 use crate::machine::state::Common;
 use crate::machine::{Chunks, Error, own};
-use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
 // The first byte of each part.
 const KEY: u8 = 4;

@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
+use raft_model::{EntryRef, Index, LogId, LogTime, Malformed};
 
 use super::changes::ChangeKind;
 use super::item::Item;
@@ -17,7 +18,6 @@ use crate::machine::apply::{Applied, ApplyError};
 use crate::machine::key::Key;
 use crate::machine::prefetch::prefetch;
 use crate::machine::state::Replicated;
-use crate::model::{EntryRef, Index, LogId, LogTime, Malformed};
 
 /// So much of an entry is prefetched, and so much of the next one, which follows it in memory.
 const MAX_PREFETCHED_BYTES: usize = 64 << 10;
@@ -29,7 +29,7 @@ const NEXT_ENTRY_BYTES: usize = 384;
 /// hasn't changed since. While a view lives, the machine copies what it changes, so drop a view
 /// when it is no longer needed.
 #[derive(Clone, Debug, Default)]
-pub struct State(pub(crate) Replicated<Store>);
+pub struct State(#[doc(hidden)] pub Replicated<Store>);
 
 #[doc(hidden)]
 impl Deref for State {
@@ -125,7 +125,8 @@ impl State {
 
     /// The keys that queries show. [`State::get`] and the like also have those that have expired and
     /// aren't deleted yet.
-    pub(crate) const fn living(&self) -> Living<'_> {
+    #[doc(hidden)]
+    pub const fn living(&self) -> Living<'_> {
         self.0.machine.living(&self.0.common)
     }
 
@@ -154,11 +155,8 @@ impl State {
     }
 
     /// The keys of the session of this name, in order.
-    #[cfg(feature = "etcd")]
-    pub(crate) fn session_keys<'a>(
-        &'a self,
-        name: &[u8],
-    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    #[doc(hidden)]
+    pub fn session_keys<'a>(&'a self, name: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.machine.expirations.keys_of(name, b"").map(Key::bytes)
     }
 
@@ -207,7 +205,8 @@ impl State {
 /// ```
 #[derive(Debug, Default)]
 pub struct Machine {
-    pub(crate) state: State,
+    #[doc(hidden)]
+    pub state: State,
     /// Made from the record of changes when [`Machine::rewritten`] is called, which a node never does.
     rewritten: OnceLock<Vec<Index>>,
 }
@@ -220,11 +219,13 @@ impl Machine {
     }
 
     /// The machine that continues from this state.
-    pub(crate) const fn of(state: State) -> Machine {
+    #[doc(hidden)]
+    pub const fn of(state: State) -> Machine {
         Machine { state, rewritten: OnceLock::new() }
     }
 
-    pub(crate) const fn store_mut(&mut self) -> &mut Store {
+    #[doc(hidden)]
+    pub const fn store_mut(&mut self) -> &mut Store {
         &mut self.state.0.machine
     }
 

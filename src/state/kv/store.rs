@@ -9,9 +9,11 @@ mod recording;
 use std::convert::Infallible;
 use std::ops::Bound;
 
+use raft_model::{Hash128, Index, LogTime};
+
 pub use self::effects::Typed;
 use self::journal::{Before, Journal};
-pub(crate) use self::prepared::Prepared;
+pub use self::prepared::Prepared;
 use self::recording::Unrecorded;
 use super::changes::{ChangeKind, EntryChanges, KeyVersion};
 use super::expirations::{self, Expirations};
@@ -21,7 +23,6 @@ use super::map::{Map, MapBuilder, MapKind};
 use super::records::{self, Record, RecordRef, Records};
 use super::snapshot::Restoring;
 use super::value::{Value, ValueRef};
-use crate::model::{Hash128, Index, LogTime};
 
 /// The tags of a key's element in the state hash, of that of a key with a map, and of that with its
 /// creation index.
@@ -31,7 +32,7 @@ const CREATION_ELEMENT: u8 = 10;
 
 /// What a key takes at most in addition to its own bytes and those of its value. A key that expires takes as
 /// much again, since it is also found by its end.
-pub(crate) const KEY_BYTES: u64 = 96;
+pub const KEY_BYTES: u64 = 96;
 
 /// The map. Cloning it takes no time and shares all nodes.
 #[derive(Clone, Debug, Default)]
@@ -39,26 +40,27 @@ pub struct Store {
     pub(super) map: Records,
     /// Which keys expire. All of them are in the map.
     pub(super) expirations: Expirations,
-    pub(crate) journal: Journal,
+    /// The undo log for reads at earlier revisions.
+    pub journal: Journal,
     /// Whether the creation index of a key is kept when the key is written again.
     pub(super) keeps_creation: bool,
     /// What the present entry has changed.
-    pub(crate) changes: EntryChanges,
+    pub changes: EntryChanges,
     unrecorded: Unrecorded,
     /// Whether the present entry has finished deleting expired keys, and has reached its command.
     pub(super) has_begun_work: bool,
     /// The large maps that the present entry has dropped. A node frees them on another thread.
-    pub(crate) garbage: Vec<Value>,
+    pub garbage: Vec<Value>,
     /// While a snapshot is loaded, the keys that were read so far.
     pub(super) restoring: Option<Box<Restoring>>,
     /// The store after the next entry, if this node has executed that.
-    pub(crate) prepared: Option<Prepared>,
+    pub prepared: Option<Prepared>,
     /// Whether applying the next entry leaves its result in `prepared`. Only for a clone.
     pub(super) is_preparing: bool,
     /// How often values were moved to defragment memory. A prepared store from before such a move is dropped.
     pub(super) relocations: u64,
     /// How many keys have expired since the store was loaded. It isn't replicated state.
-    pub(crate) expired_keys: u64,
+    pub expired_keys: u64,
     /// The bytes of all keys and values.
     bytes: u64,
     /// The keys' share of the state hash: the wrapping sum of the hashes of their *elements*. A change subtracts
@@ -97,7 +99,7 @@ impl Store {
     }
 
     /// All that is known of a key.
-    pub(crate) fn version_of<'a>(&'a self, key: &'a [u8]) -> Option<KeyVersion<'a>> {
+    pub fn version_of<'a>(&'a self, key: &'a [u8]) -> Option<KeyVersion<'a>> {
         Some(self.map.get(key)?.version_of(key, self.end_of(key)))
     }
 
@@ -250,17 +252,18 @@ impl Store {
         self.bytes -= key.len() as u64 + record.value.size();
     }
 
-    pub(crate) fn len(&self) -> u64 {
+    /// The number of keys.
+    pub fn len(&self) -> u64 {
         self.map.len() as u64
     }
 
     /// The expiry of an existing key.
-    pub(crate) fn end_of(&self, key: &[u8]) -> KeyEnd<'_> {
+    pub fn end_of(&self, key: &[u8]) -> KeyEnd<'_> {
         self.expirations.get(key)
     }
 
     /// How many keys expire, by time or with their sessions.
-    pub(crate) const fn expiring_keys(&self) -> u64 {
+    pub const fn expiring_keys(&self) -> u64 {
         self.expirations.len()
     }
 
@@ -270,12 +273,12 @@ impl Store {
     }
 
     /// The bytes of all keys and values.
-    pub(crate) const fn bytes(&self) -> u64 {
+    pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// What the keys and values take in memory, with the structures around them.
-    pub(crate) fn size(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         self.bytes + (self.len() + self.expiring_keys()) * KEY_BYTES
     }
 

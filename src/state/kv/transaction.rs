@@ -1,11 +1,12 @@
 //! Transactions: several operations that take effect together if some conditions hold, or others if
 //! they don't.
 
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use super::action::Action;
 use super::condition::Condition;
 use super::fields::{MAX_RANGE_KEYS, MAX_STEPS, VALUE_BOUND};
 use super::requirements::Requirements;
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// Compares keys, and then carries out the steps of one list or the other, all at one index. No
 /// other change comes between them, and no query sees a part of them.

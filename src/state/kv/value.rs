@@ -11,18 +11,22 @@ use crate::machine::prefetch::prefetch_start;
 
 /// An owned value: plain bytes, or a map of fields. Clones share its bytes.
 #[derive(Clone, Default)]
-pub(crate) enum Value {
+pub enum Value {
+    /// The empty string, which needs no allocation.
     #[default]
     Empty,
+    /// Any other string.
     Plain(ThinArc<(), u8>),
     // One variant `Map(MapKind, Node)` would be simpler, but would make a value larger than two words.
+    /// A collection that is packed into one allocation.
     SmallMap(MapKind, Packed),
+    /// A collection with a tree of its own.
     LargeMap(MapKind, Arc<Branch>),
 }
 
 /// A borrowed value. Short values lie as bytes inside a page of the store; others are borrowed as a [`Value`].
 #[derive(Clone, Copy)]
-pub(crate) enum ValueRef<'a> {
+pub enum ValueRef<'a> {
     Plain(&'a [u8]),
     SmallMap(MapKind, &'a [u8]),
     Owned(&'a Value),
@@ -42,24 +46,24 @@ impl<'a> ValueRef<'a> {
     }
 
     /// The bytes of a plain value. A map has none, so readers that don't know maps see an empty value.
-    pub(crate) fn bytes(self) -> &'a [u8] {
+    pub fn bytes(self) -> &'a [u8] {
         if let Some((None, bytes)) = self.flat() { bytes } else { &[] }
     }
 
     /// Whether [`ValueRef::shared`] needs no copy.
-    pub(crate) const fn can_be_shared(self) -> bool {
+    pub const fn can_be_shared(self) -> bool {
         matches!(self, ValueRef::Owned(Value::Plain(_)))
     }
 
     /// Like [`ValueRef::bytes`], but owned. A value with its own allocation is shared instead of copied.
-    pub(crate) fn shared(self) -> Bytes {
+    pub fn shared(self) -> Bytes {
         match self {
             ValueRef::Owned(Value::Plain(bytes)) => Bytes::from_owner(Shared(bytes.clone())),
             _ => Bytes::copy_from_slice(self.bytes()),
         }
     }
 
-    pub(crate) fn map(self) -> Option<Map<'a>> {
+    pub fn map(self) -> Option<Map<'a>> {
         if let ValueRef::Owned(Value::LargeMap(kind, branch)) = self {
             return Some(Map::large(*kind, branch));
         }
@@ -72,7 +76,7 @@ impl<'a> ValueRef<'a> {
         self.map().map_or(self.bytes().len() as u64, Map::bytes)
     }
 
-    pub(crate) fn to_owned(self) -> Value {
+    pub fn to_owned(self) -> Value {
         match self {
             ValueRef::Plain(bytes) => Value::new(bytes),
             ValueRef::SmallMap(kind, packed) => Value::SmallMap(kind, copy(packed)),
@@ -99,7 +103,8 @@ impl Value {
         if value.is_empty() { Value::Empty } else { Value::Plain(copy(value)) }
     }
 
-    pub(crate) const fn as_ref(&self) -> ValueRef<'_> {
+    /// Borrows the value.
+    pub const fn as_ref(&self) -> ValueRef<'_> {
         ValueRef::Owned(self)
     }
 

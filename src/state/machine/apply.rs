@@ -18,6 +18,7 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
+use raft_model::{Bootstrap, EntryKind, EntryRef, LogId, LogTime, Malformed};
 
 use super::checkpoint::{Checkpoint, CheckpointReport, FEATURE_LEVEL, FeatureLevel};
 use super::command::{CLOSE_SESSION, Envelope, OPEN_SESSION, SessionPart};
@@ -27,7 +28,6 @@ use super::settings::Settings;
 use super::state::Replicated;
 use super::users::{FOREIGN_SESSION_ANSWER, PermissionChange, UserCommand};
 use super::{Context, Error, Native};
-use crate::model::{Bootstrap, EntryKind, EntryRef, LogId, LogTime, Malformed};
 
 /// The result of applying an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -119,8 +119,10 @@ enum DecodedEntry<'a, M: Native> {
     FeatureLevel(u32),
 }
 
-pub(crate) struct DecodedCommand<'a, M: Native> {
-    pub(crate) envelope: Envelope<'a>,
+/// A command that has passed the checks that need no state.
+pub struct DecodedCommand<'a, M: Native> {
+    /// The part of the command that concerns sessions and users.
+    pub envelope: Envelope<'a>,
     /// `None` if the command only opens or closes a session.
     for_machine: Option<M::Command<'a>>,
 }
@@ -182,11 +184,7 @@ fn explain_undecodable(entry: EntryRef<'_>, error: Error) -> Error {
 impl<M: Native> Replicated<M> {
     /// Applies the next entry, and appends the answer to a command to `out`. An entry that can't be
     /// decoded changes nothing.
-    pub(crate) fn apply(
-        &mut self,
-        entry: EntryRef<'_>,
-        out: &mut BytesMut,
-    ) -> Result<Applied, Error> {
+    pub fn apply(&mut self, entry: EntryRef<'_>, out: &mut BytesMut) -> Result<Applied, Error> {
         let id = entry.id();
         assert_eq!(id.index, self.applied.index.next(), "entries are applied one by one, in order");
         let decoded =
@@ -260,8 +258,9 @@ impl<M: Native> Replicated<M> {
 /// Commands. The methods that return a [`LogId`] return the entry that has carried the command out:
 /// the present one, or for a retry that of the first attempt.
 impl<M: Native> Replicated<M> {
+    /// Decodes a command without applying it.
     #[inline(always)]
-    pub(crate) fn decode(command: &[u8]) -> Result<DecodedCommand<'_, M>, Error> {
+    pub fn decode(command: &[u8]) -> Result<DecodedCommand<'_, M>, Error> {
         let is_only_envelope = Envelope::is_whole(command);
         let for_machine = if is_only_envelope { None } else { Some(M::decode(command)?) };
         Ok(DecodedCommand { envelope: Envelope::of(command)?, for_machine })

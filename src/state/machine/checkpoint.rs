@@ -1,8 +1,9 @@
 //! Checkpoints and the feature level: entries that the leader proposes for the state machine
 //! itself, not for a client.
 
+use raft_model::{ByteReader, ClockOffset, Index, Malformed, PutBytes};
+
 use super::fields::read_up_to;
-use crate::model::{ByteReader, ClockOffset, Index, Malformed, PutBytes};
 
 /// The highest feature level that this version supports. Level 2 added conditions on numbers and
 /// the relations "or equal", level 3 the steps of an [`Action`](crate::kv::Action) and the condition on
@@ -22,8 +23,7 @@ pub const FEATURE_LEVEL: u32 = 11;
 pub const FEATURE_LEVEL_SINCE: &str = "0.10.0";
 
 /// The first version that supports this level, which is from 1 to [`FEATURE_LEVEL`].
-#[cfg(feature = "node")]
-pub(crate) const fn version_of_level(level: u32) -> &'static str {
+pub const fn version_of_level(level: u32) -> &'static str {
     const VERSIONS: [&str; FEATURE_LEVEL as usize] = [
         "0.1.0",
         "0.2.0",

@@ -13,11 +13,12 @@
 
 use std::time::Duration;
 
+use raft_model::{ByteReader, LogTime, Malformed, PutBytes};
+
 use super::fields::{put_timeout, read_number, read_session_name, read_timeout_up_to};
 use super::own::OWN;
 use super::sessions::{level_of_timeout, max_timeout_of};
 use super::users::read_name;
-use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
 
 /// The two values of the flags, which follow a command's first byte.
 const NO_FLAGS: u8 = 0;
@@ -29,10 +30,11 @@ pub(crate) const CLOSE_SESSION: u8 = 17;
 
 /// The beginning of a command, which says how the command relates to a session.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Envelope<'a> {
+pub enum Envelope<'a> {
     /// A command for the machine, with or without a session. The machine's own bytes follow.
     Command(Option<SessionPart<'a>>),
     /// It opens a session, or keeps it alive.
+    #[allow(missing_docs)]
     Open { id: SessionId<'a>, timeout: Option<Duration> },
     /// It closes a session.
     Close(SessionId<'a>),
@@ -88,7 +90,7 @@ impl Rejected {
 }
 
 /// Rejects something of `length` bytes if that exceeds `bound`. `what` names it in the error.
-pub(crate) fn bounded(what: &'static str, length: usize, bound: u64) -> Result<(), Rejected> {
+pub fn bounded(what: &'static str, length: usize, bound: u64) -> Result<(), Rejected> {
     let found = length as u64;
     if found > bound {
         return Err(Rejected::TooLarge { what, found, bound });
@@ -98,13 +100,13 @@ pub(crate) fn bounded(what: &'static str, length: usize, bound: u64) -> Result<(
 
 impl<'a> Envelope<'a> {
     /// Whether an encoded command opens or closes a session. Then the envelope is all of it.
-    pub(crate) fn is_whole(command: &[u8]) -> bool {
+    pub fn is_whole(command: &[u8]) -> bool {
         matches!(command.first(), Some(&(OPEN_SESSION | CLOSE_SESSION)))
     }
 
     /// Reads the envelope of an encoded command.
     #[inline(always)]
-    pub(crate) fn of(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
+    pub fn of(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
         match command {
             // A fast path for most commands: those of the store, whose first byte is below `OPEN_SESSION`,
             // without a session.
@@ -139,7 +141,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// The feature level that the cluster needs, so that all nodes can read it.
-    pub(crate) fn feature_level(&self) -> u32 {
+    pub fn feature_level(&self) -> u32 {
         match self {
             Envelope::Open { timeout, .. } => level_of_timeout(*timeout),
             Envelope::Command(_) | Envelope::Close(_) => 0,
@@ -147,7 +149,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// The name of the session that the command belongs to, opens or closes.
-    pub(crate) fn session_name(&self) -> Option<&'a [u8]> {
+    pub fn session_name(&self) -> Option<&'a [u8]> {
         match self {
             Envelope::Command(session) => session.map(|part| part.id.name),
             Envelope::Open { id, .. } | Envelope::Close(id) => Some(id.name),
@@ -163,7 +165,8 @@ impl<'a> SessionId<'a> {
         put_timeout(timeout, out);
     }
 
-    pub(crate) fn encode_closing(&self, out: &mut impl PutBytes) {
+    #[doc(hidden)]
+    pub fn encode_closing(&self, out: &mut impl PutBytes) {
         out.put_slice(&[CLOSE_SESSION, NO_FLAGS]);
         self.encode(out);
     }
@@ -181,7 +184,8 @@ impl<'a> SessionId<'a> {
 
 impl<'a> SessionPart<'a> {
     /// Appends the flags, and the session part if there is one.
-    pub(crate) fn encode(part: Option<&SessionPart<'_>>, out: &mut impl PutBytes) {
+    #[doc(hidden)]
+    pub fn encode(part: Option<&SessionPart<'_>>, out: &mut impl PutBytes) {
         out.put_u8(if part.is_some() { IN_SESSION } else { NO_FLAGS });
         if let Some(part) = part {
             part.id.encode(out);
@@ -191,7 +195,8 @@ impl<'a> SessionPart<'a> {
     }
 
     #[inline(always)]
-    pub(crate) fn decode(reader: &mut ByteReader<'a>) -> Result<Option<Self>, Malformed> {
+    #[doc(hidden)]
+    pub fn decode(reader: &mut ByteReader<'a>) -> Result<Option<Self>, Malformed> {
         let id = match reader.u8("flags")? {
             NO_FLAGS => return Ok(None),
             IN_SESSION => SessionId::decode(reader)?,

@@ -3,14 +3,16 @@
 use std::cell::Cell;
 use std::sync::LazyLock;
 
+use raft_model::{Index, LogTime};
+
 use super::state::Common;
-use crate::model::{Index, LogTime};
 
 /// The entry that is being applied; for a query or a snapshot, the last one that was applied. In a
 /// command, all of it is the same on every node.
 #[derive(Debug)]
 pub struct Context<'a> {
-    pub(crate) common: &'a Common,
+    #[doc(hidden)]
+    pub common: &'a Common,
     pub(super) index: Index,
     pub(super) time: LogTime,
     pub(super) session: Option<&'a [u8]>,

@@ -5,8 +5,9 @@
 
 use std::cell::Cell;
 
+use raft_model::Hash128;
+
 use super::{Chunks, Error, StateMachine};
-use crate::model::Hash128;
 
 thread_local! {
     /// `Some` while [`try_hash`] runs.

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use raft_model::{ByteReader, Index, LogId, MAX_ENTRY_BYTES, Malformed, PutBytes, Term};
+
 use super::settings::{MAX_SESSION_TIMEOUT, MIN_SESSION_TIMEOUT};
-use crate::model::{ByteReader, Index, LogId, MAX_ENTRY_BYTES, Malformed, PutBytes, Term};
 
 /// The longest key, in bytes. The shortest has one.
 pub const MAX_KEY_BYTES: u32 = 4096;
@@ -28,7 +29,7 @@ pub(crate) const MAX_REMOVED: usize = 1024;
 pub(crate) const MAX_REMEMBERED_BYTES: u64 = 7360;
 
 /// Checks that the first byte is `kind`, and returns a reader for the rest. `field` names that byte in an error.
-pub(crate) fn reader_after<'a>(
+pub fn reader_after<'a>(
     kind: u8,
     field: &'static str,
     bytes: &'a [u8],
@@ -77,7 +78,7 @@ pub(crate) fn put_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
 
 /// Like [`put_timeout`], for an answer to a client. The timeout is capped at [`MAX_SESSION_TIMEOUT`], because
 /// clients of earlier versions reject a longer one, which a lease may have.
-pub(crate) fn put_capped_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
+pub fn put_capped_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     put_timeout(timeout.min(Some(MAX_SESSION_TIMEOUT)), out);
 }
 

@@ -1,9 +1,9 @@
 //! The trait for a machine that the program makes itself, and that may keep its state on disk.
 
 use bytes::BytesMut;
+use raft_model::{Index, LogTime};
 
 use super::{Chunks, Context, Error, encoding};
-use crate::model::{Index, LogTime};
 
 /// A state that a cluster replicates, in memory or on disk. The program makes the machine and gives it to its
 /// node, so it can hold a path, a channel or a metric. For a small state,
@@ -189,8 +189,10 @@ pub(crate) type BookmarkChanges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 /// The end of a batch. The default, which changes no bookmark, is for unit tests.
 #[derive(Debug, Default)]
 pub struct Commit {
-    pub(crate) index: Index,
-    pub(crate) changes: BookmarkChanges,
+    #[doc(hidden)]
+    pub index: Index,
+    #[doc(hidden)]
+    pub changes: BookmarkChanges,
 }
 
 impl Commit {

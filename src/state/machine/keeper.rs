@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use raft_model::{Configuration, Index, Member, MemberInfo, MemberRole};
+
 use super::checkpoint::CheckpointReport;
-use crate::model::{Configuration, Index, Member, MemberInfo, MemberRole};
 
 /// How many reports are kept for each member.
 pub const KEPT_CHECKPOINTS: usize = 64;

@@ -4,8 +4,9 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
+use raft_model::little_endian;
+
 use super::tree::Seek;
-use crate::model::little_endian;
 
 /// A key of at most this many bytes is stored in the map's node itself.
 const INLINE_BYTES: usize = 22;
@@ -20,12 +21,16 @@ const HEAD_BYTES: usize = size_of::<u128>();
 /// look-up, and saves an allocation and about 35 bytes of memory for each key.
 #[derive(Clone)]
 pub enum Key {
+    /// A key that is stored inline.
+    #[allow(missing_docs)]
     Short { length: u8, bytes: [u8; INLINE_BYTES] },
+    /// A key on the heap, which clones share.
     Long(Arc<[u8]>),
 }
 
 impl Key {
-    pub(crate) fn new(key: &[u8]) -> Key {
+    /// Copies the bytes.
+    pub fn new(key: &[u8]) -> Key {
         if key.len() > INLINE_BYTES {
             return Key::Long(key.into());
         }
@@ -34,7 +39,8 @@ impl Key {
         Key::Short { length: key.len() as u8, bytes }
     }
 
-    pub(crate) fn bytes(&self) -> &[u8] {
+    /// The bytes of the key.
+    pub fn bytes(&self) -> &[u8] {
         match self {
             Key::Short { length, bytes } => &bytes[..usize::from(*length)],
             Key::Long(bytes) => bytes,

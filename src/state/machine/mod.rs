@@ -4,39 +4,36 @@
 //! Around every machine, this module keeps what they all share: sessions, which make a command take
 //! effect exactly once, users and roles, the settings, the feature level, and the state hash.
 
-pub(crate) mod apply;
-pub(crate) mod checkpoint;
-pub(crate) mod command;
+pub mod apply;
+pub mod checkpoint;
+pub mod command;
 mod context;
 mod encoding;
-pub(crate) mod fields;
+pub mod fields;
 mod interface;
-pub(crate) mod keeper;
-pub(crate) mod key;
+pub mod keeper;
+pub mod key;
 mod native;
 #[doc(hidden)]
 pub mod own;
 pub(crate) mod prefetch;
 #[cfg(feature = "serde")]
 mod serde_machine;
-pub(crate) mod sessions;
-pub(crate) mod settings;
-pub(crate) mod snapshot;
-pub(crate) mod state;
-#[cfg(test)]
-#[cfg(feature = "server")]
-pub(crate) mod tests;
-pub(crate) mod tree;
-pub(crate) mod users;
+pub mod sessions;
+pub mod settings;
+pub mod snapshot;
+pub mod state;
+pub mod tree;
+pub mod users;
 
 pub use bytes::BytesMut;
+use raft_model::LogTime;
 
 pub use self::context::Context;
 pub use self::interface::{Bookmark, Commit, Machine};
-pub(crate) use self::native::Native;
+pub use self::native::Native;
 #[cfg(feature = "serde")]
 pub use self::serde_machine::SerdeMachine;
-use crate::model::LogTime;
 
 /// Why a method of a machine has failed. Its text is shown to the client or the
 /// operator.

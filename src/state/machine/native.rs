@@ -1,10 +1,12 @@
 //! What [`Replicated`](super::state::Replicated) needs of a machine.
 
+#![allow(missing_docs, reason = "this is no stable API")]
+
 use bytes::BytesMut;
+use raft_model::{LogTime, Malformed};
 
 use super::key::Key;
 use super::{Chunks, Context, Error};
-use crate::model::{LogTime, Malformed};
 
 /// A machine that handles the node's formats itself: it decodes whole commands, including their
 /// [envelope](super::command::Envelope), and the chunks of its snapshots go into the file unwrapped. The key-value

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use bytes::BufMut;
+use raft_model::Malformed;
 
 use super::command::Rejected;
 use super::fields::reader_after;
 use super::own::split_name;
-use crate::model::Malformed;
 
 /// The layout of the settings that this version writes and reads.
 const LAYOUT: u8 = 1;
@@ -17,7 +17,6 @@ const ENCODED_BYTES: usize = 21;
 
 /// The lowest feature level that a bootstrap entry can record: earlier versions can't read it
 /// there.
-#[cfg(feature = "node")]
 const FIRST_RECORDED_LEVEL: u32 = 6;
 
 pub(crate) const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -96,8 +95,8 @@ impl Settings {
 
     /// Appends the feature level that all initial members support to the encoded settings of a
     /// bootstrap entry, if all of them can read it there.
-    #[cfg(feature = "node")]
-    pub(crate) fn record_level(encoded: &mut Vec<u8>, level: u32) {
+    #[doc(hidden)]
+    pub fn record_level(encoded: &mut Vec<u8>, level: u32) {
         if level >= FIRST_RECORDED_LEVEL {
             encoded.put_u32_le(level);
         }

@@ -4,12 +4,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use raft_model::{Hash128, LogId, LogTime, Malformed};
 
 use super::sessions::{SessionQuery, SessionState, Sessions};
 use super::settings::Settings;
 use super::users::{Permissions, UserQuery};
 use super::{Context, Error, Native};
-use crate::model::{Hash128, LogId, LogTime, Malformed};
 
 /// The tags of the elements that the state hash always contains: the settings, the latest opening
 /// time of an evicted session, and the feature level.
@@ -20,21 +20,29 @@ const FEATURE_LEVEL_ELEMENT: u8 = 6;
 /// The part of the state that doesn't depend on the machine. Cloning it takes no time.
 #[derive(Clone, Debug, Default)]
 pub struct Common {
-    pub(crate) sessions: Sessions,
-    pub(crate) settings: Settings,
-    pub(crate) permissions: Arc<Permissions>,
-    pub(crate) feature_level: u32,
-    pub(crate) applied: LogId,
-    pub(crate) log_time: LogTime,
+    /// The open sessions, with their stored replies.
+    pub sessions: Sessions,
+    /// The replicated settings.
+    pub settings: Settings,
+    /// The users and roles.
+    pub permissions: Arc<Permissions>,
+    /// The feature level of the cluster.
+    pub feature_level: u32,
+    /// The last applied entry.
+    pub applied: LogId,
+    /// The log time of that entry.
+    pub log_time: LogTime,
 }
 
 /// The whole state after one entry.
 #[derive(Clone, Debug, Default)]
 pub struct Replicated<M> {
-    pub(crate) common: Common,
-    pub(crate) machine: M,
+    /// What every state machine has.
+    pub common: Common,
+    /// The state machine itself.
+    pub machine: M,
     /// How much work applying that entry was, in the steps of [`Context::count_steps`].
-    pub(crate) steps: usize,
+    pub steps: usize,
 }
 
 /// For reading, the common part is reached directly: `state.sessions`. A change needs `state.common`.
@@ -48,7 +56,7 @@ impl<M> Deref for Replicated<M> {
 
 impl<M: Native> Replicated<M> {
     /// The state before the first entry.
-    pub(crate) fn new(machine: M) -> Replicated<M> {
+    pub fn new(machine: M) -> Replicated<M> {
         Replicated { common: Common::default(), machine, steps: 0 }
     }
 
@@ -59,7 +67,7 @@ impl<M: Native> Replicated<M> {
     }
 
     /// The same, by [`Native::try_hash`].
-    pub(crate) fn try_state_hash(&mut self) -> Result<u128, Error> {
+    pub fn try_state_hash(&mut self) -> Result<u128, Error> {
         Ok(self.machine.try_hash()?.wrapping_add(self.sum()))
     }
 
@@ -72,7 +80,7 @@ impl<M: Native> Replicated<M> {
     }
 
     /// Appends the answer to a query of this user. After an error, `out` may have a part of it.
-    pub(crate) fn query_as(
+    pub fn query_as(
         &self,
         user: Option<&str>,
         query: &[u8],
@@ -160,7 +168,7 @@ impl Common {
     }
 
     /// Whether a query is about sessions or users, and so not for the machine.
-    pub(crate) fn answers(query: &[u8]) -> bool {
+    pub fn answers(query: &[u8]) -> bool {
         SessionQuery::is_kind_of(query)
             || Permissions::is_query(query)
             || UserQuery::is_kind_of(query)

@@ -38,8 +38,9 @@ const MIN_LEN: usize = WIDTH / 3;
 const MIN_SPLIT_INDEX: usize = 5;
 const MAX_SPLIT_INDEX: usize = 10;
 
+/// An ordered map, as a copy-on-write B+ tree.
 #[derive(Clone, Debug)]
-pub(crate) struct Tree<K, V> {
+pub struct Tree<K, V> {
     root: Option<Node<K, V>>,
 }
 
@@ -71,7 +72,7 @@ enum Edge {
 }
 
 /// What a node contains beside the keys: values or children.
-pub(crate) trait Value: Clone {
+pub trait Value: Clone {
     /// Prefetches the reference count, if there is one.
     fn prefetch_count(&self) {}
 
@@ -114,7 +115,7 @@ fn copy_of<K: Clone, V: Value>(node: &ArrayVec<(K, V), WIDTH>) -> Arc<ArrayVec<(
 }
 
 /// A type that can be used to look up keys of type `K`, such as a byte slice for an owned key.
-pub(crate) trait Seek<K> {
+pub trait Seek<K> {
     /// How `key` compares with the one that is sought.
     fn order(&self, key: &K) -> Ordering;
 
@@ -162,11 +163,12 @@ impl<K, V> Clone for Node<K, V> {
 
 impl<K: Ord + Clone, V: Value> Tree<K, V> {
     /// The total weight of its items.
-    pub(crate) const fn len(&self) -> usize {
+    pub const fn len(&self) -> usize {
         if let Some(root) = &self.root { root.total_weight() as usize } else { 0 }
     }
 
-    pub(crate) fn get<Q: Seek<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
+    /// Looks up the value of a key.
+    pub fn get<Q: Seek<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
         let mut node = self.root.as_ref()?;
         loop {
             match node {
@@ -199,7 +201,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     }
 
     /// Inserts an item, or replaces the value of its key.
-    pub(crate) fn insert(&mut self, key: K, value: V) {
+    pub fn insert(&mut self, key: K, value: V) {
         self.replace(&key.clone(), key, value);
     }
 
@@ -237,7 +239,8 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         self.root = Some(Node::branch(Branch::from_iter(children)));
     }
 
-    pub(crate) fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
+    /// Removes a key, and returns its value.
+    pub fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         // If the key doesn't exist, no node may be copied.
         self.get(key)?;
         self.remove_present(key)
@@ -265,7 +268,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     }
 
     /// All items in order.
-    pub(crate) fn iter(&self) -> Iter<'_, K, V> {
+    pub fn iter(&self) -> Iter<'_, K, V> {
         let mut iter = Iter { branches: Vec::new(), items: [].iter() };
         if let Some(root) = &self.root {
             iter.enter(root);
@@ -530,7 +533,7 @@ fn balance<T>(
 pub(crate) type ReverseIter<'a, K, V> = Iter<'a, K, V, true>;
 
 /// Items in order, or in reverse order.
-pub(crate) struct Iter<'a, K, V, const BACKWARD: bool = false> {
+pub struct Iter<'a, K, V, const BACKWARD: bool = false> {
     /// The children still to be visited, for each branch above the present leaf.
     branches: Vec<slice::Iter<'a, Child<K, V>>>,
     items: slice::Iter<'a, (K, V)>,

@@ -1,15 +1,14 @@
 //! Replaces a whole log with that of a leader.
 
 use bytes::Bytes;
-
-use crate::model::{Batch, HardState, LogId, SnapshotId, Term};
-use crate::storage::hard_state::HardStateFile;
-use crate::storage::layout::{Layout, parse_segment_name};
-use crate::storage::segment::{NewSegment, SegmentHead};
-use crate::storage::{Access, Disk, DiskFile, Identity, SnapshotFile, StorageError, snapshot};
+use raft_model::{Batch, HardState, LogId, SnapshotId, Term};
 
 use super::written::Written;
 use super::{Repair, Repaired, kept};
+use crate::hard_state::HardStateFile;
+use crate::layout::{Layout, parse_segment_name};
+use crate::segment::{NewSegment, SegmentHead};
+use crate::{Access, Disk, DiskFile, Identity, SnapshotFile, StorageError, snapshot};
 
 /// A new log that is copied from a leader. It begins after a snapshot or at the origin.
 ///

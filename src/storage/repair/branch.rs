@@ -1,17 +1,18 @@
 //! Keeps a repair on the branch of the damaged log. Entries of another branch would be spliced into it, or replace
 //! the only copy of acknowledged writes.
 
+use raft_model::Lineage;
+
 use super::{Holder, Repair};
-use crate::model::Lineage;
-use crate::storage::hard_state::HardStateFile;
-use crate::storage::{Disk, Judgement, StorageError, lineage};
+use crate::hard_state::HardStateFile;
+use crate::{Disk, Judgement, StorageError, lineage};
 
 /// The branch of another node's log.
 #[derive(Clone, Debug, Default)]
 pub struct PeerLineage {
-    pub(crate) lineage: Lineage,
+    pub lineage: Lineage,
     /// Whether that node leads a quorum.
-    pub(crate) is_serving_leader: bool,
+    pub is_serving_leader: bool,
 }
 
 impl<D: Disk> Repair<D> {
@@ -29,10 +30,7 @@ impl<D: Disk> Repair<D> {
 
     /// Has the next start quarantine the log if most holders, and all leaders, are on other branches. Returns whether
     /// it will.
-    pub(crate) fn yield_if_forked(
-        &self,
-        holders: &mut [impl Holder],
-    ) -> Result<bool, StorageError> {
+    pub fn yield_if_forked(&self, holders: &mut [impl Holder]) -> Result<bool, StorageError> {
         let own = self.lineage();
         let branches = holders.iter_mut().filter_map(|holder| holder.branch().ok());
         let (own_side, others): (Vec<_>, Vec<_>) =

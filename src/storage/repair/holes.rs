@@ -2,15 +2,16 @@
 
 use std::collections::VecDeque;
 
-use crate::model::{Index, LogId};
-use crate::storage::hard_state::Record;
-use crate::storage::layout::{Layout, parse_segment_name};
-use crate::storage::listing::{Listing, SegmentFile};
-use crate::storage::log_map::{BlockPlace, LogMap};
-use crate::storage::recover::Hole;
-use crate::storage::scan::{SegmentScan, Window, scan_past_damage};
-use crate::storage::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK, SegmentHead};
-use crate::storage::{Access, Disk, StorageError};
+use raft_model::{Index, LogId};
+
+use crate::hard_state::Record;
+use crate::layout::{Layout, parse_segment_name};
+use crate::listing::{Listing, SegmentFile};
+use crate::log_map::{BlockPlace, LogMap};
+use crate::recover::Hole;
+use crate::scan::{SegmentScan, Window, scan_past_damage};
+use crate::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK, SegmentHead};
+use crate::{Access, Disk, StorageError};
 
 /// What the new segment will be made of.
 #[derive(Debug)]

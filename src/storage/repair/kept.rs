@@ -1,7 +1,7 @@
 //! Keeps a copy of a damaged segment, as far as it can be read.
 
-use crate::storage::layout::Layout;
-use crate::storage::{Access, Disk, DiskFile, StorageError};
+use crate::layout::Layout;
+use crate::{Access, Disk, DiskFile, StorageError};
 
 /// How many bytes are copied at once.
 const COPY_BYTES: u64 = 1 << 20;

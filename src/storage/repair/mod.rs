@@ -18,7 +18,12 @@ mod written;
 
 use std::path::Path;
 
-use crate::model::{Batch, ClusterId, Configuration, Epoch, Index, LogId, Member, Term, TermRun};
+pub use anew::Anew;
+pub use branch::PeerLineage;
+use holes::{Remains, SegmentPart};
+pub use procedure::{Attempt, HeldLog, Holder};
+use raft_model::{Batch, ClusterId, Configuration, Epoch, Index, LogId, Member, Term, TermRun};
+use written::Written;
 
 use super::block::BlockHead;
 use super::hard_state::{self, RecordFound};
@@ -30,12 +35,6 @@ use super::segment::{SegmentHead, salt};
 use super::snapshot::{self, Newest};
 use super::start::{check_owner, check_reach, cluster_of, lock, make_durable};
 use super::{Access, Corruption, Disk, DiskFile, OpenOptions, SnapshotSink, StorageError};
-
-pub use anew::Anew;
-pub use branch::PeerLineage;
-use holes::{Remains, SegmentPart};
-pub use procedure::{Attempt, HeldLog, Holder};
-use written::Written;
 
 /// How many entries a request names at most, after any of which the answer may begin.
 const PLACES: usize = 64;
@@ -104,6 +103,7 @@ pub struct Lost {
     pub until: LogId,
 }
 
+/// What a repair has changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Repaired {
     /// The file name of the new segment.

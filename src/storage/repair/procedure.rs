@@ -1,12 +1,11 @@
 //! The steps of a repair with the help of other nodes.
 
 use bytes::Bytes;
-
-use crate::model::{Batch, Index, LogId, SnapshotId, Term};
-use crate::storage::start::remove_unfinished_in;
-use crate::storage::{Disk, StorageError};
+use raft_model::{Batch, Index, LogId, SnapshotId, Term};
 
 use super::{Anew, Lack, Lost, PeerLineage, Repair, Repaired};
+use crate::start::remove_unfinished_in;
+use crate::{Disk, StorageError};
 
 /// How often in a row a leader is asked for entries that aren't on its disk yet.
 const TRIES: u32 = 1000;
@@ -50,6 +49,7 @@ pub struct HeldLog {
     pub entries: Bytes,
 }
 
+/// The outcome of one attempt at a repair.
 #[derive(Debug)]
 pub enum Attempt<D: Disk> {
     /// This damage is repaired. Read the directory again, because there may be more.

@@ -3,12 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::model::LogId;
-use crate::storage::block::BlockHead;
-use crate::storage::layout::Layout;
-use crate::storage::scan::{Window, scan};
-use crate::storage::segment::{FIRST_BLOCK, SegmentHead};
-use crate::storage::{Access, Disk, DiskFile, StorageError};
+use raft_model::LogId;
+
+use crate::block::BlockHead;
+use crate::layout::Layout;
+use crate::scan::{Window, scan};
+use crate::segment::{FIRST_BLOCK, SegmentHead};
+use crate::{Access, Disk, DiskFile, StorageError};
 
 /// The file of a segment that doesn't count yet. Its name ends in `.tmp`.
 #[derive(Debug)]

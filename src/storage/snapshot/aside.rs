@@ -3,15 +3,15 @@
 
 use std::path::Path;
 
-use crate::model::LogId;
-use crate::storage::disk::if_found;
-use crate::storage::layout::{BAD, Layout, snapshot_name};
-use crate::storage::{Access, Disk, StorageError};
+use raft_model::LogId;
 
 use super::find;
+use crate::disk::if_found;
+use crate::layout::{BAD, Layout, snapshot_name};
+use crate::{Access, Disk, StorageError};
 
-/// See [`crate::storage::Directory::set_snapshots_aside`].
-pub(in crate::storage) fn set_aside<D: Disk>(disk: &D, path: &Path) -> Result<usize, StorageError> {
+/// See [`crate::Directory::set_snapshots_aside`].
+pub(crate) fn set_aside<D: Disk>(disk: &D, path: &Path) -> Result<usize, StorageError> {
     let layout = Layout::new(path);
     // The file thread may be about to rename an unfinished file. It then fails, or was just faster.
     for name in find(disk, &layout, Access::Read)?.unfinished {

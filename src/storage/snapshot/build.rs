@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use crate::model::SnapshotId;
-use crate::storage::layout::Layout;
-use crate::storage::shared::Shared;
-use crate::storage::{Access, Disk, DiskFile, StorageError};
+use raft_model::SnapshotId;
 
 use super::encoder::{Encoder, SourceState};
 use super::format::SnapshotHead;
 use super::read::{SnapshotFile, SnapshotReader};
 use super::{SnapshotFault, SnapshotSource};
+use crate::layout::Layout;
+use crate::shared::Shared;
+use crate::{Access, Disk, DiskFile, StorageError};
 
 /// The file is synced each time this many bytes were written.
 const SYNC_BYTES: u64 = 1 << 20;
@@ -49,7 +49,7 @@ pub(super) enum Step {
 }
 
 /// Writes a complete snapshot at once.
-pub(in crate::storage) fn build<D: Disk>(
+pub(crate) fn build<D: Disk>(
     shared: &Shared<D>,
     head: SnapshotHead,
     source: Box<dyn SnapshotSource>,
@@ -117,7 +117,7 @@ impl<D: Disk> Build<D> {
 
     /// Continues for about `budget` bytes.
     ///
-    /// After an error of class [`NoSpace`](crate::storage::ErrorClass::NoSpace) the unfinished file
+    /// After an error of class [`NoSpace`](crate::ErrorClass::NoSpace) the unfinished file
     /// is removed.
     pub(super) fn step(&mut self, shared: &Shared<D>, budget: u64) -> Result<Step, StorageError> {
         match &mut self.phase {

@@ -3,10 +3,10 @@
 use std::mem;
 
 use bytes::BytesMut;
+use raft_model::Hash128;
 
 use super::SnapshotSource;
 use super::format::{CHUNK_PAYLOAD, Foot, SnapshotHead, put_chunk};
-use crate::model::Hash128;
 
 /// Each method appends the next bytes of the file to `out`.
 #[derive(Debug)]

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use crate::model::Hash128;
-use crate::storage::{Access, Disk, StorageError};
+use raft_model::Hash128;
 
 use super::format::{Foot, Part, Shape, read_chunk};
 use super::read::{SnapshotFile, read, read_head, snapshot_length};
 use super::{PayloadError, SnapshotFault};
+use crate::{Access, Disk, StorageError};
 
 impl<D: Disk> SnapshotFile<D> {
     /// Reads the whole file at `path`, also after damaged parts, and returns all faults in the

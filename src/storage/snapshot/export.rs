@@ -6,7 +6,7 @@ use super::encoder::{Encoder, SourceState};
 use super::{SnapshotHead, SnapshotSource};
 
 /// Writes the bytes that a node would store for this state.
-pub(crate) fn write_snapshot(
+pub fn write_snapshot(
     head: &SnapshotHead,
     source: &mut dyn SnapshotSource,
     out: &mut impl Write,

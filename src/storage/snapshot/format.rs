@@ -4,14 +4,14 @@ use std::ops::Range;
 
 use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, Bytes};
-
-use crate::model::{
+use raft_model::{
     Batch, BootstrapEntry, ByteReader, ClusterId, Configuration, Epoch, Index, LogId, LogTime,
     MAX_CHUNK_BYTES, Term,
 };
-use crate::storage::page::{PAGE_BODY, PAGE_BYTES, PageFault, PageKind, checksum, counter};
 
-pub(in crate::storage) const PAGE: PageKind = PageKind { magic: "RAFTSNAP", format: 1 };
+use crate::page::{PAGE_BODY, PAGE_BYTES, PageFault, PageKind, checksum, counter};
+
+pub(crate) const PAGE: PageKind = PageKind { magic: "RAFTSNAP", format: 1 };
 
 /// The longest head that is read. It has space for any configuration, and for additions of newer
 /// formats.
@@ -19,14 +19,14 @@ const MAX_HEAD_BYTES: usize = 65_536;
 
 /// The length of a chunk in the file. Only the last one may be shorter. A snapshot transfer sends
 /// one chunk at a time, so each can be verified by itself.
-pub(in crate::storage) const CHUNK_BYTES: usize = MAX_CHUNK_BYTES;
+pub(crate) const CHUNK_BYTES: usize = MAX_CHUNK_BYTES;
 
 /// The length and the checksum before the payload of each chunk.
-pub(in crate::storage) const CHUNK_HEAD_BYTES: usize = 8;
+pub(crate) const CHUNK_HEAD_BYTES: usize = 8;
 
-pub(in crate::storage) const CHUNK_PAYLOAD: usize = CHUNK_BYTES - CHUNK_HEAD_BYTES;
+pub(crate) const CHUNK_PAYLOAD: usize = CHUNK_BYTES - CHUNK_HEAD_BYTES;
 
-pub(in crate::storage) const FOOT_BYTES: usize = 64;
+pub(crate) const FOOT_BYTES: usize = 64;
 
 const FOOT_MAGIC: &[u8; 8] = b"RAFTFOOT";
 
@@ -56,11 +56,11 @@ impl SnapshotHead {
 
     /// Whether the snapshot belongs to this cluster and was taken in this epoch or an earlier one.
     /// An epoch begins with the state that the previous ones have left.
-    pub(in crate::storage) fn is_of(&self, cluster: Option<(ClusterId, Epoch)>) -> bool {
+    pub(crate) fn is_of(&self, cluster: Option<(ClusterId, Epoch)>) -> bool {
         cluster.is_some_and(|(cluster, epoch)| cluster == self.cluster && self.epoch <= epoch)
     }
 
-    pub(in crate::storage) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
         body.put_u32_le(0);
         body.put_u32_le(0);
@@ -77,7 +77,7 @@ impl SnapshotHead {
         PAGE.seal(0, &body)
     }
 
-    pub(in crate::storage) fn decode(head: &[u8]) -> Result<SnapshotHead, PageFault> {
+    pub(crate) fn decode(head: &[u8]) -> Result<SnapshotHead, PageFault> {
         let (_, body) = PAGE.open(head)?;
         let mut reader = ByteReader::new(body);
         let length = reader.u32("length of the head")?;
@@ -117,7 +117,7 @@ fn read_bootstrap(reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, PageFau
 }
 
 /// The length of the head that begins with this page; `None` if this isn't the page of a head.
-pub(in crate::storage) fn head_length(first_page: &[u8]) -> Option<usize> {
+pub(crate) fn head_length(first_page: &[u8]) -> Option<usize> {
     let length = LittleEndian::read_u32(first_page.get(PAGE_BODY..PAGE_BODY + 4)?) as usize;
     let is_one = (PAGE_BYTES..=MAX_HEAD_BYTES).contains(&length);
     (is_one && length.is_multiple_of(PAGE_BYTES)).then_some(length)
@@ -125,7 +125,7 @@ pub(in crate::storage) fn head_length(first_page: &[u8]) -> Option<usize> {
 
 /// A part of the file with its own checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::storage) enum Part {
+pub(crate) enum Part {
     Head,
     /// The chunk with this number, from 0.
     Chunk(u64),
@@ -134,42 +134,42 @@ pub(in crate::storage) enum Part {
 
 /// The places of the parts in a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::storage) struct Shape {
+pub(crate) struct Shape {
     head_bytes: u64,
     bytes: u64,
 }
 
 impl Shape {
     /// The shape of a file of `bytes` with such a head; `None` if no valid file has this length.
-    pub(in crate::storage) fn new(head_bytes: u64, bytes: u64) -> Option<Shape> {
+    pub(crate) fn new(head_bytes: u64, bytes: u64) -> Option<Shape> {
         let chunks = bytes.checked_sub(head_bytes + FOOT_BYTES as u64)?;
         let rest = chunks % CHUNK_BYTES as u64;
         (rest == 0 || rest > CHUNK_HEAD_BYTES as u64).then_some(Shape { head_bytes, bytes })
     }
 
-    pub(in crate::storage) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Where the first chunk begins.
-    pub(in crate::storage) fn head_bytes(&self) -> u64 {
+    pub(crate) fn head_bytes(&self) -> u64 {
         self.head_bytes
     }
 
-    pub(in crate::storage) fn foot_at(&self) -> u64 {
+    pub(crate) fn foot_at(&self) -> u64 {
         self.bytes - FOOT_BYTES as u64
     }
 
-    pub(in crate::storage) fn chunks(&self) -> u64 {
+    pub(crate) fn chunks(&self) -> u64 {
         (self.foot_at() - self.head_bytes).div_ceil(CHUNK_BYTES as u64)
     }
 
-    pub(in crate::storage) fn payload_bytes(&self) -> u64 {
+    pub(crate) fn payload_bytes(&self) -> u64 {
         self.foot_at() - self.head_bytes - self.chunks() * CHUNK_HEAD_BYTES as u64
     }
 
     /// The part that contains the byte at `offset`, and its place. The offset must be in the file.
-    pub(in crate::storage) fn part_at(&self, offset: u64) -> (Part, Range<u64>) {
+    pub(crate) fn part_at(&self, offset: u64) -> (Part, Range<u64>) {
         if offset < self.head_bytes {
             return (Part::Head, 0..self.head_bytes);
         }
@@ -183,15 +183,15 @@ impl Shape {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::storage) struct Foot {
-    pub(in crate::storage) chunks: u64,
-    pub(in crate::storage) payload_bytes: u64,
+pub(crate) struct Foot {
+    pub(crate) chunks: u64,
+    pub(crate) payload_bytes: u64,
     /// The hash of everything before the foot.
-    pub(in crate::storage) hash: u128,
+    pub(crate) hash: u128,
 }
 
 impl Foot {
-    pub(in crate::storage) fn encode(&self) -> [u8; FOOT_BYTES] {
+    pub(crate) fn encode(&self) -> [u8; FOOT_BYTES] {
         let mut foot = [0; FOOT_BYTES];
         foot[..8].copy_from_slice(FOOT_MAGIC);
         LittleEndian::write_u64(&mut foot[16..24], self.chunks);
@@ -203,7 +203,7 @@ impl Foot {
     }
 
     /// Reads the foot of a file with this shape, or says what is wrong with it.
-    pub(in crate::storage) fn decode(foot: &[u8], shape: &Shape) -> Result<Foot, String> {
+    pub(crate) fn decode(foot: &[u8], shape: &Shape) -> Result<Foot, String> {
         if foot.len() != FOOT_BYTES || &foot[..8] != FOOT_MAGIC {
             return Err("the foot is missing: the file is cut off, or damaged".to_owned());
         }
@@ -230,7 +230,7 @@ impl Foot {
 }
 
 /// Appends the chunk with this number.
-pub(in crate::storage) fn put_chunk(out: &mut Vec<u8>, number: u64, payload: &[u8]) {
+pub(crate) fn put_chunk(out: &mut Vec<u8>, number: u64, payload: &[u8]) {
     out.put_u32_le(payload.len() as u32);
     out.put_u32_le(chunk_checksum(number, payload));
     out.put_slice(payload);
@@ -238,7 +238,7 @@ pub(in crate::storage) fn put_chunk(out: &mut Vec<u8>, number: u64, payload: &[u
 
 /// Reads the chunk with this number, which takes all of `chunk`. Returns its payload, or what is
 /// wrong with it.
-pub(in crate::storage) fn read_chunk(number: u64, chunk: &[u8]) -> Result<&[u8], String> {
+pub(crate) fn read_chunk(number: u64, chunk: &[u8]) -> Result<&[u8], String> {
     let (head, payload) = chunk.split_at(CHUNK_HEAD_BYTES);
     let length = LittleEndian::read_u32(&head[..4]);
     if length as usize != payload.len() {

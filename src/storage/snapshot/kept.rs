@@ -5,22 +5,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::model::{Index, LogId, MAX_CHUNK_BYTES, SnapshotId};
-use crate::storage::shared::Shared;
-use crate::storage::{Access, Disk, DiskFile, ErrorClass, FileReport, StorageError};
+use raft_model::{Index, LogId, MAX_CHUNK_BYTES, SnapshotId};
 
 use super::build::{Build, Step};
 use super::read::{SnapshotFile, SnapshotReader};
 use super::receipt::{Receipt, ReceiptFound};
 use super::{PayloadError, SnapshotFault, SnapshotHead, SnapshotSink, SnapshotSource};
+use crate::shared::Shared;
+use crate::{Access, Disk, DiskFile, ErrorClass, FileReport, StorageError};
 
 /// How many snapshots are kept open for reading.
 const OPEN_FILES: usize = 4;
 
 /// Builds, receives, loads, keeps and sends the snapshots of a directory.
 #[derive(Debug)]
-pub(in crate::storage) struct SnapshotWorker<D: Disk> {
+pub(crate) struct SnapshotWorker<D: Disk> {
     shared: Arc<Shared<D>>,
     /// The complete ones, the newest first.
     kept: Vec<SnapshotId>,
@@ -57,7 +56,7 @@ struct OpenFile<D: Disk> {
 impl<D: Disk> SnapshotWorker<D> {
     /// `kept` are the complete snapshots that a start has found, the newest first. `receipt` is an
     /// unfinished transfer.
-    pub(in crate::storage) fn new(
+    pub(crate) fn new(
         shared: Arc<Shared<D>>,
         kept: Vec<SnapshotId>,
         receipt: Option<&ReceiptFound>,
@@ -70,11 +69,11 @@ impl<D: Disk> SnapshotWorker<D> {
     /// The log may be removed up to this index. The older of the two newest snapshots covers it, so
     /// there is always a second state to fall back to. With fewer than two, this is the beginning
     /// of the log.
-    pub(in crate::storage) fn covered(&self, base: Index) -> Index {
+    pub(crate) fn covered(&self, base: Index) -> Index {
         self.kept.get(1).map_or(base, |older| older.last.index.max(base))
     }
 
-    pub(in crate::storage) fn begin(
+    pub(crate) fn begin(
         &mut self,
         head: SnapshotHead,
         source: Box<dyn SnapshotSource>,
@@ -95,10 +94,7 @@ impl<D: Disk> SnapshotWorker<D> {
     /// # Panics
     ///
     /// If no snapshot was begun.
-    pub(in crate::storage) fn continue_build(
-        &mut self,
-        budget: u64,
-    ) -> Result<FileReport, StorageError> {
+    pub(crate) fn continue_build(&mut self, budget: u64) -> Result<FileReport, StorageError> {
         let build = self.build.as_mut().expect("a snapshot was begun");
         match build.step(&self.shared, budget) {
             Ok(Step::Written(used)) => {
@@ -125,7 +121,7 @@ impl<D: Disk> SnapshotWorker<D> {
     }
 
     /// Reads a chunk for a peer; `None` if the snapshot was removed or is damaged.
-    pub(in crate::storage) fn chunk(
+    pub(crate) fn chunk(
         &mut self,
         id: SnapshotId,
         offset: u64,
@@ -175,7 +171,7 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// Stores a chunk from a peer, and reports how much of the snapshot has been received. A chunk
     /// of another snapshot discards the current one, unless that is being loaded.
-    pub(in crate::storage) fn store(
+    pub(crate) fn store(
         &mut self,
         id: SnapshotId,
         offset: u64,
@@ -209,10 +205,7 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
-    pub(in crate::storage) fn discard(
-        &mut self,
-        id: SnapshotId,
-    ) -> Result<FileReport, StorageError> {
+    pub(crate) fn discard(&mut self, id: SnapshotId) -> Result<FileReport, StorageError> {
         if let Some(receipt) = self.receipt.take_if(|receipt| receipt.id() == id) {
             receipt.discard(&self.shared)?;
         }
@@ -220,7 +213,7 @@ impl<D: Disk> SnapshotWorker<D> {
     }
 
     /// Begins to load the received snapshot.
-    pub(in crate::storage) fn load(
+    pub(crate) fn load(
         &mut self,
         id: SnapshotId,
         sink: Box<dyn SnapshotSink>,
@@ -243,7 +236,7 @@ impl<D: Disk> SnapshotWorker<D> {
     }
 
     /// Begins to load a kept snapshot.
-    pub(in crate::storage) fn load_kept(
+    pub(crate) fn load_kept(
         &mut self,
         id: SnapshotId,
         sink: Box<dyn SnapshotSink>,
@@ -282,10 +275,7 @@ impl<D: Disk> SnapshotWorker<D> {
     /// # Panics
     ///
     /// If no snapshot is being loaded.
-    pub(in crate::storage) fn continue_load(
-        &mut self,
-        budget: u64,
-    ) -> Result<FileReport, StorageError> {
+    pub(crate) fn continue_load(&mut self, budget: u64) -> Result<FileReport, StorageError> {
         let load = self.load.as_mut().expect("a snapshot is being loaded");
         let outcome = match load.reader.step(budget, &mut |payload| load.sink.take(payload))? {
             Ok(false) => return Ok(FileReport::Loading { bytes: load.reader.at() }),
@@ -341,7 +331,7 @@ impl<D: Disk> SnapshotWorker<D> {
     /// # Panics
     ///
     /// If no remaining snapshot reaches the beginning of the log.
-    pub(in crate::storage) fn drop_others(
+    pub(crate) fn drop_others(
         &mut self,
         keep: &[SnapshotId],
         base: LogId,

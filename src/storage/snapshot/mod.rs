@@ -26,42 +26,18 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::path::Path;
 
-use bytes::BytesMut;
-
-use super::StorageError;
-
 pub(super) use aside::set_aside;
 pub(super) use build::build;
-pub(crate) use export::write_snapshot;
+pub use export::write_snapshot;
 pub use format::SnapshotHead;
 pub(super) use kept::SnapshotWorker;
+pub use raft_model::SnapshotSource;
 pub use read::SnapshotFile;
 pub(super) use receipt::ReceiptFound;
 pub use selection::LoadedSnapshot;
 pub(super) use selection::{Chosen, Newest, SnapshotsFound, choose, find, open};
 
-/// The content of a snapshot: an image of the state, which doesn't change any more.
-pub trait SnapshotSource: Send + Debug {
-    /// Appends about `max_bytes` more bytes of the payload to `out`. Returns whether there are
-    /// more. The payload doesn't depend on how it is divided. A source that has nothing ready appends
-    /// nothing, which ends the step.
-    fn next(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool;
-
-    /// A lower bound for the length of the payload. If it doesn't fit on the disk, the snapshot
-    /// isn't begun.
-    fn least_bytes(&self) -> u64 {
-        0
-    }
-
-    /// Whether the payload, which has been read completely, is the state that the image was taken
-    /// of. If not, memory was damaged, and the snapshot doesn't count.
-    fn is_sound(&self) -> bool;
-
-    /// Why the payload has ended early, if it has. The snapshot then doesn't count.
-    fn failure(&self) -> Option<&str> {
-        None
-    }
-}
+use super::StorageError;
 
 /// Loads a snapshot. When it is complete, its owner gets it back and finds its type by [`Any`].
 pub trait SnapshotSink: Any + Send + Debug {
@@ -106,6 +82,7 @@ pub enum PayloadError {
     },
 }
 
+/// Why a snapshot file can't be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SnapshotFault {
     /// Its bytes differ from those that were written.

@@ -4,21 +4,20 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use byteorder::{ByteOrder, LittleEndian};
-
-use crate::model::{Hash128, SnapshotId, etcd_trailer};
-use crate::storage::page::{PAGE_BYTES, PageFault};
-use crate::storage::{Access, Disk, DiskFile, StorageError};
+use raft_model::{Hash128, SnapshotId, etcd_trailer};
 
 use super::format::{
     CHUNK_BYTES, FOOT_BYTES, Foot, Part, Shape, SnapshotHead, head_length, read_chunk,
 };
 use super::{PayloadError, SnapshotFault};
+use crate::page::{PAGE_BYTES, PageFault};
+use crate::{Access, Disk, DiskFile, StorageError};
 
 /// How much is read at once, in whole chunks: 1 MiB or a little more.
-pub(in crate::storage) const READ_BYTES: u64 = 18 * CHUNK_BYTES as u64;
+pub(crate) const READ_BYTES: u64 = 18 * CHUNK_BYTES as u64;
 
 /// The outer error is a failed read, the inner one is a bad file.
-pub(in crate::storage) type Judged<T> = Result<Result<T, SnapshotFault>, StorageError>;
+pub(crate) type Judged<T> = Result<Result<T, SnapshotFault>, StorageError>;
 
 /// The file of a snapshot. Its head and its foot are good.
 #[derive(Debug)]
@@ -45,7 +44,7 @@ impl<D: Disk> SnapshotFile<D> {
         SnapshotFile::open_with(disk, path, Access::Read)
     }
 
-    pub(in crate::storage) fn open_with(disk: &D, path: &Path, access: Access) -> Judged<Self> {
+    pub(crate) fn open_with(disk: &D, path: &Path, access: Access) -> Judged<Self> {
         let file = disk.open(path, access).map_err(StorageError::disk("open", path))?;
         let bytes = snapshot_length(&file, path)?;
         let (head, head_bytes) = match read_head(&file, path, bytes)? {
@@ -102,7 +101,7 @@ impl<D: Disk> SnapshotFile<D> {
         }
     }
 
-    pub(in crate::storage) fn reader(self) -> SnapshotReader<D> {
+    pub(crate) fn reader(self) -> SnapshotReader<D> {
         SnapshotReader { snapshot: self, at: 0, hash: Hash128::new(), bytes: Vec::new() }
     }
 
@@ -199,7 +198,7 @@ pub(super) fn read<F: DiskFile>(
 
 /// Reads a file from beginning to end, in steps.
 #[derive(Debug)]
-pub(in crate::storage) struct SnapshotReader<D: Disk> {
+pub(crate) struct SnapshotReader<D: Disk> {
     snapshot: SnapshotFile<D>,
     /// Everything before this offset was read and is good. It is the beginning of a part.
     at: u64,
@@ -208,7 +207,7 @@ pub(in crate::storage) struct SnapshotReader<D: Disk> {
 }
 
 impl<D: Disk> SnapshotReader<D> {
-    pub(in crate::storage) fn snapshot(&self) -> &SnapshotFile<D> {
+    pub(crate) fn snapshot(&self) -> &SnapshotFile<D> {
         &self.snapshot
     }
 
@@ -219,7 +218,7 @@ impl<D: Disk> SnapshotReader<D> {
 
     /// Reads about `budget` more bytes, at least one part. `true`: that was everything, and the
     /// hash of the file is right.
-    pub(in crate::storage) fn step(
+    pub(crate) fn step(
         &mut self,
         budget: u64,
         each: &mut dyn FnMut(&[u8]) -> Result<(), PayloadError>,

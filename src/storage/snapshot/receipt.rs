@@ -4,18 +4,17 @@
 use std::path::PathBuf;
 
 use bytes::BufMut;
-
-use crate::model::{ByteReader, Index, LogId, SnapshotId, Term};
-use crate::storage::disk::if_found;
-use crate::storage::layout::Layout;
-use crate::storage::page::{PAGE_BYTES, PageFault, PageKind, counter};
-use crate::storage::shared::Shared;
-use crate::storage::{Access, Disk, DiskFile, StorageError};
+use raft_model::{ByteReader, Index, LogId, SnapshotId, Term};
 
 use super::format::{Foot, Part, Shape, SnapshotHead, head_length, read_chunk};
 use super::read::{read, read_head};
+use crate::disk::if_found;
+use crate::layout::Layout;
+use crate::page::{PAGE_BYTES, PageFault, PageKind, counter};
+use crate::shared::Shared;
+use crate::{Access, Disk, DiskFile, StorageError};
 
-pub(in crate::storage) const PAGE: PageKind = PageKind { magic: "RAFTRCPT", format: 1 };
+pub(crate) const PAGE: PageKind = PageKind { magic: "RAFTRCPT", format: 1 };
 
 /// The file is synced each time this many bytes were written.
 const SYNC_BYTES: u64 = 1 << 20;
@@ -61,10 +60,10 @@ impl Progress {
 
 /// An unfinished transfer that a start has found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::storage) struct ReceiptFound {
-    pub(in crate::storage) id: SnapshotId,
+pub(crate) struct ReceiptFound {
+    pub(crate) id: SnapshotId,
     /// Everything before this offset is there and good. It is the end of a part.
-    pub(in crate::storage) good: u64,
+    pub(crate) good: u64,
     sequence: u64,
 }
 
@@ -170,7 +169,7 @@ pub(super) struct Receipt<D: Disk> {
 impl<D: Disk> Receipt<D> {
     /// Begins to receive. No other snapshot may be in the process of being received.
     ///
-    /// After an error of class [`NoSpace`](crate::storage::ErrorClass::NoSpace) no file is left.
+    /// After an error of class [`NoSpace`](crate::ErrorClass::NoSpace) no file is left.
     pub(super) fn begin(shared: &Shared<D>, id: SnapshotId) -> Result<Receipt<D>, StorageError> {
         shared.check_space(&shared.layout.snapshots, id.bytes)?;
         let made = Receipt::make(shared, id);
@@ -265,7 +264,7 @@ impl<D: Disk> Receipt<D> {
     /// Takes the bytes at `offset` if they are the next ones. If a part is bad, its bytes are
     /// dropped, and the peer has to send them again.
     ///
-    /// After an error of class [`NoSpace`](crate::storage::ErrorClass::NoSpace) only the bytes that
+    /// After an error of class [`NoSpace`](crate::ErrorClass::NoSpace) only the bytes that
     /// weren't written yet are lost.
     pub(super) fn store(
         &mut self,

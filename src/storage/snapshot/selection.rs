@@ -1,34 +1,34 @@
 //! Chooses the snapshots for a start: one to load, others to keep or remove. Everything is checked
 //! before anything is changed.
 
-use crate::model::{ClusterId, Epoch, LogId, LogTime, SnapshotId};
-use crate::storage::disk::if_found;
-use crate::storage::layout::{
-    BAD, Layout, RECEIPT, RECEIVED, SNAPSHOT, UNFINISHED, parse_snapshot_name, snapshot_name,
-};
-use crate::storage::log_map::LogMap;
-use crate::storage::{Access, Corruption, Disk, StorageError};
+use raft_model::{ClusterId, Epoch, LogId, LogTime, SnapshotId};
 
 use super::aside::set_one_aside;
 use super::read::{Judged, READ_BYTES, SnapshotFile, SnapshotReader};
 use super::receipt::{self, ReceiptFound};
 use super::{SnapshotFault, SnapshotHead, SnapshotSink};
+use crate::disk::if_found;
+use crate::layout::{
+    BAD, Layout, RECEIPT, RECEIVED, SNAPSHOT, UNFINISHED, parse_snapshot_name, snapshot_name,
+};
+use crate::log_map::LogMap;
+use crate::{Access, Corruption, Disk, StorageError};
 
 #[derive(Debug, Default)]
-pub(in crate::storage) struct SnapshotsFound {
+pub(crate) struct SnapshotsFound {
     /// The complete ones, the newest first.
-    pub(in crate::storage) files: Vec<LogId>,
+    pub(crate) files: Vec<LogId>,
     /// Those that an earlier start found damaged.
-    pub(in crate::storage) bad: Vec<String>,
-    pub(in crate::storage) receipt: Option<ReceiptFound>,
+    pub(crate) bad: Vec<String>,
+    pub(crate) receipt: Option<ReceiptFound>,
     /// The files of a snapshot that is being received, in the order in which they can be removed.
     receiving: Vec<String>,
     pub(super) unfinished: Vec<String>,
-    pub(in crate::storage) unknown: Vec<String>,
+    pub(crate) unknown: Vec<String>,
 }
 
 /// Lists the files, and reads the record of a snapshot that is being received.
-pub(in crate::storage) fn find<D: Disk>(
+pub(crate) fn find<D: Disk>(
     disk: &D,
     layout: &Layout,
     access: Access,
@@ -56,6 +56,7 @@ pub(in crate::storage) fn find<D: Disk>(
     Ok(found)
 }
 
+/// The snapshot from which recovery has loaded the state.
 #[derive(Debug)]
 pub struct LoadedSnapshot {
     pub id: SnapshotId,
@@ -65,13 +66,13 @@ pub struct LoadedSnapshot {
 
 /// The decisions about the snapshots that were found.
 #[derive(Debug, Default)]
-pub(in crate::storage) struct Chosen {
+pub(crate) struct Chosen {
     /// The snapshot that was loaded. It was verified completely, if the sink wanted its payload.
-    pub(in crate::storage) loaded: Option<LoadedSnapshot>,
+    pub(crate) loaded: Option<LoadedSnapshot>,
     /// The loaded one, and an older one as a fallback.
-    pub(in crate::storage) kept: Vec<SnapshotId>,
+    pub(crate) kept: Vec<SnapshotId>,
     /// The log time of the last entry of the older one.
-    pub(in crate::storage) older_time: Option<LogTime>,
+    pub(crate) older_time: Option<LogTime>,
     damaged: Vec<(LogId, SnapshotFault)>,
     /// Those that aren't needed any more, the oldest first.
     surplus: Vec<LogId>,
@@ -80,7 +81,7 @@ pub(in crate::storage) struct Chosen {
 /// Loads the newest snapshot. If that is damaged, an older one is enough if the log holds
 /// everything from there up to the damaged one at least. None is needed if the log begins at the
 /// origin and reaches at least to the damaged one.
-pub(in crate::storage) fn choose<D: Disk>(
+pub(crate) fn choose<D: Disk>(
     disk: &D,
     layout: &Layout,
     found: &SnapshotsFound,
@@ -153,7 +154,7 @@ fn damage(layout: &Layout, newest: LogId, fault: &SnapshotFault, log: &LogMap) -
 }
 
 /// Opens the snapshot with this name. A file that contains another snapshot is damaged.
-pub(in crate::storage) fn open<D: Disk>(
+pub(crate) fn open<D: Disk>(
     disk: &D,
     layout: &Layout,
     last: LogId,
@@ -171,11 +172,11 @@ pub(in crate::storage) fn open<D: Disk>(
 
 /// The newest snapshot, if there is one. It is loaded while the log is read, and used only if the
 /// log allows it.
-pub(in crate::storage) struct Newest<D: Disk>(Option<Result<Loading<D>, SnapshotFault>>);
+pub(crate) struct Newest<D: Disk>(Option<Result<Loading<D>, SnapshotFault>>);
 
 impl<D: Disk> Newest<D> {
     /// Reads the head and the foot.
-    pub(in crate::storage) fn begin(
+    pub(crate) fn begin(
         disk: &D,
         layout: &Layout,
         found: &SnapshotsFound,
@@ -187,7 +188,7 @@ impl<D: Disk> Newest<D> {
     }
 
     /// Reads another MiB or a little more, until the end.
-    pub(in crate::storage) fn step(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn step(&mut self) -> Result<(), StorageError> {
         match &mut self.0 {
             Some(Ok(loading)) => loading.step(),
             _ => Ok(()),
@@ -256,7 +257,7 @@ impl<D: Disk> Loading<D> {
 
 impl Chosen {
     /// What the operator should know, one sentence each.
-    pub(in crate::storage) fn notes(&self) -> Vec<String> {
+    pub(crate) fn notes(&self) -> Vec<String> {
         let instead = match &self.loaded {
             Some(loaded) => format!("the one up to {} was loaded", loaded.id.last),
             None => "the state was rebuilt from the log alone".to_owned(),
@@ -271,13 +272,13 @@ impl Chosen {
     }
 
     /// The unfinished transfer that the node can continue: that of a snapshot newer than its own.
-    pub(in crate::storage) fn resumable(&self, found: &SnapshotsFound) -> Option<ReceiptFound> {
+    pub(crate) fn resumable(&self, found: &SnapshotsFound) -> Option<ReceiptFound> {
         let newest = self.kept.first().map(|id| id.last.index);
         found.receipt.filter(|receipt| newest.is_none_or(|newest| receipt.id.last.index > newest))
     }
 
     /// Sets damaged snapshots aside, and removes unfinished files that aren't needed.
-    pub(in crate::storage) fn clean_up<D: Disk>(
+    pub(crate) fn clean_up<D: Disk>(
         &self,
         disk: &D,
         layout: &Layout,
@@ -303,7 +304,7 @@ impl Chosen {
     }
 
     /// Removes the snapshots that aren't needed, the oldest first.
-    pub(in crate::storage) fn remove_surplus<D: Disk>(
+    pub(crate) fn remove_surplus<D: Disk>(
         &self,
         disk: &D,
         layout: &Layout,

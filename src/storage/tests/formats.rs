@@ -1,11 +1,11 @@
-//! Compares the bytes on disk with the examples in tests/file-vectors.md.
+//! Compares the bytes on disk with the examples in tests/data/file-vectors.md.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use super::*;
 
-const PAGE: &str = include_str!("../../../tests/file-vectors.md");
+const PAGE: &str = include_str!("../../../tests/data/file-vectors.md");
 
 /// The bytes in the example with this name. Each line has an offset and bytes in hexadecimal. Lines
 /// of zeros are omitted.

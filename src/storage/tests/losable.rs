@@ -15,8 +15,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::model::SplitMix64;
-use crate::storage::{Access, Disk, DiskFile, Region, StorageError};
+use raft_model::SplitMix64;
+
+use crate::{Access, Disk, DiskFile, Region, StorageError};
 
 /// The unit that survives a power cut as a whole or not at all.
 pub(super) const SECTOR: usize = 512;

@@ -25,9 +25,9 @@ mod work;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use raft_model::*;
 
 use self::harness::*;
 use self::images::*;
 use self::losable::{Bits, LosableDisk, Trouble, attempts, interrupted, outcomes};
 use super::*;
-use crate::model::*;

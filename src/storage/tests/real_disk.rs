@@ -60,7 +60,7 @@ fn the_workers_can_go_to_threads_of_their_own() {
 
 #[test]
 fn a_log_that_is_being_written_is_never_taken_for_damaged() {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let folder = tempfile::tempdir().unwrap();
     let Recovered { mut writer, mut files, .. } = open_real(folder.path());
     let path = folder.path().to_owned();
@@ -126,7 +126,7 @@ fn what_is_stored_through_a_mapping_or_a_write_is_read_back_past_the_cache() {
 
 /// How many bytes of the file are in the page cache.
 fn cached_bytes(path: &Path) -> u64 {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let arguments = ["--bytes", "--noheadings", "--output", "RES"];
     let output = Command::new("fincore").args(arguments).arg(path).output();
     let output =
@@ -170,7 +170,7 @@ fn a_bus_error_ends_the_process_with_one_line_and_the_exit_code_of_the_disk() {
         unreachable!("the store has no page to go to");
     }
     let folder = tempfile::tempdir().unwrap();
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let name = "storage::tests::real_disk::a_bus_error_ends_the_process_with_one_line_and_the_exit_code_of_the_disk";
     let output = Command::new(std::env::current_exe().unwrap())
         .args([name, "--exact", "--nocapture", "--test-threads=1"])

@@ -2,16 +2,17 @@
 //!
 //! The rules are those of a start, in `docs/file-formats.md`. Tests and fuzzing compare the two.
 
+use raft_model::{Index, LogId, Term};
+
 use super::LogView;
 use super::runs::{Run, Runs};
-use crate::model::{Index, LogId, Term};
-use crate::storage::block::{BLOCK_HEAD_BYTES, BlockHead};
-use crate::storage::hard_state;
-use crate::storage::listing::SegmentFile;
-use crate::storage::log_map::BlockPlace;
-use crate::storage::scan::{Fault, SegmentScan, Window, read_block, search_rest};
-use crate::storage::segment::SegmentHead;
-use crate::storage::{Disk, SegmentSummary, StorageError};
+use crate::block::{BLOCK_HEAD_BYTES, BlockHead};
+use crate::hard_state;
+use crate::listing::SegmentFile;
+use crate::log_map::BlockPlace;
+use crate::scan::{Fault, SegmentScan, Window, read_block, search_rest};
+use crate::segment::SegmentHead;
+use crate::{Disk, SegmentSummary, StorageError};
 
 /// What is known about the end of a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]

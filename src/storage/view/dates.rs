@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::{Bootstrap, ClockOffset, EntryHeader, EntryKind, EntryRef, Index, Term};
+use raft_model::{Bootstrap, ClockOffset, EntryHeader, EntryKind, EntryRef, Index, Term};
 
 /// The offsets of a log, each by its term and its first entry. There are few in a term.
 #[derive(Debug, Default)]

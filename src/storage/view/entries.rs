@@ -2,12 +2,13 @@
 
 use std::ops::{ControlFlow, RangeInclusive};
 
+use raft_model::{ENTRY_HEADER_BYTES, EntryRef, Index};
+
 use super::runs::Run;
 use super::{LogView, is_overtaken};
-use crate::model::{ENTRY_HEADER_BYTES, EntryRef, Index};
-use crate::storage::block::{BLOCK_HEAD_BYTES, BlockHead};
-use crate::storage::scan::Window;
-use crate::storage::{Access, Disk, StorageError};
+use crate::block::{BLOCK_HEAD_BYTES, BlockHead};
+use crate::scan::Window;
+use crate::{Access, Disk, StorageError};
 
 /// What a reader of the log comes to next.
 #[derive(Clone, Copy, Debug)]

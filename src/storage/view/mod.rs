@@ -15,6 +15,8 @@ use std::io::ErrorKind::{NotFound, UnexpectedEof};
 use std::path::Path;
 use std::sync::Arc;
 
+use raft_model::{EntryHeader, Index, LogId};
+
 pub use self::dates::Dates;
 pub use self::entries::{LogItem, PlacedEntry};
 use self::runs::Runs;
@@ -25,7 +27,6 @@ use super::segment::SegmentHead;
 use super::{
     Access, Corruption, Disk, Finding, Identity, Inspection, SegmentSummary, StorageError, TornTail,
 };
-use crate::model::{EntryHeader, Index, LogId};
 
 /// How often a log is read while its node keeps removing the files.
 const MAX_ATTEMPTS: usize = 100;

@@ -2,7 +2,7 @@
 //!
 //! Unlike the map of a node, this allows gaps, and has only one record for each segment and term.
 
-use crate::model::{Index, LogId, Term};
+use raft_model::{Index, LogId, Term};
 
 /// Consecutive entries of one term that follow each other in one segment.
 #[derive(Clone, Copy, Debug)]

@@ -3,12 +3,13 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use raft_model::{ENTRY_HEADER_BYTES, EntryRef, Index};
+
 use super::blocks::{BlockReader, Ending};
 use super::runs::Run;
-use crate::model::{ENTRY_HEADER_BYTES, EntryRef, Index};
-use crate::storage::block::{BLOCK_HEAD_BYTES, BlockHead};
-use crate::storage::scan::SegmentScan;
-use crate::storage::{Disk, StorageError};
+use crate::block::{BLOCK_HEAD_BYTES, BlockHead};
+use crate::scan::SegmentScan;
+use crate::{Disk, StorageError};
 
 /// The search in a damaged part ends after so many wrong checksums, each of which may cover megabytes.
 const MAX_WRONG_CHECKSUMS: usize = 256;

@@ -3,17 +3,18 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use raft_model::{Incarnation, Index, LogId, NodeId};
+
 use super::blocks::Ending;
 use super::runs::Runs;
 use super::{LogView, Segment, retry_if_overtaken};
-use crate::model::{Incarnation, Index, LogId, NodeId};
-use crate::storage::block::{BLOCK_HEAD_BYTES, BlockHead};
-use crate::storage::listing::{Listing, SegmentFile};
-use crate::storage::page::PageFault;
-use crate::storage::recover::describe_missing;
-use crate::storage::scan::Window;
-use crate::storage::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK, SegmentHead};
-use crate::storage::{Access, Corruption, Disk, Identity, SegmentSummary, StorageError};
+use crate::block::{BLOCK_HEAD_BYTES, BlockHead};
+use crate::listing::{Listing, SegmentFile};
+use crate::page::PageFault;
+use crate::recover::describe_missing;
+use crate::scan::Window;
+use crate::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK, SegmentHead};
+use crate::{Access, Corruption, Disk, Identity, SegmentSummary, StorageError};
 
 /// The most files that a view keeps open. A process may usually have 1,024, and may compare two logs.
 const MAX_PINNED_FILES: usize = 400;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
+use raft_model::*;
 
 use self::samples::*;
 use super::*;
-use crate::model::*;

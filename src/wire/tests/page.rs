@@ -1,11 +1,11 @@
-//! Compares docs/wire-protocol.md and tests/wire-vectors.md with the code.
+//! Compares docs/wire-protocol.md and tests/data/wire-vectors.md with the code.
 
 use std::collections::BTreeMap;
 
 use super::*;
 
 const PAGE: &str = include_str!("../../../docs/wire-protocol.md");
-const VECTORS: &str = include_str!("../../../tests/wire-vectors.md");
+const VECTORS: &str = include_str!("../../../tests/data/wire-vectors.md");
 
 /// The blocks of hexadecimal bytes in the vectors, by name. Text after two spaces in a line is a
 /// comment.
@@ -47,8 +47,9 @@ fn hex(bytes: &[u8]) -> String {
 fn the_bytes_of_every_message_are_those_of_the_page() {
     let mut blocks = blocks();
     for (name, bytes) in samples() {
-        let shown =
-            blocks.remove(name).unwrap_or_else(|| panic!("tests/wire-vectors.md lacks {name}"));
+        let shown = blocks
+            .remove(name)
+            .unwrap_or_else(|| panic!("tests/data/wire-vectors.md lacks {name}"));
         assert_eq!(hex(&shown), hex(&bytes), "{name}");
     }
     assert!(blocks.is_empty(), "vectors of no message: {:?}", blocks.keys());

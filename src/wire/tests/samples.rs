@@ -1,4 +1,4 @@
-//! One message of each kind, under the name by which tests/wire-vectors.md shows its bytes.
+//! One message of each kind, under the name by which tests/data/wire-vectors.md shows its bytes.
 
 use super::*;
 

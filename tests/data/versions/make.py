@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Make the test data of one version with its own programs: README.md here says what it consists of.
 
-tests/versions/make.py FOLDER_WITH_THE_PROGRAMS tests/versions/VERSION
+tests/data/versions/make.py FOLDER_WITH_THE_PROGRAMS tests/data/versions/VERSION
 """
 
 import atexit
@@ -18,7 +18,7 @@ import tempfile
 import threading
 import time
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "tools/raft-gate/checks"))
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[3] / "tools/raft-gate/checks"))
 
 from programs import Program, configuration, free_ports, wait_for
 

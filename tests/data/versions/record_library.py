@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Records the promised library of a release as Rust code, which tests/library/lib.rs compiles.
+"""Records the promised library of a release as Rust code, which tests/suites/library/lib.rs compiles.
 
-    record_library.py RUSTDOC.json tests/versions/VERSION
+    record_library.py RUSTDOC.json tests/data/versions/VERSION
 
 Each line uses one item as a program could: by each of its paths, with its types, with all of its
 fields or variants, or by implementing it. Lines that another release has are left out.
@@ -16,7 +16,7 @@ from rust_syntax import Json, Syntax, as_static, kind_of
 
 # src/lib.rs promises these modules. Of `tls`, a client needs only the types in these files.
 MODULES = {"cli", "client", "config", "embedded", "kv", "machine", "model", "tls", "wire"}
-TLS_FILES = {"src/tls/certificate.rs", "src/tls/credentials.rs", "src/tls/files.rs"}
+TLS_FILES = {"src/client/tls/certificate.rs", "src/client/tls/credentials.rs", "src/client/tls/files.rs"}
 # No stable program can rely on these.
 IGNORED_TRAITS = {"Drop", "Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 

@@ -7,7 +7,7 @@ Json = Any
 
 # Rustdoc names the module that defines an item, which in these crates is often private.
 CRATES = {"alloc": "std", "core": "std", "serde_core": "serde"}
-# tests/library/lib.rs has these in scope.
+# tests/suites/library/lib.rs has these in scope.
 SHORT_NAMES = {
     *("AsRef", "Box", "Clone", "Copy", "Debug", "Default", "Eq", "From", "Into", "Iterator"),
     *("Option", "Ord", "PartialEq", "PartialOrd", "RefUnwindSafe", "Send", "String", "Sync"),

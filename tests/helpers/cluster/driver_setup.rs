@@ -1,39 +1,38 @@
-// The setup of a driver, for the tests and benchmarks that run one without its shell. The library's
-// own tests include this file, too, so the including module names the library `library`.
+//! The setup of a driver, for the tests and benchmarks that run one without its shell.
 
 use std::path::Path;
 use std::time::Duration;
 
-use super::library::kv::{FEATURE_LEVEL, Settings};
-use super::library::kv_server::STORE;
-use super::library::model::{
+use raft_consensus::{Config, Raft};
+use raft_kv_server::STORE;
+use raft_model::{
     Bootstrap, BootstrapEntry, ClusterId, Configuration, Epoch, Incarnation, LogTime, Member,
     MemberInfo, MemberRole, NodeId, Time,
 };
-use super::library::node::driver::{About, Limits, Setup, SnapshotRules};
-use super::library::raft::{Config, Raft};
-use super::library::storage::{
+use raft_server::driver::{About, Limits, Setup, SnapshotRules};
+use raft_state::kv::{FEATURE_LEVEL, Settings};
+use raft_storage::{
     Directory, Disk, OpenOptions, Opened, Recovered, SnapshotSink, StorageError, SyncMode,
 };
-use super::library::wire::StorageKind;
+use raft_wire::StorageKind;
 
 /// Snapshots are only taken on request.
-pub(crate) const ON_REQUEST: SnapshotRules = SnapshotRules {
+pub const ON_REQUEST: SnapshotRules = SnapshotRules {
     min_log_bytes: u64::MAX,
     log_ratio: 1,
     max_age: Duration::MAX,
     max_lag_bytes: 0,
 };
 
-pub(crate) fn id(number: u16) -> NodeId {
+pub fn id(number: u16) -> NodeId {
     NodeId::new(number).expect("nodes are counted from 1")
 }
 
-pub(crate) fn member(number: u16) -> Member {
+pub fn member(number: u16) -> Member {
     Member { id: id(number), incarnation: Incarnation(1000 + u128::from(number)) }
 }
 
-pub(crate) fn voter(number: u16) -> MemberInfo {
+pub fn voter(number: u16) -> MemberInfo {
     MemberInfo {
         id: id(number),
         incarnation: Some(member(number).incarnation),
@@ -42,7 +41,7 @@ pub(crate) fn voter(number: u16) -> MemberInfo {
     }
 }
 
-pub(crate) fn options(number: u16, segment_bytes: u64) -> OpenOptions {
+pub fn options(number: u16, segment_bytes: u64) -> OpenOptions {
     OpenOptions {
         node: id(number),
         incarnation: member(number).incarnation,
@@ -54,13 +53,13 @@ pub(crate) fn options(number: u16, segment_bytes: u64) -> OpenOptions {
 }
 
 /// Opens the directory of a lone node that has no snapshot.
-pub(crate) fn open<D: Disk>(disk: D, path: &Path, options: OpenOptions) -> Recovered<D> {
+pub fn open<D: Disk>(disk: D, path: &Path, options: OpenOptions) -> Recovered<D> {
     let mut sinks = || -> Box<dyn SnapshotSink> { unreachable!("there is no snapshot") };
     formed(Directory::open(disk, path, options, &mut sinks), 1)
 }
 
 /// Gives a new directory the first entry of a cluster with this many nodes.
-pub(crate) fn formed<D: Disk>(opened: Result<Opened<D>, StorageError>, nodes: u16) -> Recovered<D> {
+pub fn formed<D: Disk>(opened: Result<Opened<D>, StorageError>, nodes: u16) -> Recovered<D> {
     let unformed = match opened.expect("the disk is good") {
         Opened::Unformed(unformed) => unformed,
         Opened::Formed(recovered) => return *recovered,
@@ -78,27 +77,12 @@ pub(crate) fn formed<D: Disk>(opened: Result<Opened<D>, StorageError>, nodes: u1
     unformed.bootstrap(&entry).expect("the disk is good")
 }
 
-/// The configuration of an empty raft.ini.
-pub(crate) fn config(number: u16) -> Config {
-    Config {
-        me: member(number),
-        election_timeout: Duration::from_millis(500),
-        heartbeat_interval: Duration::from_millis(50),
-        pre_vote: true,
-        check_quorum: true,
-        lease_reads: false,
-        max_inflight_bytes: 16 << 20,
-        max_inflight_messages: 4096,
-        max_batch_bytes: 64 << 10,
-        max_unpersisted_bytes: 64 << 20,
-        recent_bytes: 64 << 20,
-        max_waiting_reads: 4096,
-        keep_entries: 0,
-    }
+pub fn config(number: u16) -> Config {
+    Config::new(member(number))
 }
 
 /// The setup of a node with an empty store.
-pub(crate) fn setup<D: Disk>(of: &Recovered<D>, config: Config, now: Time, seed: u64) -> Setup {
+pub fn setup<D: Disk>(of: &Recovered<D>, config: Config, now: Time, seed: u64) -> Setup {
     let number = config.me.id.number();
     let about = About {
         me: config.me,

@@ -1,24 +1,27 @@
-//! A node that does what a test says. The tests of raft-ctl use it, too.
+//! A node that does what a test says.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 use bytes::BytesMut;
-
-use super::model::{
-    Boot, ClusterId, Epoch, Incarnation, Index, LogId, Member, NodeId, StartNumber, Term,
+use raft_model::{
+    Boot, ClusterId, Configuration, Epoch, Incarnation, Index, LogId, LogTime, Member, NodeId,
+    StartNumber, Term,
 };
-use super::wire::{
+use raft_wire::{
     FrameReader, Hello, HelloAnswer, HelloRefusal, Incoming, PROTOCOL, Party, Reply, ReplyBody,
-    Request, Verdict, encode_goodbye,
+    Request, StatusReply, StatusRole, StorageKind, Verdict, encode_goodbye,
 };
+
+use crate::driver_setup::{member, voter};
 
 /// What the node does with a request.
 #[derive(Clone, Debug)]
-pub(super) enum Reaction {
+pub enum Reaction {
     Reply(ReplyBody),
     /// Replies to this request only after the next one's reply.
     ReplyLater(ReplyBody),
@@ -35,12 +38,12 @@ pub(super) enum Reaction {
 }
 
 /// An accepted connection: its socket, or a TLS session over it.
-pub(super) trait Stream: Read + Write {}
+pub trait Stream: Read + Write {}
 
 impl<S: Read + Write> Stream for S {}
 
 /// A node that does what a test says.
-pub(super) struct FakeNode {
+pub struct FakeNode {
     port: u16,
     shared: Arc<Shared>,
 }
@@ -55,16 +58,16 @@ struct Shared {
 }
 
 impl FakeNode {
-    pub(super) fn start(handler: impl FnMut(&Request) -> Reaction + Send + 'static) -> FakeNode {
+    pub fn start(handler: impl FnMut(&Request) -> Reaction + Send + 'static) -> FakeNode {
         FakeNode::start_at(0, None, handler)
     }
 
     /// A node that refuses every connection.
-    pub(super) fn refusing(code: HelloRefusal) -> FakeNode {
+    pub fn refusing(code: HelloRefusal) -> FakeNode {
         FakeNode::start_at(0, Some(code), |_| Reaction::Silence)
     }
 
-    pub(super) fn start_at(
+    pub fn start_at(
         port: u16,
         refusal: Option<HelloRefusal>,
         handler: impl FnMut(&Request) -> Reaction + Send + 'static,
@@ -73,13 +76,13 @@ impl FakeNode {
     }
 
     /// A node with other streams than plain sockets.
-    pub(super) fn accepting(
+    pub fn accepting(
         port: u16,
         refusal: Option<HelloRefusal>,
         accept: impl Fn(TcpStream) -> Box<dyn Stream> + Send + Sync + 'static,
         handler: impl FnMut(&Request) -> Reaction + Send + 'static,
     ) -> FakeNode {
-        crate::deadline::start();
+        raft_test_support::deadline::start();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         let node = FakeNode { port: listener.local_addr().unwrap().port(), shared: Arc::default() };
         let parts = Arc::new((Arc::clone(&node.shared), accept, Mutex::new(handler)));
@@ -100,26 +103,26 @@ impl FakeNode {
         node
     }
 
-    pub(super) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.port
     }
 
     /// How many requests have arrived.
-    pub(super) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.shared.requests.lock().unwrap().len()
     }
 
     /// The hellos that have arrived.
-    pub(super) fn hellos(&self) -> Vec<Hello> {
+    pub fn hellos(&self) -> Vec<Hello> {
         self.shared.hellos.lock().unwrap().clone()
     }
 
-    pub(super) fn requests(&self) -> Vec<Request> {
+    pub fn requests(&self) -> Vec<Request> {
         self.shared.requests.lock().unwrap().clone()
     }
 
     /// Closes every connection, and the port.
-    pub(super) fn stop(&self) {
+    pub fn stop(&self) {
         self.shared.stop.store(true, Ordering::SeqCst);
         // The accepting thread checks the flag when it wakes up.
         drop(TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)));
@@ -127,7 +130,7 @@ impl FakeNode {
     }
 
     /// Stops like a node that shuts down.
-    pub(super) fn leave(&self) {
+    pub fn leave(&self) {
         let mut goodbye = BytesMut::new();
         encode_goodbye("the node has stopped", &mut goodbye);
         for mut stream in self.shared.streams.lock().unwrap().iter() {
@@ -137,7 +140,7 @@ impl FakeNode {
     }
 
     /// Closes every connection.
-    pub(super) fn cut(&self) {
+    pub fn cut(&self) {
         for stream in self.shared.streams.lock().unwrap().drain(..) {
             let _ = stream.shutdown(Shutdown::Both);
         }
@@ -230,5 +233,52 @@ fn answer(hello: &Hello, refusal: Option<HelloRefusal>) -> HelloAnswer {
                 Verdict::Refused { code, index: Index(0), text: code.meaning().to_owned() }
             }
         },
+    }
+}
+
+/// The status of node 1, which leads a new cluster of three.
+pub fn status() -> StatusReply {
+    StatusReply {
+        node: member(1),
+        label: "A".to_owned(),
+        address: voter(1).address,
+        version: "0.1.0".to_owned(),
+        boot: Boot(3),
+        uptime: Duration::from_secs(3600),
+        cluster_name: "raft".to_owned(),
+        cluster: Some(ClusterId(7)),
+        epoch: Epoch(1),
+        role: StatusRole::Leader,
+        role_for: Duration::from_secs(76 * 3600),
+        term: Term(7),
+        leader: Some(member(1).id),
+        heard_ago: Some(Duration::ZERO),
+        voter: true,
+        first: Index(1),
+        last: Index(1),
+        durable: Index(1),
+        commit: Index(1),
+        applied: Index(1),
+        applied_time: LogTime(0),
+        log_time: LogTime(0),
+        snapshot: Index(0),
+        snapshot_time: LogTime(0),
+        log_bytes: 16 << 20,
+        segments: 1,
+        writes: 2,
+        storage: StorageKind::Synced,
+        disk_ok: true,
+        sync_p99: Some(Duration::from_micros(250)),
+        feature_level: 1,
+        state_hash: 0x1234,
+        state_hash_index: Index(1),
+        keys: 0,
+        state_bytes: 0,
+        clients: 1,
+        configuration_index: Index(1),
+        configuration: Configuration::new((1..=3).map(voter).collect()),
+        peers: Vec::new(),
+        waits_for: Vec::new(),
+        reasons: Vec::new(),
     }
 }

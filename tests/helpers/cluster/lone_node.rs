@@ -1,24 +1,21 @@
-// A cluster of one node in this process. Examples in the library's documentation include this file,
-// so that they have a node to connect to.
-
-#[path = "../deadline/mod.rs"]
-pub(crate) mod deadline;
+//! A cluster of one node in this process, for tests and for the examples in the library's documentation.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raft_node::config::{self, Overrides};
-use raft_node::kv_server::STORE;
-use raft_node::model::NodeId;
-pub(crate) use raft_node::node::Begin;
-use raft_node::node::{Exit, Start, run};
+use raft_kv_server::STORE;
+use raft_model::NodeId;
+use raft_ops::config::{self, Overrides};
+pub use raft_server::Begin;
+use raft_server::{Exit, Start, run};
+pub use raft_test_support::deadline;
 use socket2::{Domain, Socket, Type};
 
 /// A port on which a node can listen. Until this process ends, the system gives it to nobody who asks
 /// for any free port: a socket that never listens is bound to it.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket can be made");
     // Otherwise the node couldn't use the same port.
     socket.set_reuse_address(true).expect("it can be set");
@@ -30,7 +27,7 @@ pub(crate) fn free_port() -> u16 {
 }
 
 /// A raft.ini with one voter in memory at this port, and further lines in `[Nodes]` and after it.
-pub(crate) fn file(port: u16, nodes: &str, sections: &str) -> String {
+pub fn file(port: u16, nodes: &str, sections: &str) -> String {
     format!(
         "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
          HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n{nodes}[Node.A]\nHost = 127.0.0.1\n\
@@ -39,12 +36,12 @@ pub(crate) fn file(port: u16, nodes: &str, sections: &str) -> String {
 }
 
 /// Starts a cluster of one node, in memory, on a free port. It serves three clients at most.
-pub(crate) fn start() -> (SocketAddr, JoinHandle<Exit>) {
+pub fn start() -> (SocketAddr, JoinHandle<Exit>) {
     start_from(&file(free_port(), "", "[Client]\nMaxConnections = 3\n"), Begin::Together)
 }
 
 /// Starts node 1 of this raft.ini.
-pub(crate) fn start_from(file: &str, begin: Begin) -> (SocketAddr, JoinHandle<Exit>) {
+pub fn start_from(file: &str, begin: Begin) -> (SocketAddr, JoinHandle<Exit>) {
     deadline::start();
     let environment: [(&str, &str); 0] = [];
     let loaded = config::parse("raft.ini", file.as_bytes(), &Overrides::default(), environment)

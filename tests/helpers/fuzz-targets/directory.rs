@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use raft_node::kv::{Loader, Machine};
-use raft_node::model::{Incarnation, Index, LogId, NodeId};
-use raft_node::storage::{
+use raft_model::{Incarnation, Index, LogId, NodeId};
+use raft_state::kv::{Loader, Machine};
+use raft_storage::{
     Access, Directory, Disk, DiskFile, FileReport, FileWork, MemoryDisk, OpenOptions, Opened,
     Recovered, Refusal, SnapshotSink, StorageError, SyncMode,
 };
@@ -129,7 +129,7 @@ pub(crate) fn entries(recovered: &mut Recovered<MemoryDisk>) -> Vec<Vec<u8>> {
 
 /// The report of a start must agree with the log.
 pub(crate) fn check_recovered(recovered: &Recovered<MemoryDisk>, log: &[Vec<u8>]) {
-    let read = |bytes: &Vec<u8>| raft_node::model::EntryRef::read(bytes).expect("verified").id();
+    let read = |bytes: &Vec<u8>| raft_model::EntryRef::read(bytes).expect("verified").id();
     let ids: Vec<LogId> = log.iter().map(read).collect();
     let last = ids.last().map_or(recovered.restored.base.index, |id| id.index);
     assert_eq!(recovered.restored.last, last);

@@ -2,12 +2,12 @@
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
-use raft_node::etcd::messages::{KeyValue, PutRequest, RangeRequest, RequestOp};
-use raft_node::etcd::{
+use raft_commands::etcd::messages::{KeyValue, PutRequest, RangeRequest, RequestOp};
+use raft_commands::etcd::{
     self, Answer, Environment, MAX_SPANS, Poll, ReadLimits, ReadOutcome, Request,
 };
-use raft_node::model::{EntryKind, LogId};
-use raft_node::redis::Local;
+use raft_commands::redis::Local;
+use raft_model::{EntryKind, LogId};
 
 /// Small, so that short inputs reach the limits.
 const ENVIRONMENT: Environment = Environment {

@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{Command, Machine, Operation, SessionId, SessionPart, Settings};
-use raft_node::model::{
+use raft_model::{
     Batch, BatchBuilder, Bootstrap, BootstrapEntry, ClusterId, Configuration, EntryHeader,
     EntryKind, Epoch, HardState, Incarnation, Index, LogId, LogTime, MAX_CHUNK_BYTES, Member,
     MemberRole, SnapshotId, Term, WriteSeq,
 };
-use raft_node::storage::{
-    FileReport, FileWork, LogWork, MemoryDisk, Opened, Recovered, SnapshotHead,
-};
+use raft_state::kv::{Command, Machine, Operation, SessionId, SessionPart, Settings};
+use raft_storage::{FileReport, FileWork, LogWork, MemoryDisk, Opened, Recovered, SnapshotHead};
 
 use super::directory::{Files, Store, files_of, node, open};
 
@@ -52,7 +50,7 @@ pub(crate) fn member(number: u16) -> Member {
 }
 
 pub(crate) fn configuration() -> Configuration {
-    let info = |number: u16, standing| raft_node::model::MemberInfo {
+    let info = |number: u16, standing| raft_model::MemberInfo {
         id: node(number),
         incarnation: Some(member(number).incarnation),
         standing,

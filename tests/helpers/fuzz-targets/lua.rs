@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::lua::Interpreter;
-use raft_node::redis::{Batch, Call, CallOutcome, Database, Local, Reply, Script};
+use raft_commands::lua::Interpreter;
+use raft_commands::redis::{Batch, Call, CallOutcome, Database, Local, Reply, Script};
 use serde_json::Value;
 
 /// So long that a busy machine ends no script. libFuzzer has its own limit.

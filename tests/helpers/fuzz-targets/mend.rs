@@ -162,7 +162,7 @@ fn snapshot(snapshot: &mut [u8]) {
             chunk[4..8].copy_from_slice(&crc.to_le_bytes());
         }
     }
-    let hash = raft_node::model::Hash128::new().bytes(&snapshot[..*foot]).finish();
+    let hash = raft_model::Hash128::new().bytes(&snapshot[..*foot]).finish();
     let chunks = (parts.len() - 1) as u64;
     let payload = ((*foot - *head) as u64).saturating_sub(8 * chunks);
     let foot = &mut snapshot[*foot..];

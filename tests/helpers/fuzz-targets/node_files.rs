@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use raft_node::model::NodeId;
-use raft_node::storage::{ErrorClass, Inspection, Meta, Opened, StorageError};
+use raft_model::NodeId;
+use raft_storage::{ErrorClass, Inspection, Meta, Opened, StorageError};
 
 use super::directory::{Files, ROOT, check_refusal, disk_of, files_of, open};
 use super::edits::{self, Script};

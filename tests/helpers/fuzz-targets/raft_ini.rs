@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use raft_node::config::{
+use raft_model::MAX_ADDRESS_BYTES;
+use raft_ops::config::{
     self, Config, Diagnostic, Diagnostics, Loaded, Overrides, Place, Role, Severity,
 };
-use raft_node::model::MAX_ADDRESS_BYTES;
 
 use super::assert_printable;
 

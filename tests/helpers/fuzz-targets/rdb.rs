@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft_ctl::fuzzing::read_dump;
-use raft_node::kv::MapKind;
+use raft_state::kv::MapKind;
 
 use super::assert_printable;
 

@@ -3,10 +3,10 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use raft_node::model::{
+use raft_model::{
     BatchBuilder, EntryHeader, EntryKind, EntryRef, HardState, Index, LogId, Term, WriteSeq,
 };
-use raft_node::storage::{
+use raft_storage::{
     Inspection, LogItem, LogWork, MemoryDisk, Opened, Recovered, StorageError, Verdict,
 };
 

@@ -1,14 +1,16 @@
 //! The commands of Redis on a store, and the encodings around them.
 
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{Executed, Loader, Machine, Scan};
-use raft_node::model::EntryKind;
-use raft_node::redis::elements::{self, Target};
-use raft_node::redis::link::{Notice, Update};
-use raft_node::redis::report::ReportRequest;
-use raft_node::redis::table::{self, Entry};
-use raft_node::redis::typed_scan::{Content, Detail, Resume, TypedPage, TypedRecord, TypedScan};
-use raft_node::redis::{Batch, Call, CallOutcome, Database, Local, Reply};
+use raft_commands::redis::elements::{self, Target};
+use raft_commands::redis::link::{Notice, Update};
+use raft_commands::redis::report::ReportRequest;
+use raft_commands::redis::table::{self, Entry};
+use raft_commands::redis::typed_scan::{
+    Content, Detail, Resume, TypedPage, TypedRecord, TypedScan,
+};
+use raft_commands::redis::{Batch, Call, CallOutcome, Database, Local, Reply};
+use raft_model::EntryKind;
+use raft_state::kv::{Executed, Loader, Machine, Scan};
 
 use super::edits::Script;
 

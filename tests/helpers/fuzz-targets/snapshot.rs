@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{LoadError, Loader, Machine};
-use raft_node::model::{MAX_CHUNK_BYTES, SnapshotId};
-use raft_node::storage::{
+use raft_model::{MAX_CHUNK_BYTES, SnapshotId};
+use raft_state::kv::{LoadError, Loader, Machine};
+use raft_storage::{
     FileReport, FileWork, FileWorker, MemoryDisk, Opened, SnapshotFault, SnapshotFile,
     SnapshotHead, StorageError,
 };

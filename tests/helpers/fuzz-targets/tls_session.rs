@@ -1,14 +1,11 @@
 //! Encrypted connections, before anybody has proved who it is.
 
-#[path = "../../certificates/mod.rs"]
-#[allow(dead_code, reason = "other tests need the rest")]
-mod certificates;
-
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::sync::OnceLock;
 
-use raft_node::model::NodeId;
-use raft_node::tls::{Credentials, Expected, Failure, Files, Session};
+use raft_client::tls::{Credentials, Expected, Failure, Files, Session};
+use raft_model::NodeId;
+use raft_test_support::certificates;
 use tempfile::TempDir;
 
 use self::certificates::{Authority, write};

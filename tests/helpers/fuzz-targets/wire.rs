@@ -3,13 +3,13 @@
 use std::io::{self, Read};
 
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{
+use raft_kv_server::describe;
+use raft_model::{Append, Body, Malformed};
+use raft_state::kv::{
     Answer, Command, Event, InspectedPage, Inspection, KeyRange, KeyState, Lookup, Query,
     check_command,
 };
-use raft_node::kv_server::describe;
-use raft_node::model::{Append, Body, Malformed};
-use raft_node::wire::{
+use raft_wire::{
     Capture, FRAME_HEADER_BYTES, Field, FillEnd, Frame, FrameReader, Hello, HelloAnswer, Incoming,
     Kind, Purpose, ReplyBody, RequestBody, Traffic, WireError, encode_bootstrap,
     encode_checkpoint_report, encode_follows, encode_goodbye, encode_message,

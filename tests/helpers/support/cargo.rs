@@ -1,10 +1,10 @@
-//! Cargo, for tests that build something. The tests of `raft-sim` include this file.
+//! Cargo, for tests that build something.
 
 use std::process::Command;
 
 /// Cargo, without the variables that it sets for the tests. The build of `ring` looks at them: it would run
 /// again here, and once more with the next command of a developer, each time with all that depends on it.
-pub(crate) fn command() -> Command {
+pub fn command() -> Command {
     let mut cargo = Command::new(env!("CARGO"));
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();

@@ -1,5 +1,4 @@
-// A CA for tests, and the certificates that it issues. Unit tests include this file, and so do those
-// with real processes.
+//! A CA for tests, and the certificates that it issues.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -12,30 +11,30 @@ use rcgen::{
     SerialNumber, date_time_ymd,
 };
 
-pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
+pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-pub(crate) struct Authority {
+pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 /// A certificate with its key.
-pub(crate) struct Issued {
-    pub(crate) certificate: String,
-    pub(crate) key: String,
+pub struct Issued {
+    pub certificate: String,
+    pub key: String,
 }
 
 impl Authority {
-    pub(crate) fn new(name: &str) -> Authority {
+    pub fn new(name: &str) -> Authority {
         Authority::until(name, SystemTime::now() + 3650 * DAY, None)
     }
 
     /// A CA that is valid until `end`. With a `parent` it is an intermediate CA.
-    pub(crate) fn until(name: &str, end: SystemTime, parent: Option<&Authority>) -> Authority {
+    pub fn until(name: &str, end: SystemTime, parent: Option<&Authority>) -> Authority {
         Authority::between(name, UNIX_EPOCH + 5 * 365 * DAY, end, parent)
     }
 
     /// The same from `begin` on.
-    pub(crate) fn between(
+    pub fn between(
         name: &str,
         begin: SystemTime,
         end: SystemTime,
@@ -56,22 +55,22 @@ impl Authority {
     }
 
     /// Its certificate.
-    pub(crate) fn pem(&self) -> String {
+    pub fn pem(&self) -> String {
         self.issuer.pem()
     }
 
     /// Issues a certificate for this DNS name, which is valid for a year.
-    pub(crate) fn issue(&self, name: &str, serial: u64) -> Issued {
+    pub fn issue(&self, name: &str, serial: u64) -> Issued {
         self.issue_until(name, serial, SystemTime::now() + 365 * DAY)
     }
 
     /// Issues a certificate that is valid until `end`.
-    pub(crate) fn issue_until(&self, name: &str, serial: u64, end: SystemTime) -> Issued {
+    pub fn issue_until(&self, name: &str, serial: u64, end: SystemTime) -> Issued {
         self.issue_between(name, serial, SystemTime::now() - 3650 * DAY, end)
     }
 
     /// Issues a certificate that is valid from `begin` until `end`.
-    pub(crate) fn issue_between(
+    pub fn issue_between(
         &self,
         name: &str,
         serial: u64,
@@ -85,7 +84,7 @@ impl Authority {
     }
 
     /// Issues a certificate that isn't for servers, as a node needs it.
-    pub(crate) fn issue_for_clients(&self, name: &str, serial: u64) -> Issued {
+    pub fn issue_for_clients(&self, name: &str, serial: u64) -> Issued {
         let (mut params, key) = params(name, serial, SystemTime::now() + 365 * DAY);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let certificate = params.signed_by(&key, &self.issuer).expect("it is complete").pem();
@@ -93,7 +92,7 @@ impl Authority {
     }
 
     /// A list of revoked certificates.
-    pub(crate) fn revoke(&self, serials: &[u64]) -> String {
+    pub fn revoke(&self, serials: &[u64]) -> String {
         let now = date_time_ymd(1970, 1, 1) + since_1970(SystemTime::now());
         let revoked = |serial: &u64| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -115,7 +114,7 @@ impl Authority {
 }
 
 /// A certificate that no CA has issued.
-pub(crate) fn self_signed(name: &str) -> Issued {
+pub fn self_signed(name: &str) -> Issued {
     let (params, key) = params(name, 1, SystemTime::now() + 365 * DAY);
     let certificate = params.self_signed(&key).expect("it is complete").pem();
     Issued { certificate, key: key.serialize_pem() }
@@ -123,14 +122,14 @@ pub(crate) fn self_signed(name: &str) -> Issued {
 
 impl Issued {
     /// Writes `NAME.pem` and `NAME.key`.
-    pub(crate) fn write(&self, directory: &Path, name: &str) {
+    pub fn write(&self, directory: &Path, name: &str) {
         write(&directory.join(format!("{name}.pem")), &self.certificate);
         write(&directory.join(format!("{name}.key")), &self.key);
     }
 }
 
 /// Replaces a file at once, so that a node never reads half of it. Only its owner may read it.
-pub(crate) fn write(path: &Path, text: &str) {
+pub fn write(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).expect("the directory can be written");
     fs::set_permissions(&new, Permissions::from_mode(0o600)).expect("the file is ours");

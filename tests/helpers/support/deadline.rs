@@ -19,13 +19,13 @@ thread_local! {
 }
 
 /// Starts the deadline of the calling test, unless it has one already.
-pub(crate) fn start() {
+pub fn start() {
     start_with(MAX_TEST_TIME);
 }
 
 /// The same with another time. A blocked thread can't be made to panic, so after this time the
 /// whole test program fails.
-pub(crate) fn start_with(time: Duration) {
+pub fn start_with(time: Duration) {
     let watchdog = || {
         let test = thread::current().name().unwrap_or("(a thread of a test)").to_owned();
         let (running, ended) = channel();

@@ -8,13 +8,14 @@ use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{deadline, wait_for};
+use crate::deadline;
+use crate::wait::wait_for;
 
 /// How much of a process's output is shown when a test fails.
 const SHOWN_BYTES: usize = 16 << 10;
 
 /// A child process of the test. Its standard output and standard error go to one file.
-pub(crate) struct Process {
+pub struct Process {
     name: String,
     child: Child,
     output: PathBuf,
@@ -25,7 +26,7 @@ pub(crate) struct Process {
 impl Process {
     /// Starts `command`, whose output goes to the file `output`.
     #[track_caller]
-    pub(crate) fn start(mut command: Command, name: &str, output: PathBuf) -> Process {
+    pub fn start(mut command: Command, name: &str, output: PathBuf) -> Process {
         deadline::start();
         let file = File::create(&output).expect("the file of the output can be made");
         let errors = file.try_clone().expect("a file descriptor");
@@ -36,17 +37,17 @@ impl Process {
         Process { name: name.to_owned(), child, output, status: None }
     }
 
-    pub(crate) fn pid(&self) -> Pid {
+    pub fn pid(&self) -> Pid {
         Pid::from_child(&self.child)
     }
 
     /// What it has written so far.
-    pub(crate) fn output(&self) -> String {
+    pub fn output(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.output).unwrap_or_default()).into_owned()
     }
 
     /// Whether it is still running.
-    pub(crate) fn runs(&mut self) -> bool {
+    pub fn runs(&mut self) -> bool {
         if self.status.is_none() {
             self.status = self.child.try_wait().expect("a child of ours can be waited for");
         }
@@ -55,14 +56,14 @@ impl Process {
 
     /// Sends a signal.
     #[track_caller]
-    pub(crate) fn signal(&mut self, signal: Signal) {
+    pub fn signal(&mut self, signal: Signal) {
         assert!(self.runs(), "{} has ended: {:?}", self.name, self.status);
         kill_process(self.pid(), signal).expect("a child of ours takes signals");
     }
 
     /// Stops it, and waits until all its threads stand still. Some may run on for a while after the signal.
     #[track_caller]
-    pub(crate) fn freeze(&mut self) {
+    pub fn freeze(&mut self) {
         self.signal(Signal::STOP);
         let threads = format!("/proc/{}/task", self.pid().as_raw_nonzero());
         wait_for("all threads to stop", || {
@@ -77,14 +78,14 @@ impl Process {
 
     /// Kills it as `kill -9` does, and waits until it has ended.
     #[track_caller]
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.wait();
     }
 
     /// Repeats a signal until it has ended: one right after the first counts as the same request.
     #[track_caller]
-    pub(crate) fn insist(&mut self, signal: Signal) {
+    pub fn insist(&mut self, signal: Signal) {
         wait_for("a second signal to end it", || {
             // Until it is waited for, the id is its own even if it has just ended.
             let runs = self.runs() && kill_process(self.pid(), signal).is_ok();
@@ -94,21 +95,21 @@ impl Process {
 
     /// Tells it to stop, and waits until it has done so in good order.
     #[track_caller]
-    pub(crate) fn shut_down(&mut self) {
+    pub fn shut_down(&mut self) {
         self.signal(Signal::TERM);
         self.ends_with(0, &[]);
     }
 
     /// Waits until it has ended. It must have this exit code, and have written these texts.
     #[track_caller]
-    pub(crate) fn ends_with(&mut self, code: i32, texts: &[&str]) {
+    pub fn ends_with(&mut self, code: i32, texts: &[&str]) {
         assert_eq!(self.wait(), code, "the exit code of {}", self.name);
         self.wait_for_outputs(texts);
     }
 
     /// Waits until it has ended, and returns the exit code: 128 plus the signal if it was killed.
     #[track_caller]
-    pub(crate) fn wait(&mut self) -> i32 {
+    pub fn wait(&mut self) -> i32 {
         let what = format!("{} to end", self.name);
         wait_for(&what, || (!self.runs()).then_some(()));
         let status = self.status.expect("it has ended");
@@ -117,7 +118,7 @@ impl Process {
 
     /// Waits until it has written all of these texts.
     #[track_caller]
-    pub(crate) fn wait_for_outputs(&mut self, texts: &[&str]) {
+    pub fn wait_for_outputs(&mut self, texts: &[&str]) {
         for text in texts {
             self.wait_for_output(text);
         }
@@ -125,7 +126,7 @@ impl Process {
 
     /// Waits until it has written `text`.
     #[track_caller]
-    pub(crate) fn wait_for_output(&mut self, text: &str) {
+    pub fn wait_for_output(&mut self, text: &str) {
         let what = format!("{} to write {text:?}", self.name);
         wait_for(&what, || {
             let (runs, output) = (self.runs(), self.output());

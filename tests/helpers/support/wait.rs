@@ -1,21 +1,21 @@
-//! Waits for a condition, with a time limit. The tests of `raft-ctl` and `raft-gate` include this file.
+//! Waits for a condition, with a time limit.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// How long a test waits for something before it fails. This is far longer than anything takes on
 /// an idle machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` returns a value.
 #[track_caller]
-pub(crate) fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
     wait_up_to(PATIENCE, what, condition)
 }
 
 /// The same, for something that may take longer than [`PATIENCE`].
 #[track_caller]
-pub(crate) fn wait_up_to<T>(
+pub fn wait_up_to<T>(
     patience: Duration,
     what: &str,
     mut condition: impl FnMut() -> Option<T>,
@@ -32,6 +32,6 @@ pub(crate) fn wait_up_to<T>(
 
 /// Waits until `condition` holds.
 #[track_caller]
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(what, || condition().then_some(()));
 }

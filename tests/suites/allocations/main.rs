@@ -1,7 +1,6 @@
 //! Counts the memory allocations for each write once a node has warmed up, and holds them to a
 //! limit.
 
-mod driver_setup;
 mod largest_replies;
 
 use std::path::Path;
@@ -9,13 +8,13 @@ use std::time::Duration;
 
 use allocation_counter::measure;
 use bytes::{Bytes, BytesMut};
-use raft_node as library;
-use raft_node::kv::{Command, KeyRange, Operation};
-use raft_node::model::Time;
-use raft_node::node::driver::{ClientId, Driver, DriverInput, DriverOutput};
-use raft_node::raft::Config;
-use raft_node::storage::{FileWorker, LogWork, LogWriter, MemoryDisk};
-use raft_node::wire::{Request, RequestBody};
+use raft_consensus::Config;
+use raft_model::Time;
+use raft_server::driver::{ClientId, Driver, DriverInput, DriverOutput};
+use raft_state::kv::{Command, KeyRange, Operation};
+use raft_storage::{FileWorker, LogWork, LogWriter, MemoryDisk};
+use raft_test_cluster::driver_setup;
+use raft_wire::{Request, RequestBody};
 
 const CLIENT: ClientId = ClientId(9);
 

@@ -1,15 +1,16 @@
 //! From when on a change of users and roles counts, in a whole cluster.
 
-use super::cluster::{CLIENT, Cluster, Shape, member};
-use super::permissions::{changed, encoded, put, read, token, users, watch, write};
-use super::snapshots::{installs, often};
-use crate::kv::{
+use raft_model::{Index, LogId};
+use raft_server::driver::{ClientId, Identity, Notice};
+use raft_state::kv::{
     FEATURE_LEVEL, KeyRange, KnownUsers, Operation, PermissionChange, Query, Scan, TokenHash,
     UserQuery,
 };
-use crate::model::{Index, LogId};
-use crate::node::driver::{ClientId, Identity, Notice};
-use crate::wire::{Consistency, LogQuestion, NodeQuestion, ReplyBody, RequestBody};
+use raft_wire::{Consistency, LogQuestion, NodeQuestion, ReplyBody, RequestBody};
+
+use super::cluster::{CLIENT, Cluster, Shape, member};
+use super::permissions::{changed, encoded, put, read, token, users, watch, write};
+use super::snapshots::{installs, often};
 
 pub(super) const ALICE: ClientId = ClientId(100);
 pub(super) const ROOT: ClientId = ClientId(101);

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use raft_wire::{Consistency, ReplyBody};
+
 use super::cluster::{Cluster, Shape};
-use crate::wire::{Consistency, ReplyBody};
 
 #[test]
 fn a_former_leader_tells_since_when_its_state_may_be_old() {

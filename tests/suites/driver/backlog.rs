@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use raft_server::driver::{DriverInput, Notice};
+use raft_wire::{Consistency, RequestBody};
+
 use super::cluster::{Cluster, Shape, id};
-use crate::node::driver::{DriverInput, Notice};
-use crate::wire::{Consistency, RequestBody};
 
 /// A cluster whose nodes have applied a write, with its leader and its two followers.
 fn written() -> (Cluster, u16, [u16; 2]) {

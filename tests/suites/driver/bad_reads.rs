@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use raft_server::driver::{Download, Halt, Notice};
+use raft_storage::{Access, Disk, DiskFile};
+use raft_wire::{Consistency, LogQuestion, ReplyBody, RequestBody};
+
 use super::cluster::{Cluster, Shape};
 use super::cluster_with_one_that_lags;
-use crate::node::driver::{Download, Halt, Notice};
-use crate::storage::{Access, Disk, DiskFile};
-use crate::wire::{Consistency, LogQuestion, ReplyBody, RequestBody};
 
 impl Cluster {
     /// The first segment of a node's log.

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use raft_consensus::Event;
+use raft_model::{Index, Time};
+use raft_server::driver::{DriverInput, Halt, Notice};
+use raft_state::kv::{Answer, CheckpointReport};
+use raft_wire::{Consistency, ReplyBody, RequestBody, StatusRole};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{CLIENT, Cluster, Shape, id, member};
 use super::permissions::put;
 use super::snapshots::state_hash;
-use crate::kv::{Answer, CheckpointReport};
-use crate::model::{Index, Time};
-use crate::node::driver::{DriverInput, Halt, Notice};
-use crate::raft::Event;
-use crate::wire::{Consistency, ReplyBody, RequestBody, StatusRole};
 
 #[test]
 fn a_write_is_done_when_a_majority_has_it_and_can_be_read_back() {
@@ -409,7 +409,7 @@ fn no_more_is_read_from_a_client_that_does_not_read_its_replies() {
     let mut made = 0;
     let mut held = Vec::new();
     while let Some(output) = driver.poll() {
-        if let crate::node::driver::DriverOutput::ToClient { replies, .. } = output {
+        if let raft_server::driver::DriverOutput::ToClient { replies, .. } = output {
             made += replies.len();
             held.push(replies);
         }

@@ -1,34 +1,30 @@
 //! A cluster of drivers, with its network, disks and clients.
 
 mod clients;
-#[expect(dead_code, reason = "benchmarks need more of it")]
-#[path = "../../tests/driver_setup/mod.rs"]
-mod driver_setup;
-
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-
-use self::clients::next_frame;
-pub(super) use self::driver_setup::{ON_REQUEST, id, member, voter};
-use crate as library;
-use crate::kv::{FEATURE_LEVEL, Machine};
-use crate::kv_server::{STORE, store_of};
-use crate::model::{Batch, Boot, Index, Member, Message, PeerMatch, SnapshotId, Time};
-use crate::node::data::directory::{kept_snapshots, loaded};
-use crate::node::driver::{
+use raft_consensus::{Config, RoleKind};
+use raft_kv_server::{STORE, store_of};
+use raft_model::{Batch, Boot, Index, Member, Message, PeerMatch, SnapshotId, Time};
+use raft_server::data::directory::{kept_snapshots, loaded};
+use raft_server::driver::{
     ClientId, Driver, DriverInput, DriverOutput, Halt, Job, Loading, MachineType, Notice,
     SnapshotRules,
 };
-use crate::raft::{Config, RoleKind};
-use crate::storage::{
+use raft_state::kv::{FEATURE_LEVEL, Machine};
+use raft_storage::{
     Directory, FileReport, FileWork, FileWorker, LogWork, LogWriter, MemoryDisk, Recovered, Space,
     StorageError,
 };
-use crate::wire::{FrameReader, Incoming, Reply, StorageKind, Traffic};
+use raft_test_cluster::driver_setup;
+use raft_wire::{FrameReader, Incoming, Reply, StorageKind, Traffic};
+
+use self::clients::next_frame;
+pub(super) use self::driver_setup::{ON_REQUEST, id, member, voter};
 
 const STEP: Duration = Duration::from_millis(1);
 
@@ -353,7 +349,7 @@ impl Cluster {
                         body,
                     }),
                     Incoming::PointReport { index, hash } => {
-                        let report = crate::kv::CheckpointReport { index, hash };
+                        let report = raft_state::kv::CheckpointReport { index, hash };
                         DriverInput::CheckpointReport { from: member(*from), report }
                     }
                     Incoming::Follows { .. } => continue,

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use raft_state::kv::{Action, Lifetime, MAX_STEPS, Operation, TransactionBuilder};
+
 use super::cluster::{Cluster, Shape};
 use super::permissions::transaction;
-use crate::kv::{Action, Lifetime, MAX_STEPS, Operation, TransactionBuilder};
 
 #[test]
 fn many_keys_that_expire_at_once_take_several_turns() {
@@ -20,7 +21,7 @@ fn many_keys_that_expire_at_once_take_several_turns() {
     assert_eq!(cluster.node(leader).store().keys(), 20_000);
     cluster.until("all keys to be due", |cluster| {
         let driver = &cluster.node(leader).driver;
-        let due = crate::kv_server::store_of(driver).due().expect("they expire");
+        let due = raft_kv_server::store_of(driver).due().expect("they expire");
         driver.raft().log_time().0 > due.0 + 30_000_000
     });
     for _ in 0..200 {

@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
+use raft_commands::etcd::messages::{
+    CompactionRequest, Compare, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest,
+    RangeRequest, RequestOp, SortTarget, TxnRequest,
+};
+use raft_commands::etcd::problem::{
+    COMPACTED, Code, DUPLICATE_KEY, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
+    TOO_MANY_OPS,
+};
+use raft_commands::etcd::{
+    self, Answer, Changes, Environment, Poll, ReadLimits, ReadOutcome, Request, Span, session_name,
+};
+use raft_model::{Index, LogId};
+use raft_server::driver::ClientId;
+use raft_state::kv::effect::EXECUTE_ETCD;
+use raft_state::kv::{Command, PermissionChange, Role, SessionId, SessionPart, State};
+use raft_wire::{Consistency, Reply, ReplyBody, RequestBody, StorageKind};
 
 use super::access::{self, ALICE, ROOT};
 use super::cluster::{CLIENT, Cluster, Shape, id};
 use super::permissions::{changed, command, encoded};
 use super::snapshots::{installs, often};
-use crate::etcd::messages::{
-    CompactionRequest, Compare, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest,
-    RangeRequest, RequestOp, SortTarget, TxnRequest,
-};
-use crate::etcd::problem::{
-    COMPACTED, Code, DUPLICATE_KEY, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
-    TOO_MANY_OPS,
-};
-use crate::etcd::{
-    self, Answer, Changes, Environment, Poll, ReadLimits, ReadOutcome, Request, Span, session_name,
-};
-use crate::kv::effect::EXECUTE_ETCD;
-use crate::kv::{Command, PermissionChange, Role, SessionId, SessionPart, State};
-use crate::model::{Index, LogId};
-use crate::node::driver::ClientId;
-use crate::wire::{Consistency, Reply, ReplyBody, RequestBody, StorageKind};
 
 fn bytes(text: &str) -> Bytes {
     text.to_owned().into()

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use raft_commands::etcd::{self, LeaseQuery, Request, session_name};
+use raft_state::kv::{Command, KeyEnd, SessionId};
+
 use super::access::{self, ALICE, ROOT};
 use super::cluster::{Cluster, Shape};
 use super::etcd::{Etcd, body, put, put_with};
 use super::permissions::command;
-use crate::etcd::{self, LeaseQuery, Request, session_name};
-use crate::kv::{Command, KeyEnd, SessionId};
 
 #[test]
 fn a_restart_of_all_nodes_renews_every_lease_and_an_election_does_not() {

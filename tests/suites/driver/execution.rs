@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
+use raft_commands::redis::{
+    Batch, Call, CallOutcome, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL,
+};
+use raft_model::{Configuration, Index, LogTime};
+use raft_server::driver::ClientId;
+use raft_state::kv::effect::{EXECUTE, EffectLog};
+use raft_state::kv::{
+    Effect, Event, EventKind, Executed, KeyRange, MAPS_LEVEL, PermissionChange, Role, SessionId,
+    SessionPart,
+};
+use raft_wire::{Consistency, ReplyBody, RequestBody, StorageKind};
 
 use super::access::{self, ALICE, ROOT};
 use super::cluster::{CLIENT, Cluster, Shape, voter};
 use super::permissions::{changed, encoded, watch};
 use super::snapshots::{installs, often};
-use crate::kv::effect::{EXECUTE, EffectLog};
-use crate::kv::{
-    Effect, Event, EventKind, Executed, KeyRange, MAPS_LEVEL, PermissionChange, Role, SessionId,
-    SessionPart,
-};
-use crate::model::{Configuration, Index, LogTime};
-use crate::node::driver::ClientId;
-use crate::redis::{Batch, Call, CallOutcome, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
-use crate::wire::{Consistency, ReplyBody, RequestBody, StorageKind};
 
 /// Calls have semicolons between them, the commands of a transaction commas, and words spaces.
 fn batch(text: &str) -> Vec<u8> {

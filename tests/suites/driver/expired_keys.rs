@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use raft_model::LogTime;
+use raft_state::kv::{Answer, KeyEnd, Lifetime, Operation, Query, Scan};
+use raft_wire::{Consistency, ReplyBody};
+
 use super::cluster::{Cluster, Shape};
 use super::permissions::read;
-use crate::kv::{Answer, KeyEnd, Lifetime, Operation, Query, Scan};
-use crate::model::LogTime;
-use crate::wire::{Consistency, ReplyBody};
 
 const FRESH: Consistency = Consistency::Linearizable;
 

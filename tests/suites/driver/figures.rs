@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use raft_server::driver::{ClientId, DriverInput};
+use raft_wire::{Consistency, RequestBody};
+
 use super::cluster::{Cluster, Shape, id};
-use crate::node::driver::{ClientId, DriverInput};
-use crate::wire::{Consistency, RequestBody};
 
 fn unready(cluster: &mut Cluster, number: u16) -> String {
     cluster.node(number).driver.unready().unwrap_or_default()

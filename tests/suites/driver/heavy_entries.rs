@@ -1,9 +1,10 @@
 //! Entries with so many effects that the executor thread applies them.
 
+use raft_commands::redis::Reply;
+use raft_wire::{Consistency, RequestBody};
+
 use super::cluster::{Cluster, Shape};
 use super::execution::{call, read, ready, write};
-use crate::redis::Reply;
-use crate::wire::{Consistency, RequestBody};
 
 const ELEMENTS: usize = 20_000;
 

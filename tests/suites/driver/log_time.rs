@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use raft_wire::RequestBody;
+
 use super::cluster::{Cluster, Shape, id};
-use crate::wire::RequestBody;
 
 #[test]
 fn a_node_that_had_heard_a_later_time_does_not_jump_to_it_when_it_leads() {

@@ -4,15 +4,15 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::apply::Applied;
-use super::command::{SessionId, SessionPart};
-use super::own::{self, FromDefault, Own, Shared};
-use super::sessions::CommandRefusal;
-use super::snapshot::{LoadError, Loader, Seal};
-use super::state::Replicated;
-use super::users::{PERMISSIONS_LEVEL, PermissionChange, Role};
-use super::*;
-use crate::model::{EntryHeader, EntryKind, EntryRef, Incarnation, LogId, Term};
+use raft_model::{EntryHeader, EntryKind, EntryRef, Incarnation, LogId, LogTime, Term};
+use raft_state::machine::apply::Applied;
+use raft_state::machine::command::{SessionId, SessionPart};
+use raft_state::machine::own::{self, FromDefault, Own, Shared};
+use raft_state::machine::sessions::CommandRefusal;
+use raft_state::machine::snapshot::{LoadError, Loader, Seal};
+use raft_state::machine::state::Replicated;
+use raft_state::machine::users::{PERMISSIONS_LEVEL, PermissionChange, Role};
+use raft_state::machine::*;
 
 /// Keeps each command as a note and a chunk, and replies with it. Some words do more.
 #[derive(Default)]

@@ -15,6 +15,7 @@ mod expired_keys;
 mod figures;
 mod heavy_entries;
 mod log_time;
+mod machine_wrapper;
 mod mass_expiry;
 mod members;
 mod memory;

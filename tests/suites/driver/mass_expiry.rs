@@ -1,16 +1,16 @@
 //! Requests while far more keys have expired than an entry deletes.
 
 use bytes::Bytes;
+use raft_commands::etcd::problem::COMPACTED;
+use raft_commands::redis::Reply;
+use raft_commands::redis::typed_scan::{Detail, Resume, TypedPage, TypedScan};
+use raft_state::kv::{Answer, Operation, Query, Scan};
+use raft_wire::{Consistency, ReplyBody, RequestBody};
 
 use super::cluster::{Cluster, Shape};
 use super::etcd::{Etcd, delete, put, txn};
 use super::execution::{self, call, write};
 use super::permissions::{encoded, read};
-use crate::etcd::problem::COMPACTED;
-use crate::kv::{Answer, Operation, Query, Scan};
-use crate::redis::Reply;
-use crate::redis::typed_scan::{Detail, Resume, TypedPage, TypedScan};
-use crate::wire::{Consistency, ReplyBody, RequestBody};
 
 /// It takes 40 checkpoints to delete them.
 const KEYS: usize = 40_000;

@@ -1,11 +1,12 @@
 //! Membership changes: by operators, and by the leader on its own when nodes arrive.
 
+use raft_model::{Boot, Configuration, Incarnation, Index, Member, MemberInfo, MemberRole};
+use raft_server::driver::DriverInput;
+use raft_state::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
+use raft_wire::{ReplyBody, RequestBody};
+
 use super::cluster::{Cluster, Shape, member, voter};
 use super::permissions::transaction;
-use crate::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
-use crate::model::{Boot, Configuration, Incarnation, Index, Member, MemberInfo, MemberRole};
-use crate::node::driver::DriverInput;
-use crate::wire::{ReplyBody, RequestBody};
 
 /// Asks for these nodes as the voters.
 fn change(expected: u64, voters: &[u16]) -> RequestBody {

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use raft_model::LogTime;
+use raft_server::driver::{Limits, Notice, SnapshotRules};
+use raft_state::kv::{
+    Action, Command, Condition, Lifetime, Operation, SessionId, TransactionBuilder,
+};
+use raft_wire::{Consistency, MEMORY_FULL, ReplyBody, RequestBody, StorageKind};
+
 use super::cluster::{Cluster, ON_REQUEST, Shape, id};
 use super::permissions::{command, transaction};
-use crate::kv::{Action, Command, Condition, Lifetime, Operation, SessionId, TransactionBuilder};
-use crate::model::LogTime;
-use crate::node::driver::{Limits, Notice, SnapshotRules};
-use crate::wire::{Consistency, MEMORY_FULL, ReplyBody, RequestBody, StorageKind};
 
 /// What a node without data needs, and room for some 50 values.
 const SMALL: u64 = 28 << 20;

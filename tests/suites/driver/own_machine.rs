@@ -5,16 +5,16 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_server::driver::{DriverInput, Halt, MachineType, Notice};
+use raft_state::kv::{PermissionChange, Right, Role};
+use raft_state::machine::own::{FromDefault, decode_reply, encode_query};
+use raft_wire::{Consistency, ReplyBody, RequestBody};
 
 use super::access::{self, ALICE, ROOT, ask};
 use super::cluster::{Cluster, Shape};
 use super::permissions::{changed, put, watch};
 use super::snapshots::{installs, often};
-use crate::kv::{PermissionChange, Right, Role};
-use crate::machine::own::{FromDefault, decode_reply, encode_query};
-use crate::machine::tests::{BEFORE_SNAPSHOT, Notes, command};
-use crate::node::driver::{DriverInput, Halt, MachineType, Notice};
-use crate::wire::{Consistency, ReplyBody, RequestBody};
+use crate::machine_wrapper::{BEFORE_SNAPSHOT, Notes, command};
 
 fn cluster(shape: Shape) -> (Cluster, u16) {
     let (mut cluster, leader) =
@@ -79,7 +79,7 @@ fn requests_that_the_machine_can_t_take_are_refused_and_say_why() {
     let runs = "unsupported: this cluster runs the state machine \"notes\", not";
     for (request, expected) in [
         (put(b"k"), format!("{runs} the key-value store")),
-        (watch(&crate::kv::KeyRange::all()), format!("{runs} the key-value store")),
+        (watch(&raft_state::kv::KeyRange::all()), format!("{runs} the key-value store")),
         (query("other", b""), format!("{runs} the state machine \"other\"")),
         (query("notes", b"?"), "bad_request: the query can't be answered: no such query".into()),
         (note(b"newer"), "bad_request: the state machine refuses the command: no such word".into()),
@@ -252,7 +252,7 @@ fn slow_chunks_hold_up_neither_writes_nor_the_file_thread() {
 
 #[test]
 fn a_slow_default_hash_is_named_and_keeps_its_leader() {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let (mut cluster, leader) = cluster(Shape::default());
     call(&mut cluster, leader, note(b"first"));
     cluster.executing.insert(leader);

@@ -1,12 +1,15 @@
 //! Sessions that belong to the user who has opened them, in a whole cluster.
 
+use raft_model::LogTime;
+use raft_server::driver::{ClientId, Identity};
+use raft_state::kv::{
+    Command, KeyRange, Operation, PermissionChange, Query, SessionId, SessionPart,
+};
+use raft_wire::{FOREIGN_SESSION, ReplyBody, RequestBody};
+
 use super::access::{ALICE, ROOT, ask, cluster, introduce};
 use super::cluster::{Cluster, Shape};
 use super::permissions::{changed, command, read, token, users, watch};
-use crate::kv::{Command, KeyRange, Operation, PermissionChange, Query, SessionId, SessionPart};
-use crate::model::LogTime;
-use crate::node::driver::{ClientId, Identity};
-use crate::wire::{FOREIGN_SESSION, ReplyBody, RequestBody};
 
 /// A user who may read and write all keys.
 const BOTH: ClientId = ClientId(102);

@@ -1,19 +1,18 @@
 //! Who may do what: what each request needs.
 
 use bytes::{Bytes, BytesMut};
-
-use crate::kv::{
+use raft_model::{
+    Configuration, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, SnapshotId, Term,
+};
+use raft_server::driver::{AuthorizeError, Identity, Requester, Served};
+use raft_state::kv::{
     Action, Command, Condition, Inspection, KeyRange, Lifetime, Lookup, Machine, Operation,
     PermissionChange, Permissions, Privilege, Query, RangeQuery, Right, Role, Scan, SessionId,
     SessionPart, TokenHash, TransactionBuilder, UserQuery,
 };
-use crate::model::{
-    Configuration, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, SnapshotId, Term,
-};
-use crate::node::driver::{AuthorizeError, Identity, Requester, Served};
-use crate::wire::{Consistency, Intent, LogQuestion, NodeQuestion, RequestBody};
+use raft_wire::{Consistency, Intent, LogQuestion, NodeQuestion, RequestBody};
 
-const PAGE: &str = include_str!("../../docs/permissions.md");
+const PAGE: &str = include_str!("../../../docs/permissions.md");
 
 pub(super) fn encoded(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut bytes = BytesMut::new();
@@ -136,7 +135,11 @@ fn authorize(
     request: &RequestBody,
     machine: &Machine,
 ) -> Result<(), AuthorizeError> {
-    crate::node::driver::authorize(requester, request, &*crate::kv::Store::serve(machine.view().0))
+    raft_server::driver::authorize(
+        requester,
+        request,
+        &*raft_kv_server::StoreService::serve(machine.view().0),
+    )
 }
 
 fn check(user: &str, request: &RequestBody, machine: &Machine) -> Result<(), AuthorizeError> {
@@ -172,8 +175,9 @@ fn needs(request: &RequestBody, machine: &Machine) -> &'static str {
     found.unwrap_or_else(|| panic!("not even an admin may {request:?}")).1
 }
 
-/// The name of the request in docs/permissions.md. No `_` here: a new kind of request must get its
+/// The name of the request in docs/permissions.md. A new kind of request must get its
 /// own row, and an example in [`examples`].
+#[deny(clippy::wildcard_enum_match_arm)]
 fn name(request: &RequestBody) -> &'static str {
     match request {
         RequestBody::Ping => "ping",
@@ -187,6 +191,7 @@ fn name(request: &RequestBody) -> &'static str {
                 | PermissionChange::RemoveToken { .. }
                 | PermissionChange::Enable { .. }
                 | PermissionChange::Disable => "user",
+                other => panic!("{other:?} has no row"),
             }
         }
         RequestBody::Write(command) => match Command::decode(command).unwrap() {
@@ -205,6 +210,7 @@ fn name(request: &RequestBody) -> &'static str {
                         Some(Action::Change(operation)) => name_of_operation(&operation),
                         other => panic!("no example has {other:?}"),
                     },
+                    other => panic!("{other:?} has no row"),
                 }
             }
             Command::OpenSession { .. } => "session open",
@@ -224,6 +230,7 @@ fn name(request: &RequestBody) -> &'static str {
                 NodeQuestion::Clients => "top",
                 NodeQuestion::Sightings | NodeQuestion::PeerState => "status",
                 NodeQuestion::Roster(_) => "its announcement",
+                other => panic!("{other:?} has no row"),
             }
         }
         RequestBody::Read { query, .. } if Lookup::decode(query).is_ok() => "get",
@@ -260,7 +267,7 @@ fn name_of_operation(operation: &Operation<'_>) -> &'static str {
 /// A request of each kind.
 fn examples() -> Vec<RequestBody> {
     let (key, value, lifetime) = (&b"k"[..], &b"v"[..], Lifetime::Permanent);
-    let expected = crate::kv::Expected::Absent;
+    let expected = raft_state::kv::Expected::Absent;
     let operations = [
         Operation::Put { key, value },
         Operation::PutFor { key, value, lifetime },

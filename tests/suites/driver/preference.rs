@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use raft_server::driver::DriverInput;
+use raft_wire::RequestBody;
+
 use super::cluster::{Cluster, Shape, id};
-use crate::node::driver::DriverInput;
-use crate::wire::RequestBody;
 
 /// Tells all nodes the priority of one, as its hellos do.
 fn prioritize(cluster: &mut Cluster, node: u16, priority: u16) {

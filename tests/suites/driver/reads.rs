@@ -1,9 +1,10 @@
 //! Reads at followers.
 
+use raft_model::LogTime;
+use raft_state::kv::Query;
+use raft_wire::{Consistency, ReplyBody, RequestBody};
+
 use super::cluster::{Cluster, Shape, id};
-use crate::kv::Query;
-use crate::model::LogTime;
-use crate::wire::{Consistency, ReplyBody, RequestBody};
 
 const FRESH: Consistency = Consistency::Linearizable;
 

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use raft_commands::redis::{NO_MEMORY, Reply};
+use raft_server::driver::{ClientId, DriverInput, Limits};
+use raft_state::kv::Query;
+use raft_wire::{Consistency, LISTENING_PING, ReplyBody, Request, RequestBody};
+
 use super::cluster::{CLIENT, Cluster, Shape};
 use super::execution::{call, read, ready, replies, write};
 use super::permissions::encoded;
-use crate::kv::Query;
-use crate::node::driver::{ClientId, DriverInput, Limits};
-use crate::redis::{NO_MEMORY, Reply};
-use crate::wire::{Consistency, LISTENING_PING, ReplyBody, Request, RequestBody};
 
 const VALUE_BYTES: usize = 50_000;
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use raft_wire::RequestBody;
+
 use super::cluster::{Cluster, Shape};
-use crate::wire::RequestBody;
 
 #[test]
 fn a_node_with_a_full_disk_waits_instead_of_spinning() {

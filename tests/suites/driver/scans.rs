@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use raft_model::Index;
+use raft_server::driver::ClientId;
+use raft_state::kv::{Answer, InspectedPage, InspectedPart, Inspection, Query, RangeQuery, Scan};
+use raft_wire::{Consistency, RefusalCode, ReplyBody, RequestBody};
+
 use super::cluster::{CLIENT, Cluster, Shape};
 use super::permissions::encoded;
-use crate::kv::{Answer, InspectedPage, InspectedPart, Inspection, Query, RangeQuery, Scan};
-use crate::model::Index;
-use crate::node::driver::ClientId;
-use crate::wire::{Consistency, RefusalCode, ReplyBody, RequestBody};
 
 /// A client in addition to the usual one.
 const SLOW: ClientId = ClientId(10);

@@ -3,13 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use raft_consensus::Event;
+use raft_model::{Hash128, Index, SnapshotId};
+use raft_server::driver::{DriverInput, Notice, SnapshotRules};
+use raft_state::kv::CheckpointReport;
+use raft_storage::Disk;
+use raft_wire::{Consistency, KeptSnapshot, RefusalCode, ReplyBody, RequestBody};
+
 use super::cluster::{Cluster, ON_REQUEST, Shape, member};
-use crate::kv::CheckpointReport;
-use crate::model::{Hash128, Index, SnapshotId};
-use crate::node::driver::{DriverInput, Notice, SnapshotRules};
-use crate::raft::Event;
-use crate::storage::Disk;
-use crate::wire::{Consistency, KeptSnapshot, RefusalCode, ReplyBody, RequestBody};
 
 /// A cluster that takes snapshots often, with small segments and few entries in memory.
 pub(super) fn often() -> Shape {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use raft_server::driver::{Halt, Notice};
+
 use super::cluster::{Cluster, Shape};
 use super::cluster_with_one_that_lags;
-use crate::node::driver::{Halt, Notice};
 
 /// A follower lags so far behind that the leader has to read entries from its disk for it, but that
 /// disk is stalled.

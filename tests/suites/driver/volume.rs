@@ -1,13 +1,14 @@
 //! The bounds of the log, and volumes that are small for the data.
 
+use raft_model::{LogTime, NodeId};
+use raft_server::driver::{Notice, SnapshotRules};
+use raft_state::kv::{Command, Operation, SessionId};
+use raft_wire::{ReplyBody, RequestBody, StorageKind};
+
 use super::backlog::term_of;
 use super::cluster::{Cluster, ON_REQUEST, Shape};
 use super::permissions::command;
 use super::snapshots::take;
-use crate::kv::{Command, Operation, SessionId};
-use crate::model::{LogTime, NodeId};
-use crate::node::driver::{Notice, SnapshotRules};
-use crate::wire::{ReplyBody, RequestBody, StorageKind};
 
 /// `LogRatio = auto`.
 const AUTO: u64 = 0;

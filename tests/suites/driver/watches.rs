@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raft_model::Index;
+use raft_server::driver::ClientId;
+use raft_state::kv::{
+    Action, DetailedEvent, Event, EventKind, KeyRange, Operation, TransactionBuilder, WatchQuery,
+};
+use raft_wire::{ReplyBody, RequestBody};
+
 use super::cluster::{CLIENT, Cluster, Shape};
 use super::permissions::{encoded, transaction};
 use super::snapshots::{cut_off, installs, often};
-use crate::kv::{
-    Action, DetailedEvent, Event, EventKind, KeyRange, Operation, TransactionBuilder, WatchQuery,
-};
-use crate::model::Index;
-use crate::node::driver::ClientId;
-use crate::wire::{ReplyBody, RequestBody};
 
 /// A client beside the usual one.
 const OTHER: ClientId = ClientId(10);

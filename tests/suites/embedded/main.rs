@@ -2,9 +2,6 @@
 
 mod counter;
 mod leadership;
-#[expect(dead_code, reason = "these tests start their nodes themselves")]
-#[path = "../lone_node/mod.rs"]
-mod lone_node;
 mod on_disk;
 mod sqlite;
 
@@ -17,6 +14,7 @@ use raft_node::client::{self, Client, Endpoint, Failure};
 use raft_node::embedded::{Node, Options};
 use raft_node::machine::{BytesMut, Chunks, Context, Error, StateMachine};
 use raft_node::model::{Index, LogTime};
+use raft_test_cluster::lone_node;
 use tempfile::TempDir;
 
 use self::counter::{Calls, Counter};

@@ -1,10 +1,10 @@
 //! The machine of examples/sqlite, in the simulator and on real nodes.
 
-#[path = "../../examples/sqlite/checksum.rs"]
+#[path = "../../../examples/sqlite/checksum.rs"]
 mod checksum;
-#[path = "../../examples/sqlite/machine.rs"]
+#[path = "../../../examples/sqlite/machine.rs"]
 mod machine;
-#[path = "../../examples/sqlite/sql.rs"]
+#[path = "../../../examples/sqlite/sql.rs"]
 mod sql;
 
 use std::{fs, io};

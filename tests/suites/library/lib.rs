@@ -1,5 +1,5 @@
 //! What programs could write against the library of each release still compiles. An error in one of the
-//! included files is a broken promise. tests/versions/README.md says how they are made.
+//! included files is a broken promise. tests/data/versions/README.md says how they are made.
 
 #![allow(unused, deprecated, clippy::all, reason = "the recorded code is only compiled")]
 
@@ -13,12 +13,12 @@ const fn any<T>() -> T {
     unreachable!()
 }
 
-include!("../versions/0.1/library.txt");
+include!("../../data/versions/0.1/library.txt");
 #[cfg(feature = "tls")]
-include!("../versions/0.4-released/library.txt");
+include!("../../data/versions/0.4-released/library.txt");
 #[cfg(feature = "all")]
-include!("../versions/0.8-released/library.txt");
+include!("../../data/versions/0.8-released/library.txt");
 #[cfg(feature = "all")]
-include!("../versions/0.9-released/library.txt");
+include!("../../data/versions/0.9-released/library.txt");
 #[cfg(feature = "all")]
-include!("../versions/0.10-released/library.txt");
+include!("../../data/versions/0.10-released/library.txt");

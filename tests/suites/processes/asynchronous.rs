@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use raft_node::client::{AsyncClient, Swap};
-use raft_node::kv::{Action, Condition, Expected, Lifetime, Operation, Scan, TransactionBuilder};
+use raft_client::{AsyncClient, Swap};
+use raft_state::kv::{Action, Condition, Expected, Lifetime, Operation, Scan, TransactionBuilder};
+use raft_test_cluster::harness::{Cluster, Shape, wait_for_more};
 use tokio::task::JoinSet;
-
-use crate::harness::{Cluster, Shape, wait_for_more};
 
 async fn client_in_a_session(cluster: &Cluster) -> AsyncClient {
     let client = AsyncClient::new(cluster.patient());

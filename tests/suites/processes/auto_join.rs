@@ -2,11 +2,14 @@
 
 use std::fs;
 
-use raft_node::model::MemberRole;
-use raft_node::wire::StatusRole;
+use raft_model::MemberRole;
+use raft_test_cluster::harness::{
+    Cluster, Shape, assert_contains, assert_healthy, label, wait_until,
+};
+use raft_wire::StatusRole;
 
-use crate::harness::{Cluster, Load, Shape, assert_contains, assert_healthy, label, wait_until};
 use crate::identity::wait_for_health;
+use crate::load::Load;
 use crate::members::{change, identity, member_infos, start_empty, voters};
 
 pub(crate) const AUTOMATIC: Shape = Shape { cluster: "AutoJoin = True", ..Shape::USUAL };

@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use raft_test_cluster::harness::{
+    Cluster, Process, Shape, assert_contains, program, tool, wait_until,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::harness::{Cluster, Process, Shape, assert_contains, program, tool, wait_until};
 
 /// The only key of a benchmark with `--keys 1`.
 const KEY: &[u8] = b"bench:0000000000";

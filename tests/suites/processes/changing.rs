@@ -4,10 +4,13 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use raft_node::model::{MemberInfo, MemberRole};
-use raft_node::wire::{StatusReply, StatusRole};
+use raft_model::{MemberInfo, MemberRole};
+use raft_test_cluster::harness::{
+    Cluster, Shape, Tap, Taps, Withheld, label, wait_for, wait_until,
+};
+use raft_wire::{StatusReply, StatusRole};
 
-use crate::harness::{Cluster, Load, Shape, Tap, Taps, Withheld, label, wait_for, wait_until};
+use crate::load::Load;
 
 /// A membership change that an operator asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,10 +4,9 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
-use raft_node::kv::FEATURE_LEVEL;
-use raft_node::redis::{Batch, Call, Database};
-
-use crate::harness::{Cluster, Ran, Shape, assert_contains, number_after, wait_until};
+use raft_commands::redis::{Batch, Call, Database};
+use raft_state::kv::FEATURE_LEVEL;
+use raft_test_cluster::harness::{Cluster, Ran, Shape, assert_contains, number_after, wait_until};
 
 /// A key of each type as `export` prints it, without version and index. The stream has a pending entry that
 /// was deleted, and a consumer that was never active.

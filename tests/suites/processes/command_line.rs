@@ -1,6 +1,6 @@
 //! How `raft` treats its command line.
 
-use crate::harness::{Cluster, Ran, Shape, assert_contains, raft, run};
+use raft_test_cluster::harness::{Cluster, Ran, Shape, assert_contains, raft, run};
 
 /// Runs `raft` in the directory of a cluster.
 fn run_in(cluster: &Cluster, line: &str) -> Ran {
@@ -97,7 +97,7 @@ fn the_troubleshooting_page_lists_the_exit_codes_that_there_are() {
     let codes: Vec<(&str, &str)> =
         codes.lines().filter_map(|line| line.trim().split_once("  ")).collect();
     assert!(codes.len() >= 10, "{codes:?}");
-    let page = include_str!("../../docs/troubleshooting.md");
+    let page = include_str!("../../../docs/troubleshooting.md");
     let (_, rest) = page.split_once("## Exit codes").expect("the page has the section");
     let (table, _) = rest.split_once("\n## ").expect("another section follows");
     let rows: Vec<(&str, &str)> = table

@@ -11,18 +11,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raft_node::client::{Changed, Client, Endpoint, Lock, Options, Sight, Transacted};
-use raft_node::config::Address;
-use raft_node::kv::{
+use raft_client::{Changed, Client, Endpoint, Lock, Options, Sight, Transacted};
+use raft_model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
+use raft_ops::config::Address;
+use raft_state::kv::{
     self, Action, Answer, Comparand, Condition, Lifetime, Machine, Operation, Scan, Sign,
     TransactionBuilder,
 };
-use raft_node::model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
-use rustix::process::Signal;
-
-use crate::harness::{
+use raft_test_cluster::harness::{
     Cluster, PATIENCE, Shape, assert_contains, raft_ctl, run, wait_for, wait_for_more, wait_until,
 };
+use rustix::process::Signal;
 
 /// Pauses or kills the leader by turns, `times` times, and calls `goes_on` before each time and at
 /// the end.

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use raft_node::model::Index;
-use rustix::process::Signal;
-
-use crate::harness::{
+use raft_model::Index;
+use raft_test_cluster::harness::{
     Cluster, NOTHING_STAYS, Shape, assert_healthy, field, files, flip, lead, offset_of,
 };
+use rustix::process::Signal;
+
 use crate::snapshots::{compact_logs, take_snapshot, take_snapshots_until};
 
 /// An offset in the header of a segment's first entry: after the segment's first page, the block's

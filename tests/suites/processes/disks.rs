@@ -1,8 +1,9 @@
 //! Disks that fill up or stall, and power failures.
 
+use raft_test_cluster::harness::{Cluster, Image, Shape, lead, wait_until};
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Image, Load, Shape, lead, wait_until};
+use crate::load::Load;
 
 /// How many power failures the test simulates. `RAFT_POWER_CUTS=50` asks for more.
 const POWER_CUTS: u32 = 3;

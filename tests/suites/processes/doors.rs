@@ -4,10 +4,9 @@ use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpListener;
 
-use raft_node::wire::{RequestBody, VersionRange};
-
-use crate::harness::raw::{self, changed_hello};
-use crate::harness::{Cluster, Shape, copy};
+use raft_test_cluster::harness::raw::{self, changed_hello};
+use raft_test_cluster::harness::{Cluster, Shape, copy};
+use raft_wire::{RequestBody, VersionRange};
 
 #[test]
 fn a_second_process_on_one_directory_is_refused() {

@@ -1,9 +1,8 @@
 //! `history` and `get --at`, of raft-ctl and of the library, at real nodes.
 
-use raft_node::client::{Access, AsyncClient, Client, Failure, Value, ValueAt};
-use raft_node::model::Index;
-
-use crate::harness::{Cluster, Shape, assert_contains, number_after};
+use raft_client::{Access, AsyncClient, Client, Failure, Value, ValueAt};
+use raft_model::Index;
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, number_after};
 
 /// Runs a change with raft-ctl, and returns its entry.
 fn change(cluster: &Cluster, line: &str) -> u64 {

@@ -3,9 +3,9 @@
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use crate::harness::{Cluster, Shape, in_project, program, run};
+use raft_test_cluster::harness::{Cluster, Shape, in_project, program, run};
 
-const PAGE: &str = include_str!("../../docs/embedding.md");
+const PAGE: &str = include_str!("../../../docs/embedding.md");
 
 /// Runs before the page's commands. The crate gets the versions of this project's dependencies, which are there
 /// offline, and a target directory that outlives the test. The nodes end with the shell.

@@ -4,9 +4,8 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
 
+use raft_test_cluster::harness::{Cluster, Process, Shape, program, raft, run, tool, wait_for};
 use rustix::process::Signal;
-
-use crate::harness::{Cluster, Process, Shape, program, raft, run, tool, wait_for};
 
 #[test]
 fn nodes_gate_and_tool_need_no_file() {

@@ -4,10 +4,9 @@ use std::fs;
 use std::io::Write;
 
 use bytes::BytesMut;
-use raft_node::wire::{Consistency, FrameReader, NodeQuestion, RequestBody, Traffic};
+use raft_test_cluster::harness::{Cluster, Shape, raw, wait_for, wait_until};
+use raft_wire::{Consistency, FrameReader, NodeQuestion, RequestBody, Traffic};
 use rustix::process::Signal;
-
-use crate::harness::{Cluster, Shape, raw, wait_for, wait_until};
 
 /// What `raft-ctl events` prints with these further words.
 #[track_caller]

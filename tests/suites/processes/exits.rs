@@ -4,14 +4,13 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::fd::OwnedFd;
 
+use raft_test_cluster::harness::{
+    Cluster, Shape, assert_contains, files, flip, lead, offset_of, raft_under, wait_until,
+};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Action, tcflow};
-
-use crate::harness::{
-    Cluster, Shape, assert_contains, files, flip, lead, offset_of, raft_under, wait_until,
-};
 
 #[test]
 fn a_node_whose_log_is_damaged_refuses_and_names_the_place() {

@@ -3,11 +3,10 @@
 use std::thread;
 use std::time::Duration;
 
-use raft_node::client::{Client, KeyLife, Options};
-use raft_node::kv::Lifetime;
-use raft_node::model::LogTime;
-
-use crate::harness::{Cluster, PATIENCE, Shape, wait_for};
+use raft_client::{Client, KeyLife, Options};
+use raft_model::LogTime;
+use raft_state::kv::Lifetime;
+use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, wait_for};
 
 /// Puts the key so that it expires soon. Returns when it does.
 fn put_short(client: &mut Client) -> LogTime {

@@ -8,12 +8,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use raft_test_cluster::harness::{
+    Cluster, Image, Process, Shape, Withheld, lead, raft_ctl, run, wait_for,
+};
 use rustix::process::Signal;
 
 use crate::changing::Tapped;
-use crate::harness::{
-    Cluster, Image, Load, Process, Shape, Withheld, lead, raft_ctl, run, wait_for,
-};
+use crate::load::Load;
 use crate::members::change;
 
 /// Waits until `explain` names this cause in the first line about some incident. Returns all that it

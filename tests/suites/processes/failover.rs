@@ -1,7 +1,7 @@
 //! A leader whose process ends is replaced without an election timeout. Here that timeout is far
 //! longer than a test waits.
 
-use crate::harness::{Cluster, Shape, wait_until};
+use raft_test_cluster::harness::{Cluster, Shape, wait_until};
 
 const PATIENT: Shape = Shape { election_timeout: "1h", ..Shape::USUAL };
 

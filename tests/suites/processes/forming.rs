@@ -2,12 +2,10 @@
 
 use std::{fs, thread};
 
+use raft_model::Member;
+use raft_state::kv::FEATURE_LEVEL;
+use raft_test_cluster::harness::{Cluster, Pretender, Shape, wait_for};
 use rustix::process::Signal;
-
-use raft_node::kv::FEATURE_LEVEL;
-use raft_node::model::Member;
-
-use crate::harness::{Cluster, Pretender, Shape, wait_for};
 
 #[test]
 fn three_nodes_or_one_alone_form_a_cluster_elect_a_leader_and_keep_what_is_put() {

@@ -6,15 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
+use raft_test_cluster::harness::{
+    Process, Ran, assert_contains, deadline, in_project, program, run, tool, wait_until,
+};
 use rustix::process::{Signal, kill_process_group};
 use tempfile::TempDir;
 
-use crate::harness::{
-    Process, Ran, assert_contains, deadline, in_project, program, run, tool, wait_until,
-};
-
-const README: &str = include_str!("../../README.md");
-const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
+const README: &str = include_str!("../../../README.md");
+const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 
 /// A clone with the scripts and raft.ini. Its folder `bin` has mock programs.
 struct Checkout(TempDir);
@@ -152,7 +151,7 @@ fn the_readme_and_the_tutorial_work_on_one_machine() {
 fn the_tutorial_works_on_three_hosts() {
     let gate = tool("raft-gate");
     let mut script = program(Path::new("python3"));
-    script.arg(in_project("tests/processes/tutorial.py"));
+    script.arg(in_project("tests/suites/processes/tutorial.py"));
     let ran = run(script.arg(gate.parent().expect("it is in a folder")));
     assert_eq!(ran.code, 0, "{}", ran.all());
 }

@@ -1,10 +1,11 @@
 //! Tests that the check of client histories finds a stale answer.
 
-use raft_node::client::Client;
-use raft_node::kv::Operation;
+use raft_client::Client;
 use raft_sim::check::{Check, CheckReport, Freshness};
+use raft_state::kv::Operation;
+use raft_test_cluster::harness::{Cluster, Shape, wait_until};
 
-use crate::harness::{Cluster, Recorder, Shape, wait_until};
+use crate::recorder::Recorder;
 
 const KEY: &[u8] = b"key";
 

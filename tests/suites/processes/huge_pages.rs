@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::harness::{Cluster, Shape, run, tool};
+use raft_test_cluster::harness::{Cluster, Shape, run, tool};
 
 /// Traces the program `$0` on a kernel whose huge pages seem to have the size in the file `size`.
 const TRACE: &str = "mount --bind size /sys/kernel/mm/transparent_hugepage/hpage_pmd_size && \

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Cluster, Ran, Shape, run, wait_until};
+use raft_test_cluster::harness::{Cluster, Ran, Shape, run, wait_until};
 
 /// Records in the format that import reads, and their keys and values.
 struct Records {

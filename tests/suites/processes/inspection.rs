@@ -3,9 +3,8 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-use raft_node::wire::NodeQuestion;
-
-use crate::harness::{Cluster, Shape, number_after, wait_for, wait_until};
+use raft_test_cluster::harness::{Cluster, Shape, number_after, wait_for, wait_until};
+use raft_wire::NodeQuestion;
 
 #[test]
 fn a_log_is_followed_while_its_node_writes_it_and_after_it_was_killed() {

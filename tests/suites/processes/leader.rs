@@ -3,10 +3,11 @@
 use std::thread;
 use std::time::Instant;
 
-use raft_node::daemon::ONE_REQUEST;
+use raft_ops::daemon::ONE_REQUEST;
+use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, wait_for};
 use rustix::process::{Signal, kill_process};
 
-use crate::harness::{Cluster, Load, PATIENCE, Shape, wait_for};
+use crate::load::Load;
 
 /// How many writes each round of a test waits for, before and after it disturbs the cluster.
 const WRITES: u64 = 200;

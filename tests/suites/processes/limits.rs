@@ -9,11 +9,10 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raft_node::kv::Query;
-use raft_node::wire::{Consistency, RequestBody};
+use raft_state::kv::Query;
+use raft_test_cluster::harness::{Cluster, Shape, raw, wait_for, wait_until};
+use raft_wire::{Consistency, RequestBody};
 use rustix::process::Signal;
-
-use crate::harness::{Cluster, Shape, raw, wait_for, wait_until};
 
 /// Repeats something on its own thread until it is dropped.
 struct Flood {

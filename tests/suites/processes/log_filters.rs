@@ -1,9 +1,9 @@
 //! The filters of `raft-ctl log` keep what was asked for, and say why they find nothing.
 
-use raft_node::kv::{Action, Operation, TransactionBuilder};
+use raft_state::kv::{Action, Operation, TransactionBuilder};
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, run};
 
 use crate::gate::{Gate, ask};
-use crate::harness::{Cluster, Shape, assert_contains, run};
 
 fn transact(cluster: &Cluster, actions: &[Action<'_>]) {
     let mut builder = TransactionBuilder::default();

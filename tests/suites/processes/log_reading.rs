@@ -6,15 +6,15 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use raft_test_cluster::harness::{
+    Cluster, NOTHING_STAYS, Shape, assert_contains, copy, files, flip, number_after, offset_of,
+    wait_until,
+};
 use serde_json::Value;
 
 use crate::archive::Archive;
 use crate::collections::start;
 use crate::gate::{Gate, ask};
-use crate::harness::{
-    Cluster, NOTHING_STAYS, Shape, assert_contains, copy, files, flip, number_after, offset_of,
-    wait_until,
-};
 
 fn objects(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::harness::{assert_contains, in_project, number_after, run, tool};
+use raft_test_cluster::harness::{assert_contains, in_project, number_after, run, tool};
 
 /// The bounds that a run of seconds may miss: times, and growth before it has levelled off.
 const MAY_BE_MISSED: [&str; 3] = ["longest wait", "start until", "its growth"];

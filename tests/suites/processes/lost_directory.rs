@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::harness::{Cluster, Shape, copy, files};
+use raft_test_cluster::harness::{Cluster, Shape, copy, files};
 
 /// Changes the data directory of a node that runs. The node must then stop, and name this file.
 #[track_caller]

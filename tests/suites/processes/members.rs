@@ -3,11 +3,12 @@
 
 use std::fs;
 
-use raft_node::model::{Member, MemberInfo, MemberRole};
-
-use crate::harness::{
-    Cluster, GROWN, Load, Ran, Shape, assert_contains, assert_healthy, lead, wait_for, wait_until,
+use raft_model::{Member, MemberInfo, MemberRole};
+use raft_test_cluster::harness::{
+    Cluster, GROWN, Ran, Shape, assert_contains, assert_healthy, lead, wait_for, wait_until,
 };
+
+use crate::load::Load;
 
 pub(crate) const GROWING: Shape = Shape { spares: 2, ..Shape::USUAL };
 

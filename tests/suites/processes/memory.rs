@@ -1,10 +1,10 @@
 //! Nodes whose data needs as much memory as they may take.
 
+use raft_test_cluster::harness::{Cluster, Shape, WriteOutcome, assert_contains, wait_until};
 use redis::Commands;
 use rustix::process::Signal;
 
 use crate::gate::{Gate, ask};
-use crate::harness::{Cluster, Shape, WriteOutcome, assert_contains, wait_until};
 
 #[test]
 fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_work() {

@@ -5,8 +5,11 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use raft_test_cluster::harness::{
+    Cluster, PATIENCE, Shape, in_project, label, wait_for, wait_until,
+};
+
 use crate::auto_join::{AUTOMATIC, lose_directory};
-use crate::harness::{Cluster, PATIENCE, Shape, in_project, label, wait_for, wait_until};
 
 /// A cluster whose nodes answer HTTP.
 struct Monitored {

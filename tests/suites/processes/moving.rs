@@ -3,10 +3,12 @@
 use std::fs;
 use std::process::Command;
 
+use raft_test_cluster::harness::{
+    Cluster, Process, Ran, assert_contains, number_after, run, wait_until,
+};
 use rustix::process::Signal;
 
 use crate::collections::{self, ALL_TYPES};
-use crate::harness::{Cluster, Process, Ran, assert_contains, number_after, run, wait_until};
 
 /// Makes a CA, and one certificate for etcd and its client. `$1` is etcd's address.
 const CERTIFICATES: &str = r#"

@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, Shape, label, raft};
+use raft_test_cluster::harness::{Cluster, Shape, label, raft};
 
 #[test]
 fn the_original_file_starts_a_cluster_unchanged() {
     // Flags set only the addresses, so that other tests don't use the same ones.
     let cluster = Cluster::new(&Shape { nodes: 5, ..Shape::default() });
-    let original = include_str!("../../src/config/tests/original.ini");
+    let original = include_str!("../../../src/ops/config/tests/original.ini");
     fs::write(cluster.directory().join("original.ini"), original).expect("a file can be written");
     let mut command = raft();
     command.args(["-c", "original.ini", "--all"]);

@@ -4,13 +4,15 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 use std::time::Duration;
 
-use raft_node::client::{Access, Channel, Client, Failure, Greeting, Reason};
-use raft_node::model::{ClusterId, StartNumber};
-use raft_node::wire::HelloRefusal;
+use raft_client::{Access, Channel, Client, Failure, Greeting, Reason};
+use raft_model::{ClusterId, StartNumber};
+use raft_test_cluster::harness::{
+    Cluster, Shape, assert_contains, copy, raw, wait_for, wait_until,
+};
+use raft_wire::HelloRefusal;
 
 use crate::gate::etcd::Client as EtcdClient;
 use crate::gate::{Gate, ask};
-use crate::harness::{Cluster, Shape, assert_contains, copy, raw, wait_for, wait_until};
 
 const IMPATIENT: [&str; 2] = ["--timeout", "1s"];
 

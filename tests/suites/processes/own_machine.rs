@@ -1,6 +1,6 @@
 //! The ledger of examples/ledger, as processes of its own and inside this one.
 
-#[path = "../../examples/ledger/machine.rs"]
+#[path = "../../../examples/ledger/machine.rs"]
 mod machine;
 
 use std::collections::BTreeMap;
@@ -10,20 +10,20 @@ use std::time::Duration;
 use std::{env, fs};
 
 use machine::Ledger;
-use raft_node::client::{Client, Failure, Options, Pipeline};
+use raft_client::{Client, Failure, Options, Pipeline};
 use raft_node::embedded::{self, Node};
-use raft_node::machine::{BytesMut, Chunks, Context, Error, SerdeMachine, StateMachine};
-use raft_node::node::MachineType;
+use raft_server::MachineType;
+use raft_state::machine::{BytesMut, Chunks, Context, Error, SerdeMachine, StateMachine};
+use raft_test_cluster::harness::{
+    Cluster, NOTHING_STAYS, PATIENCE, Process, Shape, assert_healthy, lead, program, raft_ctl,
+    tool, wait_for, wait_until,
+};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{Archive, restore_cluster};
 use crate::coordination::example;
 use crate::damage::damage_first_segment;
-use crate::harness::{
-    Cluster, NOTHING_STAYS, PATIENCE, Process, Shape, assert_healthy, lead, program, raft_ctl,
-    tool, wait_for, wait_until,
-};
 use crate::members::place;
 
 /// Runs a command. Returns whether it succeeded, and all that it printed.

@@ -4,13 +4,13 @@ use std::fs;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_node::client::{Access, Client, Failure};
-use raft_node::kv::{Action, Operation, PermissionChange, TransactionBuilder};
-use raft_node::wire::{Authentication, RefusalCode, ReplyBody, RequestBody, TOKEN};
-use raft_node::{kv, wire};
+use raft_client::{Access, Client, Failure};
+use raft_state::kv;
+use raft_state::kv::{Action, Operation, PermissionChange, TransactionBuilder};
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, raw};
+use raft_wire::{Authentication, RefusalCode, ReplyBody, RequestBody, TOKEN};
 
 use crate::gate::{Gate, ask};
-use crate::harness::{Cluster, Shape, assert_contains, raw};
 
 /// A client that sends this token.
 fn connect(cluster: &Cluster, token: &str) -> raw::Client {
@@ -72,7 +72,10 @@ fn once_permissions_are_on_a_client_needs_a_token_and_a_role() {
     };
     assert_eq!(
         text,
-        &format!("{}user bot may not write \"key\"; nothing was done", wire::PERMISSION_DENIED)
+        &format!(
+            "{}user bot may not write \"key\"; nothing was done",
+            raft_wire::PERMISSION_DENIED
+        )
     );
 
     cluster.node(1).kill();

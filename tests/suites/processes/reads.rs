@@ -2,11 +2,10 @@
 
 use std::thread;
 
-use raft_node::kv::{Answer, Query};
-use raft_node::wire::{Consistency, Reply, ReplyBody, RequestBody, StatusRole};
+use raft_state::kv::{Answer, Query};
+use raft_test_cluster::harness::{Cluster, Shape, raw, wait_for};
+use raft_wire::{Consistency, Reply, ReplyBody, RequestBody, StatusRole};
 use rustix::process::Signal;
-
-use crate::harness::{Cluster, Shape, raw, wait_for};
 
 /// How many clusters run at the same time, each for `ROUNDS` rounds. Most of the time they wait for
 /// elections.

@@ -3,10 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raft_node::model::{Epoch, Index, MemberRole};
-use raft_node::wire::StatusReply;
+use raft_model::{Epoch, Index, MemberRole};
+use raft_test_cluster::harness::{
+    Cluster, NOTHING_STAYS, Shape, assert_contains, copy, field, wait_for,
+};
+use raft_wire::StatusReply;
 
-use crate::harness::{Cluster, NOTHING_STAYS, Shape, assert_contains, copy, field, wait_for};
 use crate::snapshots::{KEYS, compact_logs, put_many};
 
 const FIVE: Shape = Shape { nodes: 5, ..Shape::USUAL };

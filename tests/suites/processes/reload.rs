@@ -1,8 +1,7 @@
 //! SIGHUP reloads the configuration.
 
+use raft_test_cluster::harness::{Cluster, Shape, WriteOutcome};
 use rustix::process::Signal;
-
-use crate::harness::{Cluster, Shape, WriteOutcome};
 
 #[test]
 fn limits_change_while_a_node_runs_and_what_needs_a_restart_is_told() {

@@ -4,11 +4,11 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::process::Command;
 
-use raft_node::storage::EVENT_FILES;
+use raft_storage::EVENT_FILES;
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, field, run, wait_until};
 use rustix::process::Signal;
 
 use crate::gate::{Gate, ask};
-use crate::harness::{Cluster, Shape, assert_contains, field, run, wait_until};
 
 /// Part of every key, value, script and wrong password of these tests.
 const PLANTED: &str = "planted";
@@ -169,7 +169,7 @@ fn the_explanation_has_the_place_of_a_panic_but_not_its_message() {
     let lines = stored();
     let time = lines.lines().rev().find_map(|line| field(line, "time")).expect("an event");
     let frame = format!(r#""v":1,"time":"{time}","level":"error","node":1,"label":"A""#);
-    let reason = r"thread 'main' panicked at src/kv/store.rs:7:9:\nno key planted/key";
+    let reason = r"thread 'main' panicked at src/state/kv/store.rs:7:9:\nno key planted/key";
     let mut file = OpenOptions::new().append(true).open(&events).unwrap();
     writeln!(file, r#"{{{frame},"event":"stopped","code":134,"reason":"{reason}"}}"#).unwrap();
     cluster.start_all();
@@ -179,7 +179,7 @@ fn the_explanation_has_the_place_of_a_panic_but_not_its_message() {
     check_report(
         &cluster,
         "report",
-        &[": thread 'main' panicked at src/kv/store.rs:7:9: (withheld)"],
+        &[": thread 'main' panicked at src/state/kv/store.rs:7:9: (withheld)"],
         &[],
     );
 }

@@ -3,14 +3,15 @@
 use std::fs::{self, OpenOptions};
 use std::path::Path;
 
-use raft_node::kv::FEATURE_LEVEL;
-use raft_node::model::Index;
+use raft_model::Index;
+use raft_state::kv::FEATURE_LEVEL;
+use raft_test_cluster::harness::{
+    Cluster, NOTHING_STAYS, Shape, assert_healthy, flip, number_after, raft, wait_for,
+};
 use rustix::process::Signal;
 
 use crate::forming::{bootstrap_and_lose_third, wait_for_level};
-use crate::harness::{
-    Cluster, Load, NOTHING_STAYS, Shape, assert_healthy, flip, number_after, raft, wait_for,
-};
+use crate::load::Load;
 use crate::snapshots::compact_logs;
 
 /// A cluster with a few keys, and the file name of its backup, which lies in its directory.
@@ -216,7 +217,7 @@ fn an_initial_member_that_comes_when_the_log_has_let_the_beginning_go_gets_all_o
 
 #[test]
 fn an_old_backup_gets_the_present_feature_level_although_an_initial_member_is_lost() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/versions/0.1/backup.snap");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/data/versions/0.1/backup.snap");
     let mut cluster = Cluster::new(&Shape::default());
     bootstrap_and_lose_third(&mut cluster, &["--restore", file]);
     wait_for_level(&cluster, FEATURE_LEVEL);

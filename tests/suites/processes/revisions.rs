@@ -1,10 +1,11 @@
 //! After a restore or a recovery, no revision or fencing token of the lost cluster is used again.
 
-use crate::gate::Gate;
-use crate::gate::etcd::Client;
-use crate::harness::{
+use raft_test_cluster::harness::{
     Cluster, Earlier, Release, Shape, assert_contains, field, number_after, program,
 };
+
+use crate::gate::Gate;
+use crate::gate::etcd::Client;
 use crate::recovery::lose;
 use crate::restore::save;
 use crate::upgrade::assert_same_state;
@@ -84,7 +85,7 @@ fn a_recovered_cluster_continues_above_what_the_lost_majority_has_acknowledged()
 #[ignore = "needs the git history and --full"]
 fn with_a_node_of_a_release_all_continue_right_after_the_backup() {
     let programs = Earlier::built(Release::V0_8);
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/versions/0.8-released/backup.snap");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/data/versions/0.8-released/backup.snap");
     let mut cluster = Cluster::new(&Shape::default());
     cluster.start_node_with(1, &["--restore", file]);
     cluster.start_node_with(2, &["--restore", file]);

@@ -5,11 +5,13 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
-use raft_node::kv::{Permissions, Privilege};
-use raft_node::wire::{Consistency, ReplyBody, RequestBody};
+use raft_state::kv::{Permissions, Privilege};
+use raft_test_cluster::harness::{
+    Cluster, Shape, assert_contains, field, in_project, raw, tool, wait_for,
+};
+use raft_wire::{Consistency, ReplyBody, RequestBody};
 
 use crate::gate::{Gate, cluster_with_gate};
-use crate::harness::{Cluster, Shape, assert_contains, field, in_project, raw, tool, wait_for};
 
 /// A cluster with TLS and permissions. The tokens of its users bot, dashboard and backup are in files.
 fn start() -> Cluster {

@@ -1,9 +1,9 @@
 //! A disk that fills up while a node runs, and has free space again later.
 
-use raft_node::wire::StatusRole;
+use raft_test_cluster::harness::{Cluster, Image, Shape, lead, wait_for, wait_until};
+use raft_wire::StatusRole;
 
 use crate::gate::{Gate, ask};
-use crate::harness::{Cluster, Image, Shape, lead, wait_for, wait_until};
 
 #[test]
 #[ignore = "needs root"]

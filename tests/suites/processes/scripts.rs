@@ -5,12 +5,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use raft_node::redis::{Batch, Call, CallOutcome, Database, Reply, Script};
-use raft_node::wire::{ReplyBody, RequestBody};
+use raft_commands::redis::{Batch, Call, CallOutcome, Database, Reply, Script};
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, raw, wait_until};
+use raft_wire::{ReplyBody, RequestBody};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
-
-use crate::harness::{Cluster, Shape, assert_contains, raw, wait_until};
 
 /// It takes years, in a single call of a function in C.
 const BACKTRACKING: &str = "string.find(('a'):rep(1e5), '.-.-.-.-b')";

@@ -1,14 +1,14 @@
 //! A cluster that takes only connections with TLS, with the certificates of `raft-ctl tls init`, and
 //! everything that connects to it.
 
-use raft_node::client::{AccessFiles, Client, Watch};
-use raft_node::config::{self, Overrides};
-use raft_node::kv::KeyRange;
+use raft_client::{AccessFiles, Client, Watch};
+use raft_ops::config::{self, Overrides};
+use raft_state::kv::KeyRange;
+use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, raft, wait_for, wait_until};
 use redis::Commands;
 
 use crate::damage::damage_first_segment;
 use crate::gate::Gate;
-use crate::harness::{Cluster, PATIENCE, Shape, raft, wait_for, wait_until};
 use crate::members::place;
 
 #[test]

@@ -4,13 +4,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raft_node::client::Pipeline;
-use raft_node::kv::Operation;
-use raft_node::model::Index;
-
-use crate::harness::{
-    Cluster, Load, NOTHING_STAYS, Shape, assert_contains, field, files, flip, run, wait_for,
+use raft_client::Pipeline;
+use raft_model::Index;
+use raft_state::kv::Operation;
+use raft_test_cluster::harness::{
+    Cluster, NOTHING_STAYS, Shape, assert_contains, field, files, flip, run, wait_for,
 };
+
+use crate::load::Load;
 
 /// How many keys the tests overwrite again and again: the log grows, the state doesn't.
 pub(crate) const KEYS: usize = 1000;

@@ -3,15 +3,15 @@
 use std::fs;
 use std::process::Command;
 
+use raft_test_cluster::harness::{
+    Cluster, NOTHING_STAYS, Shape, assert_contains, field, files, in_project, program, run,
+    wait_for, wait_until,
+};
 use rusqlite::Connection;
 
 use crate::archive::{Archive, restore_cluster};
 use crate::coordination::example;
 use crate::damage::damage_first_segment;
-use crate::harness::{
-    Cluster, NOTHING_STAYS, Shape, assert_contains, field, files, in_project, program, run,
-    wait_for, wait_until,
-};
 use crate::members::place;
 use crate::own_machine::{compact_short_logs, ctl};
 
@@ -118,7 +118,7 @@ fn explain_names_a_slow_query() {
 #[test]
 fn a_database_with_the_first_format_of_bookmarks_and_outlines_resumes() {
     let mut cluster = databases(&Shape::LONE);
-    let packed = in_project("tests/versions/bookmark-1.tar.gz");
+    let packed = in_project("tests/data/versions/bookmark-1.tar.gz");
     run(Command::new("tar").arg("-xf").arg(packed).current_dir(cluster.directory())).expect(0);
     cluster.start_node(1);
     cluster.node(1).wait_for_output(RESUMES);

@@ -5,11 +5,10 @@ use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::harness::{
+use raft_test_cluster::harness::{
     Cluster, Process, Shape, label, number_after, raft, raft_under, wait_for, wait_until,
 };
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Starts all nodes of the cluster under one supervisor and waits for a leader.
 fn start_all(cluster: &Cluster, flags: &[&str]) -> Process {

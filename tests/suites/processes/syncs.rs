@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use raft_test_cluster::harness::{Cluster, Shape, WriteOutcome, wait_for};
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Load, Shape, WriteOutcome, wait_for};
+use crate::load::Load;
 
 /// Starts a node under `strace`, which injects `injected` into the syncs of each thread. The file
 /// `trace` gets the node's syncs, what it sends, and its exit.

@@ -3,11 +3,11 @@
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
+use raft_test_cluster::harness::{Cluster, PATIENCE, Shape};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::damage::damage_first_segment;
-use crate::harness::{Cluster, PATIENCE, Shape};
 
 /// The socket on which systemd would listen.
 pub(crate) struct Manager {

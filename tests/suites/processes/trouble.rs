@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use raft_node::model::{MemberInfo, MemberRole};
+use raft_model::{MemberInfo, MemberRole};
+use raft_test_cluster::harness::{Cluster, Shape, copy, wait_until};
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Load, Shape, copy, wait_until};
+use crate::load::Load;
 use crate::members::{GROWING, change, identity, member_infos, place, start_empty, voters};
 
 /// The followers, the one with the lowest number first.

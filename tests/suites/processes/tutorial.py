@@ -1,6 +1,6 @@
 """Runs the commands of docs/tutorial.md from "Three hosts" on. It needs root.
 
-    python3 tests/processes/tutorial.py target/debug
+    python3 tests/suites/processes/tutorial.py target/debug
 
 Each host is a network namespace and a directory, which stand-ins for ssh and scp enter.
 Every command must succeed, and one that ends in `# prints TEXT` must print that.
@@ -14,7 +14,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/tutorial.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/tutorial.md"
 DEADLINE_SECONDS = 600
 
 BEFORE = r"""

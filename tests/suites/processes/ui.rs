@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::harness::{assert_contains, in_project, program, run, tool};
+use raft_test_cluster::harness::{assert_contains, in_project, program, run, tool};
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]

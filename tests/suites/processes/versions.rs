@@ -1,4 +1,4 @@
-//! The data that earlier versions have left in tests/versions: what their nodes stored, and what
+//! The data that earlier versions have left in tests/data/versions: what their nodes stored, and what
 //! their `raft-ctl` exchanged with them. Its README.md says what is there.
 
 use std::collections::BTreeMap;
@@ -9,18 +9,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{Answer, LEASE_PREFIX, Machine};
-use raft_node::model::{EntryRef, Index};
-use raft_node::storage::{Inspection, RealDisk};
-use raft_node::wire::{
+use raft_model::{EntryRef, Index};
+use raft_state::kv::{Answer, LEASE_PREFIX, Machine};
+use raft_storage::{Inspection, RealDisk};
+use raft_test_cluster::harness::{Cluster, Shape, in_project, raw, run};
+use raft_wire::{
     FrameReader, HelloAnswer, HelloVerdict, Incoming, Purpose, Reply, ReplyBody, Traffic,
 };
 
-use crate::harness::{Cluster, Shape, in_project, raw, run};
-
 /// The folder of each version.
 fn versions() -> Vec<PathBuf> {
-    let folder = in_project("tests/versions");
+    let folder = in_project("tests/data/versions");
     let entries = fs::read_dir(folder).expect("the folder is there");
     let paths = entries.map(|entry| entry.expect("the folder can be read").path());
     let found: Vec<PathBuf> = paths.filter(|path| path.join("wire.txt").exists()).collect();
@@ -200,7 +199,7 @@ fn expected(recorded: &[u8], received: &[u8]) -> BytesMut {
         ) => (*read_index, *log_time) = (index, time),
         (ReplyBody::Members { index }, ReplyBody::Members { index: place }) => *index = place,
         (ReplyBody::Refused { text, .. }, ReplyBody::Refused { text: words, .. }) => *text = words,
-        // Nearly everything in it depends on the time; tests/wire-vectors.md has its bytes.
+        // Nearly everything in it depends on the time; tests/data/wire-vectors.md has its bytes.
         (ReplyBody::Status(then), ReplyBody::Status(now)) => *then = now,
         _ => {}
     }

@@ -8,13 +8,14 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_node::client::{KeyEvent, KeyEventKind, Watch, WatchEnd};
-use raft_node::kv::{KeyRange, Scan};
-use raft_node::model::Index;
-use raft_node::wire::{ReplyBody, RequestBody};
+use raft_client::{KeyEvent, KeyEventKind, Watch, WatchEnd};
+use raft_model::Index;
+use raft_state::kv::{KeyRange, Scan};
+use raft_test_cluster::harness::{Cluster, Shape, raw, wait_for, wait_until};
+use raft_wire::{ReplyBody, RequestBody};
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Load, Shape, raw, wait_for, wait_until};
+use crate::load::Load;
 
 /// The prefix of all keys of a load.
 const PREFIX: &[u8] = b"load/";

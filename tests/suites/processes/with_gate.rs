@@ -5,13 +5,13 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal};
-
-use crate::gate::ask;
-use crate::harness::{
+use raft_test_cluster::harness::{
     Cluster, Process, Shape, assert_contains, lead, number_after, program, raft, raft_under, run,
     wait_for, wait_until,
 };
+use rustix::process::{Pid, Signal};
+
+use crate::gate::ask;
 use crate::identity::{put_back, take_image};
 use crate::supervisor::{kill, last_started, process_of, wait_until_gone};
 use crate::systemd::{JOURNAL, Manager};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use raft_node::model::{
+use raft_consensus::{Input, Output, Raft, Restored, RoleKind};
+use raft_model::{
     Append, Body, Boot, HardState, Index, LogId, LogTime, Member, Message, Round, Term, TermRun,
     Time,
 };
-use raft_node::raft::{Input, Output, Raft, Restored, RoleKind};
 use raft_sim::script::{Host, bootstrapped, config, member, voters};
 
 /// How many committed entries the node has.

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::model::{
+use raft_consensus::{Event, Output, Refusal, Token};
+use raft_model::{
     AppendReply, Body, Index, LogId, Member, MemberInfo, MemberRole, Message, Round, SnapshotId,
     Term,
 };
-use raft_node::raft::{Event, Output, Refusal, Token};
 use raft_sim::script::{Disk, Host, broken_promise};
 
 /// What the checks have seen so far.

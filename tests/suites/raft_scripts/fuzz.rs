@@ -5,12 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft_node::model::{
+use raft_consensus::{Config, Input, RoleKind, Token};
+use raft_model::{
     Boot, Configuration, Incarnation, Index, LogId, Member, MemberInfo, MemberRole, Message,
     SplitMix64, Term,
 };
-use raft_node::raft::{Config, Input, RoleKind, Token};
-
 use raft_sim::script::{Disk, Host, bootstrapped, config, member, member_info, show};
 
 use super::facts::Facts;

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use raft_node::model::{
+use raft_consensus::{Config, Event, Input, Output, RoleKind, Token};
+use raft_model::{
     Append, AppendReply, Body, Boot, Chunk, ChunkReply, Configuration, EntryHeader, EntryKind,
     Incarnation, Index, LogId, LogTime, MAX_CHUNK_BYTES, Member, MemberRole, Message, PeerMatch,
     ReadQuestion, Receipt, Round, SnapshotId, Term,
 };
-use raft_node::raft::{Config, Event, Input, Output, RoleKind, Token};
-
 use raft_sim::script::{
     Disk, Host, Stored, batch_of, bootstrapped, config, encode, member, member_info, voters,
 };

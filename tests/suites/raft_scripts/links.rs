@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_node::model::Member;
-use raft_node::raft::{Input, RoleKind, Token};
+use raft_consensus::{Input, RoleKind, Token};
+use raft_model::Member;
 use raft_sim::script::{Host, bootstrapped, config, member, voters};
 
 const STEP: Duration = Duration::from_millis(10);

@@ -1,7 +1,7 @@
 //! Tests of the consensus core in whole clusters: scripted scenarios with golden results, and
 //! clusters with random faults.
 //!
-//! The scenarios are in `tests/scripts`. Those in `planted` there are the shortest ways to show the
+//! The scenarios are in `tests/data/scripts`. Those in `planted` there are the shortest ways to show the
 //! planted bugs of the core, with what it does without them. With `UPDATE_GOLDEN=1` in the
 //! environment, the test writes the present results into the files. Read the differences before you
 //! keep them.
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use raft_sim::script;
 
 fn scripts() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/scripts");
     let read = |folder| std::fs::read_dir(folder).expect("the folder of scripts is there");
     let mut found: Vec<PathBuf> = read(folder.join("planted"))
         .chain(read(folder))

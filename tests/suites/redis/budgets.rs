@@ -1,9 +1,9 @@
 //! Calls that look small and are much work: they are refused, or do a part.
 
-use raft_node::model::{LogId, Term};
-use raft_node::redis::{
+use raft_commands::redis::{
     Batch, Call, CallOutcome, Database, Local, MEMORY_FULL, Reply, Request, Spare, execute,
 };
+use raft_model::{LogId, Term};
 
 use crate::formats::local_of_level_7;
 use crate::keys::{error, say};

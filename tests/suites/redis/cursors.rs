@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use raft_node::kv::{Right, Role};
-use raft_node::redis::{Cursors, Local, Reply};
+use raft_commands::redis::{Cursors, Local, Reply};
+use raft_state::kv::{Right, Role};
 
 use crate::keys::{say, texts};
 use crate::scripts::{eval, local};

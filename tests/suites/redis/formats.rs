@@ -1,16 +1,16 @@
-//! The bytes that tests/state-vectors.md shows and docs/state-machine.md describes.
+//! The bytes that tests/data/state-vectors.md shows and docs/state-machine.md describes.
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{
+use raft_commands::redis::typed_scan::{Detail, Resume, TypedScan};
+use raft_commands::redis::{Batch, Call, CallOutcome, Local, Reply, Request, Wait, execute};
+use raft_model::{EntryKind, Index, LogId, LogTime, Term};
+use raft_state::kv::{
     Effect, Executed, FeatureLevel, Machine, MapKind, Scan, SessionId, SessionPart,
 };
-use raft_node::model::{EntryKind, Index, LogId, LogTime, Term};
-use raft_node::redis::typed_scan::{Detail, Resume, TypedScan};
-use raft_node::redis::{Batch, Call, CallOutcome, Local, Reply, Request, Wait, execute};
 
-const PAGE: &str = include_str!("../state-vectors.md");
+const PAGE: &str = include_str!("../../data/state-vectors.md");
 
 fn hex(digits: &str) -> Bytes {
     let pairs = digits.split_whitespace().flat_map(|word| word.as_bytes().chunks(2));

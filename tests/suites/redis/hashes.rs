@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use raft_node::kv::{Effect, Executed, MapKind};
-use raft_node::model::{LogId, Term};
-use raft_node::redis::{Batch, Call, Database, Reply, Request, Version, execute};
+use raft_commands::redis::{Batch, Call, Database, Reply, Request, Version, execute};
+use raft_model::{LogId, Term};
+use raft_state::kv::{Effect, Executed, MapKind};
 
 use crate::keys::{say, scan_all, texts};
 use crate::twin::{Twin, local};

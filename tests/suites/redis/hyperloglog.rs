@@ -1,6 +1,6 @@
 //! The commands for HyperLogLogs.
 
-use raft_node::redis::{Local, Reply};
+use raft_commands::redis::{Local, Reply};
 use rand::RngExt;
 
 use crate::keys::{error, say};

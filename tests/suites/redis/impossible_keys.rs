@@ -1,6 +1,6 @@
 //! Names that no key can have: they are absent, and only creating them fails.
 
-use raft_node::redis::{CallOutcome, Local, Reply};
+use raft_commands::redis::{CallOutcome, Local, Reply};
 
 use crate::keys::{error, say};
 use crate::scripts::{eval, local};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::kv::{Right, Role};
-use raft_node::redis::{Batch, Call, CallOutcome, Local, NOT_PERMITTED, Reply};
+use raft_commands::redis::{Batch, Call, CallOutcome, Local, NOT_PERMITTED, Reply};
+use raft_state::kv::{Right, Role};
 
 use crate::twin::{Resp, Twin, local};
 

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use raft_node::kv::{Effect, Executed, MapKind};
-use raft_node::model::{EntryKind, LogId};
-use raft_node::redis::{Batch, Call, CallOutcome, Database, Local, Reply, Request, Wait, execute};
+use raft_commands::redis::{
+    Batch, Call, CallOutcome, Database, Local, Reply, Request, Wait, execute,
+};
+use raft_model::{EntryKind, LogId};
+use raft_state::kv::{Effect, Executed, MapKind};
 use rand::RngExt;
 
 use crate::twin::{Resp, Twin, local};

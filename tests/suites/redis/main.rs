@@ -2,8 +2,6 @@
 
 mod budgets;
 mod cursors;
-#[path = "../deadline/mod.rs"]
-mod deadline;
 mod formats;
 mod hashes;
 mod hyperloglog;

@@ -1,6 +1,6 @@
 //! Listing and deleting very many keys, with the memory that a full node of 64 MiB has for that.
 
-use raft_node::redis::{Local, Reply};
+use raft_commands::redis::{Local, Reply};
 
 use crate::keys::{error, say, texts};
 use crate::scripts::{eval, local};

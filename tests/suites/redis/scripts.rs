@@ -1,18 +1,18 @@
-//! Scripts: their commands, Lua and its libraries. tests/processes has what needs a process to kill.
+//! Scripts: their commands, Lua and its libraries. tests/suites/processes has what needs a process to kill.
 
 mod cases;
 mod limits;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::lua::Interpreter;
-use raft_node::redis::{
+use raft_commands::lua::Interpreter;
+use raft_commands::redis::{
     Batch, Call, CallOutcome, Database, Local, Reply, Script, Unanswered, Version,
 };
 
 use crate::twin::{Resp, Twin};
 
 pub(crate) fn local() -> Local {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     Local::new(Box::new(Interpreter::new()))
 }
 
@@ -178,7 +178,7 @@ fn compiling_runs_nothing_and_needs_the_executor() {
     let mut local = local();
     let good = batch(&[&["RAFT.COMPILE", "error()"]]);
     let read =
-        raft_node::redis::read(&local.machine, local.log_time, &good, &local.environment, None);
+        raft_commands::redis::read(&local.machine, local.log_time, &good, &local.environment, None);
     assert_eq!(read, Err(Unanswered::Slow));
     assert_eq!(first_reply(&local.read(&good)), Reply::Bulk(good.scripts[0].digest.clone()));
     let bad = first_reply(&local.read(&batch(&[&["RAFT.COMPILE", "#!lua\n\n1"]])));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_node::redis::Reply;
+use raft_commands::redis::Reply;
 
 use crate::keys::{error, say, texts};
 use crate::twin::{Dice, Twin, local};

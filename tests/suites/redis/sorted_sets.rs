@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_node::redis::Reply;
+use raft_commands::redis::Reply;
 use rand::RngExt;
 
 use crate::lists::{call, changes, set};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_node::kv::MapKind;
-use raft_node::redis::{CallOutcome, Local, Reply, Wait};
+use raft_commands::redis::{CallOutcome, Local, Reply, Wait};
+use raft_state::kv::MapKind;
 
 use crate::twin::{Resp, Twin, local};
 

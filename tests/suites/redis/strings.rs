@@ -1,6 +1,6 @@
 //! The commands for strings and their bits.
 
-use raft_node::redis::Reply;
+use raft_commands::redis::Reply;
 
 use crate::keys::{error, say};
 use crate::twin::{Twin, local};
@@ -111,7 +111,7 @@ fn conditions_compare_the_value() {
         ("DELEX a IFEQ 2", Reply::Integer(1)),
         ("DELEX a IFNE 2", Reply::Integer(0)),
         ("SADD a 1", Reply::Integer(1)),
-        ("DELEX a IFEQ 1", Reply::Error(raft_node::redis::WRONG_TYPE.into())),
+        ("DELEX a IFEQ 1", Reply::Error(raft_commands::redis::WRONG_TYPE.into())),
         ("DELEX a", Reply::Integer(1)),
     ];
     for (command, reply) in steps {

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raft_node::redis::{Local, Version};
+use raft_commands::redis::{Local, Version};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
@@ -92,7 +92,7 @@ pub(crate) fn local() -> Local {
 
 impl Twin {
     pub(crate) fn start() -> Twin {
-        crate::deadline::start();
+        raft_test_support::deadline::start();
         let directory = TempDir::new().expect("a directory can be made");
         let socket = directory.path().join("socket");
         let mut command = Command::new("redis-server");

@@ -1,6 +1,6 @@
 //! Clients choose their commands by the version that the gate announces.
 
-use raft_node::redis::table::{VERSION, VERSION_NUMBER, find};
+use raft_commands::redis::table::{VERSION, VERSION_NUMBER, find};
 
 use crate::twin::{Resp, Twin};
 

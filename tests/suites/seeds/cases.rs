@@ -6,7 +6,7 @@ use std::{env, fs, thread};
 
 use raft_sim::world::{Choices, Fault, Scenario, marker_names, run};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/seeds/cases.txt");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/suites/seeds/cases.txt");
 
 /// How many seeds are tried in place of one that misses a marker.
 const CANDIDATES: usize = 300;

@@ -28,7 +28,7 @@ pub(crate) fn imports(file: &str, text: &str) -> Vec<Import> {
 pub(crate) fn module_of(file: &str) -> Vec<String> {
     let parts: Vec<&str> = file.trim_end_matches(".rs").split_terminator('/').collect();
     let (package, modules) = match &parts[..] {
-        ["src", modules @ ..] => ("raft-node", modules),
+        ["src", folder, modules @ ..] => (*folder, modules),
         ["tools", package, "src", modules @ ..] => (*package, modules),
         // An integration test, or a build script.
         _ => ("unnamed", &parts[..]),
@@ -63,7 +63,7 @@ impl Finder {
                     self.module.pop();
                     after
                 }
-                // `pub(in crate::node)` uses nothing of that module.
+                // `pub(in crate::driver)` uses nothing of that module.
                 [Ident(keyword), Group(scope), after @ ..]
                     if keyword == "pub" && scope.stream().to_string().starts_with("in ") =>
                 {

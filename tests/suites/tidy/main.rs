@@ -1,9 +1,7 @@
-//! Checks the structure of the source: which module may depend on which, how long files and
-//! functions may be, and what may be used only in certain places.
+//! Checks what the compiler can't: the layers inside a crate, the length of files and functions, and what may be used
+//! only in certain places.
 
-#[path = "tidy/imports.rs"]
 mod imports;
-#[path = "tidy/of_tests.rs"]
 mod of_tests;
 
 use std::collections::BTreeSet;
@@ -12,141 +10,13 @@ use std::path::{Path, PathBuf};
 
 use imports::{Import, imports, module_of};
 
-/// Each module of the library, each program, and the modules that it may depend on. All other
-/// dependencies are forbidden.
-const DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("allocator", &[]),
-    ("model", &[]),
-    ("raft", &["model"]),
-    ("wire", &["model"]),
-    ("storage", &["model"]),
-    ("machine", &["model"]),
-    ("kv", &["model", "machine"]),
-    ("redis", &["model", "machine", "kv"]),
-    ("etcd", &["model", "machine", "kv"]),
-    ("lua", &["model", "redis"]),
-    ("config", &["model"]),
-    ("tls", &["model", "config"]),
-    ("metrics", &["model", "wire"]),
-    ("identity", &["model", "raft", "wire", "storage", "config"]),
-    ("repair", &["model", "wire", "storage", "client"]),
-    // What the programs that run for long have in common: the log, and the exit codes.
-    ("daemon", &["model"]),
-    // The node runs any state machine, so it names nothing of `kv`. A damaged node fetches what it lacks as a client of the others.
-    (
-        "node",
-        &[
-            "model", "raft", "wire", "storage", "machine", "config", "tls", "metrics", "daemon",
-            "client", "repair", "identity",
-        ],
-    ),
-    ("archive", &["model", "wire", "storage", "machine"]),
-    ("replay", &["model", "storage", "machine", "node"]),
-    ("embedded", &["model", "machine", "config", "daemon", "node", "client"]),
-    ("kv_server", &["model", "wire", "machine", "kv", "redis", "etcd", "lua", "node"]),
-    (
-        "driver_tests",
-        &[
-            "model",
-            "raft",
-            "wire",
-            "storage",
-            "machine",
-            "kv",
-            "redis",
-            "etcd",
-            "kv_server",
-            "node",
-        ],
-    ),
-    ("client", &["model", "wire", "machine", "kv", "etcd", "config", "tls"]),
-    // The command line of `raft`: it reads the file and starts the node, and asks the nodes of
-    // `--all` whether they serve.
-    (
-        "cli",
-        &[
-            "model",
-            "wire",
-            "storage",
-            "config",
-            "tls",
-            "daemon",
-            "machine",
-            "node",
-            "kv_server",
-            "client",
-            "replay",
-        ],
-    ),
-    (
-        "raft-ctl",
-        &[
-            "model",
-            "wire",
-            "storage",
-            "machine",
-            "kv",
-            "config",
-            "tls",
-            "daemon",
-            "metrics",
-            "client",
-            "repair",
-            "identity",
-            "redis",
-            "etcd",
-            "replay",
-            "archive",
-            "kv_server",
-        ],
-    ),
-    // Only its tests use `lua`, in the place of a node.
-    (
-        "raft-gate",
-        &[
-            "allocator",
-            "model",
-            "wire",
-            "kv",
-            "redis",
-            "etcd",
-            "lua",
-            "config",
-            "tls",
-            "daemon",
-            "client",
-        ],
-    ),
-    // Only its trivial state machine uses this package.
-    ("compare", &["cli", "client", "machine"]),
-    (
-        "raft-sim",
-        &[
-            "model",
-            "raft",
-            "wire",
-            "storage",
-            "machine",
-            "kv",
-            "kv_server",
-            "redis",
-            "etcd",
-            "config",
-            "client",
-            "node",
-            "archive",
-            "identity",
-            "raft-gate",
-        ],
-    ),
-];
-
 /// The larger folders, and their parts. Each part may use only those before it.
 const LAYERS: &[(&str, &str)] = &[
     (
-        "src/node/",
-        "advice bootstrap memory driver connections exit outside monitoring data server process mod",
+        "src/server/",
+        "identity repair advice bootstrap memory driver connections exit outside monitoring data shell process replay lib",
     ),
+    ("src/state/", "machine kv etcd lib"),
     (DRIVER, "core clients service log replica access members snapshots execution capacity mod"),
     (
         "tools/raft-gate/src/",
@@ -155,7 +25,7 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// The files directly in this folder reach the whole driver, and together are its top layer.
-const DRIVER: &str = "src/node/driver/";
+const DRIVER: &str = "src/server/driver/";
 const MAX_FILES_WITH_DRIVER: usize = 12;
 
 /// The most lines of a file before its tests, and of a function.
@@ -180,7 +50,8 @@ const BANNED_IN_CORE: &[&str] = &[
 ];
 
 /// The only files that may contain `unsafe`.
-const UNSAFE_FILES: [&str; 3] = ["src/allocator.rs", "src/lua/shared.rs", "src/storage/mapping.rs"];
+const UNSAFE_FILES: [&str; 3] =
+    ["src/ops/allocator.rs", "src/commands/lua/shared.rs", "src/storage/mapping.rs"];
 
 struct Source {
     path: String,
@@ -193,7 +64,6 @@ impl Source {
     fn new(path: &str, text: &str) -> Source {
         let parts: Vec<&str> = path.split('/').collect();
         let module = match parts[..] {
-            ["src", "lib.rs" | "main.rs"] => "root",
             ["src" | "tools", module, ..] => module.trim_end_matches(".rs"),
             _ => panic!("{path} is no source of the product"),
         };
@@ -275,34 +145,6 @@ fn report(findings: &[String]) {
     assert!(findings.is_empty(), "\n{}", findings.join("\n"));
 }
 
-/// Where a source breaks [`DEPENDENCIES`].
-fn forbidden_dependencies(source: &Source) -> Vec<String> {
-    let Source { path: file, module, .. } = source;
-    let Some((_, allowed)) = DEPENDENCIES.iter().find(|(name, _)| name == module) else {
-        return Vec::new();
-    };
-    let mut findings = Vec::new();
-    for Import { line, path } in source.imports() {
-        let target = match &path[..] {
-            // They share a file with the integration tests, which needs one name for the library.
-            [_] if module == "driver_tests" => continue,
-            // After a glob or a new name for the crate, any module could be used unseen.
-            [library] if library == "raft_node" => {
-                findings.push(format!("{file}:{line}: {module} may not import the whole library"));
-                continue;
-            }
-            [library, target, ..] if library == "raft_node" => target.clone(),
-            [tool, ..] => tool.replace('_', "-"),
-            [] => continue,
-        };
-        let is_listed = DEPENDENCIES.iter().any(|(name, _)| *name == target);
-        if is_listed && target != *module && !allowed.contains(&target.as_str()) {
-            findings.push(format!("{file}:{line}: {module} may not depend on {target}"));
-        }
-    }
-    findings
-}
-
 /// Where a source breaks [`LAYERS`].
 fn upward_imports(source: &Source) -> Vec<String> {
     let file = &source.path;
@@ -329,9 +171,39 @@ fn upward_imports(source: &Source) -> Vec<String> {
     findings
 }
 
+/// The server depends on the store's crate for the state machine traits, so the compiler would allow more.
 #[test]
-fn modules_depend_only_on_those_they_may() {
-    let findings: Vec<String> = sources().iter().flat_map(forbidden_dependencies).collect();
+fn the_server_runs_any_state_machine() {
+    for source in sources().iter().filter(|source| source.module == "server") {
+        for Import { line, path } in source.imports() {
+            let uses_store =
+                path[0] == "raft_state" && path.get(1).is_none_or(|module| module != "machine");
+            assert!(!uses_store, "{}:{line}: {path:?}", source.path);
+        }
+    }
+}
+
+/// The default target is the module path, which `--log` and the event recorder don't know.
+#[test]
+fn log_records_of_the_library_have_a_stable_target() {
+    let mut findings = Vec::new();
+    for source in sources().iter().filter(|source| source.path.starts_with("src/")) {
+        let text: String = code(&source.text).map(|(_, line)| line.trim()).collect();
+        for call in [
+            "error!(",
+            "warn!(",
+            "info!(",
+            "debug!(",
+            "trace!(",
+            "log!(",
+            "log_enabled!(",
+            "module_path!(",
+        ] {
+            if text.split(call).skip(1).any(|arguments| !arguments.starts_with("target:")) {
+                findings.push(format!("{}: {call}) needs a target from `log_target`", source.path));
+            }
+        }
+    }
     report(&findings);
 }
 
@@ -351,81 +223,22 @@ fn few_files_reach_the_whole_driver() {
 }
 
 #[test]
-fn a_forbidden_dependency_is_found_however_it_is_written() {
-    for (file, text) in [
-        ("src/raft/log.rs", "use crate::kv::Store;"),
-        ("src/raft/log.rs", "use crate::kv;"),
-        ("src/raft/log.rs", "use crate::kv as store;"),
-        ("src/raft/log.rs", "use crate::{model, kv::Store};"),
-        ("src/raft/log.rs", "use crate::{model::{Index, Term}, kv::{self}};"),
-        ("src/raft/log.rs", "use {std::fmt, crate::kv::*};"),
-        ("src/raft/log.rs", "use super::super::kv::Store;"),
-        ("src/raft/mod.rs", "use super::kv::Store;"),
-        ("src/raft/mod.rs", "mod inner { use super::super::kv::Store; }"),
-        ("src/raft/log.rs", "fn size() { assert!(size_of::<crate::kv::Store>() > 0); }"),
-        ("src/raft/log.rs", "macro_rules! store { () => { $crate::kv::Store::new() } }"),
-        ("src/raft/log.rs", "struct Log(pub (u8, ::raft_node::kv::Store));"),
-    ] {
-        let findings = forbidden_dependencies(&Source::new(file, text));
-        assert_eq!(findings, [format!("{file}:1: raft may not depend on kv")], "{text}");
-    }
-    for (file, text, finding) in [
-        (
-            "src/raft/log.rs",
-            "use crate::{\n    model,\n    kv,\n};",
-            ":3: raft may not depend on kv",
-        ),
-        ("src/replay.rs", "use crate::kv;", "replay may not depend on kv"),
-        ("src/raft/log.rs", "use crate::*;", "may not import the whole library"),
-        ("src/raft/log.rs", "use crate as all;", "may not import the whole library"),
-        ("tools/raft-ctl/src/a.rs", "use raft_node::{kv, node};", "may not depend on node"),
-        ("tools/raft-ctl/src/a.rs", "use raft_gate::run;", "may not depend on raft-gate"),
-    ] {
-        let findings = forbidden_dependencies(&Source::new(file, text));
-        assert!(matches!(&findings[..], [only] if only.ends_with(finding)), "{text}: {findings:?}");
-    }
-}
-
-#[test]
-fn what_only_looks_like_a_forbidden_dependency_is_allowed() {
-    for (file, text) in [
-        ("src/raft/log.rs", "use crate::model::kv;"),
-        ("src/raft/log.rs", "use super::kv::Store;"),
-        ("src/raft/log.rs", "mod inner { use super::super::kv::Store; }"),
-        ("src/raft/log.rs", "/// See [`crate::kv::Store`].\nconst A: &str = \"crate::kv::Store\";"),
-        ("src/raft/log.rs", "#[cfg(test)]\nmod tests {\n    use crate::kv;\n}"),
-        ("tools/raft-ctl/src/a.rs", "use crate::node::Status;"),
-        ("tools/raft-sim/src/a.rs", "use raft_gate::run;"),
-    ] {
-        assert_eq!(forbidden_dependencies(&Source::new(file, text)), [""; 0], "{text}");
-    }
-}
-
-#[test]
 fn an_import_of_a_higher_part_is_found_however_it_is_written() {
     for (file, text, count) in [
-        ("src/node/driver/turn.rs", "use crate::node::server;", 1),
-        ("src/node/driver/turn.rs", "use crate::node::{memory, server::Server};", 1),
-        ("src/node/driver/turn.rs", "use super::super::server::Server;", 1),
-        ("src/node/driver/turn.rs", "use crate::node::Server;", 1),
-        ("src/node/driver/turn.rs", "use crate::node;", 1),
-        ("src/node/driver/log/mod.rs", "use super::{core::Core, replica::Replica};", 1),
-        ("src/node/driver/log/recent.rs", "impl crate::node::driver::Driver {}", 1),
+        ("src/server/driver/turn.rs", "use crate::shell;", 1),
+        ("src/server/driver/turn.rs", "use crate::{memory, shell::Server};", 1),
+        ("src/server/driver/turn.rs", "use super::super::shell::Server;", 1),
+        ("src/server/driver/turn.rs", "use crate::Server;", 1),
+        ("src/server/driver/turn.rs", "use crate::*;", 1),
+        ("src/server/driver/log/mod.rs", "use super::{core::Core, replica::Replica};", 1),
+        ("src/server/driver/log/recent.rs", "impl crate::driver::Driver {}", 1),
         ("tools/raft-gate/src/audit.rs", "use super::{exit, redis};", 1),
-        ("src/node/driver/turn.rs", "use super::{super::memory, server};", 0),
-        ("src/node/driver/turn.rs", "pub(in crate::node) struct Log;", 0),
-        ("src/node/mod.rs", "pub use self::server::Server;", 0),
+        ("src/server/driver/turn.rs", "use super::{super::memory, shell};", 0),
+        ("src/server/driver/turn.rs", "pub(in crate::shell) struct Log;", 0),
+        ("src/server/lib.rs", "pub use self::shell::Server;", 0),
     ] {
         assert_eq!(upward_imports(&Source::new(file, text)).len(), count, "{text}");
     }
-}
-
-#[test]
-fn every_module_has_a_rule_and_every_rule_a_module() {
-    let sources = sources();
-    let modules: BTreeSet<&str> = sources.iter().map(|source| source.module.as_str()).collect();
-    let listed = DEPENDENCIES.iter().map(|(module, _)| *module).chain(["root"]);
-    assert_eq!(modules, listed.collect(), "DEPENDENCIES must list exactly the modules");
 }
 
 #[test]
@@ -461,7 +274,7 @@ fn files_and_functions_are_not_too_long() {
 #[test]
 fn the_core_uses_no_clock_randomness_file_socket_or_thread() {
     let mut findings = Vec::new();
-    for source in sources().into_iter().filter(|source| source.module == "raft") {
+    for source in sources().into_iter().filter(|source| source.module == "consensus") {
         for (number, line) in code(&source.text) {
             for banned in BANNED_IN_CORE.iter().filter(|banned| line.contains(**banned)) {
                 findings.push(format!("{}:{number}: {banned} in the core", source.path));
@@ -538,8 +351,8 @@ fn documented_events(heading: &str) -> Vec<String> {
 fn every_documented_event_is_logged_somewhere() {
     let mut findings = Vec::new();
     for (heading, modules, least) in [
-        ("### Events\n", &["node", "identity", "cli", "daemon", "lua"][..], 20),
-        ("### Events of raft-gate\n", &["raft-gate", "daemon"], 5),
+        ("### Events\n", &["server", "cli", "ops", "commands"][..], 20),
+        ("### Events of raft-gate\n", &["raft-gate", "ops"], 5),
     ] {
         let events = documented_events(heading);
         assert!(events.len() > least, "{events:?}");

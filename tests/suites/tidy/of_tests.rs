@@ -57,7 +57,7 @@ fn the_readme_and_ci_have_the_same_test_command() {
 #[test]
 fn cargo_knows_every_test_and_benchmark() {
     let manifests = read("Cargo.toml") + &read("tests/Cargo.toml");
-    for folder in ["tests", "benches"] {
+    for folder in ["tests/suites", "benches"] {
         for entry in fs::read_dir(root().join(folder)).unwrap() {
             let path = entry.unwrap().path();
             let is_source = path.extension().is_some_and(|extension| extension == "rs");
@@ -74,8 +74,8 @@ fn cargo_knows_every_test_and_benchmark() {
 
 #[test]
 fn the_library_of_every_release_is_compiled() {
-    let source = read("tests/library/lib.rs");
-    for folder in fs::read_dir(root().join("tests/versions")).unwrap() {
+    let source = read("tests/suites/library/lib.rs");
+    for folder in fs::read_dir(root().join("tests/data/versions")).unwrap() {
         let name = folder.unwrap().file_name().into_string().unwrap();
         if name == "0.1" || name.ends_with("-released") {
             assert!(source.contains(&format!("/{name}/library.txt")), "{name} is missing");

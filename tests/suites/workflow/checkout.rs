@@ -11,7 +11,7 @@ pub(crate) struct Checkout(TempDir);
 
 impl Checkout {
     pub(crate) fn with_scripts(scripts: &[&str]) -> Checkout {
-        crate::deadline::start();
+        raft_test_support::deadline::start();
         let checkout = Checkout(tempfile::tempdir().unwrap());
         for script in scripts {
             let original = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(script);

@@ -1,4 +1,4 @@
-//! The tests of all packages share one build of the dependencies. tests/features/Cargo.toml says how.
+//! The tests of all packages share one build of the dependencies. tests/helpers/features/Cargo.toml says how.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -21,6 +21,8 @@ fn the_tests_of_one_package_build_no_dependency_again() {
         let Some(build) = own.difference(&shared).next() else { continue };
         let (name, _) = build.split_once('[').unwrap();
         let wanted = Vec::from_iter(shared.iter().filter(|other| other.starts_with(name)));
-        panic!("{package} builds {build}; tests/features/Cargo.toml must ask for {wanted:?}");
+        panic!(
+            "{package} builds {build}; tests/helpers/features/Cargo.toml must ask for {wanted:?}"
+        );
     }
 }

@@ -40,7 +40,7 @@ fn checkout(cost: &str) -> Checkout {
         checkout.commit();
         checkout.expect("git rev-parse HEAD", 0).trim().to_owned()
     });
-    checkout.write("tests/processes/harness/earlier.rs", &format!("{releases:?}"));
+    checkout.write("tests/helpers/cluster/harness/earlier.rs", &format!("{releases:?}"));
     checkout.write("Cargo.toml", &format!("[package]\n{PROFILE}[profile.dist]\n"));
     checkout.write("cost", cost);
     checkout.commit();

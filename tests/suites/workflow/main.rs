@@ -4,8 +4,6 @@
 
 mod checkout;
 mod ci;
-#[path = "../deadline/mod.rs"]
-mod deadline;
 mod features;
 mod instructions;
 mod soak;

@@ -6,7 +6,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 PROGRAM = r"""#!/bin/sh
 case $1 in
   --help) printf 'Usage: x COMMAND\n\nKeys:\n  get  Read\n\nOptions:\n' ;;

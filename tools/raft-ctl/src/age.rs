@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_node::client::Seen;
+use raft_client::Seen;
 use serde::{Serialize, Serializer};
 
 use crate::cli::Consistency;

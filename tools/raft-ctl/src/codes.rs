@@ -161,8 +161,9 @@ codes! {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeSet;
+
+    use super::*;
 
     #[test]
     fn names_are_snake_case_and_unique() {

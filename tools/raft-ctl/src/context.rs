@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use raft_node::client::{Access, Client, Endpoint, Failure, Options, Setup};
-use raft_node::config::{self, Config, Loaded, Overrides, USUAL_FILES};
-use raft_node::wire;
+use raft_client::{Access, Client, Endpoint, Failure, Options, Setup};
+use raft_ops::config::{self, Config, Loaded, Overrides, USUAL_FILES};
 
 use crate::cli::{Consistency, Global};
 use crate::codes::Code;
@@ -122,11 +121,11 @@ impl Context {
     }
 
     /// How fresh reads must be.
-    pub(crate) fn consistency(&self) -> wire::Consistency {
+    pub(crate) fn consistency(&self) -> raft_wire::Consistency {
         match self.global.consistency.unwrap_or_default() {
-            Consistency::Linearizable => wire::Consistency::Linearizable,
-            Consistency::Lease => wire::Consistency::Lease,
-            Consistency::Stale => wire::Consistency::Stale,
+            Consistency::Linearizable => raft_wire::Consistency::Linearizable,
+            Consistency::Lease => raft_wire::Consistency::Lease,
+            Consistency::Stale => raft_wire::Consistency::Stale,
         }
     }
 
@@ -207,9 +206,10 @@ fn select(name: &str, all: &[Endpoint], config: Option<&Config>) -> Result<Endpo
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
     use crate::cli::Cli;
-    use clap::Parser;
 
     fn context(arguments: &[&str]) -> Result<Context, CliError> {
         let arguments = ["raft-ctl", "health"].iter().chain(arguments);

@@ -1,9 +1,9 @@
 //! `--dry-run`: asks a node whether the user may do what the command would do.
 
-use raft_node::client::{Failure, Reason};
-use raft_node::kv::{Command, Operation, SessionId};
-use raft_node::model::LogTime;
-use raft_node::wire::{HelloRefusal, Intent};
+use raft_client::{Failure, Reason};
+use raft_model::LogTime;
+use raft_state::kv::{Command, Operation, SessionId};
+use raft_wire::{HelloRefusal, Intent};
 
 use crate::context::Context;
 use crate::error::CliError;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use raft_node::client::{
+use raft_client::{
     Attempt, AttemptResult, Doubt, Failure, Options, Reason, Refused, Unknown, survey_with,
 };
-use raft_node::kv::Refusal;
-use raft_node::wire::{HelloRefusal, RefusalCause, RefusalCode, StatusReply, StatusRole};
+use raft_state::kv::Refusal;
+use raft_wire::{HelloRefusal, RefusalCause, RefusalCode, StatusReply, StatusRole};
 
 use crate::codes::Code;
 use crate::commands::unreachable_leader;

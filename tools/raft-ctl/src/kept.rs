@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use raft_node::client::{Access, AccessFiles, Client, Options};
+use raft_client::{Access, AccessFiles, Client, Options};
 
 use crate::context::Context;
 

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
+use raft_model::log_target;
 
 use crate::cli::Format;
 use crate::output::{self, WARN, styled};
@@ -36,7 +37,7 @@ pub(crate) fn limit(format: Format) {
 
 impl Log for Notices {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        ["raft_node::archive", "raft_node::client", "raft_ctl"]
+        [log_target::ARCHIVE, log_target::CLIENT, "raft_ctl"]
             .iter()
             .any(|from| metadata.target().starts_with(from))
     }

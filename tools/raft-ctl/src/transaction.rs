@@ -8,14 +8,13 @@
 
 mod show;
 
-use raft_node::kv::{
+use raft_model::Index;
+use raft_state::kv::{
     Action, Comparand, Condition, KeyRange, Lifetime, MAX_TIME_TO_LIVE, Operation, Sign,
     TransactionBuilder,
 };
-use raft_node::model::Index;
 
 pub(crate) use self::show::{show, show_action, show_condition, show_lifetime};
-
 use crate::cli::time;
 use crate::error::CliError;
 use crate::input;
@@ -329,7 +328,7 @@ fn is_space(letter: char) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::model::LogTime;
+    use raft_model::LogTime;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 """Programs that tests start on loopback, and end afterwards.
 
-Besides the checks in this folder, examples/queues/stores.py and tests/versions/make.py import this.
+Besides the checks in this folder, examples/queues/stores.py and tests/data/versions/make.py import this.
 """
 
 import argparse

@@ -7,11 +7,11 @@
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use raft_node::client::Client;
-use raft_node::daemon::{Throttle, log_incident};
-use raft_node::kv::is_name;
-use raft_node::model::{Actor, Incident, IncidentKind, Time};
-use raft_node::wire::{MAX_REPORTED, NodeQuestion};
+use raft_client::Client;
+use raft_model::{Actor, Incident, IncidentKind, Time};
+use raft_ops::daemon::{Throttle, log_incident};
+use raft_state::kv::is_name;
+use raft_wire::{MAX_REPORTED, NodeQuestion};
 
 use crate::metrics::Metric;
 

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use raft_node::model::{Configuration, MemberRole};
-use raft_node::wire::{StatusReply, StatusRole};
+use raft_model::{Configuration, MemberRole};
+use raft_wire::{StatusReply, StatusRole};
 
 pub(crate) use self::announcer::{ANNOUNCEMENT_PAUSE, Presence, announce};
 pub(crate) use self::compatibility::{ETCD_LEVEL, MUST_BE_UPGRADED, REDIS_LEVEL, is_unsupported};

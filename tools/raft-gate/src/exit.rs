@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use raft_node::daemon::exit::{BUG, CLEAN, CONFIGURATION, UNAVAILABLE, USAGE, stopped_by};
+use raft_ops::daemon::exit::{BUG, CLEAN, CONFIGURATION, UNAVAILABLE, USAGE, stopped_by};
 
 /// Every exit code with its meaning.
 pub(crate) const MEANINGS: [(u8, &str); 7] = [

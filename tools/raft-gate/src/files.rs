@@ -10,9 +10,9 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use log::{error, info, warn};
-use raft_node::client::Access;
-use raft_node::config::{self, Loaded, Names, Overrides};
-use raft_node::tls::{ServerCertificate, Validity};
+use raft_client::Access;
+use raft_client::tls::{ServerCertificate, Validity};
+use raft_ops::config::{self, Loaded, Names, Overrides};
 use signal_hook::consts::SIGHUP;
 
 use crate::exit::Exit;

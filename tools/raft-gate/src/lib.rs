@@ -7,9 +7,6 @@
 mod audit;
 mod cli;
 mod cluster;
-#[cfg(test)]
-#[path = "../../../tests/deadline/mod.rs"]
-mod deadline;
 mod etcd;
 mod exit;
 mod files;

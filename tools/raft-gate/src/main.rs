@@ -5,9 +5,9 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-raft_node::limit_huge_pages_at_start!();
+raft_ops::limit_huge_pages_at_start!();
 
 fn main() -> ExitCode {
-    raft_node::allocator::return_large_blocks(&ALLOCATOR);
+    raft_ops::allocator::return_large_blocks(&ALLOCATOR);
     raft_gate::run()
 }

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mio::event::Event;
 use mio::{Events, Interest, Token, Waker};
-use raft_node::client::rules::Greeting;
-use raft_node::client::{Access, Options};
-use raft_node::daemon::ServiceManager;
-use raft_node::model::{StartNumber, Time};
-use raft_node::wire::ReplyBody;
+use raft_client::rules::Greeting;
+use raft_client::{Access, Options};
+use raft_model::{StartNumber, Time};
+use raft_ops::daemon::ServiceManager;
+use raft_wire::ReplyBody;
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook_mio::v1_0::Signals;
 

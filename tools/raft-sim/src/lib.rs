@@ -20,7 +20,7 @@ pub mod script;
 pub mod world;
 
 #[doc(inline)]
-pub use raft_node::machine::own::to_cbor;
+pub use raft_state::machine::own::to_cbor;
 
 #[doc(inline)]
 pub use self::world::Finding;

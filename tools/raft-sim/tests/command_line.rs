@@ -2,15 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-#[path = "../../../tests/processes/harness/cargo.rs"]
-mod cargo;
-#[path = "../../../tests/deadline/mod.rs"]
-mod deadline;
-
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Output, Stdio};
 use std::thread;
+
+use raft_test_support::cargo;
+use raft_test_support::deadline;
 
 /// A world that ends soon.
 const SHORT: [&str; 6] = ["--time", "200ms", "--clients", "1", "--faults", "none"];

@@ -6,8 +6,8 @@ mod machine;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use machine::{Command, Ledger};
-use raft_node::machine::{Context, SerdeMachine};
 use raft_sim::{Random, Request, Summary, simulate, to_cbor};
+use raft_state::machine::{Context, SerdeMachine};
 use serde::{Deserialize, Serialize};
 
 fn workload(random: &mut Random) -> Request {

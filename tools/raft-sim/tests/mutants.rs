@@ -2,9 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-#[path = "../../../tests/deadline/mod.rs"]
-mod deadline;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,6 +14,7 @@ use raft_sim::mutants::{
     Refreshed, Tools, Tree, needs, read_all, refresh,
 };
 use raft_sim::world::marker_names;
+use raft_test_support::deadline;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
@@ -151,7 +149,7 @@ impl FakeTree {
         let tree =
             FakeTree { root: tempfile::tempdir().unwrap(), work: tempfile::tempdir().unwrap() };
         tree.git(&["init", "--quiet"]);
-        tree.add("src/lib.rs", FAKE_SIMULATOR);
+        tree.add("src/model/lib.rs", FAKE_SIMULATOR);
         tree
     }
 
@@ -178,9 +176,9 @@ impl FakeTree {
 
     /// Adds a patch that replaces a text of the simulator.
     fn add_bug(&self, name: &str, old: &str, new: &str) -> Mutant {
-        self.write("src/lib.rs", &FAKE_SIMULATOR.replace(old, new));
+        self.write("src/model/lib.rs", &FAKE_SIMULATOR.replace(old, new));
         let diff = self.git(&["diff-files", "--patch"]);
-        self.write("src/lib.rs", FAKE_SIMULATOR);
+        self.write("src/model/lib.rs", FAKE_SIMULATOR);
         self.add_patch(name, &diff)
     }
 
@@ -196,7 +194,7 @@ impl FakeTree {
     }
 
     fn bench(&self) -> Result<Bench, MutantError> {
-        let script = r#"echo >>../builds && rustc src/lib.rs --out-dir "$CARGO_TARGET_DIR""#;
+        let script = r#"echo >>../builds && rustc src/model/lib.rs --out-dir "$CARGO_TARGET_DIR""#;
         let build = ["sh", "-c", script].map(str::to_owned).to_vec();
         Bench::prepare(self.path(), self.work.path(), Tools { build, simulator: "lib".into() })
     }
@@ -287,7 +285,7 @@ fn a_scope_counts_if_it_has_a_finding_only_with_the_bug() {
 fn a_bug_that_cant_be_planted_is_reported_and_hinders_no_other() {
     let tree = FakeTree::new();
     let good = tree.add_bug("C1-good", "false", "seed >= 3");
-    let outdated = tree.add_patch("C2-outdated", &forgets_to_sync("src/lib.rs"));
+    let outdated = tree.add_patch("C2-outdated", &forgets_to_sync("src/model/lib.rs"));
     let constant = tree.add_bug("C3-constant", "= 5", "= 1");
     let signature = tree.add_bug("C4-signature", "seed: u64", "_: u64");
     let no_rust = tree.add_bug("C5-no-rust", "false", "{");
@@ -328,7 +326,7 @@ fn the_copy_follows_the_tree_and_its_other_files_are_left_alone() {
     tree.add("directory/file", "");
     tree.bench().unwrap();
     let copy = tree.work.path().join("tree");
-    let modified = || fs::metadata(copy.join("src/lib.rs")).unwrap().modified().unwrap();
+    let modified = || fs::metadata(copy.join("src/model/lib.rs")).unwrap().modified().unwrap();
     let before = modified();
     tree.git(&["rm", "--force", "directory/file"]);
     tree.bench().unwrap();

@@ -1,5 +1,3 @@
-#[path = "../../../tests/certificates/mod.rs"]
-mod certificates;
 mod following;
 mod loading;
 mod refusals;
@@ -10,11 +8,12 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::path::Path;
 
+use raft_model::NodeId;
+use raft_test_support::certificates;
 use tempfile::TempDir;
 
 use self::certificates::{Authority, Issued, write};
 use super::*;
-use crate::model::NodeId;
 
 const ONE: &str = "node-1.raft.raft.internal";
 const TWO: &str = "node-2.raft.raft.internal";

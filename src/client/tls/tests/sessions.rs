@@ -26,7 +26,7 @@ fn both_sides_learn_who_the_other_is_and_read_what_it_sends() {
 
 #[test]
 fn a_stream_over_a_blocking_socket_works_alike() {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let [one, two] = two_nodes(&Authority::new("CA"));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -171,7 +171,7 @@ fn records_without_data_keep_no_reader_busy() {
 
 #[test]
 fn a_stream_reads_although_the_socket_takes_no_more() {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let [one, two] = two_nodes(&Authority::new("CA"));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
+use raft_state::kv::Right;
+
 use super::bitfield::{bitfield, bitfield_ro};
 use super::strings::{padded_copy, substring_range};
-use crate::kv::Right;
 use crate::redis::expiry::Left;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::Class;

@@ -5,10 +5,10 @@
 //! scan.
 
 use bytes::Bytes;
+use raft_state::kv::{Map, MapKind};
 
 use super::arguments::read_scan_count;
 use super::hashed_names::{HASH_BYTES, MAX_SMALL_LEN, sort_if_small, unhashed};
-use crate::kv::{Map, MapKind};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;
 use crate::redis::{Mistake, Reply, Words};

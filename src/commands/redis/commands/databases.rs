@@ -4,11 +4,11 @@
 //! clients use, and a [`KeySpan`] is a range of such keys. A key is *living* unless it has expired.
 
 use bytes::Bytes;
+use raft_state::kv::{Right, Typed};
 
 use super::arguments::read_scan_count;
 use super::collection_scan::DEFAULT_SCAN_COUNT;
 use super::key_span::{ANY_USER, FIRST_NAME, KeySpan};
-use crate::kv::{Right, Typed};
 use crate::redis::cursors::{self, Cursor};
 use crate::redis::expiry::Left;
 use crate::redis::keyspace::Keyspace;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::kv::Right;
+use raft_state::kv::Right;
+
 use crate::redis::expiry::{Expiry, Left, Since, Unit};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};

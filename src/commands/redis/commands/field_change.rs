@@ -3,12 +3,12 @@
 //! The log has effects, not commands. So `HINCRBY` reads as the `HSET` that it amounts to.
 
 use bytes::Bytes;
+use raft_state::kv::{Effect, MapKind};
 
 use super::hashed_names::{NO_PREFIX, name_if_hashed};
 use super::lists::layout::position_text;
 use super::sorted_sets::layout::{BY_MEMBER, decode_score, is_score_field};
 use super::streams::field_change as stream;
-use crate::kv::{Effect, MapKind};
 use crate::redis::digits;
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -10,8 +10,9 @@
 //! So the fields are ordered by hash, and a hash can be the cursor of a scan. Such a cursor needs
 //! no state, and works in scripts and at every gate.
 
-use crate::kv::{Map, MapKind};
-use crate::model::Hash128;
+use raft_model::Hash128;
+use raft_state::kv::{Map, MapKind};
+
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::{Item, Ranks};
 use crate::redis::notifications::Class;

@@ -3,13 +3,14 @@
 //! What Redis calls a field of a hash is a *name* here. It is stored in a *field* of the key's
 //! [`Map`], as [`hashed_names`](super::hashed_names) describes.
 
+use raft_state::kv::MapKind::Hash;
+use raft_state::kv::{Map, Right};
+
 use super::arguments::{expect_end, read_signed_count};
 use super::collection_scan::Scan;
 use super::decimal::Decimal;
 use super::hashed_names::{NO_PREFIX, all_ranks, field_for, remove_names, show_name, unhashed};
 use super::sampling::{check_pair_count, random_names, sample_ranks};
-use crate::kv::MapKind::Hash;
-use crate::kv::{Map, Right};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::{Item, Listing};
 use crate::redis::notifications::Class;

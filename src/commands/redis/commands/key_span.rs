@@ -9,7 +9,8 @@
 
 use std::ops::Range;
 
-use crate::kv::{KeyRange, MAX_KEY_BYTES, Right, Typed};
+use raft_state::kv::{KeyRange, MAX_KEY_BYTES, Right, Typed};
+
 use crate::redis::cursors::{self, Cursor};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::scan_progress::Progress;

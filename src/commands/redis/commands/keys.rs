@@ -1,7 +1,8 @@
 //! The commands for single keys of any type. Those about a key's time to live are in [`expiration`].
 
+use raft_state::kv::{Right, Typed};
+
 use super::expiration;
-use crate::kv::{Right, Typed};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};

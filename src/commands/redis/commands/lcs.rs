@@ -1,6 +1,7 @@
 //! `LCS`: the longest common subsequence of two strings.
 
-use crate::kv::Typed;
+use raft_state::kv::Typed;
+
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::{Mistake, Reply, Words};

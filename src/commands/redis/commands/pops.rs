@@ -5,9 +5,9 @@ use std::iter;
 use std::ops::Range;
 
 use bytes::Bytes;
+use raft_state::kv::MapKind;
 
 use super::arguments::{expect_end, parse_timeout, read_at_least, read_keys};
-use crate::kv::MapKind;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;
 use crate::redis::table::Keys;

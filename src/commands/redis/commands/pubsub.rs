@@ -1,7 +1,8 @@
 //! `PUBLISH` and `PUBSUB`. The gates handle the commands that subscribe, and report their
 //! subscribers to the leader.
 
-use crate::kv::Right;
+use raft_state::kv::Right;
+
 use crate::redis::keyspace::Keyspace;
 use crate::redis::link::{Topic, TopicKind};
 use crate::redis::stop::{Result, Stop};

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use raft_model::SplitMix64;
+use raft_state::kv::{Map, MapKind};
 
 use super::arguments::read_signed_count;
 use super::hashed_names::{NO_PREFIX, all_ranks, show_name, unhashed};
-use crate::kv::{Map, MapKind};
-use crate::model::SplitMix64;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::{Listing, Ranks};
 use crate::redis::reply::Shape;

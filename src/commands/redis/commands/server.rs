@@ -1,6 +1,7 @@
 //! The commands about the server and the connection that may be part of a transaction or script.
 
-use crate::kv::{KEY_BYTES, Typed};
+use raft_state::kv::{KEY_BYTES, Typed};
+
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, Keys, NO, read};

@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use raft_state::kv::MapKind::Set;
+use raft_state::kv::{Map, Right};
 
 use super::arguments::{
     read_at_least, read_keys, read_pop_count, takes_with_value, zero_as_unlimited,
@@ -16,8 +18,6 @@ use super::hashed_names::{
     NO_PREFIX, all_ranks, charge_lookup, field_for, list_names, remove_names, show_name,
 };
 use super::sampling::{random_names, sample_names};
-use crate::kv::MapKind::Set;
-use crate::kv::{Map, Right};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::Listing;
 use crate::redis::notifications::Class;

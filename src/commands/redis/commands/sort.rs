@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use raft_state::kv::{MapKind, Typed};
 
 use super::arguments::{double, takes_with_values};
 use super::hashes;
-use crate::kv::{MapKind, Typed};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};

@@ -3,11 +3,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use raft_state::kv::Right;
 
 use super::arguments::index_range;
 use super::decimal::Decimal;
 use super::lcs::lcs;
-use crate::kv::Right;
 use crate::redis::expiry::{Expiry, Left, Since, Unit};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::Class;

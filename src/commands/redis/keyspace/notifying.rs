@@ -3,8 +3,9 @@
 
 use std::mem;
 
+use raft_state::kv::Effect;
+
 use super::Keyspace;
-use crate::kv::Effect;
 use crate::redis::expiry::Left;
 use crate::redis::link::FLUSH_CHANNEL;
 use crate::redis::notifications::{Class, Notifications};

@@ -5,9 +5,10 @@
 
 use std::mem;
 
+use raft_state::kv::Effect;
+use raft_state::kv::effect::MAX_EFFECT_BYTES;
+
 use super::{Keyspace, TOO_MANY_BYTES, Target};
-use crate::kv::Effect;
-use crate::kv::effect::MAX_EFFECT_BYTES;
 use crate::redis::Halt;
 use crate::redis::notifications::{OMISSION_CHANNEL, Omitted, is_notification};
 

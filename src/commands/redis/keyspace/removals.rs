@@ -13,9 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
+use raft_state::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
+use raft_state::kv::{Effect, Map, Store, Typed};
+
 use super::{Keyspace, RANGE_FIELDS_PER_CHANGE, TOO_MANY_BYTES, Target};
-use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
-use crate::kv::{Effect, Map, Store, Typed};
 use crate::redis::Halt;
 
 /// The most bytes of a call's removals before they are merged.

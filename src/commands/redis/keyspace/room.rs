@@ -14,10 +14,10 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use raft_state::kv::execution::PAGE_BYTES;
+use raft_state::kv::{Effect, MapKind, Typed};
 
 use super::{Keyspace, Target};
-use crate::kv::execution::PAGE_BYTES;
-use crate::kv::{Effect, MapKind, Typed};
 use crate::redis::Halt;
 use crate::redis::notifications::is_notification;
 use crate::redis::reply::COPIES_OF_VALUE;

@@ -1,9 +1,10 @@
 //! Keyspace notifications and changed keys.
 
+use raft_commands::redis::link::FLUSH_CHANNEL;
+use raft_commands::redis::notifications::{OMISSION_CHANNEL, Omitted, SETTING_KEY};
+use raft_state::kv::{KeyEnd, Lifetime};
+
 use super::*;
-use crate::kv::{KeyEnd, Lifetime};
-use crate::redis::link::FLUSH_CHANNEL;
-use crate::redis::notifications::{OMISSION_CHANNEL, Omitted, SETTING_KEY};
 
 const SHORT_LIFE: Lifetime = Lifetime::TimeToLive(Duration::from_secs(1));
 

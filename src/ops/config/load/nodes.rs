@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 
+use raft_model::NodeId;
+
 use super::Loader;
 use crate::config::diagnostics::printable;
 use crate::config::ini::{Entry, Position, SectionState, folded};
@@ -14,7 +16,6 @@ use crate::config::settings::{Address, Node};
 use crate::config::suggest::nearest;
 use crate::config::table::{self, NodeDraft};
 use crate::config::{literal, values};
-use crate::model::NodeId;
 
 /// A line of `[Nodes]`.
 struct Listed {

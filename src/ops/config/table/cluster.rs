@@ -4,12 +4,13 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use raft_model::MAX_ENTRY_BYTES;
+
 use super::{GIB, HOUR, KIB, MIB, MINUTE, millis, with_defaults};
 use crate::config::keys::Fallback::{Absent, Text as Given};
 use crate::config::keys::{Key, Kind};
 use crate::config::settings::{Cluster, StorageClass};
 use crate::config::values;
-use crate::model::MAX_ENTRY_BYTES;
 
 /// The values of `[Cluster]`: those of the released type, which gets no new fields, and the others.
 #[derive(Clone, Debug)]

@@ -121,7 +121,7 @@ fn plain(hexadecimal: &str) -> String {
 
 /// What Python makes of each file; `None` where it refuses it.
 fn read_by_python(files: &[String]) -> Vec<Option<Content>> {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let directory = tempfile::tempdir().unwrap();
     for (number, text) in files.iter().enumerate() {
         std::fs::write(directory.path().join(number.to_string()), text).unwrap();

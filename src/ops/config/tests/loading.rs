@@ -1,7 +1,8 @@
 //! Files that are right.
 
+use raft_model::{ClusterId, NodeId};
+
 use super::*;
-use crate::model::{ClusterId, NodeId};
 
 #[test]
 fn the_file_of_the_python_project_works_unchanged() {
@@ -326,7 +327,7 @@ fn the_hash_of_the_nodes_changes_with_what_peers_must_agree_on_and_nothing_else(
 
 #[test]
 fn the_reference_page_is_what_the_tables_say() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/raft-ini.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/raft-ini.md");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, reference()).unwrap();
     }

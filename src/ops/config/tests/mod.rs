@@ -15,7 +15,7 @@ use super::*;
 const ORIGINAL: &str = include_str!("original.ini");
 
 /// The file that comes with the program.
-const SHIPPED: &str = include_str!("../../../raft.ini");
+const SHIPPED: &str = include_str!("../../../../raft.ini");
 
 const NO_VARIABLES: [(&str, &str); 0] = [];
 

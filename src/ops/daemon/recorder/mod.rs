@@ -15,6 +15,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use env_logger::{Builder, Logger, Target, WriteStyle};
 use log::{Level, LevelFilter, Record};
+use raft_model::log_target;
 
 use self::files::EventFiles;
 use self::refusals::Share;
@@ -134,7 +135,7 @@ impl Recorder {
     }
 
     /// Takes the events of this node.
-    pub(crate) fn logger(&self, speaker: Speaker) -> Logger {
+    pub fn logger(&self, speaker: Speaker) -> Logger {
         let mut builder = Builder::new();
         builder.filter_level(LevelFilter::Debug).write_style(WriteStyle::Never);
         builder.target(Target::Pipe(Box::new(self.clone())));
@@ -171,7 +172,7 @@ impl Recorder {
 
     /// After [`Recorder::finish`], waits until the files are closed, however long the disk takes. Then
     /// another recorder may open them.
-    pub(crate) fn join(&self) {
+    pub fn join(&self) {
         let thread = self.0.lock().thread.take();
         if let Some(thread) = thread {
             // If it has panicked, the panic hook has reported that.
@@ -342,7 +343,7 @@ impl State {
 
 fn report(error: &io::Error) {
     let detail = "a crash loses the events that aren't in the files; the node's data is safe";
-    log::warn!(reason:% = error, detail; "events_not_stored");
+    log::warn!(target: log_target::DAEMON, reason:% = error, detail; "events_not_stored");
 }
 
 #[cfg(test)]
@@ -350,11 +351,11 @@ mod tests {
     use std::fs;
 
     use log::Log;
+    use raft_model::NodeId;
     use tempfile::TempDir;
 
     use super::super::TO_RECORD;
     use super::*;
-    use crate::model::NodeId;
 
     fn write(recorder: &Recorder, lines: impl IntoIterator<Item = String>) {
         lines.into_iter().for_each(|line| recorder.clone().write_all(line.as_bytes()).unwrap());
@@ -428,7 +429,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_refusals_pushes_out_only_earlier_refusals_also_of_the_files() {
-        crate::deadline::start();
+        raft_test_support::deadline::start();
         let directory = TempDir::new().unwrap();
         let recorder = started(&directory);
         let line = |rest: &str| format!("{{\"v\":1,\"event\":\"login_failed\",{rest}}}\n");
@@ -476,7 +477,7 @@ mod tests {
 
     #[test]
     fn the_next_process_has_the_events_of_the_one_before_and_higher_numbers() {
-        crate::deadline::start();
+        raft_test_support::deadline::start();
         let directory = TempDir::new().unwrap();
         let before = Recorder::default();
         write(&before, numbered(0..2));

@@ -3,8 +3,9 @@
 
 mod orders;
 
+use raft_model::Index;
+
 use super::*;
-use crate::model::Index;
 
 fn id(number: u16) -> NodeId {
     NodeId::new(number).unwrap()

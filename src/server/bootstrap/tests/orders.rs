@@ -7,9 +7,10 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use raft_model::{Bootstrap, Term};
+
 use super::bootstrap;
-use crate::model::{Bootstrap, Term};
-use crate::node::bootstrap::Claim;
+use crate::bootstrap::Claim;
 
 /// A bootstrap entry: the number of its founder is also its cluster id.
 type Cluster = u8;

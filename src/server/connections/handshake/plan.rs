@@ -1,8 +1,9 @@
 //! The check between two nodes that are in no cluster yet.
 
+use raft_model::SnapshotId;
+use raft_wire::{HelloRefusal, Party};
+
 use super::{Handshake, Rejection, reject};
-use crate::model::SnapshotId;
-use crate::wire::{HelloRefusal, Party};
 
 impl Handshake {
     /// Checks that both nodes want to form the same cluster.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use raft_model::{Boot, Configuration, Index, Member, PeerMatch, StartNumber, Term};
+use raft_wire::{HelloRefusal, KnownMatch, Party, PeerState};
+
 use super::{Handshake, KnownStart, LocalState, Rejection, reject};
 use crate::identity::loss::{describe_loss, describe_lower_boot, lost_state};
-use crate::model::{Boot, Configuration, Index, Member, PeerMatch, StartNumber, Term};
-use crate::wire::{HelloRefusal, KnownMatch, Party, PeerState};
 
 /// The bootstrap entry. It binds no node until an entry after it is committed.
 const BOOTSTRAP: Index = Index(1);

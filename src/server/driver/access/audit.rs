@@ -5,16 +5,17 @@
 //! Any user with the privilege `monitor` can read those events, so none of them names a key of the
 //! store.
 
+use raft_consensus::{Output, Token};
+use raft_model::{Actor, Incident, IncidentKind, MemberInfo, Time};
+use raft_ops::daemon::Throttle;
+use raft_state::machine::users::PermissionChange;
+
 use super::Access;
-use crate::daemon::Throttle;
-use crate::machine::users::PermissionChange;
-use crate::model::{Actor, Incident, IncidentKind, MemberInfo, Time};
-use crate::node::driver::clients::{ClientRead, Clients, Identity, Origin, Requester};
-use crate::node::driver::core::{
+use crate::driver::clients::{ClientRead, Clients, Identity, Origin, Requester};
+use crate::driver::core::{
     AuditedChange, ChangeSubject, ClientId, Core, Download, Notice, earliest,
 };
-use crate::node::driver::replica::Replica;
-use crate::raft::{Output, Token};
+use crate::driver::replica::Replica;
 
 /// How many requests and logins were refused.
 #[derive(Clone, Debug, Default)]

@@ -12,18 +12,17 @@ mod rules;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft_model::{Batch, EntryHeader, EntryKind, Index, PermissionEntries};
+use raft_state::machine::users::{OWNERS_LEVEL, PermissionChange, Permissions};
+use raft_wire::{Consistency, Intent, RequestBody};
 
 use self::audit::Audit;
+pub(crate) use self::audit::{RefusalCounts, audit_download, audit_download_part, audit_read};
+pub use self::rules::authorize;
 use self::rules::authorize_intent;
 use super::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestRefusal};
 use super::core::{ClientId, Core, Problem};
 use super::replica::Replica;
-use crate::machine::users::{OWNERS_LEVEL, PermissionChange, Permissions};
-use crate::model::{Batch, EntryHeader, EntryKind, Index, PermissionEntries};
-use crate::wire::{Consistency, Intent, RequestBody};
-
-pub(crate) use self::audit::{RefusalCounts, audit_download, audit_download_part, audit_read};
-pub(crate) use self::rules::authorize;
 
 /// The users and roles, as far as the driver has to remember anything about them.
 #[derive(Debug, Default)]

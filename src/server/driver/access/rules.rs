@@ -3,17 +3,18 @@
 //!
 //! docs/permissions.md lists what each request needs.
 
-use crate::machine::command::Envelope;
-use crate::machine::sessions::SessionQuery;
-use crate::machine::state::Common;
-use crate::machine::users::{PermissionChange, Permissions, Privilege, UserQuery};
-use crate::node::driver::clients::{AuthorizeError, Denial, Requester};
-use crate::node::driver::service::Service;
-use crate::wire::{Intent, NodeQuestion, RequestBody};
+use raft_state::machine::command::Envelope;
+use raft_state::machine::sessions::SessionQuery;
+use raft_state::machine::state::Common;
+use raft_state::machine::users::{PermissionChange, Permissions, Privilege, UserQuery};
+use raft_wire::{Intent, NodeQuestion, RequestBody};
+
+use crate::driver::clients::{AuthorizeError, Denial, Requester};
+use crate::driver::service::Service;
 
 /// Decides whether a client may make this request, by the users, roles and sessions of `machine`. The
 /// permissions must be in force.
-pub(crate) fn authorize(
+pub fn authorize(
     requester: &Requester,
     request: &RequestBody,
     machine: &dyn Service,
@@ -105,6 +106,7 @@ fn authorize_query(
             NodeQuestion::Permits(_) | NodeQuestion::Report(_) => Ok(()),
             // Each user has rosters of its own.
             NodeQuestion::Roster(_) => Ok(()),
+            _ => requester.admin("ask this question"),
         };
     }
     if Permissions::is_query(query) {

@@ -9,17 +9,18 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::time::Duration;
 
+use raft_model::{Member, NodeId, Time};
+
 use super::Capacity;
 use super::reply_memory::reserve_for_replies;
 use super::reserves::{Baseline, headroom};
-use crate::model::{Member, NodeId, Time};
-use crate::node::driver::clients::RequestRefusal;
-use crate::node::driver::core::{Core, Notice, Problem};
-use crate::node::driver::execution::Execution;
-use crate::node::driver::log::Log;
-use crate::node::driver::replica::Replica;
-use crate::node::driver::service::SpareBytes;
-use crate::node::driver::snapshots::Snapshots;
+use crate::driver::clients::RequestRefusal;
+use crate::driver::core::{Core, Notice, Problem};
+use crate::driver::execution::Execution;
+use crate::driver::log::Log;
+use crate::driver::replica::Replica;
+use crate::driver::service::SpareBytes;
+use crate::driver::snapshots::Snapshots;
 
 /// What a node needs without any data, mostly for buffers.
 const EMPTY_BYTES: u64 = 24 << 20;

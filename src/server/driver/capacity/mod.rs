@@ -9,6 +9,7 @@ mod reserves;
 mod volume;
 
 use self::memory::Memory;
+pub(crate) use self::reply_memory::{held_by_replies, reserve_for_replies};
 use self::volume::Volume;
 use super::clients::{Clients, RequestRefusal};
 use super::core::Core;
@@ -17,8 +18,6 @@ use super::log::Log;
 use super::replica::Replica;
 use super::service::SpareBytes;
 use super::snapshots::Snapshots;
-
-pub(crate) use self::reply_memory::{held_by_replies, reserve_for_replies};
 
 #[derive(Debug)]
 pub(crate) struct Capacity {

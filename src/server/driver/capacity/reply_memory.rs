@@ -14,11 +14,11 @@
 //! full node without any replies. If it needs more, or if its own reply finds no room, the request is refused as busy.
 
 use super::Capacity;
-use crate::node::driver::clients::Clients;
-use crate::node::driver::core::{ClientId, Core};
-use crate::node::driver::execution::Execution;
-use crate::node::driver::replica::Replica;
-use crate::node::driver::service::Allowance;
+use crate::driver::clients::Clients;
+use crate::driver::core::{ClientId, Core};
+use crate::driver::execution::Execution;
+use crate::driver::replica::Replica;
+use crate::driver::service::Allowance;
 
 /// The reserve is this part of `MaxMemory`, and at least so many bytes.
 const RESERVE_DIVISOR: u64 = 16;

@@ -4,9 +4,10 @@
 //! kinds of write has a *reserve* above the limit. Each reserve includes those before it, so a flood of one kind
 //! can't starve the later ones.
 
-use crate::model::Index;
-use crate::node::driver::core::Core;
-use crate::node::driver::replica::Replica;
+use raft_model::Index;
+
+use crate::driver::core::Core;
+use crate::driver::replica::Replica;
 
 /// From which size of the data the reserves count. The limit won't do: writes that were on their way overshoot it,
 /// and it falls when other programs write, or when recent entries and Lua take more memory.

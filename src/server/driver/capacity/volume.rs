@@ -8,18 +8,19 @@
 
 use std::time::Duration;
 
+use raft_consensus::LogLimits;
+use raft_model::Time;
+use raft_storage::Space;
+use raft_wire::StorageKind;
+
 use super::Capacity;
 use super::reserves::{Baseline, headroom};
-use crate::model::Time;
-use crate::node::driver::clients::RequestRefusal;
-use crate::node::driver::core::{Core, Notice, Problem};
-use crate::node::driver::log::{Log, WritePacing};
-use crate::node::driver::replica::Replica;
-use crate::node::driver::service::SpareBytes;
-use crate::node::driver::snapshots::{LogBudget, SNAPSHOTS, Snapshots};
-use crate::raft::LogLimits;
-use crate::storage::Space;
-use crate::wire::StorageKind;
+use crate::driver::clients::RequestRefusal;
+use crate::driver::core::{Core, Notice, Problem};
+use crate::driver::log::{Log, WritePacing};
+use crate::driver::replica::Replica;
+use crate::driver::service::SpareBytes;
+use crate::driver::snapshots::{LogBudget, SNAPSHOTS, Snapshots};
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -6,8 +6,8 @@
 
 use std::fmt;
 
-use crate::machine::users::Right;
-use crate::wire::{FOREIGN_SESSION, NOT_A_USER, PERMISSION_DENIED};
+use raft_state::machine::users::Right;
+use raft_wire::{FOREIGN_SESSION, NOT_A_USER, PERMISSION_DENIED};
 
 /// The longest part of a key in a denial, in bytes.
 const SHOWN_BYTES: usize = 64;
@@ -17,7 +17,7 @@ const HIDDEN: &str = "(hidden)";
 
 /// Why a client may not make a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Denial {
+pub enum Denial {
     /// No role of the client's user permits it.
     MissingPermission { user: String, what: Forbidden },
     /// The client isn't a user. `advice` says what it can do about that.
@@ -32,7 +32,7 @@ pub(crate) enum Denial {
 
 /// What a client may not do. Its text continues "user ann may not".
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Forbidden {
+pub enum Forbidden {
     Key(Right, ShownKey),
     /// The range from this key to the end.
     KeysFrom(Right, ShownKey),
@@ -43,7 +43,7 @@ pub(crate) enum Forbidden {
 
 /// A key as a text shows it: escaped, in quotation marks, and cut if it is long.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ShownKey(String);
+pub struct ShownKey(String);
 
 impl Denial {
     /// The reason for the audit trail.

@@ -14,19 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use raft_model::{LogTime, Time};
+use raft_state::machine::checkpoint::FEATURE_LEVEL;
+use raft_state::machine::users::Permissions;
+use raft_wire::{Consistency, Reply, ReplyBody};
 
+pub use self::denial::Denial;
 use self::outcomes::RequestFigures;
+pub use self::refusal::RequestRefusal;
+pub use self::requester::Identity;
+pub use self::requester::{AuthorizeError, Requester};
 use self::roster::Rosters;
 use super::core::{ClientId, Core, Download, DriverOutput, Problem, Waiter};
-use crate::machine::checkpoint::FEATURE_LEVEL;
-use crate::machine::users::Permissions;
-use crate::model::{LogTime, Time};
-use crate::wire::{Consistency, Reply, ReplyBody};
-
-pub(crate) use self::denial::Denial;
-pub(crate) use self::refusal::RequestRefusal;
-pub use self::requester::Identity;
-pub(crate) use self::requester::{AuthorizeError, Requester};
 
 /// A node has few file descriptors left if less than one in so many is free for clients.
 const FREE_PART: u64 = 10;
@@ -50,20 +49,20 @@ const DOWNLOAD_PERIOD: Duration = Duration::from_secs(60);
 
 /// A read that a client asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ClientRead {
-    pub(crate) client: ClientId,
+pub struct ClientRead {
+    pub client: ClientId,
     /// The client's number for the request.
-    pub(crate) request: u64,
+    pub request: u64,
     /// When the request arrived.
     pub(crate) since: Time,
     pub(crate) deadline: Time,
     pub(crate) consistency: Consistency,
-    pub(crate) query: Bytes,
+    pub query: Bytes,
     /// Whether the client wants all pages of a scan, one reply for each.
     pub(crate) is_scan: bool,
     /// The log time at the first attempt to answer. Unless the read is stale, its answer shows no
     /// key that had expired by then.
-    pub(crate) log_time: Option<LogTime>,
+    pub log_time: Option<LogTime>,
 }
 
 impl ClientRead {
@@ -92,7 +91,7 @@ pub(crate) struct Origin {
 
 /// The connected clients.
 #[derive(Debug, Default)]
-pub(crate) struct Clients {
+pub struct Clients {
     /// Whether they have taken all places, so that others are refused.
     is_full: bool,
     /// For how many clients the file descriptors suffice, if these are fewer than `MaxConnections`.
@@ -146,7 +145,7 @@ struct Client {
 }
 
 impl Clients {
-    pub(crate) fn connect(&mut self, client: ClientId) {
+    pub fn connect(&mut self, client: ClientId) {
         self.by_id.insert(client, Client::default());
     }
 
@@ -222,11 +221,7 @@ impl Clients {
 
     /// The client as a user with roles. `permissions` are the same as in all calls since the last
     /// [`Clients::forget_requesters`].
-    pub(crate) fn requester(
-        &mut self,
-        client: ClientId,
-        permissions: &Permissions,
-    ) -> Arc<Requester> {
+    pub fn requester(&mut self, client: ClientId, permissions: &Permissions) -> Arc<Requester> {
         let Some(state) = self.by_id.get_mut(&client) else {
             return Arc::new(Requester::new(&Identity::Unknown, permissions));
         };
@@ -287,7 +282,7 @@ impl Clients {
 
     /// Answers a request. `encode` appends the reply to the client's buffer. Does nothing if the
     /// client has disconnected.
-    pub(crate) fn reply(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) {
+    pub fn reply(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) {
         let Some(state) = self.by_id.get_mut(&client) else { return };
         self.held_bytes += state.write(encode);
         state.unanswered = state.unanswered.saturating_sub(1);
@@ -301,7 +296,7 @@ impl Clients {
     }
 
     /// Answers a request with frames that were made elsewhere. They may be too long to copy here.
-    pub(crate) fn reply_with(&mut self, client: ClientId, frames: BytesMut) {
+    pub fn reply_with(&mut self, client: ClientId, frames: BytesMut) {
         if frames.len() <= KEPT_BUFFER_BYTES {
             return self.reply(client, |out| out.unsplit(frames));
         }
@@ -318,14 +313,14 @@ impl Clients {
     }
 
     /// Answers a request with a refusal. A denial is also noted for the audit trail.
-    pub(crate) fn refuse(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
+    pub fn refuse(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
         self.note_if_denial(client, refusal);
         self.reply(client, |out| refusal.encode(request, out));
     }
 
     /// Ends a watch or a gate's link with a refusal. Its request was answered when it began, and
     /// [`Clients::refuse`] would count it as answered a second time. A denial is noted as there.
-    pub(crate) fn end_stream(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
+    pub fn end_stream(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
         self.note_if_denial(client, refusal);
         self.tell(client, |out| refusal.encode(request, out));
     }
@@ -338,7 +333,7 @@ impl Clients {
 
     /// Like [`Clients::reply`], for a request that gets more replies. Returns the length of this
     /// one.
-    pub(crate) fn tell(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) -> usize {
+    pub fn tell(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) -> usize {
         let Some(state) = self.by_id.get_mut(&client) else { return 0 };
         let length = state.write(encode);
         self.held_bytes += length;
@@ -349,7 +344,7 @@ impl Clients {
     }
 
     /// A request with many replies has got its last one.
-    pub(crate) fn answered(&mut self, client: ClientId) {
+    pub fn answered(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.get_mut(&client) {
             state.unanswered = state.unanswered.saturating_sub(1);
         }
@@ -370,17 +365,17 @@ impl Clients {
     }
 
     /// Whether a scan or watch may produce another reply for the client.
-    pub(crate) fn takes_more(&self, client: ClientId) -> bool {
+    pub fn takes_more(&self, client: ClientId) -> bool {
         self.by_id.get(&client).is_some_and(|state| state.unsent < STREAM_BYTES)
     }
 
     /// Whether so many replies wait for the client that it should get no long one.
-    pub(crate) fn has_unread(&self, client: ClientId) -> bool {
+    pub fn has_unread(&self, client: ClientId) -> bool {
         self.by_id.get(&client).is_some_and(|state| state.unsent >= UNSENT_BYTES)
     }
 
     /// Whether to read more requests from the client.
-    pub(crate) fn has_room(&self, client: ClientId) -> bool {
+    pub fn has_room(&self, client: ClientId) -> bool {
         self.by_id.get(&client).is_none_or(|state| {
             state.unanswered < MAX_UNANSWERED
                 && state.unsent < UNSENT_BYTES
@@ -402,7 +397,7 @@ impl Clients {
 
     /// The socket has taken this many bytes of the client's replies. Returns the parked reads that
     /// may be answered now.
-    pub(crate) fn sent(&mut self, client: ClientId, bytes: usize) -> VecDeque<ClientRead> {
+    pub fn sent(&mut self, client: ClientId, bytes: usize) -> VecDeque<ClientRead> {
         let Some(state) = self.by_id.get_mut(&client) else { return VecDeque::new() };
         self.held_bytes -= state.count_out(bytes);
         if state.unsent + state.unencoded < UNSENT_BYTES / 2 {
@@ -434,7 +429,7 @@ impl Clients {
     }
 
     /// Takes the next piece of replies for a client that has some.
-    pub(crate) fn take_replies(&mut self) -> Option<(ClientId, Bytes)> {
+    pub fn take_replies(&mut self) -> Option<(ClientId, Bytes)> {
         while let Some(client) = self.dirty.pop().or_else(|| self.dirty_by_streams.pop()) {
             if let Some(state) = self.by_id.get_mut(&client) {
                 let replies = state.sealed.pop_front().unwrap_or_else(|| state.take_buffer());

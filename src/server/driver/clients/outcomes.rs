@@ -1,16 +1,16 @@
 //! How requests end, and how long they took. A write ends as done, refused or unknown.
 
 use bytes::BytesMut;
+use raft_model::{LogId, Time};
+use raft_ops::metrics::Histogram;
+use raft_state::machine::fields::MAX_COMMAND_BYTES;
+use raft_state::machine::users::FOREIGN_SESSION_ANSWER;
+use raft_wire::{ReplyBody, encode_done};
 
 use super::denial::Denial;
 use super::refusal::RequestRefusal;
 use super::{ClientRead, Clients};
-use crate::machine::fields::MAX_COMMAND_BYTES;
-use crate::machine::users::FOREIGN_SESSION_ANSWER;
-use crate::metrics::Histogram;
-use crate::model::{LogId, Time};
-use crate::node::driver::core::Waiter;
-use crate::wire::{ReplyBody, encode_done};
+use crate::driver::core::Waiter;
 
 #[derive(Debug, Default)]
 pub(crate) struct RequestFigures {

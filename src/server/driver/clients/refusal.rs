@@ -2,23 +2,21 @@
 //!
 //! The node passes a [`RequestRefusal`] around, and turns it into a code and a text only when it
 //! writes the reply. It never reads such a text. Clients do, in
-//! [`RefusalCause::of`](crate::wire::RefusalCause::of), so the beginnings that are constants of
-//! [`wire`](crate::wire) must stay.
+//! [`RefusalCause::of`](raft_wire::RefusalCause::of), so the beginnings that are constants of
+//! [`wire`](raft_wire) must stay.
 
 use bytes::BytesMut;
+use raft_consensus::{ChangeRefusal, Refusal};
+use raft_model::{Index, Malformed, NodeId, Term};
+use raft_state::machine::command::Rejected;
+use raft_wire::{LeaderHint, MEMORY_FULL, OTHER_MACHINE, RefusalCode, VOLUME_FULL, encode_refused};
 
 use super::denial::Denial;
-use crate::machine::command::Rejected;
-use crate::model::{Index, Malformed, NodeId, Term};
-use crate::node::driver::core::Core;
-use crate::raft::{ChangeRefusal, Refusal};
-use crate::wire::{
-    LeaderHint, MEMORY_FULL, OTHER_MACHINE, RefusalCode, VOLUME_FULL, encode_refused,
-};
+use crate::driver::core::Core;
 
 /// Why a request is refused. A refused write has no effect, now or later.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum RequestRefusal {
+pub enum RequestRefusal {
     // The request itself is wrong.
     /// `what` names the part that can't be decoded, such as "query".
     #[error("the {what} is malformed: {error}")]
@@ -283,7 +281,7 @@ impl RequestRefusal {
     }
 
     /// Appends the reply that refuses this request.
-    pub(crate) fn encode(&self, request: u64, out: &mut BytesMut) {
+    pub fn encode(&self, request: u64, out: &mut BytesMut) {
         let leader = if let Self::WithLeader { leader, .. } = self { Some(leader) } else { None };
         encode_refused(request, self.code(), leader, &self.to_string(), out);
     }
@@ -314,9 +312,10 @@ const fn change_code(reason: ChangeRefusal) -> RefusalCode {
 
 #[cfg(test)]
 mod tests {
+    use raft_wire::RefusalCause;
+
     use super::*;
-    use crate::node::driver::clients::denial::Forbidden;
-    use crate::wire::RefusalCause;
+    use crate::driver::clients::denial::Forbidden;
 
     #[test]
     fn clients_recognise_the_refusals_that_share_a_code() {

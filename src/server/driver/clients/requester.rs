@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use super::denial::{Denial, Forbidden, ShownKey, verb};
-use crate::machine::command::Envelope;
-use crate::machine::sessions::GATE_SESSION_PREFIX;
-use crate::machine::state::Common;
-use crate::machine::users::{
+use raft_model::Malformed;
+use raft_state::machine::command::Envelope;
+use raft_state::machine::sessions::GATE_SESSION_PREFIX;
+use raft_state::machine::state::Common;
+use raft_state::machine::users::{
     KeyRange, Permissions, Privilege, Right, Role, TokenHash, UserCommand,
 };
-use crate::model::Malformed;
+
+use super::denial::{Denial, Forbidden, ShownKey, verb};
 
 /// How a client has proved who it is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -34,7 +35,7 @@ pub enum Identity {
 
 /// A client, as the users and roles of the cluster know it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Requester {
+pub struct Requester {
     /// The name of its user, if there is such a user.
     user: Option<String>,
     roles: Vec<Arc<Role>>,
@@ -45,7 +46,7 @@ pub(crate) struct Requester {
 
 /// Why a request isn't authorized.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum AuthorizeError {
+pub enum AuthorizeError {
     /// It can't be read, so nobody knows what it needs.
     Malformed(Malformed),
     /// The client lacks a permission.
@@ -60,7 +61,7 @@ impl Identity {
 }
 
 impl Requester {
-    pub(crate) fn new(identity: &Identity, permissions: &Permissions) -> Requester {
+    pub fn new(identity: &Identity, permissions: &Permissions) -> Requester {
         let user = match identity {
             Identity::Unknown | Identity::Node => None,
             Identity::Token(token) => permissions.owner(token),
@@ -87,7 +88,7 @@ impl Requester {
     }
 
     /// The name of its user, if it is one.
-    pub(crate) fn user(&self) -> Option<&str> {
+    pub fn user(&self) -> Option<&str> {
         self.user.as_deref()
     }
 
@@ -95,23 +96,23 @@ impl Requester {
         self.is_node
     }
 
-    pub(crate) fn into_roles(self) -> Vec<Arc<Role>> {
+    pub fn into_roles(self) -> Vec<Arc<Role>> {
         self.roles
     }
 
     /// Like [`Requester::key`], for a caller that needs no reason.
-    pub(crate) fn permits_key(&self, right: Right, key: &[u8]) -> bool {
+    pub fn permits_key(&self, right: Right, key: &[u8]) -> bool {
         self.roles.iter().any(|role| role.permits_key(right, key))
     }
 
-    pub(crate) fn key(&self, right: Right, key: &[u8]) -> Result<(), AuthorizeError> {
+    pub fn key(&self, right: Right, key: &[u8]) -> Result<(), AuthorizeError> {
         match self.permits_key(right, key) {
             true => Ok(()),
             false => Err(self.denied(Forbidden::Key(right, ShownKey::of(key)))),
         }
     }
 
-    pub(crate) fn keys(&self, right: Right, keys: &KeyRange) -> Result<(), AuthorizeError> {
+    pub fn keys(&self, right: Right, keys: &KeyRange) -> Result<(), AuthorizeError> {
         if self.roles.iter().any(|role| role.permits_range(right, keys)) {
             return Ok(());
         }
@@ -126,15 +127,15 @@ impl Requester {
 
     /// The command with this user's name, by which the state machine keeps users out of each other's
     /// sessions. `None` for an admin's closing of a session, which may be anybody's.
-    pub(crate) fn sign<'a>(&'a self, command: &'a [u8]) -> Option<UserCommand<'a>> {
+    pub fn sign<'a>(&'a self, command: &'a [u8]) -> Option<UserCommand<'a>> {
         let user = self.user()?;
         let decoded = Envelope::of(command).ok()?;
         let opens_shared = decoded.session_name().is_some_and(is_of_gate);
         let is_exempt = self.is_admin() && matches!(decoded, Envelope::Close(_));
-        (!is_exempt).then_some(UserCommand { opens_shared, user, command })
+        (!is_exempt).then_some(UserCommand::new(user, command, opens_shared))
     }
 
-    pub(crate) fn is_admin(&self) -> bool {
+    pub fn is_admin(&self) -> bool {
         self.roles.iter().any(|role| role.is_admin())
     }
 
@@ -161,7 +162,7 @@ impl Requester {
         Err(self.denied(Forbidden::Other(what)))
     }
 
-    pub(crate) fn any_user(&self, what: &str) -> Result<(), AuthorizeError> {
+    pub fn any_user(&self, what: &str) -> Result<(), AuthorizeError> {
         match self.user {
             Some(_) => Ok(()),
             None => Err(self.denied(Forbidden::Other(what.to_owned()))),
@@ -185,7 +186,7 @@ impl Requester {
 
     /// A name that begins with a user's name and `/` is reserved for that user. Of other sessions,
     /// every user may learn whether they are open: the clients of a lock need that.
-    pub(crate) fn session_name(&self, name: &[u8], state: &Common) -> Result<(), AuthorizeError> {
+    pub fn session_name(&self, name: &[u8], state: &Common) -> Result<(), AuthorizeError> {
         self.any_user("use sessions")?;
         // The user after whom it is named may have been added later.
         if state.session_owner(name) == self.user() {
@@ -226,7 +227,7 @@ impl Requester {
     }
 
     /// Decides about a key of a session. Returns a range around it that is permitted, too.
-    pub(crate) fn session_key(&self, right: Right, key: &[u8]) -> Result<KeyRange, AuthorizeError> {
+    pub fn session_key(&self, right: Right, key: &[u8]) -> Result<KeyRange, AuthorizeError> {
         self.roles.iter().find_map(|role| role.permitted_around(right, key)).ok_or_else(|| {
             // The user may not know the key, so the text doesn't name it.
             let what = format!("use this session, because some of its keys need `{}`", verb(right));

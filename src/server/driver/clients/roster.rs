@@ -6,12 +6,13 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use raft_model::Time;
+use raft_state::machine::users::Permissions;
+use raft_wire::{Announcement, ListedGate, Roster};
+
 use super::Clients;
 use super::requester::Identity;
-use crate::machine::users::Permissions;
-use crate::model::Time;
-use crate::node::driver::core::{ClientId, Core};
-use crate::wire::{Announcement, ListedGate, Roster};
+use crate::driver::core::{ClientId, Core};
 
 /// A gate that is silent for this long is dropped. A new leader waits as long for all gates to arrive.
 const MAX_SILENCE: Duration = Duration::from_secs(3);

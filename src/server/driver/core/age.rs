@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use raft_model::Time;
+
 use super::Core;
-use crate::model::Time;
 
 /// The latest time in which the process didn't run. The messages that it reads afterwards have waited
 /// in its sockets, and may be as old as the pause is long.

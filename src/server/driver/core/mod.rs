@@ -18,20 +18,20 @@ use std::collections::VecDeque;
 use std::mem;
 use std::time::Duration;
 
-use self::age::Pause;
-use self::peers::Peers;
-use self::proposals::Proposals;
-use self::shutdown::Stopping;
-use crate::model::{Boot, BootstrapEntry, ClusterId, Epoch, Member, Term, Time};
-use crate::raft::{Input, Raft};
-use crate::wire::{LeaderHint, StorageKind};
+use raft_consensus::{Input, Raft};
+use raft_model::{Boot, BootstrapEntry, ClusterId, Epoch, Member, Term, Time};
+use raft_wire::{LeaderHint, StorageKind};
 
+use self::age::Pause;
 pub(crate) use self::job::Stopwatch;
 pub use self::job::{Job, JobReport};
 pub use self::notice::{AuditedChange, ChangeSubject, Download, Notice};
 pub use self::output::{ClientId, DriverOutput, Halt};
 pub use self::peers::PeerFigures;
+use self::peers::Peers;
+use self::proposals::Proposals;
 pub(crate) use self::proposals::{Proposal, Waiter};
+use self::shutdown::Stopping;
 pub(crate) use self::tokens::{OWN, PREFERRED, TokenKind};
 
 /// What doesn't change about a node while it runs.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Actor, Incident, Index, LogId, NodeId, SnapshotId};
-use crate::raft::Event;
+use raft_consensus::Event;
+use raft_model::{Actor, Incident, Index, LogId, NodeId, SnapshotId};
+use raft_state::machine::checkpoint::CheckpointReport;
 
 /// Something that an operator may want to know.
 #[derive(Clone, PartialEq, Debug)]

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::{Index, Member, PeerMatch, Term};
+use raft_storage::{FileWork, LogWork};
+use raft_wire::NodeQuestion;
 
 use super::job::Job;
 use super::notice::Notice;
-use crate::model::{Index, Member, PeerMatch, Term};
-use crate::storage::{FileWork, LogWork};
-use crate::wire::NodeQuestion;
 
 /// The number of a client's connection. Numbers are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

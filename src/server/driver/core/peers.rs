@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
+use raft_consensus::Input;
+use raft_model::{Body, Member, Message, NodeId, Round, Term};
+use raft_ops::metrics::Histogram;
+use raft_wire::{encode_follows, encode_message};
 
 use super::Core;
 use super::output::DriverOutput;
-use crate::metrics::Histogram;
-use crate::model::{Body, Member, Message, NodeId, Round, Term};
-use crate::raft::Input;
-use crate::wire::{encode_follows, encode_message};
 
 #[derive(Debug, Default)]
 pub(crate) struct Peers {

@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use raft_consensus::{Input, Token};
+use raft_model::{BatchBuilder, EntryKind, Index, LogTime, Time};
 
 use super::Core;
 use super::output::ClientId;
 use super::tokens::TokenKind;
-use crate::model::{BatchBuilder, EntryKind, Index, LogTime, Time};
-use crate::raft::{Input, Token};
 
 /// The client that waits for a request, and until when.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,10 +4,11 @@
 use std::mem;
 use std::time::Duration;
 
+use raft_consensus::Refusal;
+use raft_model::Time;
+
 use super::Core;
 use super::output::{DriverOutput, Halt};
-use crate::model::Time;
-use crate::raft::Refusal;
 
 /// How far the shutdown is.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,6 +1,6 @@
 //! What the driver has asked of the core.
 
-use crate::raft::Token;
+use raft_consensus::Token;
 
 /// The number of every transfer and membership change that the node itself asks for.
 pub(crate) const OWN: u64 = 0;

@@ -5,8 +5,7 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-
-use crate::model::LogId;
+use raft_model::LogId;
 
 /// The replies in the order of their entries. So those that nobody will take come first.
 #[derive(Debug, Default)]
@@ -75,8 +74,9 @@ impl HeldReplies {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Index, Term};
+
     use super::*;
-    use crate::model::{Index, Term};
 
     #[test]
     fn the_totals_leave_out_what_is_taken_or_outdated() {

@@ -4,12 +4,13 @@
 //! encodes the next part whenever the client has read most of the last one. Clients take turns. Each gets its long
 //! answers one after the other, so that it needn't collect several at once.
 
+use raft_wire::open_part;
+
 use super::Execution;
-use crate::node::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::node::driver::core::{ClientId, Core};
-use crate::node::driver::replica::Replica;
-use crate::node::driver::service::LongAnswer;
-use crate::wire::open_part;
+use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
+use crate::driver::core::{ClientId, Core};
+use crate::driver::replica::Replica;
+use crate::driver::service::LongAnswer;
 
 /// A gate below this feature level has no memory set aside for an answer of more than so many bytes.
 const HUGE_ANSWER_LEVEL: u32 = 10;

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use raft_model::Batch;
+use raft_state::machine::Error;
+use raft_state::machine::apply::Applied;
+use raft_state::machine::snapshot::Image;
 
 use super::slow_jobs::LONG_JOB;
-use crate::machine::Error;
-use crate::machine::apply::Applied;
-use crate::machine::snapshot::Image;
-use crate::model::Batch;
-use crate::node::driver::core::{Halt, Job, Stopwatch};
-use crate::node::driver::service::{MachineState, OwnMachine};
+use crate::driver::core::{Halt, Job, Stopwatch};
+use crate::driver::service::{MachineState, OwnMachine};
 
 /// A job that uses up its time counts as long.
 const TIME_SLICE: Duration = LONG_JOB;

@@ -33,10 +33,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use raft_model::{Index, LogId, LogTime, Time};
 
 use self::held_replies::HeldReplies;
 use self::long_answers::LongAnswers;
+pub(crate) use self::machine_jobs::AppliedEntry;
 use self::own_machine::MachineJob;
+pub(crate) use self::own_machine::{MachineResult, is_machine_overloaded};
+pub(crate) use self::reads::read_for_executor;
 use self::slow_jobs::SlowJobs;
 use self::suspects::Suspects;
 use super::access::Access;
@@ -45,11 +49,6 @@ use super::core::{ClientId, Core, DriverOutput, Job, JobReport, Problem, Waiter,
 use super::log::{Log, STALLED_COMMIT};
 use super::replica::Replica;
 use super::service::{Allowance, Executor, SpareBytes, Submitted};
-use crate::model::{Index, LogId, LogTime, Time};
-
-pub(crate) use self::machine_jobs::AppliedEntry;
-pub(crate) use self::own_machine::{MachineResult, is_machine_overloaded};
-pub(crate) use self::reads::read_for_executor;
 
 /// The most bytes of requests that wait for a job, or for its end. A single request may be longer.
 const MAX_WAITING_BYTES: usize = 64 << 20;

@@ -6,18 +6,18 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raft_model::{Batch, Span};
+use raft_state::machine::Error;
+use raft_state::machine::snapshot::Image;
 
 use super::machine_jobs::{self, AppliedEntry, MachineReport, Query};
 use super::{Execution, RunningJob};
-use crate::machine::Error;
-use crate::machine::snapshot::Image;
-use crate::model::{Batch, Span};
-use crate::node::driver::access::Access;
-use crate::node::driver::clients::{ClientRead, Clients};
-use crate::node::driver::core::{Core, DriverOutput, Halt, Job, JobReport};
-use crate::node::driver::log::{Log, STALLED};
-use crate::node::driver::replica::Replica;
-use crate::node::driver::service::{MachineState, OwnMachine};
+use crate::driver::access::Access;
+use crate::driver::clients::{ClientRead, Clients};
+use crate::driver::core::{Core, DriverOutput, Halt, Job, JobReport};
+use crate::driver::log::{Log, STALLED};
+use crate::driver::replica::Replica;
+use crate::driver::service::{MachineState, OwnMachine};
 
 /// The most entries or queries of one job. The event loop sends all their replies in one turn.
 const MAX_JOB_ENTRIES: u64 = 1024;

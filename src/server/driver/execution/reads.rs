@@ -1,13 +1,14 @@
 //! Executed reads. They begin on the event loop, and get a job if they take long.
 
+use raft_model::LogTime;
+use raft_wire::Consistency;
+
 use super::{Execution, Grant, RunningJob, executor, submitted};
-use crate::model::LogTime;
-use crate::node::driver::access::{Access, audit_read};
-use crate::node::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::node::driver::core::Core;
-use crate::node::driver::replica::Replica;
-use crate::node::driver::service::{Allowance, Answered, Executed, Read, ReadReply, Unread};
-use crate::wire::Consistency;
+use crate::driver::access::{Access, audit_read};
+use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
+use crate::driver::core::Core;
+use crate::driver::replica::Replica;
+use crate::driver::service::{Allowance, Answered, Executed, Read, ReadReply, Unread};
 
 /// The event loop counts its work on reads in bytes of replies. An attempt that ends without an
 /// answer may have done the most work that is allowed there, which counts as this much. An answered

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::model::Time;
-use crate::node::driver::core::Notice;
+use raft_model::Time;
+
+use crate::driver::core::Notice;
 
 /// A shorter job is ordinary work. Under full load, such jobs follow each other without a pause.
 pub(super) const LONG_JOB: Duration = Duration::from_millis(20);

@@ -11,13 +11,13 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::BufMut;
+use raft_model::Time;
+use raft_wire::{LISTENING_PING, ReplyBody, open_part};
 
 use super::Execution;
-use crate::model::Time;
-use crate::node::driver::clients::Clients;
-use crate::node::driver::core::{ClientId, Core};
-use crate::node::driver::replica::Replica;
-use crate::wire::{LISTENING_PING, ReplyBody, open_part};
+use crate::driver::clients::Clients;
+use crate::driver::core::{ClientId, Core};
+use crate::driver::replica::Replica;
 
 /// Ordinary jobs end sooner, also long lists and those on a busy machine, so that a fail-over doesn't fail them.
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);

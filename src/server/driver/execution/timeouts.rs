@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::mem;
 
 use super::{ClientWrite, Execution};
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::Core;
-use crate::node::driver::replica::Replica;
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::Core;
+use crate::driver::replica::Replica;
 
 impl Execution {
     /// Refuses the requests whose deadline has passed before their job, and drops the replies that

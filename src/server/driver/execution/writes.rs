@@ -4,16 +4,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft_model::{Batch, LogId, Span, Term};
 
 use super::held_replies::HeldReply;
 use super::{ClientWrite, Execution, Grant, RunningJob, WriteJob, executor, submitted};
-use crate::model::{Batch, LogId, Span, Term};
-use crate::node::driver::access::Access;
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{ClientId, Core, Proposal, Waiter};
-use crate::node::driver::log::Log;
-use crate::node::driver::replica::Replica;
-use crate::node::driver::service::{Executed, Writes};
+use crate::driver::access::Access;
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::{ClientId, Core, Proposal, Waiter};
+use crate::driver::log::Log;
+use crate::driver::replica::Replica;
+use crate::driver::service::{Executed, Writes};
 
 /// No job of writes begins while replies of this many bytes wait for their commit.
 const MAX_REPLY_BYTES: usize = 16 << 20;

@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
+use raft_model::{Index, Time};
+use raft_ops::config::MaxArchiveAge;
+use raft_wire::{ArchiveState, ArchiverStatus, HealthReason};
+
 use super::Log;
-use crate::config::MaxArchiveAge;
-use crate::model::{Index, Time};
-use crate::node::driver::core::Core;
-use crate::wire::{ArchiveState, ArchiverStatus, HealthReason};
+use crate::driver::core::Core;
 
 /// The limit if an archiver reports, and raft.ini has none. The audit may always be this old.
 const DEFAULT_MAX_AGE: Duration = Duration::from_secs(60);
@@ -186,8 +187,9 @@ impl Log {
 
 #[cfg(test)]
 mod tests {
+    use raft_wire::ArchiveReport;
+
     use super::*;
-    use crate::wire::ArchiveReport;
 
     fn at(seconds: u64) -> Time {
         Time::ZERO + Duration::from_secs(seconds)

@@ -6,10 +6,10 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::{Index, MAX_CHUNK_BYTES, SnapshotId, Time};
+use raft_storage::{FileWork, SnapshotHead, SnapshotSink, SnapshotSource};
 
 use super::read_queue::{DiskRead, ReadQueue, Source};
-use crate::model::{Index, MAX_CHUNK_BYTES, SnapshotId, Time};
-use crate::storage::{FileWork, SnapshotHead, SnapshotSink, SnapshotSource};
 
 /// How much of a snapshot is written or loaded in one step.
 pub(crate) const STEP_BYTES: u64 = 1 << 20;
@@ -400,11 +400,12 @@ impl FileQueue {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Incarnation, LogId, Member, NodeId, Term};
+
     use super::*;
-    use crate::model::{Incarnation, LogId, Member, NodeId, Term};
-    use crate::node::driver::ClientId;
-    use crate::node::driver::log::read_queue::{LogFetch, Reader};
-    use crate::node::driver::service::Loading;
+    use crate::driver::ClientId;
+    use crate::driver::log::read_queue::{LogFetch, Reader};
+    use crate::driver::service::Loading;
 
     fn peer(id: u16) -> Member {
         Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(id.into()) }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use crate::model::{Batch, HardState, LogId, WriteSeq};
+use raft_model::{Batch, HardState, LogId, WriteSeq};
 
 /// One write for the log thread: a hard state, a run of entries, or both.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -135,8 +135,9 @@ fn bytes_of(batches: &[Batch]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{BatchBuilder, EntryHeader, EntryKind, Index, LogTime, Term};
+
     use super::*;
-    use crate::model::{BatchBuilder, EntryHeader, EntryKind, Index, LogTime, Term};
 
     fn id(term: u64, index: u64) -> LogId {
         LogId::new(Term(term), Index(index))

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::mem;
 use std::time::Duration;
 
+use raft_model::{Batch, Time, WriteSeq};
+use raft_storage::{LogDone, LogReport, LogWork, Memo};
+
 use super::group_commit::{GroupCommit, LogWrite};
-use crate::model::{Batch, Time, WriteSeq};
-use crate::storage::{LogDone, LogReport, LogWork, Memo};
 
 /// After this long without a write, the log thread records that everything is durable.
 const IDLE: Duration = Duration::from_millis(50);
@@ -342,11 +343,12 @@ impl LogQueue {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::model::{
+    use raft_model::{
         BatchBuilder, EntryHeader, EntryKind, HardState, Index, LogId, LogTime, Term,
     };
-    use crate::storage::Rotated;
+    use raft_storage::Rotated;
+
+    use super::*;
 
     fn entry(term: u64, index: u64) -> Vec<Batch> {
         let mut builder = BatchBuilder::default();

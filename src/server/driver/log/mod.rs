@@ -17,26 +17,26 @@ mod wall_clock;
 
 use std::mem;
 
-use self::file_queue::Removal;
-use self::group_commit::LogWrite;
-use self::log_queue::LogQueue;
-use self::monitor::DiskMonitor;
-use self::replication::Replication;
-use self::wall_clock::WallClock;
-use super::core::{About, Core, DriverOutput, earliest};
-use crate::metrics::Histogram;
-use crate::model::{Batch, EntryHeader, Index, LogTime, Time};
-use crate::raft::Write;
-use crate::storage::Memo;
+use raft_consensus::Write;
+use raft_model::{Batch, EntryHeader, Index, LogTime, Time};
+use raft_ops::metrics::Histogram;
+use raft_storage::Memo;
 
 pub use self::archive::ArchiveWatch;
+use self::file_queue::Removal;
 pub(crate) use self::file_queue::{FileQueue, Held, STEP_BYTES};
+use self::group_commit::LogWrite;
+use self::log_queue::LogQueue;
 pub(crate) use self::log_queue::{STALLED, WritePacing};
+use self::monitor::DiskMonitor;
 pub(crate) use self::monitor::{STALLED_COMMIT, sync_problem};
 pub(crate) use self::read_queue::{DiskRead, Reader, Source};
 pub(crate) use self::recent::Recent;
 pub(crate) use self::replication::EntriesFor;
+use self::replication::Replication;
 pub(crate) use self::reports::FileResult;
+use self::wall_clock::WallClock;
+use super::core::{About, Core, DriverOutput, earliest};
 
 #[derive(Debug)]
 pub(crate) struct Log {

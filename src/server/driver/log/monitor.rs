@@ -3,13 +3,14 @@
 use std::mem;
 use std::time::Duration;
 
+use raft_consensus::Input;
+use raft_model::{Index, Time};
+use raft_storage::StorageError;
+use raft_wire::StorageKind;
+
 use super::Log;
 use super::log_queue::{SLOW_SYNC, STALLED};
-use crate::model::{Index, Time};
-use crate::node::driver::core::{Core, Halt, Notice, Problem, earliest};
-use crate::raft::Input;
-use crate::storage::StorageError;
-use crate::wire::StorageKind;
+use crate::driver::core::{Core, Halt, Notice, Problem, earliest};
 
 /// A leader's commits are stalled after this time without one, or after an election timeout if that is longer.
 pub(crate) const STALLED_COMMIT: Duration = Duration::from_secs(2);

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::model::{Index, LogId, Member, SnapshotId};
-use crate::node::driver::core::ClientId;
+use raft_model::{Index, LogId, Member, SnapshotId};
+
+use crate::driver::core::ClientId;
 
 /// A read from disk, and who waits for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

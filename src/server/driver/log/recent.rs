@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::model::{Batch, BatchBuilder, EntryHeader, Index, Span};
+use raft_model::{Batch, BatchBuilder, EntryHeader, Index, Span};
 
 /// Entries are mostly asked for while they are in one of the latest batches. Single writes leave hundreds
 /// of thousands of batches, and a binary search waits for memory at each step.
@@ -10,7 +10,7 @@ const LATEST_BATCHES: usize = 8;
 
 /// The end of the log, without gaps, in the batches in which the entries arrived.
 ///
-/// The core decides which entries are dropped ([`crate::raft::Output::Release`]) or replaced.
+/// The core decides which entries are dropped ([`raft_consensus::Output::Release`]) or replaced.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     batches: VecDeque<Batch>,
@@ -107,8 +107,9 @@ impl Recent {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
+
     use super::*;
-    use crate::model::{BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
 
     fn batch(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Batch {
         let mut builder = BatchBuilder::default();

@@ -1,13 +1,13 @@
 //! Entries for a damaged node that repairs its log, and for the continuous backup.
 
 use bytes::Bytes;
+use raft_model::{Batch, LogId};
+use raft_wire::{LogPart, LogQuestion, ReplyBody};
 
 use super::Log;
 use super::read_queue::{DiskRead, LogFetch, Reader, Source};
-use crate::model::{Batch, LogId};
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{ClientId, Core};
-use crate::wire::{LogPart, LogQuestion, ReplyBody};
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::{ClientId, Core};
 
 /// The most bytes of entries in one reply. A single entry may be longer.
 const PART_BYTES: u64 = 1 << 20;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
+use raft_consensus::Input;
+use raft_model::{Batch, Index, LogId, Member, Span, Term};
+use raft_wire::{encode_append_head, split_append};
 
 use super::Log;
-use crate::model::{Batch, Index, LogId, Member, Span, Term};
-use crate::node::driver::core::Core;
-use crate::raft::Input;
-use crate::wire::{encode_append_head, split_append};
+use crate::driver::core::Core;
 
 #[derive(Debug, Default)]
 pub(super) struct Replication {
@@ -18,7 +18,7 @@ pub(super) struct Replication {
     heads: BytesMut,
 }
 
-/// What [`crate::raft::Output::Replicate`] asks for: the entries of `span` for one member.
+/// What [`raft_consensus::Output::Replicate`] asks for: the entries of `span` for one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct EntriesFor {
     pub(crate) to: Member,

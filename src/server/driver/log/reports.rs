@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use raft_consensus::Input;
+use raft_model::{Batch, Index, LogId};
+use raft_storage::{ErrorClass, FileReport, LogDone, LogReport, Rotated, Space, StorageError};
+
 use super::Log;
 use super::log_queue::Finished;
 use super::read_queue::{Reader, Source};
 use super::repair_source::{send_fetched, send_no_entries};
-use crate::model::{Batch, Index, LogId};
-use crate::node::advice::with_advice;
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{Core, Halt, Notice};
-use crate::raft::Input;
-use crate::storage::{ErrorClass, FileReport, LogDone, LogReport, Rotated, Space, StorageError};
+use crate::advice::with_advice;
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::{Core, Halt, Notice};
 
 /// A result of the file thread that another part waits for.
 #[derive(Debug)]

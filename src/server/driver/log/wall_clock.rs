@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raft_model::{ClockOffset, EntryHeader, EntryKind, LogTime, Term, Time};
 
 use super::Log;
-use crate::model::{ClockOffset, EntryHeader, EntryKind, LogTime, Term, Time};
-use crate::node::driver::core::Core;
-use crate::node::driver::service::Service;
+use crate::driver::core::Core;
+use crate::driver::service::Service;
 
 /// The feature level from which the log may have clock offsets.
 const DATES_LEVEL: u32 = 11;
@@ -93,8 +93,9 @@ impl Log {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Index, LogId};
+
     use super::*;
-    use crate::model::{Index, LogId};
 
     const MILLISECOND: u64 = 1_000_000;
 

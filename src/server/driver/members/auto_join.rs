@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
+use raft_consensus::{Input, Status};
+use raft_model::{Member, MemberInfo, MemberRole, NodeId};
+
 use super::Members;
 use super::changes::goal_with_present_addresses;
+use crate::driver::core::{Core, Notice, OWN, TokenKind};
 use crate::identity::remedy::{other_change, unfinished_change};
-use crate::model::{Member, MemberInfo, MemberRole, NodeId};
-use crate::node::driver::core::{Core, Notice, OWN, TokenKind};
-use crate::raft::{Input, Status};
 
 /// How long a member must have been silent before another directory may take its place. A running node
 /// calls the leader at least every 2 s.

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use raft_consensus::{Input, PeerStatus, Refusal, Token};
+use raft_model::{Member, MemberInfo, MemberRole, Time};
+use raft_wire::StorageKind;
+
 use super::Members;
-use crate::model::{Member, MemberInfo, MemberRole, Time};
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{Core, OWN, TokenKind, Waiter};
-use crate::node::driver::replica::Replica;
-use crate::raft::{Input, PeerStatus, Refusal, Token};
-use crate::wire::StorageKind;
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::{Core, OWN, TokenKind, Waiter};
+use crate::driver::replica::Replica;
 
 /// How long a leader waits before it checks again for members that have arrived.
 const ARRIVALS_INTERVAL: Duration = Duration::from_secs(1);

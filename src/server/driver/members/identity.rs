@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::{Member, MemberInfo, MemberRole, NodeId, Time};
+use raft_storage::SetAside;
+use raft_wire::HealthReason;
+
 use super::Members;
+use crate::driver::core::Core;
 use crate::identity::claimants::{Claim, Claimants};
 use crate::identity::remedy::{describe_set_aside, remedy_for_lost_member};
-use crate::model::{Member, MemberInfo, MemberRole, NodeId, Time};
-use crate::node::driver::core::Core;
-use crate::storage::SetAside;
-use crate::wire::HealthReason;
 
 /// What `health` reports of it.
 #[derive(Debug, Default)]

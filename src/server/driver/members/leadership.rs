@@ -2,12 +2,13 @@
 
 use std::mem;
 
+use raft_consensus::{Input, Refusal, RoleKind};
+use raft_model::{Member, NodeId, Term, Time};
+use raft_wire::ReplyBody;
+
 use super::{Members, Waiters};
-use crate::model::{Member, NodeId, Term, Time};
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{Core, OWN, PREFERRED, TokenKind, Waiter};
-use crate::raft::{Input, Refusal, RoleKind};
-use crate::wire::ReplyBody;
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::{Core, OWN, PREFERRED, TokenKind, Waiter};
 
 /// The leader, as the driver last saw it, and the transfers that clients wait for.
 #[derive(Debug)]

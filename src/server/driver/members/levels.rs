@@ -7,15 +7,15 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
+use raft_consensus::Refusal;
+use raft_model::{BootstrapEntry, EntryKind, MemberInfo, NodeId};
+use raft_state::machine::checkpoint::{FeatureLevel, version_of_level};
+use raft_state::machine::settings::Settings;
 
 use super::Members;
-use crate::machine::checkpoint::{FeatureLevel, version_of_level};
-use crate::machine::settings::Settings;
-use crate::model::{BootstrapEntry, EntryKind, MemberInfo, NodeId};
-use crate::node::driver::clients::RequestRefusal;
-use crate::node::driver::core::Core;
-use crate::node::driver::replica::Replica;
-use crate::raft::Refusal;
+use crate::driver::clients::RequestRefusal;
+use crate::driver::core::Core;
+use crate::driver::replica::Replica;
 
 #[derive(Debug)]
 pub(super) struct Levels {

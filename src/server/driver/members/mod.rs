@@ -12,15 +12,15 @@ mod preference;
 
 use std::collections::BTreeMap;
 
+use raft_model::{Member, Time};
+
+pub(crate) use self::auto_join::{Applicant, JoinRefusal};
 use self::identity::IdentityFindings;
+pub(crate) use self::identity::{Loss, is_still_joining};
 use self::leadership::Leadership;
 use self::levels::Levels;
 use self::preference::Preference;
 use super::core::{Core, Waiter, earliest};
-use crate::model::{Member, Time};
-
-pub(crate) use self::auto_join::{Applicant, JoinRefusal};
-pub(crate) use self::identity::{Loss, is_still_joining};
 
 #[derive(Debug)]
 pub(crate) struct Members {

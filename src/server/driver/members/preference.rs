@@ -11,10 +11,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raft_consensus::{Input, Status};
+use raft_model::{Member, NodeId, Time};
+
 use super::Members;
-use crate::model::{Member, NodeId, Time};
-use crate::node::driver::core::{Core, PREFERRED, TokenKind};
-use crate::raft::{Input, Status};
+use crate::driver::core::{Core, PREFERRED, TokenKind};
 
 /// For how many election timeouts a node must have kept up.
 const STEADY_TIMEOUTS: u32 = 10;

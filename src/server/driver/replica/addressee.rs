@@ -1,12 +1,13 @@
 //! Which state machine a request is for.
 
+use raft_state::machine::command::Envelope;
+use raft_state::machine::own::{describe, split_name, split_term};
+use raft_state::machine::state::Common;
+use raft_state::machine::users::PermissionChange;
+use raft_wire::{NodeQuestion, RequestBody};
+
 use super::Replica;
-use crate::machine::command::Envelope;
-use crate::machine::own::{describe, split_name, split_term};
-use crate::machine::state::Common;
-use crate::machine::users::PermissionChange;
-use crate::node::driver::clients::RequestRefusal;
-use crate::wire::{NodeQuestion, RequestBody};
+use crate::driver::clients::RequestRefusal;
 
 impl Replica {
     /// Refuses a request for another machine than this one.

@@ -2,14 +2,15 @@
 
 use std::mem;
 
+use raft_consensus::Input;
+use raft_model::{Batch, EntryRef, Index, Span};
+use raft_state::machine::apply::Applied;
+
 use super::Replica;
 use super::pending_writes::DecidedWrite;
-use crate::machine::apply::Applied;
-use crate::model::{Batch, EntryRef, Index, Span};
-use crate::node::driver::core::{Core, Halt};
-use crate::node::driver::log::Log;
-use crate::node::driver::service::MachineState;
-use crate::raft::Input;
+use crate::driver::core::{Core, Halt};
+use crate::driver::log::Log;
+use crate::driver::service::MachineState;
 
 /// What a change copies of a kept state in addition to its own bytes: the page of its key, and the
 /// tree's nodes above it.

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::model::{Batch, Index, Span};
-use crate::node::driver::log::{DiskRead, Reader, Recent, Source};
+use raft_model::{Batch, Index, Span};
+
+use crate::driver::log::{DiskRead, Reader, Recent, Source};
 
 /// How many bytes of entries are read from disk at a time.
 const READ_BYTES: u64 = 4 << 20;
@@ -128,8 +129,9 @@ impl Applying {
 mod tests {
     use std::ops::RangeInclusive;
 
+    use raft_model::{BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
+
     use super::*;
-    use crate::model::{BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
 
     fn batch(indexes: RangeInclusive<u64>) -> Batch {
         let mut builder = BatchBuilder::default();

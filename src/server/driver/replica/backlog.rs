@@ -9,9 +9,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use raft_model::{Append, Body, Index, Message, Time};
+
 use super::Replica;
-use crate::model::{Append, Body, Index, Message, Time};
-use crate::node::driver::core::{Core, Notice, Problem};
+use crate::driver::core::{Core, Notice, Problem};
 
 /// A replay that lasts longer is logged at this interval.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);

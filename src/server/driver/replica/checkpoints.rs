@@ -9,15 +9,15 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raft_model::{Configuration, EntryKind, Index, Member, SnapshotId, Time};
+use raft_state::machine::checkpoint::{Checkpoint, CheckpointReport};
+use raft_state::machine::keeper::{CheckpointKeeper, CheckpointVerdict};
+use raft_wire::encode_checkpoint_report;
 
 use super::Replica;
-use crate::machine::checkpoint::{Checkpoint, CheckpointReport};
-use crate::machine::keeper::{CheckpointKeeper, CheckpointVerdict};
-use crate::model::{Configuration, EntryKind, Index, Member, SnapshotId, Time};
-use crate::node::driver::core::{Core, Halt, Notice, Problem};
-use crate::node::driver::log::Log;
-use crate::node::driver::service::Service;
-use crate::wire::encode_checkpoint_report;
+use crate::driver::core::{Core, Halt, Notice, Problem};
+use crate::driver::log::Log;
+use crate::driver::service::Service;
 
 /// A checkpoint is proposed after this many changes.
 const MAX_CHANGES: u64 = 1024;
@@ -317,8 +317,9 @@ fn differs(index: Index, majority: u128) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{Incarnation, MemberInfo, MemberRole, NodeId};
+
     use super::*;
-    use crate::model::{Incarnation, MemberInfo, MemberRole, NodeId};
 
     const PLAIN: Option<Checkpoint> = Some(Checkpoint { snapshot: false });
 

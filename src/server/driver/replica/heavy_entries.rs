@@ -4,10 +4,11 @@
 //! longer than an election timeout, the leader would hear no quorum and step down. So a job applies the entry to a
 //! clone of the state. The event loop then adopts that clone, as a leader does after it has executed a command.
 
+use raft_model::{Batch, EntryRef, LogId};
+
 use super::Replica;
-use crate::model::{Batch, EntryRef, LogId};
-use crate::node::driver::core::Core;
-use crate::node::driver::service::Executed;
+use crate::driver::core::Core;
+use crate::driver::service::Executed;
 
 /// So many effects take 10 to 50 ms. Fewer aren't worth the pages that a clone must copy.
 const HEAVY_EFFECTS: usize = 16_384;

@@ -1,12 +1,13 @@
 //! Replaces the state by that of a snapshot.
 
+use raft_model::{Index, SnapshotId};
+use raft_state::machine::checkpoint::CheckpointReport;
+
 use super::Replica;
-use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Index, SnapshotId};
-use crate::node::driver::clients::Clients;
-use crate::node::driver::core::{Core, Notice};
-use crate::node::driver::log::FileQueue;
-use crate::node::driver::service::MachineState;
+use crate::driver::clients::Clients;
+use crate::driver::core::{Core, Notice};
+use crate::driver::log::FileQueue;
+use crate::driver::service::MachineState;
 
 impl Replica {
     /// The entries up to `index` won't be applied, since a snapshot covers them.

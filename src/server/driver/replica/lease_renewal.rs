@@ -1,10 +1,11 @@
 //! Renews every lease of etcd's clients after a restart of the cluster, as etcd does. Log time stood still
 //! meanwhile, but clients back off during an outage, and may need more time to return than was left.
 
+use raft_model::{EntryKind, Index, Time};
+use raft_state::machine::sessions::Due;
+
 use super::Replica;
-use crate::machine::sessions::Due;
-use crate::model::{EntryKind, Index, Time};
-use crate::node::driver::core::Core;
+use crate::driver::core::Core;
 
 /// How many sessions are looked at before the leader waits until their renewals are applied.
 const SESSIONS_PER_ROUND: usize = 1024;

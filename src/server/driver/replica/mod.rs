@@ -20,25 +20,25 @@ mod writes;
 use std::any::Any;
 use std::time::Duration;
 
+use raft_model::{LogId, Time};
+use raft_ops::metrics::Histogram;
+use raft_state::machine::state::Common;
+
 use self::apply::CopyEstimate;
 use self::applying::Applying;
 use self::backlog::Backlog;
+pub(crate) use self::backlog::{ReplayProgress, entries_to_replay};
 use self::checkpoints::Checkpoints;
+pub(crate) use self::checkpoints::is_change;
 use self::heavy_entries::HeavyEntry;
 use self::lease_renewal::LeaseRenewal;
 use self::pending_reads::PendingReads;
+pub(crate) use self::pending_writes::DecidedWrite;
 use self::pending_writes::PendingWrites;
 use super::clients::Clients;
 use super::core::{Core, Notice, earliest};
 use super::log::Log;
 use super::service::{MachineState, Service, Streams};
-use crate::machine::state::Common;
-use crate::metrics::Histogram;
-use crate::model::{LogId, Time};
-
-pub(crate) use self::backlog::{ReplayProgress, entries_to_replay};
-pub(crate) use self::checkpoints::is_change;
-pub(crate) use self::pending_writes::DecidedWrite;
 
 #[derive(Debug)]
 pub(crate) struct Replica {

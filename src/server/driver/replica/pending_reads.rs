@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use crate::model::{Index, LogTime, Time};
-use crate::node::driver::clients::ClientRead;
-use crate::wire::Consistency;
+use raft_model::{Index, LogTime, Time};
+use raft_wire::Consistency;
+
+use crate::driver::clients::ClientRead;
 
 /// The most reads that wait for the core or for the state machine.
 const MAX_WAITING: usize = 1 << 16;
@@ -204,7 +205,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::node::driver::ClientId;
+    use crate::driver::ClientId;
 
     fn read(request: u64, deadline: u64) -> ClientRead {
         ClientRead {

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::model::{Index, LogId, Span, Term, Time};
-use crate::node::driver::core::Waiter;
+use raft_model::{Index, LogId, Span, Term, Time};
+
+use crate::driver::core::Waiter;
 
 /// An entry in the log whose outcome a client waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,7 +109,7 @@ impl PendingWrites {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::driver::ClientId;
+    use crate::driver::ClientId;
 
     fn waiter(request: u64, deadline: u64) -> Waiter {
         let (client, since) = (ClientId(1), Time::from_nanos(request));

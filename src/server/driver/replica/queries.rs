@@ -1,14 +1,14 @@
 //! Answers a query from the present state.
 
 use bytes::BytesMut;
+use raft_model::Malformed;
+use raft_state::machine::Error;
+use raft_state::machine::users::{PRIVILEGES_LEVEL, Permissions, UserQuery};
+use raft_wire::open_answer;
 
 use super::Replica;
-use crate::machine::Error;
-use crate::machine::users::{PRIVILEGES_LEVEL, Permissions, UserQuery};
-use crate::model::Malformed;
-use crate::node::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::node::driver::core::Core;
-use crate::wire::open_answer;
+use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
+use crate::driver::core::Core;
 
 impl Replica {
     /// Whether the executor answers a query.

@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 
+use raft_consensus::Input;
+use raft_model::{Index, LogTime};
+use raft_wire::Consistency;
+
 use super::Replica;
-use crate::model::{Index, LogTime};
-use crate::node::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::node::driver::core::{ClientId, Core, TokenKind};
-use crate::raft::Input;
-use crate::wire::Consistency;
+use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
+use crate::driver::core::{ClientId, Core, TokenKind};
 
 /// The most bytes of unanswered queries. A single query may be longer.
 const QUERY_BYTES: usize = 64 << 20;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use raft_model::{EntryKind, LogId, Span};
+use raft_ops::metrics::Histogram;
+use raft_state::machine::command::Rejected;
+use raft_state::machine::users::PermissionChange;
+
 use super::Replica;
-use crate::machine::command::Rejected;
-use crate::machine::users::PermissionChange;
-use crate::metrics::Histogram;
-use crate::model::{EntryKind, LogId, Span};
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{Core, Notice, Waiter};
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::{Core, Notice, Waiter};
 
 /// A write that isn't committed sooner is reported.
 const SLOW_COMMIT: Duration = Duration::from_millis(250);

@@ -2,22 +2,22 @@
 
 /// The memory that a piece of work may take.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Allowance {
-    pub(crate) bytes: usize,
+pub struct Allowance {
+    pub bytes: usize,
     /// The part of it that other replies don't hold, and so may stay with the reply.
     pub(crate) free_bytes: usize,
     /// Whether a request that doesn't fit may get more later, so that it mustn't be refused for good.
-    pub(crate) may_grow: bool,
+    pub may_grow: bool,
 }
 
 impl Allowance {
     /// Whether a reply of this size must wait until earlier ones are read.
-    pub(crate) const fn is_too_crowded_for(self, reply_bytes: usize) -> bool {
+    pub const fn is_too_crowded_for(self, reply_bytes: usize) -> bool {
         self.free_bytes < self.bytes && self.free_bytes < reply_bytes
     }
 
     /// What is left once earlier requests of the job hold so much.
-    pub(crate) const fn without(self, held_bytes: usize) -> Allowance {
+    pub const fn without(self, held_bytes: usize) -> Allowance {
         Allowance { bytes: self.bytes - held_bytes, ..self }
     }
 }
@@ -25,11 +25,11 @@ impl Allowance {
 /// By how much each kind of write may still grow the data. Above its limit this is negative: otherwise a push could
 /// take what a deletion in the same job has freed, and so use up a reserve bit by bit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SpareBytes {
-    pub(crate) for_all: i64,
-    pub(crate) for_records: i64,
-    pub(crate) for_locks: i64,
-    pub(crate) for_consumers: i64,
+pub struct SpareBytes {
+    pub for_all: i64,
+    pub for_records: i64,
+    pub for_locks: i64,
+    pub for_consumers: i64,
     /// Whether the volume sets `for_all`, and not the memory.
-    pub(crate) is_of_volume: bool,
+    pub is_of_volume: bool,
 }

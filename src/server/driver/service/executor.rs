@@ -8,15 +8,15 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use raft_model::{Batch, EntryKind, EntryRef, Index, LogId, LogTime};
 
 use super::allowance::{Allowance, SpareBytes};
-use crate::model::{Batch, EntryKind, EntryRef, Index, LogId, LogTime};
-use crate::node::driver::clients::{Denial, Identity, RequestRefusal};
-use crate::node::driver::core::{Job, Stopwatch};
+use crate::driver::clients::{Denial, Identity, RequestRefusal};
+use crate::driver::core::{Job, Stopwatch};
 
 /// A state machine that executes some requests. The leader runs such a write once, and only its
 /// effects become an entry.
-pub(crate) trait Executor {
+pub trait Executor {
     /// Whether a command or query is one that it executes.
     fn executes(&self, request: &[u8]) -> bool;
 
@@ -49,28 +49,28 @@ pub(crate) trait Executor {
 }
 
 /// A read that may be answered from the present state.
-pub(crate) struct Read {
-    pub(crate) request: Submitted,
+pub struct Read {
+    pub request: Submitted,
     /// The time by which keys count as expired.
-    pub(crate) log_time: LogTime,
+    pub log_time: LogTime,
     /// How long ago this node heard a leader. The reply tells that.
-    pub(crate) heard_ago: Option<Duration>,
-    pub(crate) max_script_time: Duration,
-    pub(crate) allowance: Allowance,
+    pub heard_ago: Option<Duration>,
+    pub max_script_time: Duration,
+    pub allowance: Allowance,
     /// The used and the available bytes of memory, as monitors are told them.
-    pub(crate) memory_gauge: (u64, Option<u64>),
+    pub memory_gauge: (u64, Option<u64>),
 }
 
 /// The reply to a read.
 #[derive(Debug)]
-pub(crate) struct Answered {
-    pub(crate) reply: ReadReply,
+pub struct Answered {
+    pub reply: ReadReply,
     /// Why the read or a part of it was denied, if it was.
-    pub(crate) denial: Option<Denial>,
+    pub denial: Option<Denial>,
 }
 
 #[derive(Debug)]
-pub(crate) enum ReadReply {
+pub enum ReadReply {
     Frames(BytesMut),
     /// An answer that is encoded while its client reads it.
     InParts(LongAnswer),
@@ -78,15 +78,15 @@ pub(crate) enum ReadReply {
 
 /// An answer, with what each of its frames tells of the read.
 #[derive(Debug)]
-pub(crate) struct LongAnswer {
-    pub(crate) read_index: Index,
-    pub(crate) log_time: LogTime,
-    pub(crate) heard_ago: Option<Duration>,
-    pub(crate) parts: Box<dyn AnswerParts>,
+pub struct LongAnswer {
+    pub read_index: Index,
+    pub log_time: LogTime,
+    pub heard_ago: Option<Duration>,
+    pub parts: Box<dyn AnswerParts>,
 }
 
 /// What is left of an answer.
-pub(crate) trait AnswerParts: Debug + Send {
+pub trait AnswerParts: Debug + Send {
     /// Appends the next part. It fits into a frame. Returns how many elements it had to find in the store.
     fn put_next(&mut self, out: &mut BytesMut) -> usize;
 
@@ -103,7 +103,7 @@ pub(crate) trait AnswerParts: Debug + Send {
 }
 
 /// Why a read has no answer yet.
-pub(crate) enum Unread {
+pub enum Unread {
     /// It has met an expired key, and must wait for the entry that deletes it.
     Expired,
     /// It is too much work for the event loop, and needs a job.
@@ -111,35 +111,35 @@ pub(crate) enum Unread {
 }
 
 /// A client's request.
-pub(crate) struct Submitted {
+pub struct Submitted {
     /// The client's number for it.
-    pub(crate) id: u64,
-    pub(crate) bytes: Bytes,
+    pub id: u64,
+    pub bytes: Bytes,
     /// `None` if the node ignores permissions.
-    pub(crate) identity: Option<Identity>,
+    pub identity: Option<Identity>,
 }
 
 /// Requests that are to become the entries from `first` on.
-pub(crate) struct Writes {
+pub struct Writes {
     /// The entries between the present state and `first`.
-    pub(crate) uncommitted: Vec<Batch>,
-    pub(crate) first: LogId,
+    pub uncommitted: Vec<Batch>,
+    pub first: LogId,
     /// The log time that the new entries get.
-    pub(crate) time: LogTime,
-    pub(crate) requests: Vec<Submitted>,
-    pub(crate) max_value_bytes: u64,
-    pub(crate) max_script_time: Duration,
+    pub time: LogTime,
+    pub requests: Vec<Submitted>,
+    pub max_value_bytes: u64,
+    pub max_script_time: Duration,
     /// How much more memory the data may take.
-    pub(crate) spare_bytes: SpareBytes,
+    pub spare_bytes: SpareBytes,
     /// How much memory the job may take, for all requests together.
-    pub(crate) allowance: Allowance,
+    pub allowance: Allowance,
     /// The job keeps here which of the requests it is executing.
-    pub(crate) position: Arc<AtomicUsize>,
+    pub position: Arc<AtomicUsize>,
 }
 
 /// The result of one request.
 #[derive(Debug)]
-pub(crate) enum Executed {
+pub enum Executed {
     /// The next entry. Once it is applied, the client gets `reply`, or else the state machine's answer.
     Entry {
         kind: EntryKind,
@@ -161,8 +161,6 @@ pub(crate) enum Executed {
 }
 
 /// A job with the results of its first requests. It may leave the others to the next job.
-pub(crate) fn executor_job(
-    work: impl FnOnce(Stopwatch<'_>) -> Vec<Executed> + Send + 'static,
-) -> Job {
+pub fn executor_job(work: impl FnOnce(Stopwatch<'_>) -> Vec<Executed> + Send + 'static) -> Job {
     Job::new(work)
 }

@@ -1,4 +1,4 @@
-//! The content of snapshots. It connects `machine`, which knows what the content means, and `storage`,
+//! Loads snapshots. It connects `machine`, which knows what the content means, and `storage`,
 //! which knows how snapshot files are written and read.
 
 use std::any::Any;
@@ -7,40 +7,21 @@ use std::panic::resume_unwind;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread::{Builder, JoinHandle};
 
-use bytes::BytesMut;
+use raft_model::{LogId, LogTime};
+use raft_state::machine::Error;
+use raft_state::machine::checkpoint::FEATURE_LEVEL;
+use raft_state::machine::snapshot::{LAYOUT, LoadError};
+use raft_storage::{Refusal, SnapshotSink};
 
 use super::machine_type::MachineType;
 use super::{Load, MachineState};
-use crate::machine::Error;
-use crate::machine::checkpoint::FEATURE_LEVEL;
-use crate::machine::snapshot::{Image, LAYOUT, LoadError};
-use crate::model::{LogId, LogTime};
-use crate::storage::{Refusal, SnapshotSink, SnapshotSource};
-
-impl SnapshotSource for Image {
-    fn next(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool {
-        Image::next(self, out, max_bytes)
-    }
-
-    fn least_bytes(&self) -> u64 {
-        self.state_bytes()
-    }
-
-    fn failure(&self) -> Option<&str> {
-        self.failure.as_deref()
-    }
-
-    fn is_sound(&self) -> bool {
-        Image::is_sound(self)
-    }
-}
 
 /// How many chunks may wait for the loading thread. That is more than `storage` reads at a time.
 const WAITING_CHUNKS: usize = 32;
 
 /// A state machine that is being loaded from a snapshot.
 #[derive(Debug)]
-pub(crate) enum Loading {
+pub enum Loading {
     /// There is more to load.
     Open(Box<dyn Load>),
     /// There is more to load, and a thread of its own loads it.
@@ -57,7 +38,7 @@ pub(crate) enum Loading {
 
 impl Loading {
     /// A sink that loads a snapshot into a new state machine.
-    pub(crate) fn sink(machine: &MachineType) -> Box<dyn SnapshotSink> {
+    pub fn sink(machine: &MachineType) -> Box<dyn SnapshotSink> {
         Box::new(Loading::Open(machine.loader()))
     }
 
@@ -100,7 +81,7 @@ impl Loading {
 
 /// Checks that a snapshot that should end with the entry `last` at this log time contains that
 /// state. The node that wrote the snapshot may have been faulty.
-pub(crate) fn check_end(machine: &MachineState, last: LogId, time: LogTime) -> Result<(), String> {
+pub fn check_end(machine: &MachineState, last: LogId, time: LogTime) -> Result<(), String> {
     let state = machine.0.common();
     let found = state.applied();
     let found_time = state.log_time();
@@ -152,7 +133,7 @@ impl SnapshotSink for Loading {
 
 /// A thread that loads a state machine.
 #[derive(Debug)]
-pub(crate) struct LoadingThread {
+pub struct LoadingThread {
     chunks: SyncSender<Vec<u8>>,
     /// The buffers of loaded chunks, to be used again.
     used: Receiver<Vec<u8>>,
@@ -216,15 +197,54 @@ fn refusal(error: &Error) -> Refusal {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::LazyCell;
+    use std::sync::Arc;
+
+    use raft_model::{EntryHeader, EntryKind, EntryRef, Index, Term};
+    use raft_state::machine::own::{FromDefault, Own, Shared};
+    use raft_state::machine::state::Replicated;
+    use raft_state::machine::{BytesMut, Chunks, Context, StateMachine};
+
     use super::*;
-    use crate::machine::tests::{Notes, State, apply, command, content, empty};
+
+    /// A state machine whose snapshot is one chunk.
+    #[derive(Default)]
+    struct Note(Vec<u8>);
+
+    impl StateMachine for Note {
+        const NAME: &'static str = "note";
+        type Command<'a> = ();
+
+        fn decode(_: &[u8]) -> Result<(), Error> {
+            Ok(())
+        }
+
+        fn apply(&mut self, _: &Context<'_>, (): (), _: &mut BytesMut) {}
+
+        fn query(&self, _: &Context<'_>, _: &[u8], _: &mut BytesMut) -> Result<(), Error> {
+            Ok(())
+        }
+
+        fn snapshot(&self) -> Chunks {
+            Box::new([Ok(self.0.clone())].into_iter())
+        }
+
+        fn restore(&mut self, _: &Context<'_>, chunk: &[u8]) -> Result<(), Error> {
+            self.0 = chunk.to_vec();
+            Ok(())
+        }
+    }
 
     /// A state with one note, the content of its snapshot, and its type.
-    fn example() -> (State, Vec<u8>, MachineType) {
-        let mut state = empty();
-        apply(&mut state, &command(1, &[7; 1000])).unwrap();
-        let content = content(&state);
-        (state, content, MachineType::of::<Notes>())
+    fn example() -> (Replicated<Own<FromDefault<Note>>>, Vec<u8>, MachineType) {
+        let note = Shared::new(FromDefault(LazyCell::new(|| Note(vec![7; 1000]))));
+        let mut state = Replicated::new(Own::new(Arc::new(note)));
+        let (id, mut entry) = (LogId::new(Term(1), Index(1)), BytesMut::new());
+        EntryHeader { kind: EntryKind::NOOP, id, time: LogTime(5) }.encode(&[], &mut entry);
+        state.apply(EntryRef::read(&entry).unwrap(), &mut BytesMut::new()).unwrap();
+        let (mut image, mut content) = (state.image(), BytesMut::new());
+        while image.next(&mut content, 1000) {}
+        (state, content.to_vec(), MachineType::of::<Note>())
     }
 
     fn on_thread(machine: &MachineType) -> Box<dyn SnapshotSink> {
@@ -261,7 +281,7 @@ mod tests {
 
     #[test]
     fn the_thread_ends_if_the_snapshot_is_not_read_to_its_end() {
-        crate::deadline::start();
+        raft_test_support::deadline::start();
         let (_, content, notes) = example();
         let mut sink = LoadingThread::start(&notes).unwrap();
         sink.take(&content[..100]);

@@ -4,15 +4,16 @@ use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 
+use raft_model::Incarnation;
+use raft_state::machine::own::{FromDefault, MachineFailure, Own, Shared};
+use raft_state::machine::snapshot::{Loader, Seal};
+use raft_state::machine::state::{Common, Replicated};
+use raft_state::machine::users::is_name;
+use raft_state::machine::{self, Bookmark, Commit, Error, Native, StateMachine};
+use raft_wire::Describe;
+
 use super::own_machine::OwnService;
-use super::{Load, MachineState, Served};
-use crate::machine::own::{FromDefault, MachineFailure, Own, Shared};
-use crate::machine::snapshot::{Loader, Seal};
-use crate::machine::state::{Common, Replicated};
-use crate::machine::users::is_name;
-use crate::machine::{self, Bookmark, Commit, Error, Native, StateMachine};
-use crate::model::Incarnation;
-use crate::wire::Describe;
+use super::{Load, MachineState, Served, StoreLoader};
 
 /// Which state machine a node runs. For a program's own one, this holds the machine itself.
 #[derive(Clone)]
@@ -33,12 +34,12 @@ enum Source {
 }
 
 impl MachineType {
-    pub(crate) const fn store<M: Served>(describe: Describe) -> MachineType {
+    pub const fn store<S: Served>(describe: Describe) -> MachineType {
         let source = Source::Store {
             without_data: |common| {
-                MachineState(M::serve(Replicated { common, ..Replicated::default() }))
+                MachineState(S::serve(Replicated { common, ..Replicated::default() }))
             },
-            loader: || Box::new(Loader::<M>::default()),
+            loader: || Box::new(StoreLoader::<S>(Loader::default())),
         };
         MachineType { name: None, describe, source }
     }
@@ -114,7 +115,7 @@ impl fmt::Debug for MachineType {
 }
 
 /// A program's own machine, without its type.
-pub(crate) trait Instance: Any + Send + Sync {
+pub trait Instance: Any + Send + Sync {
     fn without_data(self: Arc<Self>, common: Common) -> MachineState;
     fn loader(self: Arc<Self>) -> Box<dyn Load>;
     /// Empties the machine, and returns its hash.

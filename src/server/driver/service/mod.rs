@@ -13,30 +13,30 @@ use std::any::Any;
 use std::fmt;
 
 use bytes::BytesMut;
+use raft_model::{Batch, EntryRef, Index, LogId, LogTime};
+use raft_state::machine::apply::Applied;
+use raft_state::machine::checkpoint::CheckpointReport;
+use raft_state::machine::snapshot::{Image, Loader};
+use raft_state::machine::state::{Common, Replicated};
+use raft_state::machine::{Error, Native};
+use raft_wire::RequestBody;
 
-use super::clients::{AuthorizeError, RequestRefusal, Requester};
-use super::core::{Halt, Limits};
-use crate::machine::apply::Applied;
-use crate::machine::checkpoint::CheckpointReport;
-use crate::machine::snapshot::{Image, Loader};
-use crate::machine::state::{Common, Replicated};
-use crate::machine::{Error, Native};
-use crate::model::{Batch, EntryRef, Index, LogId, LogTime};
-use crate::wire::RequestBody;
-
-pub(crate) use self::allowance::{Allowance, SpareBytes};
-pub(crate) use self::executor::{
+pub use self::allowance::Allowance;
+pub(crate) use self::allowance::SpareBytes;
+pub use self::executor::{
     AnswerParts, Answered, Executed, Executor, LongAnswer, Read, ReadReply, Submitted, Unread,
     Writes, executor_job,
 };
-pub(crate) use self::loading::{Loading, check_end};
-pub(crate) use self::machine_type::Instance;
+pub use self::loading::{Loading, check_end};
+pub use self::machine_type::Instance;
 pub use self::machine_type::MachineType;
 pub(crate) use self::own_machine::OwnMachine;
-pub(crate) use self::streams::{Host, Streams, Watch};
+pub use self::streams::{Host, Streams, Watch};
+use super::clients::{AuthorizeError, RequestRefusal, Requester};
+use super::core::{Halt, Limits};
 
 /// A state machine with its sessions and users.
-pub(crate) trait Service: Streams + Any + Send {
+pub trait Service: Streams + Any + Send {
     fn machine_type(&self) -> MachineType;
     /// The store itself, for a caller that knows its type.
     fn as_any(&self) -> &dyn Any;
@@ -122,18 +122,18 @@ pub(crate) trait Service: Streams + Any + Send {
 
 /// How large a state is.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Usage {
-    pub(crate) keys: u64,
+pub struct Usage {
+    pub keys: u64,
     /// The bytes of the data itself.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// What the structures around the data take.
-    pub(crate) overhead_bytes: u64,
+    pub overhead_bytes: u64,
     /// What a program's own machine keeps on disk. It counts for snapshots, but takes no memory.
-    pub(crate) disk_bytes: u64,
+    pub disk_bytes: u64,
     /// What the applied entries take that are kept for watches.
-    pub(crate) history_bytes: u64,
+    pub history_bytes: u64,
     /// Whether scans keep earlier states.
-    pub(crate) has_views: bool,
+    pub has_views: bool,
 }
 
 impl Usage {
@@ -144,32 +144,36 @@ impl Usage {
 
 /// How a command may make the state larger.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Growth {
+pub struct Growth {
     /// It only replaces values by others of the same length.
-    pub(crate) replaces: bool,
+    pub replaces: bool,
     /// It may use the memory that is reserved for locks and leases.
-    pub(crate) is_for_locks: bool,
+    pub is_for_locks: bool,
 }
 
-/// The key-value store, which this module doesn't know.
-pub(crate) trait Served: Native + Default {
-    fn serve(state: Replicated<Self>) -> Box<dyn Service>;
+/// The service of the key-value store, which this crate doesn't know.
+pub trait Served: 'static {
+    type Store: Native + Default;
+
+    fn serve(state: Replicated<Self::Store>) -> Box<dyn Service>;
 }
 
 /// A [`Loader`] of snapshots without its type parameter.
-pub(crate) trait Load: Send {
+pub trait Load: Send {
     fn take(&mut self, bytes: &[u8]) -> Result<(), Error>;
     fn finish(self: Box<Self>) -> Result<MachineState, Error>;
 }
 
-impl<M: Served> Load for Loader<M> {
+struct StoreLoader<S: Served>(Loader<S::Store>);
+
+impl<S: Served> Load for StoreLoader<S> {
     fn take(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        Loader::take(self, bytes)
+        self.0.take(bytes)
     }
 
     fn finish(self: Box<Self>) -> Result<MachineState, Error> {
-        let state = Loader::finish(*self)?;
-        Ok(MachineState(M::serve(state)))
+        let state = self.0.finish()?;
+        Ok(MachineState(S::serve(state)))
     }
 }
 

@@ -5,28 +5,28 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
+use raft_model::{Batch, EntryRef, Index, LogTime};
+use raft_ops::daemon;
+use raft_state::machine::apply::Applied;
+use raft_state::machine::checkpoint::CheckpointReport;
+use raft_state::machine::command::{Envelope, bounded};
+use raft_state::machine::fields::MAX_COMMAND_BYTES;
+use raft_state::machine::own::{MachineFailure, Own, Shared, guarded};
+use raft_state::machine::snapshot::{Image, Seal};
+use raft_state::machine::state::{Common, Replicated};
+use raft_state::machine::users::Right;
+use raft_state::machine::{Commit, Error, Machine, Native};
+use raft_wire::RequestBody;
 
 use super::machine_type::MachineType;
 use super::streams::Streams;
 use super::{Growth, Service, Usage};
-use crate::daemon;
-use crate::machine::apply::Applied;
-use crate::machine::checkpoint::CheckpointReport;
-use crate::machine::command::{Envelope, bounded};
-use crate::machine::fields::MAX_COMMAND_BYTES;
-use crate::machine::own::{MachineFailure, Own, Shared, guarded};
-use crate::machine::snapshot::{Image, Seal};
-use crate::machine::state::{Common, Replicated};
-use crate::machine::users::Right;
-use crate::machine::{Commit, Error, Machine, Native};
-use crate::model::{Batch, EntryRef, Index, LogTime};
-use crate::node::driver::clients::{AuthorizeError, RequestRefusal, Requester};
-use crate::node::driver::core::{Halt, Limits};
-use crate::wire::RequestBody;
+use crate::driver::clients::{AuthorizeError, RequestRefusal, Requester};
+use crate::driver::core::{Halt, Limits};
 
 /// What only the service of a program's own machine has. The event loop must leave `apply`, `commit`, `image` and
 /// the machine's queries to the executor thread.
-pub(crate) trait OwnMachine: Service {
+pub trait OwnMachine: Service {
     /// A copy of the sessions, users and settings that refers to the same machine. Once it has applied an entry, it
     /// must replace the original.
     fn handle(&self) -> Box<dyn OwnMachine>;

@@ -4,14 +4,14 @@ use std::any::Any;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::{Batch, Index, Time};
 
-use crate::model::{Batch, Index, Time};
-use crate::node::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::node::driver::core::{ClientId, Core};
+use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
+use crate::driver::core::{ClientId, Core};
 
 /// Scans and watches: the requests with many replies. The defaults are for a machine that has none,
 /// and so never gets such a request.
-pub(crate) trait Streams {
+pub trait Streams {
     /// Begins a watch. If the node `is_cut_off` from its leader, it may miss changes.
     fn watch(&mut self, _: &mut Host<'_>, _: Watch, _is_cut_off: bool) {}
 
@@ -65,27 +65,27 @@ pub(crate) trait Streams {
 }
 
 /// A client's request to watch keys.
-pub(crate) struct Watch {
-    pub(crate) client: ClientId,
-    pub(crate) request: u64,
+pub struct Watch {
+    pub client: ClientId,
+    pub request: u64,
     /// The first entry whose changes it wants; `None` for the next one.
-    pub(crate) from: Option<Index>,
-    pub(crate) keys: Bytes,
+    pub from: Option<Index>,
+    pub keys: Bytes,
 }
 
 /// What streams use of the driver.
-pub(crate) struct Host<'a> {
-    pub(crate) now: Time,
-    pub(crate) clients: &'a mut Clients,
+pub struct Host<'a> {
+    pub now: Time,
+    pub clients: &'a mut Clients,
     /// How many bytes of applied entries are kept for watches.
-    pub(crate) history_bytes: usize,
+    pub history_bytes: usize,
     /// How much memory changes have copied so far, if an earlier state was always kept.
-    pub(crate) copied: u64,
+    pub copied: u64,
     /// Whether this node leads, and isn't shutting down.
-    pub(crate) leads: bool,
+    pub leads: bool,
     /// Whether this node lets everybody do everything, whatever the permissions are.
-    pub(crate) ignores_permissions: bool,
-    pub(crate) election_timeout: Duration,
+    pub ignores_permissions: bool,
+    pub election_timeout: Duration,
     core: &'a mut Core,
 }
 
@@ -109,7 +109,7 @@ impl<'a> Host<'a> {
     }
 
     /// Lets the file thread drop something large.
-    pub(crate) fn free(&mut self, value: impl Any + Send) {
+    pub fn free(&mut self, value: impl Any + Send) {
         self.core.free(Box::new(value));
     }
 }

@@ -6,12 +6,12 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::BytesMut;
+use raft_state::machine::snapshot::Image;
+use raft_storage::{Refusal, SnapshotHead, SnapshotSink, SnapshotSource};
 
-use crate::machine::snapshot::Image;
-use crate::node::driver::core::Job;
-use crate::node::driver::log::STEP_BYTES;
-use crate::node::driver::service::{Loading, MachineType};
-use crate::storage::{Refusal, SnapshotHead, SnapshotSink, SnapshotSource};
+use crate::driver::core::Job;
+use crate::driver::log::STEP_BYTES;
+use crate::driver::service::{Loading, MachineType};
 
 #[derive(Debug)]
 pub(crate) enum SnapshotReport {

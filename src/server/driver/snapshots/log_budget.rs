@@ -1,6 +1,6 @@
 //! How much log fits into a volume beside the snapshots.
 
-use crate::model::MAX_ENTRY_BYTES;
+use raft_model::MAX_ENTRY_BYTES;
 
 /// Two snapshots are kept while a third one is written. Each is followed by an interval of the log.
 pub(crate) const SNAPSHOTS: u64 = 3;

@@ -15,8 +15,15 @@ mod writer;
 
 use std::collections::BTreeMap;
 
+use raft_consensus::Input;
+use raft_model::{Chunk, EntryRef, Index, LogTime, Member, SnapshotId, Time};
+use raft_storage::{FileReport, LogReport};
+use raft_wire::KeptSnapshot;
+
+pub(crate) use self::log_budget::{LogBudget, SNAPSHOTS};
 use self::receiver::{LoadInPlace, ReceivedSnapshot};
 use self::requests::PinnedSnapshot;
+pub use self::schedule::SnapshotRules;
 use self::schedule::SnapshotSchedule;
 use self::thread::SnapshotThread;
 use self::transfers::chunk_lost;
@@ -26,13 +33,6 @@ use super::core::{Core, Notice, earliest};
 use super::log::{DiskRead, FileQueue, Log};
 use super::replica::{Replica, is_change};
 use super::service::MachineState;
-use crate::model::{Chunk, EntryRef, Index, LogTime, Member, SnapshotId, Time};
-use crate::raft::Input;
-use crate::storage::{FileReport, LogReport};
-use crate::wire::KeptSnapshot;
-
-pub(crate) use self::log_budget::{LogBudget, SNAPSHOTS};
-pub use self::schedule::SnapshotRules;
 
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {

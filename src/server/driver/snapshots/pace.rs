@@ -10,7 +10,7 @@
 //! | more than it has earned | doesn't pause | waits for the next steps |
 //!
 //! One long write can put the log in debt for many steps. So the log lets its entries go after a
-//! [short time](crate::node::driver::log::WritePacing), and the debt slows the following ones down.
+//! [short time](crate::driver::log::WritePacing), and the debt slows the following ones down.
 //!
 //! Writes also cost memory: they copy the pages that the snapshot has yet to write, and each step frees
 //! only the pages that it has written. While those copies show in the size of the process, writes have to
@@ -19,8 +19,9 @@
 use std::iter;
 use std::time::Duration;
 
-use crate::model::Time;
-use crate::node::driver::log::STEP_BYTES;
+use raft_model::Time;
+
+use crate::driver::log::STEP_BYTES;
 
 /// The log gets this part of its allowance at once.
 const FIRST_PART: u64 = 4;

@@ -8,16 +8,17 @@
 //!   A program gives its node only one machine, which is always loaded this way, by the
 //!   [snapshot thread](super::thread).
 
+use raft_consensus::Input;
+use raft_model::SnapshotId;
+use raft_storage::{SnapshotHead, SnapshotSink};
+use raft_wire::KeptSnapshot;
+
 use super::Snapshots;
-use crate::model::SnapshotId;
-use crate::node::driver::clients::Clients;
-use crate::node::driver::core::{Core, Halt};
-use crate::node::driver::log::{FileQueue, Log};
-use crate::node::driver::replica::Replica;
-use crate::node::driver::service::{Loading, MachineState, check_end};
-use crate::raft::Input;
-use crate::storage::{SnapshotHead, SnapshotSink};
-use crate::wire::KeptSnapshot;
+use crate::driver::clients::Clients;
+use crate::driver::core::{Core, Halt};
+use crate::driver::log::{FileQueue, Log};
+use crate::driver::replica::Replica;
+use crate::driver::service::{Loading, MachineState, check_end};
 
 /// A received snapshot that is verified and durable.
 #[derive(Debug)]

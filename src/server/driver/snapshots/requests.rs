@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use raft_model::{Index, MAX_CHUNK_BYTES, SnapshotId, Time};
+
 use super::Snapshots;
-use crate::model::{Index, MAX_CHUNK_BYTES, SnapshotId, Time};
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{Core, Waiter};
-use crate::node::driver::log::{DiskRead, FileQueue, Log, Reader, Source};
-use crate::node::driver::replica::Replica;
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::{Core, Waiter};
+use crate::driver::log::{DiskRead, FileQueue, Log, Reader, Source};
+use crate::driver::replica::Replica;
 
 /// The most reads of snapshots that may wait for clients.
 const MAX_READS: usize = 64;

@@ -7,14 +7,15 @@
 
 use std::time::Duration;
 
+use raft_model::{Index, LogTime, SnapshotId, Time};
+use raft_ops::config::AUTO_LOG_RATIO;
+use raft_storage::{LogDone, LogReport};
+use raft_wire::KeptSnapshot;
+
 use super::log_budget::{LogBudget, SNAPSHOTS};
 use super::pace::SnapshotPace;
-use crate::config::AUTO_LOG_RATIO;
-use crate::model::{Index, LogTime, SnapshotId, Time};
-use crate::node::driver::core::Waiter;
-use crate::node::driver::service::Usage;
-use crate::storage::{LogDone, LogReport};
-use crate::wire::KeptSnapshot;
+use crate::driver::core::Waiter;
+use crate::driver::service::Usage;
 
 /// How long to wait before taking another snapshot if the disk had no space for the last one.
 const SPACE_RETRY: Duration = Duration::from_secs(10);
@@ -423,9 +424,10 @@ impl SnapshotSchedule {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::{LogId, Term};
+
     use super::*;
-    use crate::model::{LogId, Term};
-    use crate::node::driver::ClientId;
+    use crate::driver::ClientId;
 
     const SECOND: u64 = 1_000_000_000;
 

@@ -5,17 +5,18 @@
 
 use std::time::Duration;
 
+use raft_model::Time;
+use raft_state::machine::own::SNAPSHOT_CHUNKS;
+use raft_state::machine::snapshot::Image;
+use raft_storage::{Refusal, SnapshotHead, SnapshotSink, SnapshotSource};
+
 use super::Snapshots;
 use super::jobs::{Dump, Restore, SnapshotReport};
 use super::receiver::loaded_state;
-use crate::machine::own::SNAPSHOT_CHUNKS;
-use crate::machine::snapshot::Image;
-use crate::model::Time;
-use crate::node::driver::core::{Core, DriverOutput, Halt, Job, JobReport};
-use crate::node::driver::log::{FileQueue, Held, STALLED};
-use crate::node::driver::replica::Replica;
-use crate::node::driver::service::MachineState;
-use crate::storage::{Refusal, SnapshotHead, SnapshotSink, SnapshotSource};
+use crate::driver::core::{Core, DriverOutput, Halt, Job, JobReport};
+use crate::driver::log::{FileQueue, Held, STALLED};
+use crate::driver::replica::Replica;
+use crate::driver::service::MachineState;
 
 /// A job is reported when it has run this long, and again after each [`STALLED`].
 const SLOW_JOB: Duration = Duration::from_secs(1);

@@ -4,15 +4,15 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use raft_consensus::Input;
+use raft_model::{Body, Chunk, Member, SnapshotId, Term, Time};
+use raft_wire::{ReplyBody, encode_message};
 
 use super::Snapshots;
-use crate::model::{Body, Chunk, Member, SnapshotId, Term, Time};
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{Core, DriverOutput};
-use crate::node::driver::log::{DiskRead, FileQueue, Reader, Source};
-use crate::node::driver::replica::Replica;
-use crate::raft::Input;
-use crate::wire::{ReplyBody, encode_message};
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::{Core, DriverOutput};
+use crate::driver::log::{DiskRead, FileQueue, Reader, Source};
+use crate::driver::replica::Replica;
 
 /// After the last chunk of a snapshot, a member gets this long to load it and to fetch the entries
 /// that follow it, and a second more for each `CATCH_UP_BYTES_PER_SECOND` of the snapshot.

@@ -1,16 +1,17 @@
 //! Takes snapshots of this node's state.
 
+use raft_consensus::Input;
+use raft_model::{LogId, SnapshotId, Time};
+use raft_state::machine::snapshot::Image;
+use raft_storage::{SnapshotHead, SnapshotSource, StorageError};
+use raft_wire::ReplyBody;
+
 use super::Snapshots;
 use super::schedule::Taking;
-use crate::machine::snapshot::Image;
-use crate::model::{LogId, SnapshotId, Time};
-use crate::node::driver::clients::{Clients, RequestRefusal};
-use crate::node::driver::core::{Core, Notice};
-use crate::node::driver::log::FileQueue;
-use crate::node::driver::replica::Replica;
-use crate::raft::Input;
-use crate::storage::{SnapshotHead, SnapshotSource, StorageError};
-use crate::wire::ReplyBody;
+use crate::driver::clients::{Clients, RequestRefusal};
+use crate::driver::core::{Core, Notice};
+use crate::driver::log::FileQueue;
+use crate::driver::replica::Replica;
 
 /// A state of this size gets no snapshot during the replay.
 const LARGE_STATE_BYTES: u64 = 32 << 20;

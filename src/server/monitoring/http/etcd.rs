@@ -1,8 +1,9 @@
 //! The metrics by the names, types and units of etcd, so that its dashboards and alerts work.
 
+use raft_ops::metrics::{Labels, Metric, Value};
+
 use super::pages::{self, View, put, put_histograms};
 use super::process;
-use crate::metrics::{Labels, Metric, Value};
 
 const HAS_LEADER: Metric =
     Metric::new("etcd_server_has_leader", "Whether the node knows a leader.");

@@ -5,9 +5,9 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use mio::net::TcpStream;
+use raft_model::Time;
 
 use super::request::{HEAD_BYTES, Page, Response, is_head, parse};
-use crate::model::Time;
 
 /// How long a connection may take from its beginning to its end.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -19,15 +19,14 @@ use std::time::Duration;
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
+use raft_model::Time;
 
 use self::exchange::Exchange;
-use self::request::{Page, Response};
-use crate::model::Time;
-
 pub(crate) use self::pages::{
     AutoJoined, View, answer, answer_while_starting, own as metrics_page,
 };
 pub(crate) use self::process::lines as process_lines;
+use self::request::{Page, Response};
 
 /// The most connections. If another one arrives, the oldest is closed.
 pub(crate) const MAX_CONNECTIONS: usize = 16;

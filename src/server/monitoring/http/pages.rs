@@ -3,15 +3,16 @@
 use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::request::{Page, Response, StatusCode};
-use super::{etcd, process};
-use crate::metrics::{
+use raft_ops::metrics::{
     ARCHIVE_AGE, CERTIFICATE_END, Histogram, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample,
     UP, VERSION, Value, problems,
 };
-use crate::node::driver::{Figures, PeerFigures};
-use crate::storage::SetAside;
-use crate::wire::StatusReply;
+use raft_storage::SetAside;
+use raft_wire::StatusReply;
+
+use super::request::{Page, Response, StatusCode};
+use super::{etcd, process};
+use crate::driver::{Figures, PeerFigures};
 
 /// The text format of Prometheus.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";

@@ -3,11 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
+use raft_ops::daemon::resident_bytes;
+use raft_ops::metrics::{Metric, Value};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
-
-use crate::daemon::resident_bytes;
-use crate::metrics::{Metric, Value};
 
 const MEMORY: Metric =
     Metric::new("process_resident_memory_bytes", "Resident memory size in bytes.");

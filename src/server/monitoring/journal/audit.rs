@@ -3,11 +3,11 @@
 
 use log::Level::Info;
 use log::kv::Value;
+use raft_model::{Actor, Incident, Index, Time};
+use raft_ops::daemon::{log_action, log_incident};
 
 use super::{Journal, NODE};
-use crate::daemon::{log_action, log_incident};
-use crate::model::{Actor, Incident, Index, Time};
-use crate::node::driver::{AuditedChange, ChangeSubject, Download};
+use crate::driver::{AuditedChange, ChangeSubject, Download};
 
 impl Journal {
     pub(super) fn refusal(&self, incident: &Incident) {

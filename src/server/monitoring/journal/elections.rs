@@ -2,10 +2,10 @@
 
 use log::Level::{Info, Warn};
 use log::info;
+use raft_consensus::Event;
+use raft_model::{Member, Time};
 
 use super::{Journal, RAFT};
-use crate::model::{Member, Time};
-use crate::raft::Event;
 
 impl Journal {
     /// Logs an event of the core that says why a leader is lost, or who is elected.

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::daemon::TO_RECORD;
-use crate::model::Time;
+use raft_model::Time;
+use raft_ops::daemon::TO_RECORD;
 
 /// An event that repeats is logged at most once in this time.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(10);

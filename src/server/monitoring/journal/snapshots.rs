@@ -1,11 +1,11 @@
 //! The log events about snapshots.
 
 use log::Level::{Error, Info, Warn};
+use raft_consensus::Event;
+use raft_model::Time;
 
 use super::{Journal, STORAGE};
-use crate::model::Time;
-use crate::node::driver::Notice;
-use crate::raft::Event;
+use crate::driver::Notice;
 
 impl Journal {
     /// Logs what the driver reports about snapshots.

@@ -15,10 +15,10 @@
 //! is a log time, or the span of a session's name, as the tag says.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use raft_model::{EntryRef, Index, LogTime};
 
 use super::packed::{EntryChanges, Packed, PackedEnd, Source, Span, narrow};
 use super::{Change, ChangeId, ChangeKind};
-use crate::model::{EntryRef, Index, LogTime};
 
 /// The least size of a buffer.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -54,7 +54,7 @@ const OTHER_KINDS: [ChangeKind; 5] = [
 
 /// Collects the changes of entries as they are applied.
 #[derive(Debug, Default)]
-pub(crate) struct ChangeBuffer {
+pub struct ChangeBuffer {
     buffer: BytesMut,
     /// If the present batch has outgrown the buffer that it shared with earlier ones: the rest of that buffer,
     /// which stays in memory with them.
@@ -63,7 +63,7 @@ pub(crate) struct ChangeBuffer {
 
 /// The changes of consecutive entries. Reading them needs those entries.
 #[derive(Debug)]
-pub(crate) struct BatchChanges {
+pub struct BatchChanges {
     encoded: Bytes,
     /// See [`ChangeBuffer::abandoned_bytes`].
     abandoned_bytes: usize,
@@ -73,7 +73,7 @@ impl ChangeBuffer {
     /// Moves the changes of the next entry out of the store. Afterwards
     /// [`Machine::expired`](crate::kv::Machine::expired) and similar methods return no keys for that entry.
     #[inline]
-    pub(crate) fn append(&mut self, entry: &mut EntryChanges) {
+    pub fn append(&mut self, entry: &mut EntryChanges) {
         let needed = HEAD_BYTES + entry.packed.len() * CHANGE_BYTES + entry.copied.len();
         if self.buffer.capacity() - self.buffer.len() < needed {
             self.grow(needed);
@@ -102,7 +102,7 @@ impl ChangeBuffer {
     }
 
     /// Takes out all changes, so that the next batch can begin.
-    pub(crate) fn take(&mut self) -> BatchChanges {
+    pub fn take(&mut self) -> BatchChanges {
         let abandoned_bytes = self.abandoned_bytes.take().unwrap_or(0);
         BatchChanges { encoded: self.buffer.split().freeze(), abandoned_bytes }
     }
@@ -110,12 +110,12 @@ impl ChangeBuffer {
 
 impl BatchChanges {
     /// What they take in memory.
-    pub(crate) const fn bytes(&self) -> usize {
+    pub const fn bytes(&self) -> usize {
         self.encoded.len() + self.abandoned_bytes
     }
 
     /// Pairs each entry with its changes. `entries` must be those whose changes were appended, in order.
-    pub(crate) fn by_entry<'a>(
+    pub fn by_entry<'a>(
         &'a self,
         entries: impl Iterator<Item = EntryRef<'a>>,
     ) -> impl Iterator<Item = (EntryRef<'a>, impl Iterator<Item = Change<'a>> + Clone)> {

@@ -6,43 +6,45 @@
 //!
 //! The record isn't replicated state, and is never stored or sent: it exists only in memory.
 
-#[cfg(feature = "server")]
 mod batch;
 mod packed;
 
 use std::borrow::Cow;
 
-#[cfg(feature = "server")]
-pub(crate) use self::batch::{BatchChanges, ChangeBuffer};
+use raft_model::Index;
+
+pub use self::batch::{BatchChanges, ChangeBuffer};
 pub(crate) use self::packed::EntryChanges;
 use super::value::ValueRef;
 use super::{DetailedEvent, Event, EventKind, KeyEnd, Written};
-use crate::model::Index;
 
 /// One change of one key.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Change<'a> {
-    pub(crate) id: ChangeId,
-    pub(crate) key: &'a [u8],
-    pub(crate) kind: ChangeKind,
+pub struct Change<'a> {
+    /// The position of the change in the log.
+    pub id: ChangeId,
+    /// The changed key.
+    pub key: &'a [u8],
+    /// What happened to the key.
+    pub kind: ChangeKind,
     /// The key after the change, if the change [is a write](ChangeKind::is_write).
-    pub(crate) written: Option<KeyVersion<'a>>,
+    pub written: Option<KeyVersion<'a>>,
     /// Whether the write has added to a number. The journal doesn't keep this.
-    pub(crate) is_increment: bool,
+    pub is_increment: bool,
 }
 
 /// Identifies a change. Ids are in the order in which the changes were made.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct ChangeId {
+pub struct ChangeId {
     /// The entry that made it.
-    pub(crate) index: Index,
+    pub index: Index,
     /// Its place in the record of that entry.
     pub(crate) position: u32,
 }
 
 /// What has happened to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ChangeKind {
+pub enum ChangeKind {
     /// It got a value and an expiry.
     Put,
     /// It got another value and kept its expiry. The record doesn't know that expiry, which would cost each
@@ -62,17 +64,19 @@ pub(crate) enum ChangeKind {
 
 /// A key at some revision.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct KeyVersion<'a> {
-    pub(crate) key: &'a [u8],
-    pub(crate) value: ValueRef<'a>,
+pub struct KeyVersion<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// Its value in this version.
+    pub value: ValueRef<'a>,
     /// How often the key was written since it was created.
-    pub(crate) version: u64,
+    pub version: u64,
     /// The entry that wrote it last.
-    pub(crate) mod_index: Index,
+    pub mod_index: Index,
     /// The entry that created it.
-    pub(crate) created: Index,
+    pub created: Index,
     /// When it expires.
-    pub(crate) end: KeyEnd<'a>,
+    pub end: KeyEnd<'a>,
 }
 
 impl ChangeId {
@@ -84,24 +88,24 @@ impl ChangeId {
 
 impl ChangeKind {
     /// Whether the key got a value.
-    pub(crate) const fn is_write(self) -> bool {
+    pub const fn is_write(self) -> bool {
         matches!(self, ChangeKind::Put | ChangeKind::Replaced)
     }
 
     /// Whether the key's time to live or its session has ended.
-    pub(crate) const fn is_expiry(self) -> bool {
+    pub const fn is_expiry(self) -> bool {
         matches!(self, ChangeKind::ExpiredBefore | ChangeKind::ExpiredAfter)
     }
 
     /// Whether the key is absent afterwards.
-    pub(crate) const fn is_removal(self) -> bool {
+    pub const fn is_removal(self) -> bool {
         !self.is_write() && !matches!(self, ChangeKind::ExpiryChanged)
     }
 }
 
 impl<'a> Change<'a> {
     /// What a watch reports of it, if anything.
-    pub(crate) fn event(&self) -> Option<DetailedEvent<'a>> {
+    pub fn event(&self) -> Option<DetailedEvent<'a>> {
         let kind = match self.kind {
             ChangeKind::Put | ChangeKind::Replaced => {
                 let written = self.written.expect("a write tells the new version");

@@ -10,11 +10,12 @@
 
 use std::ops::Range;
 
+use raft_model::{Index, LogTime};
+
 use super::{Change, ChangeId, ChangeKind, KeyVersion};
 use crate::kv::KeyEnd;
 use crate::kv::records::Record;
 use crate::kv::value::ValueRef;
-use crate::model::{Index, LogTime};
 
 /// A [`Span`] that starts below this offset points into the entry's payload, which is always shorter. Any other
 /// span points into the copied bytes, at `start - COPIES_START`.
@@ -59,7 +60,7 @@ pub(super) enum PackedEnd {
 
 /// The changes of the entry that the store is applying, or has applied last.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct EntryChanges {
+pub struct EntryChanges {
     /// The index of that entry.
     index: Index,
     /// The addresses of the entry's payload. They are only compared, to tell whether a slice is a part of it.

@@ -11,19 +11,19 @@ mod node;
 use std::fmt;
 use std::ops::Range;
 
+use raft_model::{ByteReader, Hash128, Malformed};
+
 pub(super) use self::builder::MapBuilder;
 use self::leaf::Leaf;
 pub(super) use self::leaf::Packed;
 pub(super) use self::node::{Branch, Node};
 use self::node::{NodeRef, RankedLeaf};
-use crate::model::{ByteReader, Hash128, Malformed};
 
 /// The feature level from which values can be maps, and leaders execute commands.
 pub const MAPS_LEVEL: u32 = 7;
 
 /// What the fields of a map stand for. The store only keeps this tag.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum MapKind {
     /// Fields with values.
     Hash = 1,
@@ -54,7 +54,8 @@ impl MapKind {
         }
     }
 
-    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<MapKind, Malformed> {
+    /// Reads the byte that names a kind.
+    pub fn decode(reader: &mut ByteReader<'_>) -> Result<MapKind, Malformed> {
         let tag = reader.u8("kind of map")?;
         let kind = MapKind::ALL.into_iter().find(|kind| *kind as u8 == tag);
         kind.ok_or_else(|| reader.invalid("kind of map", 1, tag.into()))
@@ -70,7 +71,7 @@ pub struct Map<'a> {
 
 impl<'a> Map<'a> {
     /// A map without fields. The store holds none: a key is deleted with its last field.
-    pub(crate) const fn empty(kind: MapKind) -> Map<'a> {
+    pub const fn empty(kind: MapKind) -> Map<'a> {
         Map { kind, root: NodeRef::Leaf(Leaf::EMPTY) }
     }
 
@@ -98,7 +99,7 @@ impl<'a> Map<'a> {
 
     /// How many elements a client of Redis sees in it. A member of a sorted set has two fields. The result has no
     /// meaning for a stream.
-    pub(crate) fn elements(self) -> usize {
+    pub fn elements(self) -> usize {
         if self.kind == MapKind::SortedSet { self.len() / 2 } else { self.len() }
     }
 

@@ -39,7 +39,7 @@ pub(super) enum NodeRef<'a> {
 }
 
 #[derive(Clone)]
-pub(crate) struct Branch {
+pub struct Branch {
     /// In the order of their fields. There is at least one, and none is empty.
     children: Vec<Child>,
     /// The total of the children's summaries.

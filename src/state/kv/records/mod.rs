@@ -12,11 +12,12 @@ mod record;
 use std::mem;
 use std::ops::Bound;
 
+use raft_model::Index;
+
 use self::page::{Page, PageBuilder};
 use super::value::{Value, ValueRef};
 use crate::machine::key::{Key, Sought};
 use crate::machine::tree::{Tree, TreeBuilder};
-use crate::model::Index;
 
 /// Finding a page takes about as long as copying this many bytes.
 const PAGE_LOOKUP_BYTES: usize = 4096;

@@ -442,10 +442,10 @@ impl fmt::Debug for Page {
 }
 
 #[cfg(test)]
-#[cfg(feature = "server")]
 mod tests {
+    use raft_test_support::allocator::block_bytes;
+
     use super::*;
-    use crate::allocator::block_bytes;
 
     #[test]
     fn the_room_of_a_page_never_takes_a_larger_block_than_its_bytes_alone() {

@@ -13,10 +13,11 @@
 //! | a [`MapKind`] | a map of one leaf, inline |
 //! | `OUTSIDE` | anything longer; it has its own allocation, and the record has no bytes of it |
 
+use raft_model::{Index, little_endian};
+
 use super::{Record, RecordRef};
 use crate::kv::map::MapKind;
 use crate::kv::value::{Value, ValueRef};
-use crate::model::{Index, little_endian};
 
 /// A longer value stays outside.
 const MAX_INLINE_BYTES: usize = 400;

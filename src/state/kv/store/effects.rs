@@ -15,6 +15,8 @@
 use std::mem;
 use std::ops::Bound;
 
+use raft_model::Index;
+
 use super::recording::Touch;
 use super::{Store, creation_element};
 use crate::kv::KeyEnd;
@@ -24,7 +26,6 @@ use crate::kv::map::Map;
 use crate::kv::records::{Record, RecordRef};
 use crate::kv::value::Value;
 use crate::machine::Context;
-use crate::model::Index;
 
 /// A node limits the work of a turn in *steps*. Copying and hashing so many bytes of a value counts as one.
 const STEP_BYTES: usize = 512;
@@ -57,12 +58,12 @@ impl<'a> RecordRef<'a> {
 
 impl Store {
     /// The value of a key, and the entry that wrote it last.
-    pub(crate) fn typed(&self, key: &[u8]) -> Option<(Typed<'_>, Index)> {
+    pub fn typed(&self, key: &[u8]) -> Option<(Typed<'_>, Index)> {
         self.map.get(key).map(|record| (record.typed(), record.mod_index))
     }
 
     /// The keys from this one on, in order.
-    pub(crate) fn typed_from<'a>(
+    pub fn typed_from<'a>(
         &'a self,
         from: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], Typed<'a>)> + use<'a> {
@@ -70,17 +71,17 @@ impl Store {
     }
 
     /// How many keys are less than this one.
-    pub(crate) fn rank(&self, key: &[u8]) -> usize {
+    pub fn rank(&self, key: &[u8]) -> usize {
         self.map.rank(key)
     }
 
     /// How many keys belong to the session of this name.
-    pub(crate) fn keys_of_session(&self, name: &[u8]) -> u32 {
+    pub fn keys_of_session(&self, name: &[u8]) -> u32 {
         self.expirations.count(name)
     }
 
     /// The key at this position in the order of all keys, counted from 0.
-    pub(crate) fn nth(&self, rank: usize) -> Option<&[u8]> {
+    pub fn nth(&self, rank: usize) -> Option<&[u8]> {
         self.map.nth(rank)
     }
 
@@ -118,7 +119,7 @@ impl Store {
     }
 
     /// Applies an effect of the entry at `index`. [`Store::record_effects`] must follow the last one.
-    pub(crate) fn apply_effect(&mut self, key: &[u8], effect: Effect<'_>, index: Index) {
+    pub fn apply_effect(&mut self, key: &[u8], effect: Effect<'_>, index: Index) {
         match effect {
             Effect::Put(value) => self.rewrite(key, index, |_| Value::new(value)),
             Effect::Patch { offset, bytes } => {

@@ -13,6 +13,8 @@
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
+use raft_model::Index;
+
 use crate::kv::changes::{ChangeId, ChangeKind, KeyVersion};
 use crate::kv::expirations::Expiration;
 use crate::kv::records::Record;
@@ -20,7 +22,6 @@ use crate::kv::value::Value;
 use crate::kv::{KeyEnd, KeyRange};
 use crate::machine::key::Key;
 use crate::machine::tree::{self, Tree};
-use crate::model::Index;
 
 /// What a change takes in memory beside its key and its old value.
 const CHANGE_BYTES: usize = 384;
@@ -33,7 +34,7 @@ const NEVER_REACHED: Index = Index(u64::MAX - 1);
 
 /// The recent changes of the covered keys. A clone shares the trees, so cloning takes constant time.
 #[derive(Clone, Debug)]
-pub(crate) struct Journal {
+pub struct Journal {
     /// The changes in the order in which they were made.
     by_id: Tree<ChangeId, Arc<Undo>>,
     /// The same changes, so that those of one key are found without passing all others.
@@ -45,11 +46,11 @@ pub(crate) struct Journal {
     /// The estimated memory of all changes.
     bytes: usize,
     /// Above this limit, old changes are evicted.
-    pub(crate) max_bytes: usize,
+    pub max_bytes: usize,
     /// The first entry that was applied after the journal was created.
     first: Index,
     /// The revision of the last compaction that a client has asked for.
-    pub(crate) compacted: Index,
+    pub compacted: Index,
     /// The size of each section, and what it has lost. Clones share this array, since only the writes of covered
     /// keys change it.
     sections: Arc<[Section; SECTIONS]>,
@@ -71,7 +72,7 @@ struct Section {
 /// What it takes to undo a change. The new value isn't here: it is the old value of the key's next change, or
 /// else still in the store.
 #[derive(Debug)]
-pub(crate) struct Undo {
+pub struct Undo {
     key: Key,
     pub(super) kind: ChangeKind,
     /// The key before the change. `None` if it was absent.
@@ -125,7 +126,7 @@ impl Journal {
 
     /// Takes over the memory limit and the covered sections, but no changes, from the journal that this one
     /// replaces when the node installs a snapshot.
-    pub(crate) fn inherit_from(&mut self, replaced: &Journal) {
+    pub fn inherit_from(&mut self, replaced: &Journal) {
         self.max_bytes = replaced.max_bytes;
         for (is_covered, was_covered) in self.is_covered.iter_mut().zip(replaced.is_covered) {
             *is_covered |= was_covered;
@@ -179,7 +180,7 @@ impl Journal {
     }
 
     /// Drops up to `most` of the changes before the last compaction. The bound spreads that work over many calls.
-    pub(crate) fn trim(&mut self, most: usize) {
+    pub fn trim(&mut self, most: usize) {
         for _ in 0..most {
             match self.by_id.first() {
                 Some((&oldest, _)) if oldest.index < self.compacted => self.remove(oldest),
@@ -200,26 +201,26 @@ impl Journal {
         section.last_dropped = id.index;
     }
 
-    pub(crate) const fn bytes(&self) -> usize {
+    pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The lowest index from which no change in this range was evicted. Changes in uncovered sections may be
     /// missing all the same: see [`Journal::complete_from`].
-    pub(crate) fn retained_from(&self, range: &KeyRange) -> Index {
+    pub fn retained_from(&self, range: &KeyRange) -> Index {
         let last_dropped = sections_of(range).map(|section| self.sections[section].last_dropped);
         last_dropped.map(Index::next).fold(self.first, Index::max)
     }
 
     /// The lowest index from which the journal has every change in this range: none was evicted, and none was
     /// made in an uncovered section.
-    pub(crate) fn complete_from(&self, range: &KeyRange) -> Index {
+    pub fn complete_from(&self, range: &KeyRange) -> Index {
         let last_missed = sections_of(range).map(|section| self.last_uncovered[section]);
         last_missed.map(Index::next).fold(self.retained_from(range), Index::max)
     }
 
     /// The change with this id; `None` if it was evicted, or its key wasn't covered.
-    pub(crate) fn get(&self, id: ChangeId) -> Option<&Undo> {
+    pub fn get(&self, id: ChangeId) -> Option<&Undo> {
         self.by_id.get(&id).map(Arc::as_ref)
     }
 
@@ -240,7 +241,7 @@ impl Journal {
     }
 
     /// How many changes the journal has after the entry `index`.
-    pub(crate) fn count_after(&self, index: Index) -> usize {
+    pub fn count_after(&self, index: Index) -> usize {
         self.by_id.len() - self.by_id.rank(&ChangeId::first_of(index.next()))
     }
 }
@@ -268,7 +269,7 @@ impl Undo {
     }
 
     /// The key before the change; `None` if it was absent.
-    pub(crate) fn before(&self) -> Option<KeyVersion<'_>> {
+    pub fn before(&self) -> Option<KeyVersion<'_>> {
         let old = self.old.as_ref()?;
         let end = old.expiration.as_ref().map_or(KeyEnd::Never, Expiration::key_end);
         Some(old.record.as_ref().version_of(self.key(), end))

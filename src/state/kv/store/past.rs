@@ -8,35 +8,36 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use raft_model::Index;
+
 use super::Store;
 use super::journal::Undo;
 use crate::kv::KeyRange;
 use crate::kv::changes::{Change, ChangeId, KeyVersion};
-use crate::model::Index;
 
 /// The keys of a range at some revision.
-pub(crate) struct Revision<'a> {
+pub struct Revision<'a> {
     store: &'a Store,
     range: &'a KeyRange,
     /// For each key that has changed since the revision, its first change. That has the key's value at the
     /// revision.
     undone: BTreeMap<&'a [u8], &'a Undo>,
     /// How many keys the range had at the revision.
-    pub(crate) count: usize,
+    pub count: usize,
 }
 
 /// A change in the journal. Finding its new value takes look-ups, so a reader first checks [`Journaled::key`],
 /// and calls [`Journaled::change`] only for the keys that it wants.
 #[derive(Clone, Copy)]
-pub(crate) struct Journaled<'a> {
+pub struct Journaled<'a> {
     store: &'a Store,
-    pub(crate) id: ChangeId,
+    pub id: ChangeId,
     undo: &'a Undo,
 }
 
 impl Store {
     /// The keys of a range as they are now.
-    pub(crate) fn present<'a>(&'a self, range: &'a KeyRange) -> Revision<'a> {
+    pub fn present<'a>(&'a self, range: &'a KeyRange) -> Revision<'a> {
         let end = range.to().map_or(self.map.len(), |to| self.rank(to));
         let count = end.saturating_sub(self.rank(range.from()));
         Revision { store: self, range, undone: BTreeMap::new(), count }
@@ -44,7 +45,7 @@ impl Store {
 
     /// The keys of a range after the entry `index`; `None` if that revision is compacted, or the
     /// journal lacks some of the changes since.
-    pub(crate) fn past<'a>(&'a self, range: &'a KeyRange, index: Index) -> Option<Revision<'a>> {
+    pub fn past<'a>(&'a self, range: &'a KeyRange, index: Index) -> Option<Revision<'a>> {
         if index < self.journal.compacted || index.next() < self.journal.complete_from(range) {
             return None;
         }
@@ -67,13 +68,13 @@ impl Store {
     }
 
     /// How many changes [`Store::past`] looks at, so that a caller can limit its work beforehand.
-    pub(crate) fn changes_to_undo(&self, range: &KeyRange, index: Index) -> usize {
+    pub fn changes_to_undo(&self, range: &KeyRange, index: Index) -> usize {
         if only_key(range).is_some() { 1 } else { self.journal.count_after(index) }
     }
 
     /// The journal's changes from this entry on, in order. They include all changes within the ranges, and
     /// may include others.
-    pub(crate) fn journaled_within<'a>(
+    pub fn journaled_within<'a>(
         &'a self,
         ranges: &'a [KeyRange],
         from: Index,
@@ -112,12 +113,12 @@ impl Undo {
 }
 
 impl<'a> Journaled<'a> {
-    pub(crate) fn key(&self) -> &'a [u8] {
+    pub fn key(&self) -> &'a [u8] {
         self.undo.key()
     }
 
     /// The change as the store has recorded it.
-    pub(crate) fn change(&self) -> Change<'a> {
+    pub fn change(&self) -> Change<'a> {
         let kind = self.undo.kind;
         let written = kind.is_write().then(|| self.written());
         Change { id: self.id, key: self.key(), kind, written, is_increment: false }
@@ -138,7 +139,7 @@ impl<'a> Journaled<'a> {
 
 impl<'a> Revision<'a> {
     /// The keys, in order.
-    pub(crate) fn keys(self) -> impl Iterator<Item = KeyVersion<'a>> {
+    pub fn keys(self) -> impl Iterator<Item = KeyVersion<'a>> {
         let Revision { store, range, undone, .. } = self;
         let all = store.map.from(Bound::Included(range.from()));
         let mut present = all.take_while(|(key, _)| range.contains(key)).peekable();

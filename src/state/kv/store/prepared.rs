@@ -13,19 +13,20 @@ use std::mem;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use raft_model::EntryRef;
 
 use super::Store;
 use crate::kv::{Executed, Machine};
-use crate::model::EntryRef;
 
 /// The store as it is after the effects of one entry. It is valid only if the log up to that entry is still the
 /// one on which the leader executed the commands.
 #[derive(Clone, Debug)]
-pub(crate) struct Prepared(Arc<Store>);
+pub struct Prepared(Arc<Store>);
 
 impl Machine {
     /// Applies an entry with effects to this clone, and returns the store that the original can adopt for it.
-    pub(crate) fn apply_for_adoption(&mut self, entry: EntryRef<'_>) -> Option<Prepared> {
+    #[doc(hidden)]
+    pub fn apply_for_adoption(&mut self, entry: EntryRef<'_>) -> Option<Prepared> {
         self.store_mut().prepared = None;
         self.store_mut().is_preparing = true;
         // The original meets the same error, and reports it.
@@ -36,7 +37,7 @@ impl Machine {
 
 impl Store {
     /// Whether [`Store::prepare`] is worth a try. Effects that begin with a key of the journal add to that.
-    pub(crate) fn may_prepare(&self, executed: &Executed<'_>) -> bool {
+    pub fn may_prepare(&self, executed: &Executed<'_>) -> bool {
         executed.effects().next().is_some_and(|(key, _)| !self.journal.covers(key))
     }
 

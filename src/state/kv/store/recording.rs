@@ -11,6 +11,8 @@
 use std::collections::BTreeMap;
 use std::mem;
 
+use raft_model::Index;
+
 use super::Store;
 use super::journal::{Before, Journal};
 use crate::kv::KeyEnd;
@@ -18,7 +20,6 @@ use crate::kv::changes::ChangeKind;
 use crate::kv::records::Record;
 use crate::machine::key::Key;
 use crate::machine::sessions::LEASE_PREFIX;
-use crate::model::Index;
 
 /// The keys that the effects of Redis commands have changed in the present entry. A script may write a key a
 /// thousand times, and nobody sees the values in between. So they are recorded when the effects end.
@@ -48,7 +49,7 @@ impl Store {
     }
 
     /// Begins an empty journal after this entry, as a node does with the state that it has loaded.
-    pub(crate) fn begin_journal(&mut self, applied: Index) {
+    pub fn begin_journal(&mut self, applied: Index) {
         self.journal = Journal::after(applied);
         // A snapshot doesn't say where the clients of etcd have written, but their leases do.
         for key in self.expirations.of_sessions_with_prefix(LEASE_PREFIX) {

@@ -1,7 +1,8 @@
 //! The state hash, and which members are found to differ.
 
+use raft_model::{Configuration, Incarnation, Member, MemberInfo, MemberRole, NodeId};
+
 use super::*;
-use crate::model::{Configuration, Incarnation, Member, MemberInfo, MemberRole, NodeId};
 
 #[test]
 fn the_hash_of_a_known_state_is_this_number() {
@@ -63,9 +64,8 @@ fn everything_that_is_state_is_in_the_hash() {
 /// A node that doesn't support the level names the version that does. If that version also had the
 /// level before, the message would name the version of the node itself.
 #[test]
-#[cfg(feature = "node")]
 fn the_newest_feature_level_has_a_version_of_its_own() {
-    const PAGE: &str = include_str!("../../../docs/compatibility.md");
+    const PAGE: &str = include_str!("../../../../docs/compatibility.md");
     let before = crate::machine::checkpoint::version_of_level(FEATURE_LEVEL - 1);
     assert_ne!(before, FEATURE_LEVEL_SINCE);
 

@@ -93,7 +93,7 @@ fn an_entry_out_of_order_is_a_bug_of_ours() {
 
 #[test]
 fn the_bootstrap_brings_the_first_settings() {
-    use crate::model::{Bootstrap, ClusterId, Configuration, Epoch, NodeId};
+    use raft_model::{Bootstrap, ClusterId, Configuration, Epoch, NodeId};
     let settings = Settings { max_sessions: 99, ..Settings::default() };
     let bootstrap = Bootstrap {
         cluster: ClusterId(1),

@@ -2,11 +2,11 @@
 
 use bytes::BytesMut;
 use proptest::prelude::*;
+use raft_model::{EntryKind, LogId, LogTime, Term};
 
 use super::Fed;
 use crate::kv::effect::EffectLog;
 use crate::kv::{Effect, Executed, Loader, MAPS_LEVEL, Machine, MapKind, State, Typed};
-use crate::model::{EntryKind, LogId, LogTime, Term};
 
 fn with_maps() -> Fed {
     let mut fed = Fed::default();

@@ -13,7 +13,6 @@ mod expired;
 mod inspections;
 mod leases;
 mod lifetimes;
-#[cfg(feature = "redis")]
 mod maps;
 mod operations;
 mod others_sessions;
@@ -30,12 +29,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raft_model::{
+    EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, MAX_ENTRY_BYTES, Malformed, Term,
+};
 
 use super::*;
 use crate::machine::users::{FOREIGN_SESSION_ANSWER, OWNERS_LEVEL};
-use crate::model::{
-    EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, MAX_ENTRY_BYTES, Malformed, Term,
-};
 
 /// One second of log time.
 const SECOND: u64 = 1_000_000_000;
@@ -53,7 +52,7 @@ impl Fed {
         Fed { time, ..Fed::default() }
     }
 
-    /// The example of tests/state-vectors.md.
+    /// The example of tests/data/state-vectors.md.
     fn example() -> Fed {
         let mut fed = Fed::at(1_700_000_000 * SECOND);
         fed.put(b"user:1", b"ann");

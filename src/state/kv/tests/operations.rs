@@ -117,7 +117,7 @@ fn keys_and_bytes_are_counted() {
 
 #[test]
 fn a_view_stays_as_it_is_and_may_be_read_and_dropped_elsewhere() {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let mut fed = Fed::default();
     for number in 0..1000_u32 {
         fed.put(&number.to_be_bytes(), b"before");

@@ -1,13 +1,13 @@
 //! The content of snapshots: the same bytes for the same state, and the same state for the bytes.
 
 use proptest::prelude::*;
+use raft_model::SplitMix64;
 
 use super::actions::give_the_longest_answer;
 use super::properties::{Seen, TICK, Turn, go_on, steps};
 use super::*;
-use crate::model::SplitMix64;
 
-const PAGE: &str = include_str!("../../../tests/state-vectors.md");
+const PAGE: &str = include_str!("../../../../tests/data/state-vectors.md");
 
 /// The content of a snapshot of this state, written in chunks of this size.
 fn pieces(state: &State, max_bytes: usize) -> Vec<Vec<u8>> {
@@ -45,7 +45,7 @@ fn refused(content: &[u8]) -> LoadError {
     load(content, 1 << 30).expect_err("it isn't the content of a snapshot")
 }
 
-/// The bytes of the example in tests/state-vectors.md.
+/// The bytes of the example in tests/data/state-vectors.md.
 fn example_of_the_page() -> Vec<u8> {
     let block = PAGE.lines().skip_while(|line| *line != "```hex snapshot").skip(1);
     block
@@ -180,7 +180,7 @@ fn a_loaded_machine_evicts_and_expires_the_sessions_that_the_first_one_does() {
     assert_eq!(remembered(&loaded), [false, true, false, true]);
 }
 
-/// The error for the example of tests/state-vectors.md after a change to its bytes.
+/// The error for the example of tests/data/state-vectors.md after a change to its bytes.
 fn changed(change: impl FnOnce(&mut Vec<u8>)) -> LoadError {
     let mut content = content(&Fed::example().machine);
     change(&mut content);

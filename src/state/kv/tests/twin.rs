@@ -3,8 +3,9 @@
 
 use std::cmp::Ordering;
 
+use raft_model::Hash128;
+
 use super::*;
-use crate::model::Hash128;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Twin {

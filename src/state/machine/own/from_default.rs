@@ -3,9 +3,9 @@
 use std::cell::LazyCell;
 
 use bytes::BytesMut;
+use raft_model::LogTime;
 
 use crate::machine::{Chunks, Context, Error, Machine, StateMachine, encoding};
-use crate::model::LogTime;
 
 /// A machine that `Default` makes. It is made when the node first clears it, so no start makes two.
 pub struct FromDefault<M>(pub LazyCell<M>);

@@ -8,22 +8,22 @@ mod shared;
 mod wrapper;
 
 use bytes::BufMut;
+use raft_model::{ByteReader, Malformed, PutBytes, Term};
 
 pub use self::from_default::FromDefault;
-pub(crate) use self::shared::{MachineFailure, Shared, guarded};
+pub use self::shared::{MachineFailure, Shared, guarded};
 pub use self::wrapper::Model;
-pub(crate) use self::wrapper::Own;
+pub use self::wrapper::Own;
 use super::Error;
 use super::command::SessionPart;
 use super::users::read_name;
-use crate::model::{ByteReader, Malformed, PutBytes, Term};
 
 /// The first byte of everything that belongs to such a machine.
-pub(crate) const OWN: u8 = 48;
+pub const OWN: u8 = 48;
 
 /// The first byte of a command that only the leader of one term may propose. The term and the command follow.
 /// The leader removes this prefix, so no log has it.
-pub(crate) const IN_TERM: u8 = 49;
+pub const IN_TERM: u8 = 49;
 
 /// The `method` by which the event `slow_machine` names the iterator of a snapshot.
 pub const SNAPSHOT_CHUNKS: &str = "snapshot_chunks";
@@ -54,13 +54,13 @@ pub fn split_command(command: &[u8]) -> Result<(Option<SessionPart<'_>>, &[u8]),
 }
 
 /// Binds the command that is appended next to a term.
-pub(crate) fn put_term(term: Term, out: &mut impl PutBytes) {
+pub fn put_term(term: Term, out: &mut impl PutBytes) {
     out.put_u8(IN_TERM);
     out.put_u64_le(term.0);
 }
 
 /// The term to which a command is bound, if it is, and the command itself.
-pub(crate) fn split_term(bytes: &[u8]) -> (Option<Term>, &[u8]) {
+pub fn split_term(bytes: &[u8]) -> (Option<Term>, &[u8]) {
     match bytes.strip_prefix(&[IN_TERM]).and_then(<[u8]>::split_first_chunk) {
         Some((term, command @ [OWN, ..])) => (Some(Term(u64::from_le_bytes(*term))), command),
         _ => (None, bytes),
@@ -84,7 +84,7 @@ pub fn decode_reply(answer: &[u8]) -> Option<&[u8]> {
 }
 
 /// Appends a machine's name. `None` is the key-value store.
-pub(crate) fn put_name(machine: Option<&str>, out: &mut impl PutBytes) {
+pub fn put_name(machine: Option<&str>, out: &mut impl PutBytes) {
     if let Some(name) = machine {
         out.put_u8(OWN);
         out.put_short_bytes(name.as_bytes());

@@ -5,12 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
+use raft_model::Incarnation;
+
 use crate::machine::Error;
-use crate::model::Incarnation;
 
 /// Why a program's machine can't go on.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum MachineFailure {
+pub enum MachineFailure {
     #[error(
         "the state machine can't {action}: {cause}; what was acknowledged is on disk: remove the \
          cause, then start the node again"
@@ -26,18 +27,18 @@ pub(crate) enum MachineFailure {
 }
 
 /// Nobody waits for the mutex: the driver lets only one thread at a time work on the machine.
-pub(crate) struct Shared<M> {
+pub struct Shared<M> {
     machine: Mutex<M>,
     /// The first failure. It may have left half a change, so the machine is never called again.
     failure: OnceLock<MachineFailure>,
     /// The data directory to which the bookmark belongs. It is set only for a machine on disk.
-    pub(crate) owner: OnceLock<Incarnation>,
+    pub owner: OnceLock<Incarnation>,
     /// Whether `hash` is running. The event loop can't otherwise tell it from the rest of a batch.
-    pub(crate) is_hashing: AtomicBool,
+    pub is_hashing: AtomicBool,
 }
 
 impl<M> Shared<M> {
-    pub(crate) const fn new(machine: M) -> Shared<M> {
+    pub const fn new(machine: M) -> Shared<M> {
         Shared {
             machine: Mutex::new(machine),
             failure: OnceLock::new(),
@@ -47,7 +48,7 @@ impl<M> Shared<M> {
     }
 
     /// Calls the machine, unless it has failed. `action` completes "the state machine can't".
-    pub(crate) fn call<T>(
+    pub fn call<T>(
         &self,
         action: &'static str,
         method: impl FnOnce(&mut M) -> Result<T, Error>,
@@ -58,7 +59,7 @@ impl<M> Shared<M> {
     }
 
     /// Refuses all later calls.
-    pub(crate) fn retire(&self) {
+    pub fn retire(&self) {
         self.fail(MachineFailure::Retired);
     }
 
@@ -67,13 +68,13 @@ impl<M> Shared<M> {
     }
 
     /// Returns the first failure, if there was one.
-    pub(crate) fn check(&self) -> Result<(), MachineFailure> {
+    pub fn check(&self) -> Result<(), MachineFailure> {
         self.failure.get().cloned().map_or(Ok(()), Err)
     }
 }
 
 /// Runs code of the program, and catches its panic.
-pub(crate) fn guarded<T>(
+pub fn guarded<T>(
     action: &'static str,
     code: impl FnOnce() -> Result<T, Error>,
 ) -> Result<T, MachineFailure> {

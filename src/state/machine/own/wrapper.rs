@@ -5,21 +5,21 @@ use std::sync::atomic::Ordering;
 use std::{iter, mem};
 
 use bytes::{BufMut, BytesMut};
+use raft_model::{ByteReader, EntryRef, LogTime, Malformed};
 
 use super::shared::{MachineFailure, Shared, guarded};
 use super::{OWN, describe, encode_query, parts_of, read_part, split_command, split_name};
 use crate::machine::fields::MAX_COMMAND_BYTES;
 use crate::machine::state::Replicated;
 use crate::machine::{Chunks, Commit, Context, Error, Machine, Native};
-use crate::model::{ByteReader, EntryRef, LogTime, Malformed};
 
 const ENCODE: &str = "encode its state";
 
 /// Keeps a machine's bytes apart from those of the node. A clone refers to the same machine.
 ///
 /// Where [`Native`] allows no error, a failure stays in [`Shared`]. So check that after each entry.
-pub(crate) struct Own<M> {
-    pub(crate) shared: Arc<Shared<M>>,
+pub struct Own<M> {
+    pub shared: Arc<Shared<M>>,
     /// Set from [`Own::for_restore`] until the last chunk. A long chunk is stored as several parts, which this
     /// collects.
     restored_chunk: Option<Vec<u8>>,
@@ -27,7 +27,7 @@ pub(crate) struct Own<M> {
     known_hash: Option<u128>,
     /// What the machine said at the last [`Own::measure`]. The event loop reads these, since it can't ask.
     bytes: u64,
-    pub(crate) disk_bytes: u64,
+    pub disk_bytes: u64,
     deadline: Option<LogTime>,
 }
 
@@ -38,7 +38,7 @@ impl<M> Clone for Own<M> {
 }
 
 impl<M: Machine> Own<M> {
-    pub(crate) const fn new(shared: Arc<Shared<M>>) -> Own<M> {
+    pub const fn new(shared: Arc<Shared<M>>) -> Own<M> {
         Own {
             shared,
             restored_chunk: None,
@@ -50,12 +50,12 @@ impl<M: Machine> Own<M> {
     }
 
     /// For a machine that was cleared, and gets a snapshot next.
-    pub(crate) fn for_restore(shared: Arc<Shared<M>>) -> Own<M> {
+    pub fn for_restore(shared: Arc<Shared<M>>) -> Own<M> {
         Own { restored_chunk: Some(Vec::new()), ..Own::new(shared) }
     }
 
     /// Asks the machine for its size and its deadline.
-    pub(crate) fn measure(&mut self) -> Result<(), MachineFailure> {
+    pub fn measure(&mut self) -> Result<(), MachineFailure> {
         self.bytes = self.shared.call("tell its size", |machine| Ok(machine.bytes()))?;
         self.disk_bytes = self.shared.call("tell its size", M::disk_bytes)?;
         self.deadline = self.shared.call("tell its deadline", |machine| machine.deadline())?;

@@ -4,11 +4,12 @@
 //! Each entry of the log belongs to at most one session, so a session is found by the index of its
 //! last entry.
 
+use raft_model::{Index, LogTime};
+
 use super::lease::is_lease;
 use crate::machine::key::Key;
 use crate::machine::snapshot::SessionRecord;
 use crate::machine::tree::{Tree, Value};
-use crate::model::{Index, LogTime};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Activity {

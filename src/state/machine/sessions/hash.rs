@@ -4,8 +4,9 @@
 //! in constant time. Each session is an element, and so is each answer that it remembers. All nodes
 //! must compute the same hashes, so the fields below and their order can never change.
 
+use raft_model::Hash128;
+
 use crate::machine::snapshot::{AnswerRecord, SessionRecord};
-use crate::model::Hash128;
 
 /// The tags that tell the kinds of elements apart.
 const SESSION_TAG: u8 = 2;

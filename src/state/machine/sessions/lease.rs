@@ -32,7 +32,6 @@ const MAX_LEASE_KEYS: u32 = 1 << 17;
 const LEASES_PER_SESSION: u64 = 16;
 
 /// What a lease takes in memory, with the smallest index of keys but not the keys themselves.
-#[cfg(feature = "node")]
 const LEASE_BYTES: u64 = 768;
 
 /// How the names of leases begin.
@@ -66,18 +65,17 @@ impl Common {
     }
 
     /// The most keys that can belong to the session of this name.
-    pub(crate) fn max_keys_of(&self, name: &[u8]) -> u32 {
+    pub fn max_keys_of(&self, name: &[u8]) -> u32 {
         if self.is_lease_with_limits(name) { MAX_LEASE_KEYS } else { MAX_SESSION_KEYS }
     }
 
     /// The longest time for which a lease is kept without a renewal.
-    #[cfg(feature = "etcd")]
-    pub(crate) const fn max_lease_timeout(&self) -> Duration {
+    pub const fn max_lease_timeout(&self) -> Duration {
         if self.has_lease_limits() { MAX_LEASE_TIMEOUT } else { self.settings.session_timeout }
     }
 
     /// How long after its last activity the open session of this name expires.
-    pub(crate) fn timeout_of(&self, name: &[u8], session: &SessionState) -> Duration {
+    pub fn timeout_of(&self, name: &[u8], session: &SessionState) -> Duration {
         let general = self.settings.session_timeout;
         match session.timeout {
             Some(own) if self.is_lease_with_limits(name) => own,
@@ -102,7 +100,7 @@ impl Common {
     }
 
     /// The command that renews the session of this name, if that is a lease.
-    pub(crate) fn lease_renewal(&self, name: &[u8]) -> Option<BytesMut> {
+    pub fn lease_renewal(&self, name: &[u8]) -> Option<BytesMut> {
         let lease = self.session(name).filter(|session| is_lease(name, session.lowest))?;
         let mut command = BytesMut::new();
         SessionId { name, opened_at: lease.opened_at }.encode_opening(lease.timeout, &mut command);
@@ -110,8 +108,7 @@ impl Common {
     }
 
     /// What all leases take in memory, without their keys.
-    #[cfg(feature = "node")]
-    pub(crate) fn lease_bytes(&self) -> u64 {
+    pub fn lease_bytes(&self) -> u64 {
         self.sessions.activity.leases() * LEASE_BYTES
     }
 

@@ -10,11 +10,10 @@ mod table;
 
 pub use lease::LEASE_PREFIX;
 pub(crate) use lease::{MAX_LEASE_TIMEOUT, level_of_timeout, max_timeout_of};
-pub(crate) use query::{SessionAnswer, SessionQuery};
+pub use query::{SessionAnswer, SessionQuery};
 pub use refusal::CommandRefusal;
 pub use state::{NumberOutcome, SessionState};
-#[cfg(feature = "node")]
-pub(crate) use table::Due;
+pub use table::Due;
 pub(crate) use table::{Admission, CLOSED, Moment, SessionChange, Sessions};
 
 /// The size of a session's window. The number of a command must be less than this above the lowest

@@ -1,10 +1,13 @@
 //! The queries about sessions, and their answers. Their encodings are part of the protocol: each
 //! begins with a byte for its kind, and docs/state-machine.md describes the rest.
 
+#![allow(missing_docs, reason = "this is no stable API")]
+
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use super::state::{NumberOutcome, SessionState};
 use super::table::Sessions;
 use crate::machine::fields::{MAX_KEYS, MAX_SESSION_NAME_BYTES, read_number, read_session_name};
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 const SESSION: u8 = 3;
 const SESSIONS: u8 = 4;
@@ -18,7 +21,7 @@ const OUTCOME_ANSWER: u8 = 36;
 const MIN_LISTED_BYTES: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum SessionQuery<'a> {
+pub enum SessionQuery<'a> {
     /// The state of one session.
     Session { name: &'a [u8] },
     /// A page of the sessions whose names follow this one.
@@ -28,7 +31,7 @@ pub(crate) enum SessionQuery<'a> {
 }
 
 /// The answer to the query of the same name.
-pub(crate) enum SessionAnswer<'a> {
+pub enum SessionAnswer<'a> {
     Session(Option<SessionState>),
     Sessions(Vec<(&'a [u8], SessionState)>),
     Outcome(NumberOutcome<'a>),
@@ -58,7 +61,7 @@ impl<'a> SessionQuery<'a> {
         }
     }
 
-    pub(crate) fn decode(bytes: &'a [u8]) -> Result<SessionQuery<'a>, Malformed> {
+    pub fn decode(bytes: &'a [u8]) -> Result<SessionQuery<'a>, Malformed> {
         let mut reader = ByteReader::new(bytes);
         let query = match reader.u8("query")? {
             SESSION => SessionQuery::Session { name: read_session_name(&mut reader)? },

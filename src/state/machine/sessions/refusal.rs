@@ -1,7 +1,8 @@
 //! Why a command isn't carried out.
 
+use raft_model::{ByteReader, LogTime, Malformed, PutBytes};
+
 use super::MAX_SESSION_KEYS;
-use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
 
 /// Why a command wasn't carried out. This attempt certainly had no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -111,7 +112,8 @@ impl CommandRefusal {
     pub(crate) const ANSWER: u8 = 0;
 
     /// Appends the whole answer.
-    pub(crate) fn encode(&self, out: &mut impl PutBytes) {
+    #[doc(hidden)]
+    pub fn encode(&self, out: &mut impl PutBytes) {
         let (code, detail) = self.code();
         out.put_u8(CommandRefusal::ANSWER);
         out.put_u8(code);

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use raft_model::{ByteReader, LogId, LogTime, Malformed, PutBytes};
+
 use super::table::CLOSED;
 use crate::machine::fields::{
     MAX_COMMAND_BYTES, put_capped_timeout, put_id, read_id, read_timeout,
 };
-use crate::model::{ByteReader, LogId, LogTime, Malformed, PutBytes};
 
 /// What is remembered of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

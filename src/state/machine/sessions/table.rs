@@ -10,6 +10,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_model::{Index, LogId, LogTime};
+
 pub(crate) use self::difference::SessionChange;
 use super::activity::Activity;
 use super::hash::{answer_element, element};
@@ -23,7 +25,6 @@ use crate::machine::prefetch::prefetch;
 use crate::machine::settings::{MIN_ANSWER_BYTES, Settings};
 use crate::machine::snapshot::{AnswerRecord, SessionRecord};
 use crate::machine::tree::{Tree, Value};
-use crate::model::{Index, LogId, LogTime};
 
 /// The lowest number of a closed session: above every number that a command can have.
 pub(crate) const CLOSED: u64 = u64::MAX;
@@ -36,11 +37,11 @@ const _: () =
 const SAME: &str = "all maps hold the same sessions";
 
 /// When a session expires, and the entry of its last activity.
-pub(crate) type Due = (LogTime, Index);
+pub type Due = (LogTime, Index);
 
 /// All sessions that are remembered. Cloning it takes no time.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sessions {
+pub struct Sessions {
     table: Tree<Key, Session>,
     pub(crate) activity: Activity,
     /// The sessions with their own timeout.
@@ -301,13 +302,13 @@ impl Sessions {
     }
 
     /// What is remembered of the sessions after `name`, in the order of their names.
-    pub(crate) fn states_after(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], SessionState)> {
+    pub fn states_after(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], SessionState)> {
         let sessions = self.table.from(Bound::Excluded(name));
         sessions.map(|(name, session)| (name.bytes(), session.state()))
     }
 
     /// The names of the sessions with their own timeout that expire after `due`, the earliest first.
-    pub(crate) fn due_after(&self, due: Due) -> impl Iterator<Item = (Due, &[u8])> {
+    pub fn due_after(&self, due: Due) -> impl Iterator<Item = (Due, &[u8])> {
         self.by_due.from(Bound::Excluded(&due)).map(|(due, name)| (*due, name.bytes()))
     }
 
@@ -322,7 +323,7 @@ impl Sessions {
     }
 
     /// When the open session of this name was opened, if there is one.
-    pub(crate) fn opened_at(&self, name: &[u8]) -> Option<LogTime> {
+    pub fn opened_at(&self, name: &[u8]) -> Option<LogTime> {
         let open = self.table.get(name).filter(|session| session.lowest != CLOSED);
         open.map(|session| session.opened_at)
     }

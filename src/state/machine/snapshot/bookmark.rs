@@ -15,6 +15,7 @@
 use std::sync::Arc;
 
 use bytes::BufMut;
+use raft_model::{ByteReader, Incarnation, Index, Malformed};
 
 use super::Loader;
 use super::part::{End, Part};
@@ -23,7 +24,6 @@ use crate::machine::interface::BookmarkChanges;
 use crate::machine::sessions::SessionChange;
 use crate::machine::state::{Common, Replicated};
 use crate::machine::{Bookmark, Error, Native};
-use crate::model::{ByteReader, Incarnation, Index, Malformed};
 
 /// The first byte of each key.
 const SEAL: u8 = 0;
@@ -38,17 +38,19 @@ const FORMAT: u8 = 1;
 
 /// Ties a bookmark to its data directory, and to the machine's state.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seal {
-    pub(crate) owner: Incarnation,
+pub struct Seal {
+    /// The data directory that the bookmark belongs to.
+    pub owner: Incarnation,
     state_hash: u128,
     /// The checksum of the head. The state hash covers neither the last entry nor its time.
     head_crc: u32,
     /// What the node has reported at its last checkpoint.
-    pub(crate) checkpoint: Option<CheckpointReport>,
+    pub checkpoint: Option<CheckpointReport>,
 }
 
 impl Seal {
-    pub(crate) fn new(
+    /// Seals the given state.
+    pub fn new(
         owner: Incarnation,
         state: &Common,
         state_hash: u128,
@@ -58,13 +60,13 @@ impl Seal {
     }
 
     /// `None` if the bookmark has no seal that this version can read.
-    pub(crate) fn of(bookmark: &Bookmark) -> Option<Seal> {
+    pub fn of(bookmark: &Bookmark) -> Option<Seal> {
         let (_, value) = bookmark.iter().find(|(key, _)| key == &[SEAL])?;
         Seal::decode(value.strip_prefix(&[FORMAT])?).ok()
     }
 
     /// The change after which a bookmark can't be used.
-    pub(crate) fn removal() -> BookmarkChanges {
+    pub fn removal() -> BookmarkChanges {
         vec![(vec![SEAL], None)]
     }
 
@@ -95,7 +97,7 @@ impl Seal {
 
 impl<M: Native> Replicated<M> {
     /// What turns the bookmark of the state `stored` into that of this one.
-    pub(crate) fn bookmark_changes(&self, stored: &Common, seal: &Seal) -> BookmarkChanges {
+    pub fn bookmark_changes(&self, stored: &Common, seal: &Seal) -> BookmarkChanges {
         let mut head = Vec::new();
         self.common.put_head(M::OWN_NAME, &mut head);
         let mut changes = vec![(vec![SEAL], Some(seal.encode())), (vec![HEAD], Some(head))];
@@ -117,7 +119,7 @@ impl<M: Native> Replicated<M> {
 
     /// The state around a machine that has returned this bookmark. Fails unless the two together have the hash
     /// in the seal.
-    pub(crate) fn from_bookmark(
+    pub fn from_bookmark(
         machine: M,
         mut bookmark: Bookmark,
         seal: &Seal,

@@ -1,6 +1,6 @@
 //! Why the content of a snapshot can't be loaded.
 
-use crate::model::Malformed;
+use raft_model::Malformed;
 
 /// Why a part can't be in a snapshot. The loader adds where it is.
 #[derive(Clone, Copy, Debug, thiserror::Error)]

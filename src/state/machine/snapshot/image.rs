@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Mutex;
 
 use bytes::{Buf, Bytes, BytesMut};
+use raft_model::SnapshotSource;
 
 use super::part::{End, Head, Part};
 use crate::machine::own::{MachineFailure, put_name};
@@ -53,7 +54,8 @@ pub struct Image {
     /// Whether the machine has found its own part damaged.
     is_damaged: bool,
     /// Why a program's own machine has broken off its chunks.
-    pub(crate) failure: Option<String>,
+    #[doc(hidden)]
+    pub failure: Option<String>,
 }
 
 /// What is written next.
@@ -74,7 +76,7 @@ impl<M: Native> Replicated<M> {
     }
 
     /// Like [`Replicated::image`], for a caller that knows the state hash.
-    pub(crate) fn image_of(&self, hash: u128) -> Image {
+    pub fn image_of(&self, hash: u128) -> Image {
         let keys = self.machine.keys();
         Image {
             common: self.common.clone(),
@@ -214,5 +216,23 @@ impl fmt::Debug for Image {
             .field("applied", &self.common.applied)
             .field("position", &self.position)
             .finish_non_exhaustive()
+    }
+}
+
+impl SnapshotSource for Image {
+    fn next(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool {
+        Image::next(self, out, max_bytes)
+    }
+
+    fn least_bytes(&self) -> u64 {
+        self.state_bytes()
+    }
+
+    fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
+    fn is_sound(&self) -> bool {
+        Image::is_sound(self)
     }
 }

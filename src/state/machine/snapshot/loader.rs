@@ -12,6 +12,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use raft_model::Malformed;
+
 use super::error::{BadPart, LoadError, require};
 use super::part::{AnswerRecord, End, Head, LAYOUT, Part, SessionRecord};
 use crate::machine::checkpoint::FEATURE_LEVEL;
@@ -23,12 +25,11 @@ use crate::machine::settings::Settings;
 use crate::machine::state::{Common, Replicated};
 use crate::machine::users::{OWNERS_LEVEL, PERMISSIONS_LEVEL, Permissions};
 use crate::machine::{Context, Error, Native};
-use crate::model::Malformed;
 
 /// Builds a state from the bytes of an [`Image`](super::Image), which may arrive in chunks of any
 /// size. An error that is no [`LoadError`] means that the content is intact, but not for this machine.
 #[derive(Debug, Default)]
-pub(crate) struct Loader<M> {
+pub struct Loader<M> {
     state: Replicated<M>,
     expected: ExpectedPart,
     /// The beginning of a part whose rest hasn't arrived yet.
@@ -94,7 +95,8 @@ fn with_offset(error: Error, offset: u64) -> Error {
 }
 
 impl<M: Native> Loader<M> {
-    pub(crate) fn new(machine: M) -> Loader<M> {
+    #[doc(hidden)]
+    pub fn new(machine: M) -> Loader<M> {
         Loader {
             state: Replicated::new(machine),
             expected: ExpectedPart::Name,
@@ -107,7 +109,7 @@ impl<M: Native> Loader<M> {
     }
 
     /// Reads the next bytes. After an error, the loader is of no further use.
-    pub(crate) fn take(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+    pub fn take(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         // First complete the part that the last chunk has begun. Only the bytes that it needs are
         // copied.
         let mut partial = std::mem::take(&mut self.partial);
@@ -136,7 +138,8 @@ impl<M: Native> Loader<M> {
     }
 
     /// The state, once all bytes have been read.
-    pub(crate) fn finish(self) -> Result<Replicated<M>, LoadError> {
+    #[doc(hidden)]
+    pub fn finish(self) -> Result<Replicated<M>, LoadError> {
         match self.expected {
             ExpectedPart::Finished => Ok(self.state),
             _ => Err(LoadError::Cut { offset: self.offset + self.partial.len() as u64 }),

@@ -6,10 +6,10 @@ mod image;
 mod loader;
 mod part;
 
-pub(crate) use bookmark::Seal;
+pub use bookmark::Seal;
 pub use error::LoadError;
 pub(crate) use error::{BadPart, require};
 pub use image::Image;
-pub(crate) use loader::Loader;
+pub use loader::Loader;
 pub use part::LAYOUT;
 pub(super) use part::{AnswerRecord, SessionRecord};

@@ -7,12 +7,13 @@
 
 use std::time::Duration;
 
+use raft_model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
+
 use crate::machine::fields::{
     MAX_COMMAND_BYTES, put_id, put_timeout, read_id, read_session_name, read_timeout_up_to,
 };
 use crate::machine::sessions::MAX_LEASE_TIMEOUT;
 use crate::machine::users::read_name;
-use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
 
 /// The layout of the content that this version writes and reads.
 pub const LAYOUT: u8 = 1;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use raft_model::names::{MAX_NAME_BYTES, is_name};
+use raft_model::{ByteReader, Malformed, PermissionEntries, PutBytes};
+
 use super::PRIVILEGES_LEVEL;
 use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::{read_up_to, reader_after};
-use crate::model::names::{MAX_NAME_BYTES, is_name};
-use crate::model::{ByteReader, Malformed, PermissionEntries, PutBytes};
 
 /// The most users of a cluster.
 pub const MAX_USERS: u16 = 1024;

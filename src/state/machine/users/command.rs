@@ -3,11 +3,12 @@
 //! The state machine decides that, and not the leader: when a command arrives, another user's opening
 //! of the same name may be in the log and not applied yet.
 
+use raft_model::{ByteReader, EntryKind, EntryRef, Malformed, PutBytes};
+
 use super::change::read_name;
-use crate::model::{ByteReader, EntryKind, EntryRef, Malformed, PutBytes};
 
 /// The feature level from which sessions have owners.
-pub(crate) const OWNERS_LEVEL: u32 = 6;
+pub const OWNERS_LEVEL: u32 = 6;
 
 /// The whole answer to a command that uses another user's session. No client gets it: the node
 /// refuses the request instead.
@@ -26,6 +27,12 @@ pub struct UserCommand<'a> {
 }
 
 impl<'a> UserCommand<'a> {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn new(user: &'a str, command: &'a [u8], opens_shared: bool) -> UserCommand<'a> {
+        UserCommand { opens_shared, user, command }
+    }
+
     /// The encoding: whether it opens a shared session (1 byte), user (1 + length), command.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -51,7 +58,7 @@ impl<'a> UserCommand<'a> {
 }
 
 /// The encoded command of an entry, if it has one.
-pub(crate) fn command_of(entry: EntryRef<'_>) -> Option<&[u8]> {
+pub fn command_of(entry: EntryRef<'_>) -> Option<&[u8]> {
     match entry.kind() {
         EntryKind::COMMAND => Some(entry.payload()),
         EntryKind::USER_COMMAND => Some(UserCommand::decode(entry.payload()).ok()?.command),

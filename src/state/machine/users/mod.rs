@@ -8,7 +8,6 @@ mod range;
 mod role;
 mod token;
 
-pub use crate::model::names::{MAX_NAME_BYTES, is_name};
 pub(super) use change::read_name;
 pub use change::{
     MAX_ROLES, MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
@@ -16,11 +15,12 @@ pub use change::{
 };
 pub use command::FOREIGN_SESSION_ANSWER;
 pub use command::UserCommand;
-pub(crate) use command::{OWNERS_LEVEL, command_of};
+pub use command::{OWNERS_LEVEL, command_of};
 pub(super) use permissions::element;
 pub use permissions::{Permissions, User};
 pub use query::{KnownUsers, UserQuery};
+pub use raft_model::names::{MAX_NAME_BYTES, is_name};
 pub use range::KeyRange;
-pub(crate) use role::PRIVILEGES_LEVEL;
+pub use role::PRIVILEGES_LEVEL;
 pub use role::{MAX_PREFIX_BYTES, MAX_PREFIXES, Privilege, Right, Role};
 pub use token::TokenHash;

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use raft_model::{ByteReader, Hash128, Malformed, PutBytes};
+
 use super::change::{
     MAX_ROLES, MAX_TOKENS, MAX_USERS, PermissionChange, PermissionRefusal, put_names, read_name,
     read_names, read_token,
@@ -10,7 +12,6 @@ use super::change::{
 use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::read_up_to;
-use crate::model::{ByteReader, Hash128, Malformed, PutBytes};
 
 /// The tag of their element in the state hash.
 const ELEMENT: u8 = 9;
@@ -101,8 +102,8 @@ impl Permissions {
     }
 
     /// A copy without privileges, which clients before version 0.8 can't read.
-    #[cfg(feature = "node")]
-    pub(crate) fn unprivileged(&self) -> Permissions {
+    #[doc(hidden)]
+    pub fn unprivileged(&self) -> Permissions {
         let mut plain = self.clone();
         for role in plain.roles.values_mut() {
             *role = Arc::new(role.unprivileged());
@@ -178,7 +179,8 @@ impl Permissions {
     }
 
     /// Whether the cluster has never had any users or roles, or has none left.
-    pub(crate) fn is_empty(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
         !self.is_enabled && self.roles.is_empty() && self.users.is_empty()
     }
 
@@ -259,7 +261,8 @@ impl Permissions {
     }
 
     /// Appends the answer to [`Permissions::query`].
-    pub(crate) fn encode_answer(&self, out: &mut impl PutBytes) {
+    #[doc(hidden)]
+    pub fn encode_answer(&self, out: &mut impl PutBytes) {
         out.put_u8(ANSWER);
         self.encode(out);
     }

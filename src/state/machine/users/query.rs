@@ -1,11 +1,12 @@
 //! The query for who is who: the user that a client is, and the users to whom tokens belong.
 
+use raft_model::names::{MAX_NAME_BYTES, is_name};
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use super::change::read_token;
 use super::permissions::Permissions;
 use super::token::TokenHash;
 use crate::machine::fields::{MAX_KEYS, reader_after};
-use crate::model::names::{MAX_NAME_BYTES, is_name};
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// The first byte of the query, and that of its answer.
 const QUERY: u8 = 15;

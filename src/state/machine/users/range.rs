@@ -1,7 +1,8 @@
 //! The range of keys that a watch covers.
 
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use crate::machine::fields::MAX_KEY_BYTES;
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// A range of keys in order. It includes its first key and excludes its end.
 ///

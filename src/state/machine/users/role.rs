@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::{ByteReader, Malformed, PutBytes};
+
 use super::range::KeyRange;
 use crate::machine::fields::read_up_to;
-use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// The longest prefix of keys in a role, in bytes.
 pub const MAX_PREFIX_BYTES: u8 = u8::MAX;
@@ -22,7 +23,7 @@ pub enum Right {
 }
 
 /// The feature level that a cluster needs for a role with a [`Privilege`].
-pub(crate) const PRIVILEGES_LEVEL: u32 = 9;
+pub const PRIVILEGES_LEVEL: u32 = 9;
 
 /// The bit of `admin` in the first byte of a role. The others are those of [`Privilege`].
 const ADMIN: u8 = 1;

@@ -3,52 +3,52 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_node::client::{self, Endpoint, Failure, Options, Pipeline};
-use raft_node::config::Address;
-use raft_node::kv::Scan;
-use raft_node::model::NodeId;
-use raft_node::wire::{Consistency, StatusReply, StatusRole};
+use raft_client::{Endpoint, Failure, Options, Pipeline};
+use raft_model::NodeId;
+use raft_ops::config::Address;
+use raft_state::kv::Scan;
+use raft_wire::{Consistency, StatusReply, StatusRole};
 
 use super::{Cluster, PATIENCE, wait_for, wait_until};
 
 /// How a change ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum WriteOutcome {
+pub enum WriteOutcome {
     Done,
     Refused,
     Unknown,
 }
 
 /// A client whose keys and values are text.
-pub(crate) struct Client(client::Client);
+pub struct Client(raft_client::Client);
 
 impl Client {
     /// Puts a value, and returns how that ended.
-    pub(crate) fn put(&mut self, key: &str, value: &str) -> WriteOutcome {
+    pub fn put(&mut self, key: &str, value: &str) -> WriteOutcome {
         outcome(self.0.put(key.as_bytes(), value.as_bytes()))
     }
 
     /// Repeats a put until it is acknowledged. Putting the same value again is harmless.
     #[track_caller]
-    pub(crate) fn put_until_done(&mut self, key: &str, value: &str) {
+    pub fn put_until_done(&mut self, key: &str, value: &str) {
         wait_until("a put to be done", || self.put(key, value) == WriteOutcome::Done);
     }
 
     /// The present value of `key`. Retries until there is an answer.
     #[track_caller]
-    pub(crate) fn get(&mut self, key: &str) -> Option<String> {
+    pub fn get(&mut self, key: &str) -> Option<String> {
         wait_for("a get to be answered", || self.try_get(key).ok())
     }
 
     /// The present value of `key`, without retries.
-    pub(crate) fn try_get(&mut self, key: &str) -> Result<Option<String>, Failure> {
+    pub fn try_get(&mut self, key: &str) -> Result<Option<String>, Failure> {
         let seen = self.0.get(&[key.as_bytes()])?;
         Ok(seen.answer.into_iter().next().flatten().map(|value| text(value.value)))
     }
 
     /// All keys and values. This is the present state only if nothing changes meanwhile.
     #[track_caller]
-    pub(crate) fn scan(&mut self) -> BTreeMap<String, String> {
+    pub fn scan(&mut self) -> BTreeMap<String, String> {
         let mut stored = BTreeMap::new();
         let mut next = Some(Vec::new());
         while let Some(from) = next {
@@ -77,45 +77,45 @@ fn text(bytes: Vec<u8>) -> String {
 
 impl Cluster {
     /// A client that knows all nodes.
-    pub(crate) fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         Client(self.library_client())
     }
 
     /// The same, but the library's own type.
-    pub(crate) fn library_client(&self) -> client::Client {
-        client::Client::new(self.options(self.ids()))
+    pub fn library_client(&self) -> raft_client::Client {
+        raft_client::Client::new(self.options(self.ids()))
     }
 
     /// The options of a client that retries until the result of a call is known.
-    pub(crate) fn patient(&self) -> Options {
+    pub fn patient(&self) -> Options {
         Options { timeout: PATIENCE, ..self.options(self.ids()) }
     }
 
-    pub(crate) fn patient_client(&self) -> client::Client {
-        client::Client::new(self.patient())
+    pub fn patient_client(&self) -> raft_client::Client {
+        raft_client::Client::new(self.patient())
     }
 
     /// A client that allows stale reads from these nodes.
-    pub(crate) fn stale_client_of(&self, ids: impl IntoIterator<Item = u16>) -> client::Client {
+    pub fn stale_client_of(&self, ids: impl IntoIterator<Item = u16>) -> raft_client::Client {
         let (fixed, consistency) = (true, Consistency::Stale);
-        client::Client::new(Options { fixed, consistency, ..self.options(ids) })
+        raft_client::Client::new(Options { fixed, consistency, ..self.options(ids) })
     }
 
     /// A client that connects only to these nodes.
-    pub(crate) fn client_of(&self, ids: impl IntoIterator<Item = u16>) -> Client {
-        Client(client::Client::new(Options { fixed: true, ..self.options(ids) }))
+    pub fn client_of(&self, ids: impl IntoIterator<Item = u16>) -> Client {
+        Client(raft_client::Client::new(Options { fixed: true, ..self.options(ids) }))
     }
 
     /// A client that pipelines many changes, in a session of this name.
     #[track_caller]
-    pub(crate) fn pipeline(&self, name: &str) -> Pipeline {
+    pub fn pipeline(&self, name: &str) -> Pipeline {
         wait_for("a session to be opened", || {
             Pipeline::open(self.options(self.ids()), name.as_bytes()).ok()
         })
     }
 
     /// The options of a client of these nodes.
-    pub(crate) fn options(&self, ids: impl IntoIterator<Item = u16>) -> Options {
+    pub fn options(&self, ids: impl IntoIterator<Item = u16>) -> Options {
         let endpoint = |id| {
             let (host, port) = self.address(id);
             let address = Address { host: host.to_string(), port };
@@ -125,27 +125,27 @@ impl Cluster {
     }
 
     /// The status of a node, if it answers.
-    pub(crate) fn status(&self, id: u16) -> Option<StatusReply> {
+    pub fn status(&self, id: u16) -> Option<StatusReply> {
         let timeout = Duration::from_secs(2);
         let options = Options { fixed: true, patient: false, timeout, ..self.options([id]) };
-        client::Client::new(options).status().ok().map(|status| *status)
+        raft_client::Client::new(options).status().ok().map(|status| *status)
     }
 
     /// The status of a node, once it answers.
     #[track_caller]
-    pub(crate) fn wait_for_status(&self, id: u16) -> StatusReply {
+    pub fn wait_for_status(&self, id: u16) -> StatusReply {
         wait_for("the node to answer", || self.status(id))
     }
 
     /// Waits until there is a leader that has applied all committed entries. Returns its number.
     #[track_caller]
-    pub(crate) fn wait_for_leader(&self) -> u16 {
+    pub fn wait_for_leader(&self) -> u16 {
         self.wait_for_leading().node.id.number()
     }
 
     /// The same, but returns the leader's status.
     #[track_caller]
-    pub(crate) fn wait_for_leading(&self) -> StatusReply {
+    pub fn wait_for_leading(&self) -> StatusReply {
         wait_for("a leader", || {
             let leads = |status: &StatusReply| {
                 status.role == StatusRole::Leader && status.commit == status.applied
@@ -157,21 +157,21 @@ impl Cluster {
 
     /// Waits for a leader, and returns the other nodes in the order of their numbers.
     #[track_caller]
-    pub(crate) fn wait_for_followers(&self) -> Vec<u16> {
+    pub fn wait_for_followers(&self) -> Vec<u16> {
         let leader = self.wait_for_leader();
         self.ids().filter(|id| *id != leader).collect()
     }
 
     /// Waits until every node answers.
     #[track_caller]
-    pub(crate) fn wait_until_all_answer(&self) {
+    pub fn wait_until_all_answer(&self) {
         wait_until("all nodes to answer", || self.ids().all(|id| self.status(id).is_some()));
     }
 
     /// Waits until another node than `old` leads. Returns its status. `old` isn't asked, since it may
     /// be paused.
     #[track_caller]
-    pub(crate) fn wait_for_successor(&self, old: u16) -> StatusReply {
+    pub fn wait_for_successor(&self, old: u16) -> StatusReply {
         wait_for("another leader", || {
             let mut others = self.ids().filter(|id| *id != old).filter_map(|id| self.status(id));
             others.find(|status| status.role == StatusRole::Leader)
@@ -181,7 +181,7 @@ impl Cluster {
     /// Waits until all nodes know a leader and have applied the same entries, and checks that they have
     /// the same state. Nodes that were restored from a backup have the same entries before there is a leader.
     #[track_caller]
-    pub(crate) fn wait_until_all_have_caught_up(&self) {
+    pub fn wait_until_all_have_caught_up(&self) {
         let hashes = wait_for("all nodes to have the same entries", || {
             let all: Option<Vec<StatusReply>> = self.ids().map(|id| self.status(id)).collect();
             let all = all?;

@@ -15,34 +15,34 @@ use super::{Process, program, raft, raft_under};
 const USUAL: &str = "raft.ini";
 
 /// The name of the configuration that contains the spare nodes, too.
-pub(crate) const GROWN: &str = "grown.ini";
+pub const GROWN: &str = "grown.ini";
 
 /// No entries before a snapshot stay in the log, not even for followers that lag.
-pub(crate) const NOTHING_STAYS: &str = "[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B";
+pub const NOTHING_STAYS: &str = "[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B";
 
 /// How a cluster differs from the usual one.
 #[derive(Clone)]
-pub(crate) struct Shape {
+pub struct Shape {
     /// How many nodes it has.
-    pub(crate) nodes: u16,
+    pub nodes: u16,
     /// How many further nodes may join it. They have the next numbers, and a separate configuration
     /// that contains all nodes.
-    pub(crate) spares: u16,
+    pub spares: u16,
     /// The name of the cluster.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// The election timeout. On an overloaded machine, a node may pause for longer than the usual
     /// one. Tests that need the same leader from beginning to end set a longer one.
-    pub(crate) election_timeout: &'static str,
+    pub election_timeout: &'static str,
     /// Further lines of `[Cluster]`.
-    pub(crate) cluster: &'static str,
+    pub cluster: &'static str,
 }
 
 impl Shape {
-    pub(crate) const USUAL: Shape =
+    pub const USUAL: Shape =
         Shape { nodes: 3, spares: 0, name: "test", election_timeout: "500ms", cluster: "" };
-    pub(crate) const LONE: Shape = Shape { nodes: 1, ..Shape::USUAL };
+    pub const LONE: Shape = Shape { nodes: 1, ..Shape::USUAL };
     /// No election happens only because the machine is busy.
-    pub(crate) const STEADY: Shape = Shape { election_timeout: "3s", ..Shape::USUAL };
+    pub const STEADY: Shape = Shape { election_timeout: "3s", ..Shape::USUAL };
 }
 
 impl Default for Shape {
@@ -53,7 +53,7 @@ impl Default for Shape {
 
 /// A temporary directory with a raft.ini, and the processes that were started from it. Dropping it
 /// ends the processes and removes the directory.
-pub(crate) struct Cluster {
+pub struct Cluster {
     /// Dropped before the directory in which they run.
     nodes: Vec<Option<Process>>,
     initial_members: u16,
@@ -64,12 +64,12 @@ pub(crate) struct Cluster {
     host: IpAddr,
     starts: AtomicU32,
     /// What its nodes run, at first `raft`.
-    pub(crate) program: PathBuf,
+    pub program: PathBuf,
 }
 
 impl Cluster {
     /// A cluster whose nodes haven't been started yet.
-    pub(crate) fn new(shape: &Shape) -> Cluster {
+    pub fn new(shape: &Shape) -> Cluster {
         let Shape { name, election_timeout, cluster, .. } = shape;
         let settings = format!(
             "Name = {name}\nElectionTimeout = {election_timeout}\nHeartbeatInterval = 50ms\n\
@@ -80,10 +80,10 @@ impl Cluster {
 
     /// The same without the settings of the tests, as benchmarks need it. `settings`
     /// has lines of `[Cluster]`, then any further sections. All other keys keep their defaults.
-    pub(crate) fn with_settings(initial_members: u16, spares: u16, settings: &str) -> Cluster {
+    pub fn with_settings(initial_members: u16, spares: u16, settings: &str) -> Cluster {
         let directory = tempfile::Builder::new()
             .prefix("raft-")
-            .tempdir_in(env!("CARGO_TARGET_TMPDIR"))
+            .tempdir_in(super::ctl::target().join("tmp"))
             .expect("a directory can be made");
         let host = own_address();
         let next_port = AtomicU16::new(FIRST_PORT);
@@ -101,19 +101,19 @@ impl Cluster {
     }
 
     /// Adds lines to the configuration. A running node reads them only when it is told to.
-    pub(crate) fn configure(&self, lines: &str) {
+    pub fn configure(&self, lines: &str) {
         self.write_config(&format!("{}\n{lines}\n", self.config()));
     }
 
     /// Replaces a text in the configuration.
     #[track_caller]
-    pub(crate) fn reconfigure(&self, from: &str, to: &str) {
+    pub fn reconfigure(&self, from: &str, to: &str) {
         assert!(self.config().contains(from), "{from}");
         self.write_config(&self.config().replace(from, to));
     }
 
     /// Gives each node another port, also in the configuration.
-    pub(crate) fn move_all(&mut self) {
+    pub fn move_all(&mut self) {
         for at in 0..self.ports.len() {
             let port = self.another_port();
             self.reconfigure(&format!("Port = {}\n", self.ports[at]), &format!("Port = {port}\n"));
@@ -122,7 +122,7 @@ impl Cluster {
     }
 
     /// A cluster with this mode of TLS and the files of `raft-ctl tls init`. No node runs yet.
-    pub(crate) fn secured(shape: &Shape, mode: &str) -> Cluster {
+    pub fn secured(shape: &Shape, mode: &str) -> Cluster {
         let cluster = Cluster::new(shape);
         let directory = cluster.directory().join("tls");
         cluster.configure(&format!("[Tls]\nMode = {mode}\nDirectory = {}", directory.display()));
@@ -131,12 +131,12 @@ impl Cluster {
     }
 
     /// A cluster whose nodes have all been started.
-    pub(crate) fn start(shape: &Shape) -> Cluster {
+    pub fn start(shape: &Shape) -> Cluster {
         Cluster::start_with(shape, "")
     }
 
     /// The same with further lines in the configuration.
-    pub(crate) fn start_with(shape: &Shape, lines: &str) -> Cluster {
+    pub fn start_with(shape: &Shape, lines: &str) -> Cluster {
         let mut cluster = Cluster::new(shape);
         cluster.configure(lines);
         cluster.start_all();
@@ -145,7 +145,7 @@ impl Cluster {
 
     /// A cluster that has a leader.
     #[track_caller]
-    pub(crate) fn elected(shape: &Shape) -> Cluster {
+    pub fn elected(shape: &Shape) -> Cluster {
         let cluster = Cluster::start(shape);
         cluster.wait_for_leader();
         cluster
@@ -153,13 +153,13 @@ impl Cluster {
 
     /// Sends all nodes a signal at once. Returns their exit codes.
     #[track_caller]
-    pub(crate) fn end_all(&mut self, signal: Signal) -> Vec<i32> {
+    pub fn end_all(&mut self, signal: Signal) -> Vec<i32> {
         self.ids().for_each(|id| self.node(id).signal(signal));
         self.ids().map(|id| self.node(id).wait()).collect()
     }
 
     /// Starts all nodes that aren't running, except the spare ones.
-    pub(crate) fn start_all(&mut self) {
+    pub fn start_all(&mut self) {
         for id in 1..=self.initial_members {
             if !self.runs(id) {
                 self.start_node(id);
@@ -167,30 +167,30 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn start_node(&mut self, id: u16) {
+    pub fn start_node(&mut self, id: u16) {
         self.start_node_with(id, &[]);
     }
 
     /// Starts a node with further flags.
-    pub(crate) fn start_node_with(&mut self, id: u16, flags: &[&str]) {
+    pub fn start_node_with(&mut self, id: u16, flags: &[&str]) {
         let file = if id > self.initial_members { GROWN } else { USUAL };
         self.start_node_from(id, file, flags);
     }
 
     /// Starts a node with another configuration.
-    pub(crate) fn start_node_from(&mut self, id: u16, file: &str, flags: &[&str]) {
+    pub fn start_node_from(&mut self, id: u16, file: &str, flags: &[&str]) {
         self.start_as(program(&self.program), id, file, flags);
     }
 
     /// Starts a node of another version, whose program is at this path.
-    pub(crate) fn start_node_of(&mut self, id: u16, path: &Path) {
+    pub fn start_node_of(&mut self, id: u16, path: &Path) {
         self.start_as(program(path), id, USUAL, &[]);
     }
 
     /// Starts a node through another program, which gets the node's command line as its last
     /// arguments. The program must replace itself with the node, so that ending this process ends
     /// the node.
-    pub(crate) fn start_node_under(&mut self, id: u16, program: &[&str]) {
+    pub fn start_node_under(&mut self, id: u16, program: &[&str]) {
         self.start_as(raft_under(program), id, USUAL, &[]);
     }
 
@@ -200,7 +200,7 @@ impl Cluster {
     }
 
     /// Writes a configuration that contains only this node.
-    pub(crate) fn only_in_a_file_of_its_own(&self, id: u16) -> String {
+    pub fn only_in_a_file_of_its_own(&self, id: u16) -> String {
         let (host, port) = self.address(id);
         let lines = self.config();
         let (head, _) = lines.split_once("[Nodes]").expect("it has nodes");
@@ -214,7 +214,7 @@ impl Cluster {
     }
 
     /// A process that is started as node `id`, in addition to the cluster's own node `id`.
-    pub(crate) fn spawn_node(&mut self, id: u16, flags: &[&str]) -> Process {
+    pub fn spawn_node(&mut self, id: u16, flags: &[&str]) -> Process {
         self.spawn(program(&self.program), id, USUAL, flags)
     }
 
@@ -224,13 +224,13 @@ impl Cluster {
     }
 
     /// Starts all nodes under one supervisor, which this command runs.
-    pub(crate) fn supervise(&self, mut command: Command, flags: &[&str]) -> Process {
+    pub fn supervise(&self, mut command: Command, flags: &[&str]) -> Process {
         command.args(["-c", USUAL, "--all"]).args(flags);
         self.launch(command, "all nodes")
     }
 
     /// Starts any program in the cluster's directory.
-    pub(crate) fn launch(&self, mut command: Command, name: &str) -> Process {
+    pub fn launch(&self, mut command: Command, name: &str) -> Process {
         let start = self.starts.fetch_add(1, Ordering::Relaxed) + 1;
         command.current_dir(self.directory());
         let output = self.directory().join(format!("output-{start}"));
@@ -239,49 +239,49 @@ impl Cluster {
 
     /// The process of a node that has been started.
     #[track_caller]
-    pub(crate) fn node(&mut self, id: u16) -> &mut Process {
+    pub fn node(&mut self, id: u16) -> &mut Process {
         let node = &mut self.nodes[usize::from(id) - 1];
         node.as_mut().expect("the node has been started")
     }
 
-    pub(crate) fn runs(&mut self, id: u16) -> bool {
+    pub fn runs(&mut self, id: u16) -> bool {
         self.nodes[usize::from(id) - 1].as_mut().is_some_and(Process::runs)
     }
 
-    pub(crate) fn ids(&self) -> impl Iterator<Item = u16> + use<> {
+    pub fn ids(&self) -> impl Iterator<Item = u16> + use<> {
         1..=u16::try_from(self.nodes.len()).expect("few nodes")
     }
 
-    pub(crate) fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    pub(crate) fn config_path(&self) -> PathBuf {
+    pub fn config_path(&self) -> PathBuf {
         self.directory.path().join("raft.ini")
     }
 
-    pub(crate) fn config(&self) -> String {
+    pub fn config(&self) -> String {
         fs::read_to_string(self.config_path()).expect("the file is there")
     }
 
     /// Replaces raft.ini at once, so that a node that is starting doesn't read half of it.
-    pub(crate) fn write_config(&self, text: &str) {
+    pub fn write_config(&self, text: &str) {
         let new = self.directory.path().join("raft.ini.new");
         fs::write(&new, text).expect("it can be written");
         fs::rename(new, self.config_path()).expect("it can be renamed");
     }
 
-    pub(crate) fn data_directory(&self, id: u16) -> PathBuf {
+    pub fn data_directory(&self, id: u16) -> PathBuf {
         self.directory.path().join("data").join(id.to_string())
     }
 
     /// Where node `id` is reached.
-    pub(crate) fn address(&self, id: u16) -> (IpAddr, u16) {
+    pub fn address(&self, id: u16) -> (IpAddr, u16) {
         (self.host, self.ports[usize::from(id) - 1])
     }
 
     /// A port at the nodes' address that nothing else in this test uses.
-    pub(crate) fn another_port(&self) -> u16 {
+    pub fn another_port(&self) -> u16 {
         free_port(self.host, &self.next_port)
     }
 }
@@ -321,6 +321,6 @@ fn configuration(settings: &str, host: IpAddr, ports: &[u16], data: &Path) -> St
 }
 
 /// Node 1 is A, as in the raft.ini that comes with the project.
-pub(crate) fn label(id: u16) -> char {
+pub fn label(id: u16) -> char {
     char::from(b'A' + id as u8 - 1)
 }

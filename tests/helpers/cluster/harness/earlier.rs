@@ -12,7 +12,7 @@ use super::{Cluster, deadline, in_project, run};
 
 /// A released version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Release {
+pub enum Release {
     V0_1,
     /// The first one with a gate, users and TLS.
     V0_4,
@@ -39,7 +39,7 @@ impl Release {
         }
     }
 
-    pub(crate) const fn feature_level(self) -> u32 {
+    pub const fn feature_level(self) -> u32 {
         match self {
             Release::V0_1 => 1,
             Release::V0_4 => 5,
@@ -51,8 +51,8 @@ impl Release {
 }
 
 /// The sources of a release, and its programs once they are built.
-pub(crate) struct Earlier {
-    pub(crate) release: Release,
+pub struct Earlier {
+    pub release: Release,
     /// Everything about it is below this folder of the target directory.
     folder: PathBuf,
 }
@@ -69,19 +69,19 @@ impl Earlier {
     }
 
     /// This release and all later ones.
-    pub(crate) fn find_since(first: Release) -> impl Iterator<Item = &'static Earlier> {
+    pub fn find_since(first: Release) -> impl Iterator<Item = &'static Earlier> {
         Release::ALL.into_iter().filter(move |release| *release >= first).map(Earlier::find)
     }
 
     /// A release whose programs are built, which takes minutes the first time.
-    pub(crate) fn built(release: Release) -> &'static Earlier {
+    pub fn built(release: Release) -> &'static Earlier {
         let earlier = Earlier::find(release);
         earlier.build();
         earlier
     }
 
     /// The newest release, built. Under `tools/test --full`, all releases from this one on.
-    pub(crate) fn built_since(first: Release) -> impl Iterator<Item = &'static Earlier> {
+    pub fn built_since(first: Release) -> impl Iterator<Item = &'static Earlier> {
         let is_full = std::env::var_os("FULL_TESTS").is_some();
         let first = if is_full { first } else { Release::NEWEST };
         Earlier::find_since(first).inspect(|earlier| earlier.build())
@@ -101,7 +101,7 @@ impl Earlier {
 
     /// Compiles its examples with the present library, and the `raft-ctl` of version 0.1. The tools of
     /// later releases use much of what any version may change.
-    pub(crate) fn check_programs(&self) {
+    pub fn check_programs(&self) {
         let (root, mixed) = (in_project(""), self.folder.join("programs"));
         let sources = self.folder.join("sources");
         fs::create_dir_all(mixed.join("tools")).expect("a directory can be made");
@@ -110,6 +110,8 @@ impl Earlier {
         // Earlier programs use names that are deprecated now.
         let manifest = fs::read_to_string(root.join("Cargo.toml")).expect("it is there");
         let manifest = manifest.replace("\nmissing_docs", "\ndeprecated = \"allow\"\nmissing_docs");
+        // The `raft-ctl` of an earlier release has no inner crates.
+        let manifest = manifest.replace("    \"tools/raft-ctl/", "# ");
         // A write would go through a link that an earlier run has left. A rename replaces it.
         fs::write(mixed.join("manifest"), manifest).expect("it can be written");
         fs::rename(mixed.join("manifest"), mixed.join("Cargo.toml")).expect("it can be renamed");
@@ -130,20 +132,20 @@ impl Earlier {
     }
 
     /// The text of one of its files.
-    pub(crate) fn read(&self, path: &str) -> String {
+    pub fn read(&self, path: &str) -> String {
         fs::read_to_string(self.folder.join("sources").join(path)).expect("it had this file")
     }
 
-    pub(crate) fn raft(&self) -> PathBuf {
+    pub fn raft(&self) -> PathBuf {
         self.folder.join("debug/raft")
     }
 
-    pub(crate) fn raft_gate(&self) -> PathBuf {
+    pub fn raft_gate(&self) -> PathBuf {
         self.folder.join("debug/raft-gate")
     }
 
     /// Its `raft-ctl`, set to use the nodes of `cluster`.
-    pub(crate) fn raft_ctl(&self, cluster: &Cluster) -> Command {
+    pub fn raft_ctl(&self, cluster: &Cluster) -> Command {
         ctl::raft_ctl_of(cluster, &self.folder.join("debug/raft-ctl"))
     }
 

@@ -8,7 +8,7 @@ use std::process::Command;
 use super::{Cluster, run};
 
 /// The files with this extension in a folder of a node's directory, the oldest first.
-pub(crate) fn files(cluster: &Cluster, id: u16, folder: &str, end: &str) -> Vec<PathBuf> {
+pub fn files(cluster: &Cluster, id: u16, folder: &str, end: &str) -> Vec<PathBuf> {
     let names = fs::read_dir(cluster.data_directory(id).join(folder)).expect("it is there");
     let paths = names.flatten().map(|name| name.path());
     let mut found: Vec<PathBuf> =
@@ -18,14 +18,14 @@ pub(crate) fn files(cluster: &Cluster, id: u16, folder: &str, end: &str) -> Vec<
 }
 
 /// Where a file contains this text first.
-pub(crate) fn offset_of(path: &Path, text: &str) -> u64 {
+pub fn offset_of(path: &Path, text: &str) -> u64 {
     let bytes = fs::read(path).expect("it can be read");
     let found = bytes.windows(text.len()).position(|window| window == text.as_bytes());
     found.expect("it is in this file") as u64
 }
 
 /// Flips a bit of a file. A second call repairs it.
-pub(crate) fn flip(path: impl AsRef<Path>, offset: u64) {
+pub fn flip(path: impl AsRef<Path>, offset: u64) {
     let file = OpenOptions::new().read(true).write(true).open(path).expect("it can be opened");
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("it can be read");
@@ -33,6 +33,6 @@ pub(crate) fn flip(path: impl AsRef<Path>, offset: u64) {
 }
 
 /// Copies a directory to a path that doesn't exist yet.
-pub(crate) fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     run(Command::new("cp").arg("-a").args([from, to])).expect(0);
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use super::{Cluster, Shape, wait_until};
 
 /// A mounted file system: ext4 in a file, or tmpfs.
-pub(crate) struct Image {
+pub struct Image {
     mounted: PathBuf,
 }
 
@@ -23,7 +23,7 @@ for handle in handles:
 
 impl Image {
     /// Creates one and mounts it at `path`, which needs root.
-    pub(crate) fn mount(path: &Path, mebibytes: u64) -> Image {
+    pub fn mount(path: &Path, mebibytes: u64) -> Image {
         fs::create_dir_all(path).expect("a directory can be made");
         let file = path.with_extension("ext4");
         let image = File::create(&file).expect("a file can be made");
@@ -36,7 +36,7 @@ impl Image {
     }
 
     /// The same in memory. It can only be filled.
-    pub(crate) fn mount_tmpfs(path: &Path, mebibytes: u64) -> Image {
+    pub fn mount_tmpfs(path: &Path, mebibytes: u64) -> Image {
         fs::create_dir_all(path).expect("a directory can be made");
         let options = ["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "raft-test"];
         let mounted = quietly(Command::new("mount").args(options).arg(path));
@@ -51,7 +51,7 @@ impl Image {
 
     /// Brings the power back: unmounts the file system and mounts it again, which replays its
     /// journal.
-    pub(crate) fn remount(&self) {
+    pub fn remount(&self) {
         // The kernel may still be closing the files of a process that has ended.
         let unmount = || quietly(Command::new("umount").arg(&self.mounted));
         wait_until("the file system not to be busy", unmount);
@@ -59,18 +59,18 @@ impl Image {
     }
 
     /// Cuts the power of all of these at once.
-    pub(crate) fn cut_power(images: &[Image]) {
+    pub fn cut_power(images: &[Image]) {
         let paths = images.iter().map(|image| &image.mounted);
         let done = Command::new("python3").arg("-c").arg(SHUT_DOWN).args(paths).status();
         assert!(done.is_ok_and(|status| status.success()), "python3 and ext4 are there");
     }
 
     /// Freezes the file system: every write waits.
-    pub(crate) fn freeze(&self) {
+    pub fn freeze(&self) {
         assert!(quietly(Command::new("fsfreeze").arg("-f").arg(&self.mounted)), "it is frozen");
     }
 
-    pub(crate) fn thaw(&self) {
+    pub fn thaw(&self) {
         assert!(quietly(Command::new("fsfreeze").arg("-u").arg(&self.mounted)), "it goes on");
     }
 
@@ -82,7 +82,7 @@ impl Image {
         }
     }
 
-    pub(crate) fn make_room(&self) {
+    pub fn make_room(&self) {
         fs::remove_file(self.filler()).expect("the filler is there");
     }
 
@@ -93,7 +93,7 @@ impl Image {
 
 impl Cluster {
     /// A running cluster whose node 1 has a small file system of its own.
-    pub(crate) fn start_on(shape: &Shape, mount: fn(&Path, u64) -> Image) -> (Cluster, Image) {
+    pub fn start_on(shape: &Shape, mount: fn(&Path, u64) -> Image) -> (Cluster, Image) {
         let mut cluster = Cluster::new(shape);
         let image = mount(&cluster.data_directory(1), 96);
         cluster.start_all();
@@ -103,7 +103,7 @@ impl Cluster {
 
     /// Fills that file system, and then the files that node 1 has allocated already.
     #[track_caller]
-    pub(crate) fn fill(&mut self, image: &Image) {
+    pub fn fill(&mut self, image: &Image) {
         image.fill();
         let (mut client, value) = (self.client(), "v".repeat(900_000));
         wait_until("the disk to be full", || {

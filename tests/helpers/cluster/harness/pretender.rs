@@ -4,10 +4,10 @@ use std::io::Write;
 use std::net::{IpAddr, TcpListener, TcpStream};
 
 use bytes::BytesMut;
-use raft_node::model::{
+use raft_model::{
     Body, Boot, BootstrapEntry, ClusterId, Epoch, Index, LogId, Member, StartNumber, Term,
 };
-use raft_node::wire::{
+use raft_wire::{
     Addressed, BootstrapReply, Frame, FrameReader, Hello, HelloAnswer, Incoming, Party, Purpose,
     Verdict, encode_message,
 };
@@ -16,14 +16,14 @@ use super::raw::fill;
 use super::{PATIENCE, wait_for};
 
 /// A fake member that listens on the address of a node that doesn't run.
-pub(crate) struct Pretender {
+pub struct Pretender {
     listener: TcpListener,
     member: Member,
     cluster: Option<ClusterId>,
 }
 
 impl Pretender {
-    pub(crate) fn new(address: (IpAddr, u16), member: Member) -> Pretender {
+    pub fn new(address: (IpAddr, u16), member: Member) -> Pretender {
         let listener = TcpListener::bind(address).expect("the port is free");
         listener.set_nonblocking(true).expect("a socket can be made not to wait");
         Pretender { listener, member, cluster: None }
@@ -31,7 +31,7 @@ impl Pretender {
 
     /// Plays an empty node until another node offers it a bootstrap entry. The other node never
     /// gets an answer.
-    pub(crate) fn wait_for_offer(self) -> BootstrapEntry {
+    pub fn wait_for_offer(self) -> BootstrapEntry {
         loop {
             let mut call = self.answer();
             while let Some(incoming) = call.next() {
@@ -44,7 +44,7 @@ impl Pretender {
 
     /// Accepts the bootstrap entry that it is offered, and votes for the founder. Returns the
     /// connection.
-    pub(crate) fn joins_and_votes(mut self) -> TcpStream {
+    pub fn joins_and_votes(mut self) -> TcpStream {
         loop {
             let mut call = self.answer();
             while let Some(incoming) = call.next() {

@@ -5,21 +5,21 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_node::client::rules::{Channel, Greeting};
-use raft_node::model::StartNumber;
-use raft_node::wire::{
+use raft_client::rules::{Channel, Greeting};
+use raft_model::StartNumber;
+use raft_wire::{
     FrameReader, Hello, HelloAnswer, Incoming, Purpose, Reply, Request, RequestBody, Verdict,
 };
 
 use super::{Cluster, PATIENCE, wait_for};
 
 /// The hello of a client.
-pub(crate) fn client_hello() -> BytesMut {
+pub fn client_hello() -> BytesMut {
     changed_hello(|_| {})
 }
 
 /// The hello of a client after a change.
-pub(crate) fn changed_hello(change: impl FnOnce(&mut Hello)) -> BytesMut {
+pub fn changed_hello(change: impl FnOnce(&mut Hello)) -> BytesMut {
     let (mut bytes, mut reader) = (Vec::new(), FrameReader::accepting());
     let mut channel = Channel::new(&Greeting::new(None, StartNumber(1)), None);
     channel.write_to(&mut bytes).expect("memory takes it");
@@ -32,21 +32,21 @@ pub(crate) fn changed_hello(change: impl FnOnce(&mut Hello)) -> BytesMut {
 }
 
 /// A connection to node `id` on which nothing has been sent.
-pub(crate) fn connect(cluster: &Cluster, id: u16) -> TcpStream {
+pub fn connect(cluster: &Cluster, id: u16) -> TcpStream {
     let stream = TcpStream::connect(cluster.address(id)).expect("the node listens");
     stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
     stream
 }
 
 /// A connection to node `id` on which a client has sent its hello.
-pub(crate) fn greet(cluster: &Cluster, id: u16) -> TcpStream {
+pub fn greet(cluster: &Cluster, id: u16) -> TcpStream {
     let mut stream = connect(cluster, id);
     stream.write_all(&client_hello()).expect("the kernel takes it");
     stream
 }
 
 /// The same request many times.
-pub(crate) fn requests(count: u64, body: &RequestBody) -> BytesMut {
+pub fn requests(count: u64, body: &RequestBody) -> BytesMut {
     let mut bytes = BytesMut::new();
     (0..count).for_each(|id| Request { id, timeout_ms: 0, body: body.clone() }.encode(&mut bytes));
     bytes
@@ -64,7 +64,7 @@ pub(super) fn fill(reader: &mut FrameReader, mut stream: &TcpStream) -> bool {
 }
 
 /// A client that sends each request once, and reads the replies when the test wants.
-pub(crate) struct Client {
+pub struct Client {
     stream: TcpStream,
     reader: FrameReader,
     last_id: u64,
@@ -72,7 +72,7 @@ pub(crate) struct Client {
 
 impl Client {
     /// Connects to node `id`, which must accept this hello.
-    pub(crate) fn connect(cluster: &Cluster, id: u16, hello: &[u8]) -> Client {
+    pub fn connect(cluster: &Cluster, id: u16, hello: &[u8]) -> Client {
         let (mut stream, mut reader) =
             (connect(cluster, id), FrameReader::calling(Purpose::Client));
         stream.set_nodelay(true).expect("it can be set");
@@ -86,7 +86,7 @@ impl Client {
     }
 
     /// Sends a request, and returns its number.
-    pub(crate) fn send(&mut self, body: RequestBody) -> u64 {
+    pub fn send(&mut self, body: RequestBody) -> u64 {
         self.last_id += 1;
         let (mut bytes, timeout_ms) = (BytesMut::new(), PATIENCE.as_millis() as u32);
         Request { id: self.last_id, timeout_ms, body }.encode(&mut bytes);
@@ -94,7 +94,7 @@ impl Client {
         self.last_id
     }
 
-    pub(crate) fn reply(&mut self) -> Reply {
+    pub fn reply(&mut self) -> Reply {
         loop {
             match self.reader.frame().expect("nodes send good frames").map(|it| it.decode()) {
                 Some(Ok(Incoming::Reply(reply))) => return reply,
@@ -107,7 +107,7 @@ impl Client {
 
 /// Waits for the answer to the hello. A refusal is an error with its text.
 #[track_caller]
-pub(crate) fn answer(stream: &mut TcpStream) -> Result<(), String> {
+pub fn answer(stream: &mut TcpStream) -> Result<(), String> {
     stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout can be set");
     let mut reader = FrameReader::calling(Purpose::Client);
     let answer: HelloAnswer = wait_for("the answer to a hello", || {

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use raft_node::model::{Append, Body, ByteReader, Configuration, EntryKind, EntryRef, NodeId};
-use raft_node::wire::{FrameReader, Hello, HelloAnswer, Incoming, Purpose, Traffic, WireError};
+use raft_model::{Append, Body, ByteReader, Configuration, EntryKind, EntryRef, NodeId};
+use raft_wire::{FrameReader, Hello, HelloAnswer, Incoming, Purpose, Traffic, WireError};
 
 /// What a tap withholds, together with everything after it on the same connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Withheld {
+pub enum Withheld {
     /// The configuration that begins a change of voters.
     Prepared,
     /// The joint configuration, which has two sets of voters.
@@ -29,7 +29,7 @@ pub(crate) enum Withheld {
 
 /// All taps of a cluster.
 #[derive(Clone, Default)]
-pub(crate) struct Taps(Arc<Mutex<Heard>>);
+pub struct Taps(Arc<Mutex<Heard>>);
 
 #[derive(Default)]
 struct Heard {
@@ -42,7 +42,7 @@ struct Heard {
 impl Taps {
     /// Forwards connections to a node in both directions. The tap has the node's address, and the
     /// node listens on another one.
-    pub(crate) fn tap(&self, address: (IpAddr, u16), target: (IpAddr, u16)) -> Tap {
+    pub fn tap(&self, address: (IpAddr, u16), target: (IpAddr, u16)) -> Tap {
         let listener = TcpListener::bind(address).expect("the port is free");
         let (taps, stop) = (self.clone(), Arc::new(AtomicBool::default()));
         let tap = Tap { address, stop: Arc::clone(&stop) };
@@ -59,18 +59,18 @@ impl Taps {
     }
 
     /// Withholds this from now on, or nothing if it is `None`. Withheld messages are lost.
-    pub(crate) fn withhold(&self, withhold: Option<Withheld>) {
+    pub fn withhold(&self, withhold: Option<Withheld>) {
         let mut heard = self.heard();
         (heard.withhold, heard.from) = (withhold, None);
     }
 
     /// Forwards everything so much later from now on.
-    pub(crate) fn delay(&self, delay: Duration) {
+    pub fn delay(&self, delay: Duration) {
         self.heard().delay = delay;
     }
 
     /// The node whose message was withheld, if there was one.
-    pub(crate) fn withheld_from(&self) -> Option<u16> {
+    pub fn withheld_from(&self) -> Option<u16> {
         self.heard().from
     }
 
@@ -129,7 +129,7 @@ impl Taps {
 }
 
 /// The tap at the address of a node.
-pub(crate) struct Tap {
+pub struct Tap {
     address: (IpAddr, u16),
     stop: Arc<AtomicBool>,
 }

@@ -1,7 +1,7 @@
 //! The replies that a node encodes in parts.
 
 use bytes::BytesMut;
-use raft_node::redis::{ReadAnswer, ReplyParts, read_in_parts};
+use raft_commands::redis::{ReadAnswer, ReplyParts, read_in_parts};
 
 use super::*;
 

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use allocation_counter::measure;
 use bytes::Bytes;
-use raft_node::model::{LogId, Term};
-use raft_node::redis::{
+use raft_commands::redis::{
     Batch, Call, CallOutcome, Database, Local, NO_MEMORY, Reply, Request, execute, table,
 };
+use raft_model::{LogId, Term};
 
 /// How many elements each collection has, and how often the words between braces are repeated.
 const MANY: usize = 40_000;
@@ -66,7 +66,7 @@ const GROWING: &str = "append long x; bitcount long; bitfield long {incrby u8 # 
     zrevrangebyscore zset +inf -inf; zscan zset 0 count MAX; zunion 2 zset set withscores; \
     zunionstore new 2 zset set";
 
-/// The commands that handle one element or key, and those of scripts, which tests/redis limits.
+/// The commands that handle one element or key, and those of scripts, which tests/suites/redis limits.
 const OTHERS: &str = "blmove brpoplpush dbsize decr decrby delex echo evalsha evalsha_ro expire expireat \
     expiretime getbit hexists hget hincrby hincrbyfloat hlen hsetnx hstrlen incr incrby incrbyfloat lindex llen \
     lmove lset memory persist pexpire pexpireat pexpiretime ping psetex pttl publish raft.admin raft.compile \
@@ -195,7 +195,7 @@ fn a_gate_takes_little_more_memory_for_a_long_reply_than_its_length() {
     let taken = measure(|| {
         let (outcomes, _) = CallOutcome::decode_to_pass_on(&answer).unwrap();
         let CallOutcome::Reply(reply) = &outcomes[0] else { panic!("it doesn't wait") };
-        reply.encode(raft_node::redis::Version::Two, &mut out);
+        reply.encode(raft_commands::redis::Version::Two, &mut out);
     });
     assert!(out == ["*400000\r\n", &"$1\r\nf\r\n$1\r\nv\r\n".repeat(200_000)].concat());
     assert!(taken.bytes_max < 3 * out.len() as u64, "{}", taken.bytes_max);

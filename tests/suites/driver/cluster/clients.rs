@@ -1,14 +1,14 @@
 //! The clients of the test cluster: their requests and replies.
 
 use bytes::{Buf, BytesMut};
-
-use super::{CLIENT, Cluster};
-use crate::driver_tests::permissions::{encoded, write};
-use crate::kv::{Answer, Operation, Query};
-use crate::node::driver::{ClientId, DriverInput, Identity};
-use crate::wire::{
+use raft_server::driver::{ClientId, DriverInput, Identity};
+use raft_state::kv::{Answer, Operation, Query};
+use raft_wire::{
     Consistency, Frame, FrameReader, Incoming, Reply, ReplyBody, Request, RequestBody, Traffic,
 };
+
+use super::{CLIENT, Cluster};
+use crate::permissions::{encoded, write};
 
 impl Cluster {
     /// The client reads its replies again, beginning with those that wait for it.

@@ -1,7 +1,8 @@
 //! Earlier revisions and previous values, whoever has changed the keys.
 
+use raft_state::kv::{Event, EventKind, KeyRange, Operation};
+
 use super::*;
-use crate::kv::{Event, EventKind, KeyRange, Operation};
 
 #[test]
 fn every_node_reads_earlier_revisions_until_they_are_compacted() {

@@ -1,10 +1,11 @@
 //! Calls whose answers are large for the node's memory.
 
+use raft_commands::etcd::problem::NO_MEMORY;
+use raft_state::kv::Execution;
+use raft_state::kv::execution::PAGE_BYTES;
+
 use super::*;
-use crate::driver_tests::reply_memory::exceed_memory;
-use crate::etcd::problem::NO_MEMORY;
-use crate::kv::Execution;
-use crate::kv::execution::PAGE_BYTES;
+use crate::reply_memory::exceed_memory;
 
 const VALUE_BYTES: usize = 60_000;
 const KEYS: usize = 500;

@@ -1,11 +1,14 @@
-//! The archives that are recorded in `tests/versions`: intact, and with each kind of bad file.
+//! The archives that are recorded in `tests/data/versions`: intact, and with each kind of bad file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use raft_test_cluster::harness::{
+    Cluster, Shape, assert_contains, field, flip, in_project, offset_of, run,
+};
+
 use super::{Archive, files_in, log_with, number};
-use crate::harness::{Cluster, Shape, assert_contains, field, flip, in_project, offset_of, run};
 
 /// A copy of the archive. The cluster only lends its directory: no node runs.
 struct Stored {
@@ -20,7 +23,7 @@ pub(crate) fn unpack_archive(cluster: &Cluster) {
 }
 
 fn unpack_version(cluster: &Cluster, version: u16) {
-    let packed = in_project(&format!("tests/versions/archive-{version}.tar.gz"));
+    let packed = in_project(&format!("tests/data/versions/archive-{version}.tar.gz"));
     run(Command::new("tar").arg("-xf").arg(packed).current_dir(cluster.directory())).expect(0);
 }
 
@@ -139,7 +142,7 @@ fn swapped_files_are_named() {
 #[test]
 fn foreign_files_are_named() {
     let stored = Stored::unpack();
-    fs::copy(in_project("tests/versions/0.9/backup.snap"), &stored.bases[1]).unwrap();
+    fs::copy(in_project("tests/data/versions/0.9/backup.snap"), &stored.bases[1]).unwrap();
     let mut name = Vec::from_iter(stored.logs[0].file_name().unwrap().to_str().unwrap().split('-'));
     name[5] = "00000000000000ff";
     let stray = stored.logs[0].with_file_name(name.join("-"));

@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, field, number_after};
+
 use super::{Archive, number, restore_cluster};
-use crate::harness::{Cluster, Shape, assert_contains, field, number_after};
 use crate::recovery::lose;
 
 /// Only node 3 is left, and it has missed the last writes.

@@ -3,14 +3,14 @@
 use std::fs;
 use std::time::SystemTime;
 
+use raft_test_cluster::harness::{
+    Cluster, Image, Shape, assert_contains, assert_healthy, flip, offset_of, wait_until,
+};
 use rustix::process::Signal;
 
 use super::s3::mock::{Fault, MockS3, Operation};
 use super::{
     Archive, HAS_REPORTED, compact, date, log_with, number, put_mebibytes, wait_for_alarm,
-};
-use crate::harness::{
-    Cluster, Image, Shape, assert_contains, assert_healthy, flip, offset_of, wait_until,
 };
 
 fn refuse_bases(mock: &MockS3) {

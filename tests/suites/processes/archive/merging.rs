@@ -1,9 +1,11 @@
 //! Small log files become one.
 
+use raft_test_cluster::harness::{Cluster, Shape, flip, offset_of, wait_until};
+
 use super::damage::unpack_archive;
 use super::s3::mock::{Fault, MockS3, Operation};
 use super::{Archive, RECIPIENT, files_in, log_with, number};
-use crate::harness::{Cluster, Load, Shape, flip, offset_of, wait_until};
+use crate::load::Load;
 
 /// The start of the tag in the name of a merged file.
 const MERGED: &str = "-a23";

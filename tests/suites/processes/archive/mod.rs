@@ -18,22 +18,23 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use bytes::BytesMut;
-use raft_node::kv::Machine;
-use raft_node::model::{EntryRef, Index};
-use raft_node::storage::{Inspection, RealDisk};
+use raft_model::{EntryRef, Index};
+use raft_state::kv::Machine;
+use raft_storage::{Inspection, RealDisk};
+use raft_test_cluster::harness::{
+    Cluster, Image, NOTHING_STAYS, Process, Ran, Shape, assert_contains, assert_healthy, field,
+    number_after, run, wait_for, wait_until,
+};
 use redis::Commands;
 use rustix::process::Signal;
 
 use crate::gate::{Gate, ask};
-use crate::harness::{
-    Cluster, Image, Load, NOTHING_STAYS, Process, Ran, Shape, assert_contains, assert_healthy,
-    field, number_after, run, wait_for, wait_until,
-};
+use crate::load::Load;
 
 /// The archiver prints this once the nodes have answered its first report.
 const HAS_REPORTED: &str = "set MaxArchiveAge";
 
-/// A public key of age. Its private key is in `tests/versions/archive-1.tar.gz`.
+/// A public key of age. Its private key is in `tests/data/versions/archive-1.tar.gz`.
 const RECIPIENT: &str = "age1ul60yk8v8sjcc9389082lsy9k0xcajc2up4jtxmgcu3wjrhvvy6qvpms5h";
 
 /// A target, and the environment that commands need for it.

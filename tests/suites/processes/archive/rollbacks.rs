@@ -2,11 +2,13 @@
 
 use std::fs;
 
+use raft_test_cluster::harness::{
+    Cluster, Process, Shape, assert_contains, copy, field, wait_until,
+};
 use rustix::process::Signal;
 
 use super::damage::unpack_archive;
 use super::{Archive, RECIPIENT, files_in, number, put_keys};
-use crate::harness::{Cluster, Process, Shape, assert_contains, copy, field, wait_until};
 
 /// Archives 15 keys that the nodes then lose, and writes so many others while the archiver is frozen.
 pub(super) fn roll_back(

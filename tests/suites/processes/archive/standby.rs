@@ -1,10 +1,10 @@
 //! A standby in another region: the recipe of docs/standby.md.
 
-use raft_node::model::MemberRole;
+use raft_model::MemberRole;
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, field};
 
 use super::{Archive, HAS_REPORTED, number};
 use crate::auto_join::wait_for_role;
-use crate::harness::{Cluster, Shape, assert_contains, field};
 use crate::members::{change, place, start_empty, voters};
 use crate::recovery::lose;
 

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, wait_until};
 use rustix::process::Signal;
 
 use super::{Archive, date, number, put_keys, put_mebibytes, restore_cluster};
-use crate::harness::{Cluster, Shape, assert_contains, wait_until};
 
 /// Returns once the idle cluster's log time has advanced by so much.
 fn idle(cluster: &Cluster, time: Duration) {

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, copy, run, wait_until};
+
 use super::damage::unpack_archive;
 use super::{Archive, RECIPIENT, files_in, number};
-use crate::harness::{Cluster, Shape, assert_contains, copy, run, wait_until};
 
 #[test]
 fn an_ambiguous_or_short_retention_gets_a_warning() {

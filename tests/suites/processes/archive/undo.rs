@@ -4,12 +4,12 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use raft_node::etcd::session_name;
-use raft_node::kv::{Action, TransactionBuilder};
+use raft_commands::etcd::session_name;
+use raft_state::kv::{Action, TransactionBuilder};
+use raft_test_cluster::harness::{Cluster, Process, Ran, Shape, assert_contains, run, wait_until};
 
 use super::{Archive, number};
 use crate::gate::{Gate, ask};
-use crate::harness::{Cluster, Process, Ran, Shape, assert_contains, run, wait_until};
 
 /// A cluster with a gate and a continuous backup.
 struct Site {

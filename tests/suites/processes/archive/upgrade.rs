@@ -1,9 +1,12 @@
 //! The archiver beside the programs of a release.
 
+use raft_test_cluster::harness::{
+    Cluster, Earlier, Process, Release, Shape, assert_contains, run, wait_until,
+};
+
 use super::merging::is_merged;
 use super::rollbacks::{assert_both_restore, roll_back};
 use super::{Archive, HAS_REPORTED, files_in};
-use crate::harness::{Cluster, Earlier, Process, Release, Shape, assert_contains, run, wait_until};
 use crate::upgrade::interfaces::{PATIENT, assert_kept, fields};
 
 fn old_archiver(programs: &Earlier, cluster: &Cluster) -> Process {

@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::PathBuf;
 
-use raft_node::wire::RequestBody;
+use raft_test_cluster::harness::{
+    Cluster, Shape, assert_contains, assert_healthy, field, lead, raw, wait_until,
+};
+use raft_wire::RequestBody;
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
 
 use super::{wait_for_cause, wait_for_words};
-use crate::harness::{
-    Cluster, Shape, assert_contains, assert_healthy, field, lead, raw, wait_until,
-};
 
 const WRITES: usize = 20;
 const AUTO_JOIN: &str = "AutoJoin = True";

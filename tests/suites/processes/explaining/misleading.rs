@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use raft_test_cluster::harness::{Cluster, Shape, Withheld, lead, wait_for, wait_until};
 use rustix::process::Signal;
 
 use super::{slow_down_disk, start, wait_for_cause, wait_for_words};
 use crate::changing::Tapped;
-use crate::harness::{Cluster, Load, Shape, Withheld, lead, wait_for, wait_until};
+use crate::load::Load;
 
 /// Lets a trouble last for this long.
 fn let_it_last(time: Duration) {

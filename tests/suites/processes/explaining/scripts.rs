@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
+use raft_test_cluster::harness::{Cluster, Shape, wait_until};
+
 use super::wait_for_cause;
 use crate::gate::{Gate, cluster_with_gate};
-use crate::harness::{Cluster, Shape, wait_until};
 
 /// It runs until the node ends it.
 const ENDLESS: &str = "while true do end";

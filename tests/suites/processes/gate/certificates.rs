@@ -2,10 +2,12 @@
 
 use std::process::Command;
 
-use raft_node::client::{Access, Client, Failure};
+use raft_client::{Access, Client, Failure};
+use raft_test_cluster::harness::{
+    Cluster, Earlier, Ran, Release, Shape, assert_contains, run, wait_until,
+};
 
 use super::Gate;
-use crate::harness::{Cluster, Earlier, Ran, Release, Shape, assert_contains, run, wait_until};
 
 /// Makes the CA of the clients, another CA, and certificates. `$1` is the gate's address.
 const CERTIFICATES: &str = r#"
@@ -167,7 +169,7 @@ fn nodes_of_a_release_refuse_to_act_for_another_user_and_the_calls_of_etcd() {
     cluster.start_node_of(1, &programs.raft());
     cluster.client().put_until_done("a", "b");
     let access = Access::new().on_behalf_of("bot").expect("it is short");
-    let options = raft_node::client::Options { patient: false, ..cluster.patient() };
+    let options = raft_client::Options { patient: false, ..cluster.patient() };
     let refused = Client::with(options.with(&access)).get_one(b"a").expect_err("it is too old");
     assert_contains(&refused.to_string(), &["doesn't know authentication method 2"]);
 

@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use raft_node::kv::FEATURE_LEVEL;
+use raft_state::kv::FEATURE_LEVEL;
+use raft_test_cluster::harness::{
+    Cluster, Earlier, Release, Shape, assert_contains, field, lead, run, tool, wait_until,
+};
 use redis::{RedisResult, Value};
 
 use super::etcd::Client;
 use super::{Gate, ask};
 use crate::collections::{self, ALL_TYPES, export, import};
 use crate::forming::wait_for_level;
-use crate::harness::{
-    Cluster, Earlier, Release, Shape, assert_contains, field, lead, run, tool, wait_until,
-};
 use crate::upgrade::assert_same_state;
 use crate::upgrade::interfaces::{PATIENT, assert_kept, fields};
 

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::{Gate, ask, kill_leaders, start};
-use crate::harness::{
+use raft_test_cluster::harness::{
     Cluster, Shape, assert_contains, field, lead, wait_for, wait_for_more, wait_until,
 };
+
+use super::{Gate, ask, kill_leaders, start};
 
 /// "counter" and "leader" in base64.
 const COUNTER: &str = "Y291bnRlcg==";

@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use raft_node::kv::Operation;
+use raft_state::kv::Operation;
+use raft_test_cluster::harness::{
+    Cluster, Shape, WriteOutcome, assert_contains, field, wait_for, wait_for_more, wait_until,
+};
 
 use super::etcd::Client;
 use super::{Gate, cluster_with_gate, kill_leaders, start};
-use crate::harness::{
-    Cluster, Shape, WriteOutcome, assert_contains, field, wait_for, wait_for_more, wait_until,
-};
 
 /// The keys that begin with "k".
 const ALL: &str = r#""key":"aw==","range_end":"bA==""#;

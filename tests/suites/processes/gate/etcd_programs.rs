@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use raft_test_cluster::harness::{program, run, tool};
+
 use super::in_project;
-use crate::harness::{program, run, tool};
 
 const LOG_LINES: usize = 60;
 

@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use raft_test_cluster::harness::{Cluster, Shape, wait_for_more, wait_until};
 use redis::{Commands, RedisResult};
 use rustix::process::{Signal, kill_process};
 
 use super::{Gate, ask, cluster_with_gate, start};
 use crate::changing::Tapped;
-use crate::harness::{Cluster, Shape, wait_for_more, wait_until};
 use crate::scripts::interpreter_of;
 
 /// Takes the counter, and leaves its value in 500 keys that it doesn't name.

@@ -8,11 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_node::wire::{FrameReader, Incoming, Purpose, ReplyBody};
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains};
+use raft_wire::{FrameReader, Incoming, Purpose, ReplyBody};
 use redis::Value;
 
 use super::{Gate, ask};
-use crate::harness::{Cluster, Shape, assert_contains};
 
 /// How many statuses show a new leader that has yet to set the level.
 const EARLY_STATUSES: usize = 20;

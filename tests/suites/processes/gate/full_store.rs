@@ -1,9 +1,9 @@
 //! Redis clients of a cluster that has no memory for more data.
 
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, number_after, program, run};
 use redis::{Commands, Connection};
 
 use super::{Gate, ask, in_project, python};
-use crate::harness::{Cluster, Shape, assert_contains, number_after, program, run};
 
 const MAX_MEMORY: u64 = 64 << 20;
 
@@ -56,7 +56,7 @@ fn run_jobs_of(library: &str) {
     let (_cluster, gate) = small_cluster(&Shape::LONE);
     let folder = tempfile::tempdir().expect("a directory can be made");
     let mut script = program(&python());
-    script.current_dir(folder.path()).arg(in_project("tests/processes/gate/full_store.py"));
+    script.current_dir(folder.path()).arg(in_project("tests/suites/processes/gate/full_store.py"));
     script.arg(library).arg(format!("redis://{}:{}", gate.host, gate.port));
     let ran = run(&mut script);
     assert!(!ran.all().contains("maxmemory"), "the worker was refused: {}", ran.all());

@@ -5,15 +5,15 @@ use std::net::{IpAddr, TcpStream};
 use std::process::Command;
 use std::{fs, thread};
 
+use raft_test_cluster::harness::{
+    Cluster, Image, PATIENCE, Process, Ran, Shape, Taps, assert_contains, label, lead, run,
+    wait_for, wait_until,
+};
 use redis::{RedisResult, Value};
 use rustix::process::Signal;
 
 use super::etcd::Client;
 use super::{Gate, ask, cluster_with_gate, in_project, python, start};
-use crate::harness::{
-    Cluster, Image, PATIENCE, Process, Ran, Shape, Taps, assert_contains, label, lead, run,
-    wait_for, wait_until,
-};
 
 /// With these flags, an obstacle shows soon.
 const HASTY: [&str; 2] = ["--timeout", "1s"];
@@ -214,7 +214,7 @@ fn the_health_service_of_grpc_reports_each_change() {
     gate.wait_until_writable();
     let watch = |cluster: &Cluster| -> Process {
         let mut command = Command::new(python());
-        command.arg(in_project("tests/processes/gate/health.py"));
+        command.arg(in_project("tests/suites/processes/gate/health.py"));
         command.arg(format!("{}:{}", gate.host, gate.etcd_port));
         cluster.launch(command, "health.py")
     };
@@ -289,7 +289,7 @@ fn maintenance_jobs_and_installers_get_what_etcd_3_5_24_promises() {
 
 /// Starts HAProxy as the manual configures it, with this gate as each of its servers.
 fn start_haproxy(cluster: &Cluster, gate: &Gate) -> (Process, redis::Client) {
-    let manual = include_str!("../../../docs/gates.md");
+    let manual = include_str!("../../../../docs/gates.md");
     let block = manual.split("```").find_map(|block| block.strip_prefix("haproxy"));
     let address = format!("{}:{}", gate.host, cluster.another_port());
     let localize = |line: &str| match line.trim().split(' ').collect::<Vec<_>>()[..] {

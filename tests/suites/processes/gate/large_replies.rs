@@ -3,17 +3,17 @@
 use std::fs;
 use std::thread;
 
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, wait_until};
 use redis::{Commands, RedisResult, Value};
 use rustix::process::Pid;
 
 use super::{Gate, ask, cluster_with_gate};
-use crate::harness::{Cluster, Shape, assert_contains, wait_until};
 use crate::scripts::interpreter_of;
 
 /// The most memory that a process has ever had, in MiB, with the pages of its program.
 fn peak_mebibytes(process: Pid) -> u64 {
     let status = fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
-    raft_node::daemon::size_in_proc(&status, "VmHWM:").expect("Linux tells it") >> 20
+    raft_ops::daemon::size_in_proc(&status, "VmHWM:").expect("Linux tells it") >> 20
 }
 
 /// The processor time of a process, in hundredths of a second.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use raft_node::kv::{Action, TransactionBuilder};
+use raft_state::kv::{Action, TransactionBuilder};
+use raft_test_cluster::harness::{Shape, assert_contains, field, wait_for, wait_until};
 use rustix::process::Signal;
 
 use super::etcd::Client;
 use super::{Gate, cluster_with_gate, start};
-use crate::harness::{Shape, assert_contains, field, wait_for, wait_until};
 
 /// In base64: "job", the range of its candidates, and the keys of those with the leases 1 and 26.
 const JOB: &str = "am9i";

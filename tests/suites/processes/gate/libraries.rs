@@ -1,8 +1,9 @@
 //! Real libraries, unchanged, use `PFADD`, keyspace notifications and `CLIENT TRACKING` while
 //! leaders are killed, and a real exporter scrapes a gate. The scripts have the checks.
 
+use raft_test_cluster::harness::{Shape, program, run};
+
 use super::{Gate, Python, cluster_with_gate, in_project, kill_leaders, python};
-use crate::harness::{Shape, program, run};
 
 /// How many rounds a script finishes before and after each kill.
 const ROUNDS: u64 = 30;
@@ -48,7 +49,7 @@ fn the_cache_of_cashews_keeps_no_stale_value_while_leaders_are_killed() {
 fn redis_exporter_yields_all_metrics_of_its_dashboard() {
     let (cluster, gate) = cluster_with_gate(&Shape::LONE);
     let mut script = program(&python());
-    script.arg(in_project("tests/processes/gate/exporter.py"));
+    script.arg(in_project("tests/suites/processes/gate/exporter.py"));
     script.args([gate.host.to_string(), gate.port.to_string(), cluster.another_port().to_string()]);
     let output = run(&mut script).expect(0);
     assert_eq!(output.lines().last(), Some("ok"));

@@ -35,12 +35,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
-use redis::{Commands, ErrorKind, FromRedisValue, RedisError, RedisResult, ServerErrorKind};
-
-use crate::harness::{
+use raft_test_cluster::harness::{
     Cluster, Process, Shape, assert_contains, in_project, number_after, run, tool, wait_for,
     wait_for_more, wait_until,
 };
+use redis::{Commands, ErrorKind, FromRedisValue, RedisError, RedisResult, ServerErrorKind};
 
 /// How many successes each round waits for, before and after it kills the leader.
 const CHANGES: u64 = 100;
@@ -198,7 +197,7 @@ struct Python {
 impl Python {
     fn start(gate: &Gate, script: &str, arguments: &[&str]) -> Python {
         let mut child = Command::new(python())
-            .arg(in_project("tests/processes/gate").join(script))
+            .arg(in_project("tests/suites/processes/gate").join(script))
             .args([gate.host.to_string(), gate.port.to_string()])
             .args(arguments)
             .stdin(Stdio::piped())

@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raft_node::client::{AsyncClient, Client, Options, Pipeline};
-use raft_node::kv::Operation;
+use raft_client::{AsyncClient, Client, Options, Pipeline};
+use raft_state::kv::Operation;
+use raft_test_cluster::harness::{
+    Cluster, Shape, assert_contains, field, lead, wait_for_more, wait_until,
+};
 use rustix::process::Signal;
 
 use super::{Gate, ask, etcd};
-use crate::harness::{Cluster, Shape, assert_contains, field, lead, wait_for_more, wait_until};
 
 /// Clients that repeat one request each. They fail the test if it fails, or doesn't count exactly once.
 #[derive(Default)]

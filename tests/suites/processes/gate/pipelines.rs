@@ -5,11 +5,11 @@ use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::sync::atomic::Ordering;
 
+use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, number_after, wait_for, wait_until};
 use redis::Commands;
 use rustix::process::{Pid, Signal};
 
 use super::{Gate, Python, cluster_with_gate, start};
-use crate::harness::{Cluster, PATIENCE, Shape, number_after, wait_for, wait_until};
 
 impl Gate {
     /// Sends requests on a new connection.

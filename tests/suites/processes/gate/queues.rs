@@ -5,10 +5,12 @@ use std::fs;
 use std::path::Path;
 use std::sync::RwLock;
 
+use raft_test_cluster::harness::{
+    Cluster, Shape, program, release_programs, run, tool, wait_until,
+};
 use rustix::process::Signal;
 
 use super::{Gate, ask, cluster_with_gate, in_project, python};
-use crate::harness::{Cluster, Shape, program, release_programs, run, tool, wait_until};
 
 const LOG_LINES: usize = 300;
 

@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
+use raft_test_cluster::harness::{assert_contains, run, tool};
+
 use super::{in_project, python};
-use crate::harness::{assert_contains, run, tool};
 
 /// Runs a comparison, which must find no difference, and returns what it prints.
 fn compare(script: &str) -> String {

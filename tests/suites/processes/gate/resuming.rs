@@ -1,9 +1,10 @@
 //! A quiet watch resumes at another gate without "compacted", although the history before it is gone.
 //! Kubernetes rebuilds a cache for each watch that can't.
 
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, wait_for};
+
 use super::etcd::{self, Client};
 use super::{Gate, cluster_with_gate};
-use crate::harness::{Cluster, Shape, assert_contains, wait_for};
 
 /// The keys "/quiet" and "/busy", in base64.
 const QUIET: &str = r#""key":"L3F1aWV0""#;

@@ -3,7 +3,7 @@
 The ports are those of two gates of one cluster, or twice that of one Redis. A script works until its standard input
 ends, and prints the number of finished rounds after each. Its last line is "ok". To run one by hand:
 
-    sleep 5 | target/python/bin/python tests/processes/gate/visitors.py 127.0.0.1 6379 6380
+    sleep 5 | target/python/bin/python tests/suites/processes/gate/visitors.py 127.0.0.1 6379 6380
 """
 
 import itertools

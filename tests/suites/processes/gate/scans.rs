@@ -1,7 +1,8 @@
 //! A scan goes through several gates, while leaders and gates are replaced.
 
+use raft_test_cluster::harness::{Cluster, Shape};
+
 use super::{Gate, ask};
-use crate::harness::{Cluster, Shape};
 
 /// Writes the keys, and returns them in order.
 fn fill(gate: &Gate) -> Vec<String> {

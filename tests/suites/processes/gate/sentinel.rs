@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use raft_test_cluster::harness::{Cluster, Earlier, Release, Shape, tool, wait_for, wait_until};
 use redis::{Commands, Connection, Value};
 use rustix::process::Signal;
 
 use super::{Gate, ask, users};
-use crate::harness::{Cluster, Earlier, Release, Shape, tool, wait_for, wait_until};
 
 const WHO_IS_MASTER: &str = "SENTINEL get-master-addr-by-name mymaster";
 

@@ -1,7 +1,8 @@
 //! Real Redis clients find another gate when theirs fails, in each way of `docs/gates.md`.
 
+use raft_test_cluster::harness::{Shape, assert_contains, program, run, tool};
+
 use super::{Gate, ask, cluster_with_gate, in_project, python, users};
-use crate::harness::{Shape, assert_contains, program, run, tool};
 
 const LIBRARIES: [&str; 4] = ["redis-py", "ioredis", "sidekiq", "celery"];
 
@@ -53,7 +54,7 @@ fn a_client_of_sentinel_logs_in_with_its_token() {
     let (_cluster, mut gate, [token, _]) = users::start(&tool("raft-gate"));
     gate.process.wait_for_output("cluster_serves");
     let mut script = program(&python());
-    script.arg(in_project("tests/processes/gate/sentinel.py"));
+    script.arg(in_project("tests/suites/processes/gate/sentinel.py"));
     run(script.args([gate.host.to_string(), gate.port.to_string(), token])).expect(0);
 }
 

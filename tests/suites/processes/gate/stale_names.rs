@@ -6,8 +6,9 @@ use std::sync::mpsc::{self, TryRecvError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raft_test_cluster::harness::{Cluster, Shape, in_project, label, run, tool, wait_until};
+
 use super::{Gate, ask};
-use crate::harness::{Cluster, Shape, in_project, label, run, tool, wait_until};
 
 struct Pods {
     cluster: Cluster,
@@ -19,7 +20,7 @@ impl Pods {
     fn start(cluster: Cluster) -> Pods {
         let mut compile = Command::new("cc");
         compile.args(["-shared", "-fPIC", "-o"]).arg(cluster.directory().join("pod.so"));
-        run(compile.arg(in_project("tests/processes/gate/stale_names.c"))).expect(0);
+        run(compile.arg(in_project("tests/suites/processes/gate/stale_names.c"))).expect(0);
         let mut pods = Pods { cluster, deleted: Vec::new() };
         for id in pods.cluster.ids() {
             pods.start_node(id, pods.cached_ip());

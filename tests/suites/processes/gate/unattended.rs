@@ -7,14 +7,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raft_node::model::MemberRole;
-use rustix::process::Signal;
-
-use crate::auto_join::{lose_directory, wait_for_role};
-use crate::harness::{
+use raft_model::MemberRole;
+use raft_test_cluster::harness::{
     Cluster, Earlier, GROWN, Process, Release, Shape, in_project, program, tool, wait_until,
     wait_up_to,
 };
+use rustix::process::Signal;
+
+use crate::auto_join::{lose_directory, wait_for_role};
 use crate::members::voters;
 
 const NEW_KEYS: &str = "[Cluster]\nAutoJoin = True\nMaxFeatureLevel = 9\n";

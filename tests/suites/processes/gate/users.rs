@@ -5,8 +5,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
+use raft_test_cluster::harness::{Cluster, Earlier, Release, Shape, tool};
+
 use super::{Gate, Python, etcd, kill_leaders};
-use crate::harness::{Cluster, Earlier, Release, Shape, tool};
 
 /// A cluster with TLS and permissions, and a gate that may do nothing itself. Returns the tokens of the
 /// users bot and cat, who may use the keys that begin with their names and a slash.

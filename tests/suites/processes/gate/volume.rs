@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use raft_test_cluster::harness::{Cluster, Image, Shape, assert_contains, wait_until};
 use redis::{Commands, Connection, RedisResult};
 
 use super::Gate;
-use crate::harness::{Cluster, Image, Shape, assert_contains, wait_until};
 
 const MIB: u64 = 1 << 20;
 const LONG_VALUE_BYTES: usize = 512 << 10;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use raft_test_cluster::harness::{Cluster, Shape, number_after, tool, wait_for_more, wait_until};
 use rustix::process::Signal;
 
 use super::{Gate, cluster_with_gate, start, users};
-use crate::harness::{Cluster, Shape, number_after, tool, wait_for_more, wait_until};
 
 /// A client that can send a command without reading its reply.
 struct Client(BufReader<TcpStream>);

@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
+use raft_test_cluster::harness::{assert_contains, field, tool, wait_for_more};
+
 use super::etcd::Client;
 use super::{Gate, ask, kill_leaders, start, users};
-use crate::harness::{assert_contains, field, tool, wait_for_more};
 
 /// The key "a", and the keys that begin with it.
 const KEY: &str = r#""key":"YQ==""#;

@@ -1,10 +1,10 @@
 //! A copy of node 3 runs beside it, while nobody writes.
 
+use raft_test_cluster::harness::{Process, Shape, lead};
 use rustix::process::Signal;
 
 use super::*;
 use crate::auto_join::{AUTOMATIC, formed};
-use crate::harness::{Process, Shape, lead};
 
 fn idle_cluster_with_image(shape: &Shape) -> (Cluster, PathBuf) {
     let mut cluster = formed(shape);

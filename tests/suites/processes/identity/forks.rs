@@ -1,9 +1,12 @@
 //! An old image helps to elect a leader while every node that knows better is down.
 
+use raft_test_cluster::harness::{
+    Image, NOTHING_STAYS, Shape, assert_contains, files, flip, lead, offset_of,
+};
+
 use super::rollbacks::{roll_back, roll_back_after};
 use super::*;
 use crate::auto_join::{AUTOMATIC, formed};
-use crate::harness::{Image, NOTHING_STAYS, Shape, assert_contains, files, flip, lead, offset_of};
 
 /// Nodes 2 and 3 go on while node 1 is down. Returns the folder in which that node keeps what they lack.
 fn fork(cluster: &mut Cluster, meanwhile: impl FnOnce(&mut Cluster)) -> PathBuf {

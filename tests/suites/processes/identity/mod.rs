@@ -10,10 +10,10 @@ mod rollbacks;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raft_node::model::{Member, MemberRole};
+use raft_model::{Member, MemberRole};
+use raft_test_cluster::harness::{Cluster, assert_healthy, copy, wait_for, wait_until};
 
 use crate::auto_join::wait_for_role;
-use crate::harness::{Cluster, assert_healthy, copy, wait_for, wait_until};
 use crate::members::identity;
 
 /// How many keys are at stake.

@@ -1,8 +1,9 @@
 //! A second cluster with the same name: staging, or one that was formed without the volumes.
 
+use raft_test_cluster::harness::{Shape, assert_contains, lead};
+
 use super::*;
 use crate::auto_join::{AUTOMATIC, formed, lose_directory, wait_for_reason};
-use crate::harness::{Shape, assert_contains, lead};
 use crate::members::member_infos;
 use crate::restore::save;
 

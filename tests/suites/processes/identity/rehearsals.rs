@@ -1,10 +1,10 @@
 //! Images of all nodes run on another network, as in a rehearsal of a restore, and then reach the real nodes.
 
+use raft_test_cluster::harness::{Shape, Tap, Taps, lead};
 use rustix::process::Signal;
 
 use super::*;
 use crate::auto_join::formed;
-use crate::harness::{Shape, Tap, Taps, lead};
 
 /// The idle real cluster, and its clones, which have elected node 3 in a higher term.
 fn cluster_and_clones() -> (Cluster, Cluster) {

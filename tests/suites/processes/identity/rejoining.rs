@@ -1,8 +1,9 @@
 //! Nodes that serve again without a person, and the advice where one is needed.
 
+use raft_test_cluster::harness::Shape;
+
 use super::*;
 use crate::auto_join::{AUTOMATIC, formed, lose_directory, wait_for_reason};
-use crate::harness::Shape;
 use crate::members::{change, start_empty};
 use crate::restore::save;
 
@@ -14,7 +15,7 @@ fn filled(shape: &Shape) -> Cluster {
 
 #[track_caller]
 fn assert_serves_all_writes(cluster: &Cluster, id: u16) {
-    crate::harness::lead(cluster, id);
+    raft_test_cluster::harness::lead(cluster, id);
     assert_eq!(count_keys(cluster, "kept"), WRITES);
 }
 

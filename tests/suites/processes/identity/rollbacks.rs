@@ -2,11 +2,13 @@
 
 use std::net::TcpStream;
 
-use raft_node::wire::StatusRole;
+use raft_test_cluster::harness::{
+    Earlier, Release, Shape, Taps, Withheld, assert_contains, label, lead,
+};
+use raft_wire::StatusRole;
 
 use super::*;
 use crate::auto_join::{AUTOMATIC, formed};
-use crate::harness::{Earlier, Release, Shape, Taps, Withheld, assert_contains, label, lead};
 
 /// Leaves only node 1 running. If node 2 leads at first, the writes get a term that the others will use again.
 pub(super) fn roll_back(cluster: &mut Cluster, leader: u16) {

@@ -7,12 +7,12 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
+use raft_test_cluster::harness::{Cluster, Process, Shape, assert_contains, run, wait_until};
 use redis::{Connection, Value};
 use rustix::process::Signal;
 
 use self::data::{Writer, assert_same, content, write_large};
 use crate::gate::{Gate, ask, cluster_with_gate};
-use crate::harness::{Cluster, Process, Shape, assert_contains, run, wait_until};
 
 struct Redis {
     _process: Process,

@@ -4,9 +4,10 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, in_project};
+
 use super::Redis;
 use crate::gate::{ask, cluster_with_gate};
-use crate::harness::{Cluster, Shape, assert_contains, in_project};
 
 fn start_valkey(cluster: &Cluster) -> Redis {
     let own = in_project("target/valkey/bin/valkey-server");

@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
+use raft_test_cluster::harness::{raft, run};
+
 use super::*;
-use crate::harness::{raft, run};
 
 /// Shell functions for the cases. `sign NAME ISSUER EXTENSIONS [OPTION...]` makes `NAME.pem` for `NAME.key`.
 const PRELUDE: &str = r#"

@@ -5,14 +5,14 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::rules::{
+use raft_client::rules::{
     Ask, Call, Channel, ChannelEvent, Event, Finder, Greeting, Lost, Next, Unopened, dial,
 };
-use raft_node::client::{Endpoint, Failure, Options};
-use raft_node::kv::{Command, Operation};
-use raft_node::model::{StartNumber, Time};
-use raft_node::tls::{self, Credentials, Expected};
-use raft_node::wire::{FillEnd, HelloAnswer, ReplyBody, RequestBody, StatusReply, Verdict};
+use raft_client::tls::{self, Credentials, Expected};
+use raft_client::{Endpoint, Failure, Options};
+use raft_model::{StartNumber, Time};
+use raft_state::kv::{Command, Operation};
+use raft_wire::{FillEnd, HelloAnswer, ReplyBody, RequestBody, StatusReply, Verdict};
 
 pub(crate) struct Client {
     options: Options,

@@ -1,12 +1,12 @@
 //! Certificates of a company's CA, made with the commands of docs/security.md.
 
-use raft_node::client::AccessFiles;
-use raft_node::config::Names;
+use raft_client::AccessFiles;
+use raft_ops::config::Names;
+use raft_test_cluster::harness::{assert_contains, number_after, program, run, tool};
 use redis::Commands;
 
 use super::*;
 use crate::gate::Gate;
-use crate::harness::{assert_contains, number_after, program, run, tool};
 
 const BILLING: Shape = Shape { name: "billing", ..SHAPE };
 
@@ -22,7 +22,7 @@ struct Page {
 
 impl Page {
     fn read() -> Page {
-        let page = include_str!("../../../docs/security.md");
+        let page = include_str!("../../../../docs/security.md");
         let (_, section) = page.split_once("\n## Your company's CA").expect("it has this section");
         let mut blocks = section.split("```").skip(1).step_by(2).map(|block| {
             block.lines().skip(1).map(|line| format!("{}\n", line.trim())).collect::<String>()
@@ -94,7 +94,7 @@ fn a_cluster_is_set_up_as_the_page_says() {
     let files = AccessFiles { ca: Some(ca_only(&cluster).ca), ..AccessFiles::default() };
     let names = Names::default().with_nodes(rules).expect("it is a rule");
     let access = files.load_with(None, names).expect("the files are right");
-    let mut client = raft_node::client::Client::with(cluster.patient().with(&access));
+    let mut client = raft_client::Client::with(cluster.patient().with(&access));
     client.put(b"key", b"value").expect("it is the admin");
 }
 

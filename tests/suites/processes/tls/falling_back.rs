@@ -1,7 +1,8 @@
 //! Nodes that prefer TLS, beside one that doesn't speak it yet.
 
+use raft_test_cluster::harness::{Earlier, Release, lead};
+
 use super::*;
-use crate::harness::{Earlier, Release, lead};
 
 /// Requires TLS at node 1, which refuses that because it has called node 3 without.
 #[track_caller]

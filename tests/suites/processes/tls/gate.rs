@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::time::SystemTime;
 
-use raft_node::tls::{Expected, Stream};
+use raft_client::tls::{Expected, Stream};
 use redis::Commands;
 
 use super::certificates::DAY;

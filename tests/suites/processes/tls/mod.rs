@@ -1,7 +1,5 @@
 //! Encrypted connections between real nodes, and with their clients.
 
-#[path = "../../certificates/mod.rs"]
-mod certificates;
 mod checking;
 mod client;
 mod company;
@@ -20,13 +18,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raft_node::client::Options;
-use raft_node::tls::{Credentials, Files};
+use raft_client::Options;
+use raft_client::tls::{Credentials, Files};
+use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, field, wait_for, wait_until};
+use raft_test_support::certificates;
 use rustix::process::Signal;
 
 use self::certificates::{Authority, write};
 use self::client::Client;
-use crate::harness::{Cluster, PATIENCE, Shape, field, wait_for, wait_until};
 
 const SHAPE: Shape = Shape::STEADY;
 
@@ -226,7 +225,7 @@ fn a_running_cluster_changes_to_tls_and_back_without_a_failed_request() {
     change_mode(&mut cluster, "require");
     load.wait_for_writes();
     let plain = Options { patient: false, ..cluster.options([1]) };
-    let refused = raft_node::client::Client::new(plain).status().expect_err("it has no TLS");
+    let refused = raft_client::Client::new(plain).status().expect_err("it has no TLS");
     assert!(refused.to_string().contains("accepts only TLS connections"), "{refused}");
     let status = client(&cluster).status().expect("it has TLS");
     assert_eq!((status.leader, status.term), (Some(leading.node.id), leading.term));

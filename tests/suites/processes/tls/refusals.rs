@@ -3,17 +3,17 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant, SystemTime};
 
-use raft_node::client::rules::{ChannelEvent, Connection, Greeting, dial};
-use raft_node::client::{Access, Endpoint};
-use raft_node::kv::{PermissionChange, TokenHash};
-use raft_node::model::{Incarnation, Member, NodeId, StartNumber};
-use raft_node::tls::{Expected, Failure, Stream};
-use raft_node::wire::{FrameReader, HelloVerdict, Purpose, RequestBody};
+use raft_client::rules::{ChannelEvent, Connection, Greeting, dial};
+use raft_client::tls::{Expected, Failure, Stream};
+use raft_client::{Access, Endpoint};
+use raft_model::{Incarnation, Member, NodeId, StartNumber};
+use raft_state::kv::{PermissionChange, TokenHash};
+use raft_test_cluster::harness::raw::{self, changed_hello};
+use raft_wire::{FrameReader, HelloVerdict, Purpose, RequestBody};
 
 use super::certificates::{DAY, Issued, self_signed};
 use super::client::Open;
 use super::*;
-use crate::harness::raw::{self, changed_hello};
 
 /// One node that takes only connections with TLS.
 fn lone_node(authority: &Authority) -> Cluster {
@@ -176,7 +176,7 @@ fn next_event(connection: &mut Connection<TcpStream>) -> ChannelEvent {
 fn a_client_with_a_token_stays_connected_when_the_files_are_read_again() {
     let mut cluster = lone_node(&Authority::new("CA"));
     let access = Access::new().tls(credentials(&cluster, "client"));
-    let mut alice = raft_node::client::Client::with(cluster.patient().with(&access));
+    let mut alice = raft_client::Client::with(cluster.patient().with(&access));
     for change in [
         PermissionChange::SetUser { name: "bot", roles: [].into() },
         PermissionChange::AddToken { user: "bot", token: TokenHash::of(b"secret") },

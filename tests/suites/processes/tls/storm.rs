@@ -5,9 +5,9 @@ use std::sync::Barrier;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-use raft_node::client::Endpoint;
-use raft_node::daemon::raise_file_limit;
-use raft_node::wire::HelloVerdict;
+use raft_client::Endpoint;
+use raft_ops::daemon::raise_file_limit;
+use raft_wire::HelloVerdict;
 
 use super::client::Open;
 use super::*;

@@ -1,6 +1,6 @@
 //! What admins do in a cluster with TLS and permissions.
 
-use raft_node::client::{Access, Client as Library};
+use raft_client::{Access, Client as Library};
 
 use super::*;
 use crate::members::place;

@@ -1,13 +1,14 @@
 //! `MaxFeatureLevel`, and the way back to an earlier release.
 
-use raft_node::kv::FEATURE_LEVEL;
+use raft_state::kv::FEATURE_LEVEL;
+use raft_test_cluster::harness::{
+    Cluster, Earlier, Release, Shape, assert_contains, lead, program, tool,
+};
 use rustix::process::Signal;
 
 use super::{assert_refused, newer};
 use crate::forming::wait_for_level;
-use crate::harness::{
-    Cluster, Earlier, Load, Release, Shape, assert_contains, lead, program, tool,
-};
+use crate::load::Load;
 
 #[test]
 fn one_follower_holds_the_level_until_its_file_is_reloaded() {

@@ -5,8 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use raft_test_cluster::harness::{
+    Cluster, Earlier, Release, Shape, program, run, tool, wait_until,
+};
+
 use crate::archive::damage::unpack_archive;
-use crate::harness::{Cluster, Earlier, Release, Shape, program, run, tool, wait_until};
 
 /// With these flags, `raft-ctl` doesn't give up only because the machine is busy.
 pub(crate) const PATIENT: [&str; 2] = ["--timeout", "50s"];
@@ -41,7 +44,7 @@ fn messages(pages: &str) -> BTreeMap<&str, Vec<&str>> {
 #[test]
 #[ignore = "needs the git history"]
 fn every_message_has_the_bytes_that_it_had_in_a_release() {
-    let now = messages(include_str!("../../wire-vectors.md"));
+    let now = messages(include_str!("../../../data/wire-vectors.md"));
     for earlier in Earlier::find_since(Release::V0_1) {
         let mut before = earlier.read("docs/wire-protocol.md");
         if earlier.release > Release::V0_1 {
@@ -64,11 +67,11 @@ fn documented<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
 }
 
-/// `tests/tidy.rs` checks that the programs log the events of the present page.
+/// `tests/suites/tidy/main.rs` checks that the programs log the events of the present page.
 #[test]
 #[ignore = "needs the git history"]
 fn the_events_of_nodes_and_gates_keep_their_names() {
-    let now = include_str!("../../../docs/monitoring.md");
+    let now = include_str!("../../../../docs/monitoring.md");
     for earlier in Earlier::find_since(Release::V0_4) {
         let before = earlier.read("docs/monitoring.md");
         for heading in ["Events", "Events of raft-gate"] {
@@ -194,7 +197,7 @@ const QUESTIONS_OF_0_10: &[&str] = &[
 
 /// Writes both directions of a recorded connection to the files `sent` and `received`, for `log wire`.
 fn write_captures(cluster: &Cluster) {
-    let recording = include_str!("../../versions/0.10-released/wire.txt");
+    let recording = include_str!("../../../data/versions/0.10-released/wire.txt");
     for (file, prefix) in [("sent", "0 > "), ("received", "0 < ")] {
         let hex: String = recording.lines().filter_map(|line| line.strip_prefix(prefix)).collect();
         let bytes: Vec<u8> = (0..hex.len())

@@ -4,16 +4,17 @@
 mod held_level;
 pub(crate) mod interfaces;
 
-use raft_node::client::{Failure, Reason};
-use raft_node::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
-use raft_node::wire::RefusalCode;
+use raft_client::{Failure, Reason};
+use raft_state::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
+use raft_test_cluster::harness::{
+    Cluster, Earlier, NOTHING_STAYS, Ran, Release, Shape, assert_contains, lead, program, run,
+    wait_for, wait_until,
+};
+use raft_wire::RefusalCode;
 
 use crate::collections::{self, ALL_TYPES, export, import};
 use crate::forming::wait_for_level;
-use crate::harness::{
-    Cluster, Earlier, Load, NOTHING_STAYS, Ran, Release, Shape, assert_contains, lead, program,
-    run, wait_for, wait_until,
-};
+use crate::load::Load;
 
 /// A transaction that needs a higher feature level than version 0.1 has.
 const NEWER: &str = "if version(greeting) >= 1; then put newer yes";

@@ -5,14 +5,14 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 use std::{env, fs};
 
-use raft_node::redis::{Batch, Call};
+use raft_commands::redis::{Batch, Call};
+use raft_test_cluster::harness::{assert_contains, in_project, program, tool};
 
 use super::{decode, ping, request};
-use crate::harness::{assert_contains, in_project, program, tool};
 
-/// The messages of tests/wire-vectors.md, with their names.
+/// The messages of tests/data/wire-vectors.md, with their names.
 fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
-    let blocks = include_str!("../../wire-vectors.md").split("```hex ").skip(1);
+    let blocks = include_str!("../../../data/wire-vectors.md").split("```hex ").skip(1);
     let vectors = blocks.map(|block| {
         let mut lines = block.lines().take_while(|line| *line != "```");
         let name = lines.next().expect("a block has a name");
@@ -31,7 +31,7 @@ fn vector(wanted: &str) -> Vec<u8> {
 #[test]
 fn every_message_has_its_line() {
     let lines: String = vectors().map(|(_, bytes)| decode(&bytes, &[]).expect(0)).collect();
-    let path = in_project("tests/processes/wire/vectors.txt");
+    let path = in_project("tests/suites/processes/wire/vectors.txt");
     if env::var_os("UPDATE_GOLDEN").is_some() {
         fs::write(&path, &lines).unwrap();
     }

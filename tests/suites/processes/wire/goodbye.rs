@@ -3,8 +3,9 @@
 use std::io::{Read, Write};
 use std::net::Shutdown;
 
+use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, assert_contains, raw};
+
 use super::{decode, ping, request};
-use crate::harness::{Cluster, PATIENCE, Shape, assert_contains, raw};
 
 /// Sends a hello and all these bytes before it reads. Returns the node's last message.
 fn last_message(cluster: &Cluster, bytes: &[u8]) -> String {

@@ -7,7 +7,7 @@ mod trace;
 
 use std::fs;
 
-use crate::harness::{Ran, program, run, tool};
+use raft_test_cluster::harness::{Ran, program, run, tool};
 
 /// The frame of a request with id 1 and the default timeout.
 fn request(operation: &[u8]) -> Vec<u8> {

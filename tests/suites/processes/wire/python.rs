@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use crate::harness::{Cluster, Ran, Shape, assert_contains, in_project, run};
+use raft_test_cluster::harness::{Cluster, Ran, Shape, assert_contains, in_project, run};
 
 fn client(cluster: &Cluster, ids: &[u16], token: &str, line: &str) -> Ran {
     let address_of = |id: &u16| SocketAddr::from(cluster.address(*id)).to_string();

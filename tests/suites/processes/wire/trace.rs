@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use raft_test_cluster::harness::{Cluster, Shape, lead, wait_until};
+
 use crate::gate::{Gate, ask};
-use crate::harness::{Cluster, Shape, lead, wait_until};
 
 /// Waits until node `id` has logged a line with all these parts.
 #[track_caller]

@@ -235,7 +235,7 @@ fn a_script_that_needs_more_memory_than_the_node_has_left_does_nothing() {
     let mut local = local();
     local.call(&["SET", "a", "100"]);
     local.call(&["HSET", "h", "f", "v"]);
-    let refused = Reply::Error(raft_node::redis::NO_MEMORY.into());
+    let refused = Reply::Error(raft_commands::redis::NO_MEMORY.into());
     local.environment.memory_bytes = 12 << 20;
     for code in [
         "local s = ('x'):rep(1e6) pcall(function() return s..s..s..s..s end)",

@@ -6,8 +6,8 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::{env, process};
 
-use raft_node::archive::{Checked, Finding, Flaw, Lineage, Name, Target};
-use raft_node::storage::{RealDisk, SnapshotFile};
+use raft_archive::{Checked, Finding, Flaw, Lineage, Name, Target};
+use raft_storage::{RealDisk, SnapshotFile};
 
 use super::keys::{Identities, undecryptable};
 use crate::error::CliError;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::ErrorKind;
 
-use raft_node::archive::{Error, Finding, Flaw, Period};
+use raft_archive::{Error, Finding, Flaw, Period};
 
 use super::keys::ADD_KEYS;
 use crate::cli::unix_time_hint;

@@ -7,7 +7,7 @@ use std::path::Path;
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq, x25519};
 use bytes::Bytes;
-use raft_node::archive::{Checked, Decrypt, Finding, Flaw, KeysId, Name, Upload};
+use raft_archive::{Checked, Decrypt, Finding, Flaw, KeysId, Name, Upload};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::error::CliError;

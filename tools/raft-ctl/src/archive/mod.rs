@@ -1,4 +1,4 @@
-//! The real files, keys and clock for the rules in [`raft_node::archive`].
+//! The real files, keys and clock for the rules in [`raft_archive`].
 
 mod base;
 mod errors;
@@ -7,7 +7,7 @@ mod target;
 
 use std::time::SystemTime;
 
-pub(crate) use raft_node::archive::WallTime;
+pub(crate) use raft_archive::WallTime;
 
 pub(crate) use self::base::Base;
 pub(crate) use self::keys::{ADD_KEYS, Identities, Recipients};

@@ -2,9 +2,9 @@
 
 use std::os::unix::ffi::OsStrExt;
 
-use raft_node::client::{Client, Failure, Options, Record};
-use raft_node::kv::{Action, MAX_RANGE_KEYS, Scan, TransactionBuilder};
-use raft_node::wire::Consistency;
+use raft_client::{Client, Failure, Options, Record};
+use raft_state::kv::{Action, MAX_RANGE_KEYS, Scan, TransactionBuilder};
+use raft_wire::Consistency;
 use serde::Serialize;
 
 use super::plan::PREFIX;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::client::{Access, Client, Endpoint, Options, ask_each, survey_with};
-use raft_node::model::{Index, LogTime, NodeId, Term};
-use raft_node::wire::{Consistency, NodeQuestion};
+use raft_client::{Access, Client, Endpoint, Options, ask_each, survey_with};
+use raft_model::{Index, LogTime, NodeId, Term};
+use raft_wire::{Consistency, NodeQuestion};
 
 use super::observer::{Node, Observer, SURVEY_TIME};
 use super::plan::{PREFIX, Plan, Route};

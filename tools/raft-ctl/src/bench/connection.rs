@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
-use raft_node::client::rules::{self, Greeting, Lost};
-use raft_node::client::{Broken, ReplyReader};
-use raft_node::model::NodeId;
-use raft_node::wire::ReplyBody;
+use raft_client::rules::{self, Greeting, Lost};
+use raft_client::{Broken, ReplyReader};
+use raft_model::NodeId;
+use raft_wire::ReplyBody;
 
 use super::plan::{Maker, Plan};
 use super::request::Request;

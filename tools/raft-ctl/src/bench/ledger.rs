@@ -1,9 +1,9 @@
 //! Records what the cluster has acknowledged, and checks whether it still has it.
 
-use raft_node::client::{Client, Failure, Options, Value};
-use raft_node::kv::MAX_KEYS;
-use raft_node::model::Index;
-use raft_node::wire::Consistency;
+use raft_client::{Client, Failure, Options, Value};
+use raft_model::Index;
+use raft_state::kv::MAX_KEYS;
+use raft_wire::Consistency;
 use serde::Serialize;
 
 use super::plan::{Maker, Mark, Plan};

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use mio::{Events, Poll, Token};
-use raft_node::client::{Greeting, ReplyReader};
-use raft_node::model::{Index, StartNumber};
+use raft_client::{Greeting, ReplyReader};
+use raft_model::{Index, StartNumber};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::cluster::Cluster;

@@ -27,13 +27,6 @@ mod watchers;
 use std::fs;
 use std::path::Path;
 
-use crate::cli::{BenchArgs, Operation};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::explain;
-use crate::output::{self, Output};
-use crate::progress::Progress;
 use cluster::Cluster;
 use interrupt::Interrupt;
 use ledger::{Checked, Ledger};
@@ -41,6 +34,14 @@ use plan::Plan;
 use report::{Limits, Report};
 use runner::{Measurement, Runner};
 use search::Search;
+
+use crate::cli::{BenchArgs, Operation};
+use crate::context::Context;
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::explain;
+use crate::output::{self, Output};
+use crate::progress::Progress;
 
 pub(crate) fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     if args.operation == Operation::Clean {

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use raft_node::client::Endpoint;
-use raft_node::model::{Index, NodeId, Term};
-use raft_node::wire::{StatusReply, StatusRole};
+use raft_client::Endpoint;
+use raft_model::{Index, NodeId, Term};
+use raft_wire::{StatusReply, StatusRole};
 use serde::Serialize;
 
 use crate::context::Context;

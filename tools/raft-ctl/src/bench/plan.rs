@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_node::kv::{MAX_COMMAND_BYTES, MAX_KEY_BYTES, SESSION_WINDOW};
-use raft_node::wire::Consistency;
+use raft_state::kv::{MAX_COMMAND_BYTES, MAX_KEY_BYTES, SESSION_WINDOW};
+use raft_wire::Consistency;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
@@ -295,8 +295,9 @@ impl Maker {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::*;
     use clap::Parser;
+
+    use super::*;
 
     #[derive(Parser)]
     struct Only {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::wire::Consistency;
+use raft_wire::Consistency;
 use serde::Serialize;
 
 use super::cluster::Cluster;

@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use raft_node::client::Channel;
-use raft_node::kv::{
+use raft_client::Channel;
+use raft_model::Index;
+use raft_state::kv::{
     self, Action, Answer, Command, Comparand, Condition, Query, Scan, SessionPart, Sign,
     TransactionBuilder,
 };
-use raft_node::model::Index;
-use raft_node::wire::{LeaderHint, RefusalCode, ReplyBody};
+use raft_wire::{LeaderHint, RefusalCode, ReplyBody};
 
 use super::ledger::Put;
 use super::plan::{Maker, Mark, PREFIX, Plan};

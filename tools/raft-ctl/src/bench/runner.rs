@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use hdrhistogram::Histogram;
-use raft_node::model::Index;
-use raft_node::wire::Consistency;
+use raft_model::Index;
+use raft_wire::Consistency;
 
 use super::cluster::{Cluster, read_log_time};
 use super::interrupt::Interrupt;

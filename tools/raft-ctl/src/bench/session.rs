@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use raft_node::kv::{Command, SESSION_WINDOW, SessionId, SessionPart};
-use raft_node::model::LogTime;
+use raft_model::LogTime;
+use raft_state::kv::{Command, SESSION_WINDOW, SessionId, SessionPart};
 
 use super::plan::Plan;
 

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use raft_node::model::{Index, LogTime};
+use raft_model::{Index, LogTime};
 
 use super::plan::{Mark, Plan};
 use super::timeline::Window;

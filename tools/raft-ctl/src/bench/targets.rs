@@ -5,9 +5,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Endpoint, resolve};
-use raft_node::model::{NodeId, Term};
-use raft_node::wire::LeaderHint;
+use raft_client::{Endpoint, resolve};
+use raft_model::{NodeId, Term};
+use raft_wire::LeaderHint;
 
 use super::cluster::Cluster;
 use super::plan::Route;

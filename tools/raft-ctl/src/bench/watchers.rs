@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{KeyEvent, KeyEventKind, Options, Setup, Watch, WatchEnd};
-use raft_node::kv::KeyRange;
+use raft_client::{KeyEvent, KeyEventKind, Options, Setup, Watch, WatchEnd};
+use raft_state::kv::KeyRange;
 
 use super::cluster::Cluster;
 use super::plan::{PREFIX, Plan};

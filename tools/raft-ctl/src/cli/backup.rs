@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
-use raft_node::kv::Lifetime;
+use raft_state::kv::Lifetime;
 
 use super::entries::{ListingArgs, Point, point};
 use super::{KeysArgs, moment, parse};

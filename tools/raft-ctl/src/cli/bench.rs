@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
-use raft_node::kv::MAX_STEPS;
+use raft_state::kv::MAX_STEPS;
 
 use super::parse;
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use raft_node::daemon::Filter;
+use raft_ops::daemon::Filter;
 
 use super::parse;
 

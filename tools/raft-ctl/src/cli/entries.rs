@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use clap::Args;
-pub(crate) use raft_node::archive::Point;
-use raft_node::model::Index;
+pub(crate) use raft_archive::Point;
+use raft_model::Index;
 
 use super::moment;
 use crate::archive::WallTime;

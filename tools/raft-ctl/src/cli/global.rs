@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
-use raft_node::client::AccessFiles;
+use raft_client::AccessFiles;
 
 use super::parse;
 

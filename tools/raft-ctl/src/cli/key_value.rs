@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use raft_node::kv::Lifetime;
+use raft_state::kv::Lifetime;
 
 use super::parse;
 

@@ -38,6 +38,7 @@ pub(crate) use backup::{
 };
 pub(crate) use bench::{BenchArgs, Operation};
 pub(crate) use check::CheckCommand;
+use clap::{CommandFactory, Parser, Subcommand};
 pub(crate) use cluster::{
     HashArgs, HealthArgs, LogLevelArgs, PingArgs, StatusArgs, TopArgs, TransferArgs, WaitArgs,
 };
@@ -68,8 +69,6 @@ pub(crate) use ui::UiArgs;
 pub(crate) use usage::{DuArgs, GroupingArgs};
 pub(crate) use watch::WatchArgs;
 pub(crate) use wire::WireArgs;
-
-use clap::{CommandFactory, Parser, Subcommand};
 
 /// Use and inspect a cluster of raft nodes.
 ///

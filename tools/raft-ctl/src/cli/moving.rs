@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, ValueEnum};
-use raft_node::kv::Lifetime;
+use raft_state::kv::Lifetime;
 
 use super::{KeysArgs, parse};
 

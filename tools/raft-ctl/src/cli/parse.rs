@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use log::Level;
-use raft_node::config;
-use raft_node::kv::{Lifetime, MAX_TIME_TO_LIVE};
+use raft_ops::config;
+use raft_state::kv::{Lifetime, MAX_TIME_TO_LIVE};
 
 /// A time with its unit, as in raft.ini. A bare number is refused: raft.ini takes it as
 /// milliseconds, but most people who type one here mean seconds.

@@ -1,7 +1,7 @@
 //! Formats keys, values and the results of changes.
 
-use raft_node::client::{Changed, Sight, Swap, Value};
-use raft_node::model::LogId;
+use raft_client::{Changed, Sight, Swap, Value};
+use raft_model::LogId;
 use serde_json::{Value as Json, json};
 
 use crate::output::{self, Blob, DIM, Output, styled};

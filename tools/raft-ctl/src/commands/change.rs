@@ -2,9 +2,9 @@
 
 use std::ffi::OsString;
 
-use raft_node::client::{Client, Done, Failure, Swap, Value};
-use raft_node::kv::{Expected, Lifetime, Operation};
-use raft_node::model::Index;
+use raft_client::{Client, Done, Failure, Swap, Value};
+use raft_model::Index;
+use raft_state::kv::{Expected, Lifetime, Operation};
 use serde::Serialize;
 
 use super::answers;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use hdrhistogram::Histogram;
-use raft_node::storage::{Access, Disk, DiskFile, RealDisk, Region};
+use raft_storage::{Access, Disk, DiskFile, RealDisk, Region};
 use rustix::fs::statfs;
 use serde::Serialize;
 

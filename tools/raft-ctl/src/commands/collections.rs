@@ -1,8 +1,8 @@
 //! Formats hashes, lists, sets, sorted sets and streams.
 
-use raft_node::kv::MapKind;
-use raft_node::redis::elements::{self, Element};
-use raft_node::redis::typed_scan::Collection;
+use raft_commands::redis::elements::{self, Element};
+use raft_commands::redis::typed_scan::Collection;
+use raft_state::kv::MapKind;
 use serde::{Serialize, Serializer};
 
 use crate::output::{self, Blob};

@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use raft_node::kv::MapKind;
-use raft_node::redis::typed_scan::{Detail, TypedRecord};
+use raft_commands::redis::typed_scan::{Detail, TypedRecord};
+use raft_state::kv::MapKind;
 use serde_json::json;
 
 use super::reading::Reading;

@@ -1,9 +1,9 @@
 //! `get`: print the values of keys.
 
-use raft_node::client::Value;
-use raft_node::kv::{MAX_KEY_BYTES, Scan};
-use raft_node::model::Index;
-use raft_node::redis::typed_scan::{Collection, Content, Detail, TypedRecord};
+use raft_client::Value;
+use raft_commands::redis::typed_scan::{Collection, Content, Detail, TypedRecord};
+use raft_model::Index;
+use raft_state::kv::{MAX_KEY_BYTES, Scan};
 use serde::Serialize;
 
 use super::answers;

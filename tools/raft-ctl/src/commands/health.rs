@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use raft_node::wire::StatusRole;
+use raft_wire::StatusRole;
 use serde::Serialize;
 
 use super::backup::archive_age;

@@ -1,7 +1,7 @@
 //! `history`, and the read of `get --at`: the earlier values of a key.
 
-use raft_node::client::{History, KeyChange, Value, ValueAt};
-use raft_node::model::Index;
+use raft_client::{History, KeyChange, Value, ValueAt};
+use raft_model::Index;
 use serde::Serialize;
 
 use super::answers;

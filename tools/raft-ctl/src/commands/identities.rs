@@ -2,9 +2,9 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use raft_node::identity::remedy_for_lost_member;
-use raft_node::model::{Configuration, NodeId};
-use raft_node::wire::{StatusReply, StorageKind};
+use raft_model::{Configuration, NodeId};
+use raft_server::identity::remedy_for_lost_member;
+use raft_wire::{StatusReply, StorageKind};
 
 use super::nodes::{Node, Nodes};
 use crate::output::{self, counted};

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Failure, Lock, holder};
-use raft_node::kv::Operation;
+use raft_client::{Failure, Lock, holder};
+use raft_state::kv::Operation;
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 

@@ -1,6 +1,6 @@
 //! `log-level`: show or set what running nodes log.
 
-use raft_node::wire::{Intent, NodeQuestion};
+use raft_wire::{Intent, NodeQuestion};
 use serde::Serialize;
 
 use super::nodes::Nodes;

@@ -1,6 +1,6 @@
 //! Formats the members of a configuration.
 
-use raft_node::model::{MemberInfo, MemberRole};
+use raft_model::{MemberInfo, MemberRole};
 use serde_json::{Value, json};
 
 /// All members in one line: `1 a:7001, 2 b:7001 learner, 3 c:7001 absent`.

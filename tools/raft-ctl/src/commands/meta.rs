@@ -1,7 +1,7 @@
 //! `meta show`: the identity, term and vote of a node.
 
-use raft_node::model::LogId;
-use raft_node::storage::Meta;
+use raft_model::LogId;
+use raft_storage::Meta;
 use serde::Serialize;
 
 use super::log::{failed, open};

@@ -1,17 +1,17 @@
 //! `metrics`: print the state of every node in the text format of Prometheus.
 //!
-//! Which metrics there are, and what they mean, is in `raft_node::metrics`: a node's own `/metrics`
+//! Which metrics there are, and what they mean, is in `raft_ops::metrics`: a node's own `/metrics`
 //! has the same.
 
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
-use raft_node::metrics::{
+use raft_client::tls::Validity;
+use raft_model::NodeId;
+use raft_ops::metrics::{
     ARCHIVE_AGE, CERTIFICATE_END, CLIENT_CERTIFICATE_END, Labels, Metric, OF_A_NODE, Observed,
     PROBLEM, Sample, UP, VERSION, Value, problems,
 };
-use raft_node::model::NodeId;
-use raft_node::tls::Validity;
 use serde::{Serialize, Serializer};
 
 use super::backup::archive_age;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{AttemptResult, Client, Endpoint, Failure, NodeFacts, Options, ask_each};
-use raft_node::model::{Index, LogTime, MemberInfo, NodeId};
-use raft_node::tls::Certificate;
-use raft_node::wire::{PeerReport, StatusReply, StatusRole};
+use raft_client::tls::Certificate;
+use raft_client::{AttemptResult, Client, Endpoint, Failure, NodeFacts, Options, ask_each};
+use raft_model::{Index, LogTime, MemberInfo, NodeId};
+use raft_wire::{PeerReport, StatusReply, StatusRole};
 
 use super::identities::Exclusion;
 use crate::codes::Code;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use clap::CommandFactory;
-use raft_node::daemon::manual_page;
+use raft_ops::daemon::manual_page;
 
 use crate::cli::{Cli, CompletionsArgs, ManArgs};
 use crate::error::CliError;

@@ -6,12 +6,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::Failure;
-use raft_node::kv::{
+use raft_client::Failure;
+use raft_state::kv::{
     MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES_OF_USER, PermissionChange,
     PermissionRefusal, Permissions, Privilege, Right, Role, TokenHash, User, is_name,
 };
-use raft_node::wire::{Intent, StatusReply};
+use raft_wire::{Intent, StatusReply};
 use serde_json::{Value, json};
 
 use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Node, Nodes};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_node::client::{Client, Endpoint, Failure, ask_each};
+use raft_client::{Client, Endpoint, Failure, ask_each};
 use serde::Serialize;
 
 use crate::cli::PingArgs;

@@ -7,11 +7,13 @@
 //! last part. If the collection has changed meanwhile, the node sends it again from its start: a
 //! *restart*.
 
-use raft_node::client::{Client, Failure, Reason, Seen};
-use raft_node::kv::{RangeQuery, Scan};
-use raft_node::model::Index;
-use raft_node::redis::typed_scan::{Content, Detail, Resume, TypedPage, TypedRecord, TypedScan};
-use raft_node::wire::RefusalCode;
+use raft_client::{Client, Failure, Reason, Seen};
+use raft_commands::redis::typed_scan::{
+    Content, Detail, Resume, TypedPage, TypedRecord, TypedScan,
+};
+use raft_model::Index;
+use raft_state::kv::{RangeQuery, Scan};
+use raft_wire::RefusalCode;
 
 use crate::codes::Code;
 use crate::context::Context;

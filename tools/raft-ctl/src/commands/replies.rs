@@ -1,7 +1,7 @@
 //! Formats the replies to Redis commands, as the log and sessions hold them.
 
 use bytes::Bytes;
-use raft_node::redis::{CallOutcome, Reply, digits};
+use raft_commands::redis::{CallOutcome, Reply, digits};
 use serde_json::{Value, json};
 
 use crate::output::{self, Blob};

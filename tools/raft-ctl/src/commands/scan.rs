@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use raft_node::kv::{MAX_KEY_BYTES, Scan};
-use raft_node::redis::typed_scan::{Content, Detail, TypedRecord};
+use raft_commands::redis::typed_scan::{Content, Detail, TypedRecord};
+use raft_state::kv::{MAX_KEY_BYTES, Scan};
 use serde::Serialize;
 
 use super::answers;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use raft_node::client::{Done, NumberOutcome, Outcome};
-use raft_node::kv::{Command, MAX_KEYS, SessionState, Settings};
-use raft_node::model::LogTime;
+use raft_client::{Done, NumberOutcome, Outcome};
+use raft_model::LogTime;
+use raft_state::kv::{Command, MAX_KEYS, SessionState, Settings};
 use serde_json::json;
 
 use super::{answers, replies};

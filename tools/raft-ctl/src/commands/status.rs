@@ -5,10 +5,11 @@ mod table;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Client, Options};
-use raft_node::model::Epoch;
-use raft_node::wire::StorageKind;
+use raft_client::{Client, Options};
+use raft_model::Epoch;
+use raft_wire::StorageKind;
 use serde::Serialize;
+use table::{matched, round_trip, table};
 
 use super::health;
 use super::nodes::{Node, Nodes};
@@ -18,7 +19,6 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, BOLD, GOOD, Output, Seconds, VERSION, WARN, styled};
 use crate::signals;
-use table::{matched, round_trip, table};
 
 /// The time over which the rate of commits is measured, and how long the leader may take to answer.
 const RATE_TIME: Duration = Duration::from_millis(100);

@@ -3,9 +3,9 @@
 use std::thread;
 use std::time::Instant;
 
-use raft_node::client::{Client, Failure, Options};
-use raft_node::model::{MemberRole, NodeId, Term};
-use raft_node::wire::{Intent, StatusReply};
+use raft_client::{Client, Failure, Options};
+use raft_model::{MemberRole, NodeId, Term};
+use raft_wire::{Intent, StatusReply};
 use serde::Serialize;
 
 use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Nodes};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use raft_node::client::KeyLife;
-use raft_node::kv::{Lifetime, Operation};
-use raft_node::model::LogTime;
+use raft_client::KeyLife;
+use raft_model::LogTime;
+use raft_state::kv::{Lifetime, Operation};
 use serde_json::json;
 
 use super::change;

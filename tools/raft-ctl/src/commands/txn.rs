@@ -1,7 +1,7 @@
 //! `txn`: make several changes at one entry, if conditions hold.
 
-use raft_node::client::{Done, Transacted};
-use raft_node::kv::{Action, Command, Transaction, TransactionBuilder};
+use raft_client::{Done, Transacted};
+use raft_state::kv::{Action, Command, Transaction, TransactionBuilder};
 use serde_json::{Value, json};
 
 use super::{answers, change};

@@ -1,6 +1,6 @@
 //! `wait`: wait for a leader, or until an entry is applied.
 
-use raft_node::wire::StatusReply;
+use raft_wire::StatusReply;
 use serde::Serialize;
 
 use super::nodes::Nodes;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft_node::client::{Client, KeyEvent, KeyEventKind, Options, Watch, WatchEnd};
-use raft_node::kv::KeyRange;
-use raft_node::model::Index;
-use raft_node::wire::Consistency;
+use raft_client::{Client, KeyEvent, KeyEventKind, Options, Watch, WatchEnd};
+use raft_model::Index;
+use raft_state::kv::KeyRange;
+use raft_wire::Consistency;
 use serde::Serialize;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};

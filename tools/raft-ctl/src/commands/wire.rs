@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
-use raft_node::daemon::Quoted;
-use raft_node::kv_server::describe;
-use raft_node::wire::{Capture, CaptureError, Field, Foreign, Summary, WireError};
+use raft_kv_server::describe;
+use raft_ops::daemon::Quoted;
+use raft_wire::{Capture, CaptureError, Field, Foreign, Summary, WireError};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use crate::cli::WireArgs;
@@ -92,7 +92,6 @@ impl fmt::Display for Line {
             Field::Number(number) => write!(f, " {name}={number}"),
             Field::Flag(flag) => write!(f, " {name}={flag}"),
             Field::Text(text) => write!(f, " {name}={}", Quoted(text)),
-            other => write!(f, " {name}={other:?}"),
         })
     }
 }
@@ -108,7 +107,6 @@ impl Serialize for Line {
                 Field::Number(number) => object.serialize_entry(name, number)?,
                 Field::Flag(flag) => object.serialize_entry(name, flag)?,
                 Field::Text(text) => object.serialize_entry(name, text)?,
-                other => object.serialize_entry(name, &format!("{other:?}"))?,
             }
         }
         object.end()

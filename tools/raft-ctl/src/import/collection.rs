@@ -8,9 +8,9 @@
 //! ```
 
 use bytes::Bytes;
-use raft_node::kv::MapKind;
-use raft_node::redis::Database;
-use raft_node::redis::elements::{self, Element};
+use raft_commands::redis::Database;
+use raft_commands::redis::elements::{self, Element};
+use raft_state::kv::MapKind;
 use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
 use serde_json::Error;

@@ -14,11 +14,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{mem, thread};
 
-use raft_node::client::{Client, InspectedKey, KeyLife};
-use raft_node::etcd::session_name;
-use raft_node::kv::{MAX_TIME_TO_LIVE, Scan};
-use raft_node::model::{Index, LogTime};
-use raft_node::redis::typed_scan::{Detail, Resume, TypedPage, TypedRecord, TypedScan};
+use raft_client::{Client, InspectedKey, KeyLife};
+use raft_commands::etcd::session_name;
+use raft_commands::redis::typed_scan::{Detail, Resume, TypedPage, TypedRecord, TypedScan};
+use raft_model::{Index, LogTime};
+use raft_state::kv::{MAX_TIME_TO_LIVE, Scan};
 
 use super::check::{Checked, MAX_LISTED};
 use super::fingerprint::Fingerprint;

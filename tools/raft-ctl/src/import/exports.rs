@@ -9,7 +9,7 @@ use std::io;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use raft_node::kv::{KeyRange, Lifetime};
+use raft_state::kv::{KeyRange, Lifetime};
 
 pub(super) use self::parser::is_export;
 use self::parser::{Entry, Found, Position, STOP, parse};

@@ -2,9 +2,9 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use raft_node::kv::MapKind;
-use raft_node::redis::elements::Element;
-use raft_node::redis::hyperloglog_registers;
+use raft_commands::redis::elements::Element;
+use raft_commands::redis::hyperloglog_registers;
+use raft_state::kv::MapKind;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fingerprint {

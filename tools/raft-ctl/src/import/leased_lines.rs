@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use raft_node::client::{Client, Failure, Setup};
-use raft_node::etcd::session_name;
+use raft_client::{Client, Failure, Setup};
+use raft_commands::etcd::session_name;
 
 use super::lines::Line;
 use super::source::Life;

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead};
 
-use raft_node::kv::MAX_COMMAND_BYTES;
+use raft_state::kv::MAX_COMMAND_BYTES;
 use serde::de::{Deserialize, Deserializer, Error as _};
 
 use super::collection::{self, Sequence};

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::time::Duration;
 
-use raft_node::client::{Client, Failure, InspectedKey, KeyLife};
-use raft_node::kv::{Inspection, KeyRange, RangeQuery};
-use raft_node::model::LogTime;
+use raft_client::{Client, Failure, InspectedKey, KeyLife};
+use raft_model::LogTime;
+use raft_state::kv::{Inspection, KeyRange, RangeQuery};
 
 use super::source::now_ms;
 

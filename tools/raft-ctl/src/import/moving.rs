@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Client, Failure};
-use raft_node::kv::{Inspection, KeyRange, MAX_RANGE_KEYS, TransactionBuilder};
-use raft_node::model::Index;
+use raft_client::{Client, Failure};
+use raft_model::Index;
+use raft_state::kv::{Inspection, KeyRange, MAX_RANGE_KEYS, TransactionBuilder};
 use serde::Serialize;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead};
 use std::sync::Arc;
 
-use raft_node::client::{Failure, Setup};
+use raft_client::{Failure, Setup};
 
 use super::leased_lines::LeasedLines;
 use super::lines::{Line, Lines, WrongLine};

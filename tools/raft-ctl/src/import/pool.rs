@@ -11,7 +11,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raft_node::client::{Failure, Setup};
+use raft_client::{Failure, Setup};
 
 use super::lines::Line;
 use super::session;

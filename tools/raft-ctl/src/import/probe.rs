@@ -3,8 +3,8 @@
 //! The leader checks the permissions and sizes of both branches of a transaction. A transaction without
 //! conditions never takes its second branch. So a write in that branch is checked, and has no effect.
 
-use raft_node::client::Failure;
-use raft_node::kv::{
+use raft_client::Failure;
+use raft_state::kv::{
     Action, Command, KeyRange, MAX_COMMAND_BYTES, Operation, Scan, TransactionBuilder,
 };
 

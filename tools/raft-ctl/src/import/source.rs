@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_node::kv::{KeyRange, MAX_TIME_TO_LIVE, MapKind};
-use raft_node::redis::Database;
-use raft_node::redis::elements::Element;
+use raft_commands::redis::Database;
+use raft_commands::redis::elements::Element;
+use raft_state::kv::{KeyRange, MAX_TIME_TO_LIVE, MapKind};
 
 use crate::context::Context;
 use crate::error::CliError;

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_node::client::{Failure, Pipeline, Received, Setup, Ticket};
-use raft_node::etcd::session_name;
-use raft_node::kv::{Action, Lifetime, Operation, TransactionBuilder};
-use raft_node::redis::{Batch, CallOutcome, Reply, elements};
+use raft_client::{Failure, Pipeline, Received, Setup, Ticket};
+use raft_commands::etcd::session_name;
+use raft_commands::redis::{Batch, CallOutcome, Reply, elements};
+use raft_state::kv::{Action, Lifetime, Operation, TransactionBuilder};
 
 use super::lines::{Line, WrongLine};
 use super::session::MAX_IDLE_TIME;

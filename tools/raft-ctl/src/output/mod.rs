@@ -11,17 +11,6 @@ mod svg;
 mod table;
 mod unescape;
 
-pub(crate) use blob::{Blob, OwnedBlob};
-pub(crate) use escape::{is_harmless, printable, printable_json, styled};
-pub(crate) use human::{
-    ago, bytes, columns, count, counted, duration, escaped, flowed, quoted, quoted_briefly,
-    quoted_within, seconds, shell_quoted, since, wall_time, wrapped,
-};
-pub(crate) use json::{Seconds, VERSION};
-pub(crate) use svg::Svg;
-pub(crate) use table::{Table, node_cell, or_dash};
-pub(crate) use unescape::{ESCAPES_HINT, unescaped, unquoted};
-
 use std::env;
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -29,9 +18,19 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use anstyle::{AnsiColor, Style};
+pub(crate) use blob::{Blob, OwnedBlob};
+pub(crate) use escape::{is_harmless, printable, printable_json, styled};
+pub(crate) use human::{
+    ago, bytes, columns, count, counted, duration, escaped, flowed, quoted, quoted_briefly,
+    quoted_within, seconds, shell_quoted, since, wall_time, wrapped,
+};
+pub(crate) use json::{Seconds, VERSION};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde::Serialize;
+pub(crate) use svg::Svg;
+pub(crate) use table::{Table, node_cell, or_dash};
+pub(crate) use unescape::{ESCAPES_HINT, unescaped, unquoted};
 
 use crate::cli::Format;
 use crate::error::CliError;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_node::tls::Holder;
+use raft_client::tls::Holder;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pem::Pem;
-use raft_node::config::Names;
-use raft_node::tls::{self, CertificateName, Holder};
+use raft_client::tls::{self, CertificateName, Holder};
+use raft_ops::config::Names;
 use rcgen::{KeyPair, PublicKeyData};
 use x509_parser::asn1_rs::FromDer;
 use x509_parser::certificate::X509Certificate;

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use raft_node::config::{Names, Tls};
+use raft_ops::config::{Names, Tls};
 use rcgen::KeyPair;
 use tempfile::NamedTempFile;
 

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use raft_node::tls::{CertificateName, Holder};
+use raft_client::tls::{CertificateName, Holder};
 
 /// How the names of the files of gates begin.
 const GATE: &str = "gate-";

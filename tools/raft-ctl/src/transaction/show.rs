@@ -1,9 +1,9 @@
 //! Shows transactions as text.
 
-use raft_node::kv::{
+use raft_model::Index;
+use raft_state::kv::{
     Action, Comparand, Condition, Expected, KeyRange, Lifetime, Operation, Sign, Transaction,
 };
-use raft_node::model::Index;
 
 use crate::output;
 

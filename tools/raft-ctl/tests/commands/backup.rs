@@ -7,8 +7,8 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use bytes::Bytes;
-use raft_node::model::MAX_CHUNK_BYTES;
-use raft_node::wire::{KeptSnapshot, RefusalCode};
+use raft_model::MAX_CHUNK_BYTES;
+use raft_wire::{KeptSnapshot, RefusalCode};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::snapshot_files::stored;

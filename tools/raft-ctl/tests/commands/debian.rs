@@ -6,7 +6,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::deadline;
+use raft_test_support::deadline;
+
 use crate::support::raft_ctl;
 
 fn packaged(name: &str) -> PathBuf {

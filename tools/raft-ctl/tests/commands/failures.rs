@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::wire::{HelloRefusal, RefusalCode};
+use raft_wire::{HelloRefusal, RefusalCode};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{FakeCluster, Mood, PROGRAM, Ran, interruptible, raft_ctl, voter, words};
@@ -117,7 +117,7 @@ fn nobody_leads() {
 fn a_leader_whose_name_does_not_resolve_is_no_election() {
     // No DNS label is that long, so the look-up fails without asking a server.
     let address = format!("{}.invalid:3111", "x".repeat(64));
-    let leader = raft_node::model::MemberInfo { address: address.clone(), ..voter(9, 9, 1) };
+    let leader = raft_model::MemberInfo { address: address.clone(), ..voter(9, 9, 1) };
     let cluster = FakeCluster::among(Mood::Following, &[leader]);
     let expected =
         format!("node 9 leads, but can't be reached from here at {address}: failed to look");

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use raft_node::model::{MemberInfo, MemberRole};
-use raft_node::wire::RefusalCode;
+use raft_model::{MemberInfo, MemberRole};
+use raft_wire::RefusalCode;
 
 use crate::support::{FakeCluster, Mood, raft_ctl, voter, words};
 

@@ -7,8 +7,6 @@ mod backup;
 mod command_line;
 mod console;
 mod coordination;
-#[path = "../../../../tests/deadline/mod.rs"]
-mod deadline;
 mod debian;
 mod escaped_keys;
 mod failures;

@@ -3,14 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raft_node::kv::{Command, Expected, Operation, Settings};
-use raft_node::model::{
+use raft_model::{
     BatchBuilder, Bootstrap, BootstrapEntry, ClusterId, Configuration, EntryHeader, EntryKind,
     Epoch, HardState, Incarnation, Index, LogId, MemberInfo, MemberRole, NodeId, Term, WriteSeq,
 };
-use raft_node::storage::{
-    Directory, LogWork, OpenOptions, Opened, RealDisk, SnapshotSink, SyncMode,
-};
+use raft_state::kv::{Command, Expected, Operation, Settings};
+use raft_storage::{Directory, LogWork, OpenOptions, Opened, RealDisk, SnapshotSink, SyncMode};
 
 use crate::support::{member, raft_ctl, run_on, time};
 
@@ -380,6 +378,6 @@ fn the_events_of_a_stopped_node_are_read_without_a_configuration() {
 #[test]
 fn the_released_way_to_the_range_of_a_log_still_works() {
     let (_parent, path) = directory();
-    let inspection = raft_node::storage::Inspection::open(RealDisk, &path).unwrap();
+    let inspection = raft_storage::Inspection::open(RealDisk, &path).unwrap();
     assert_eq!(inspection.range().unwrap(), Some((Index(1), Index(4))));
 }

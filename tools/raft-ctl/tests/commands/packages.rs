@@ -5,7 +5,7 @@ use std::process::Command;
 
 #[test]
 fn every_package_can_be_made_and_carries_its_readme_and_its_licences() {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let target = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO"))

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use raft_node::model::{BootstrapEntry, LogTime};
-use raft_node::storage::Opened;
+use raft_model::{BootstrapEntry, LogTime};
+use raft_storage::Opened;
 
 use crate::offline::{bootstrap, directory, open};
 use crate::support::raft_ctl;

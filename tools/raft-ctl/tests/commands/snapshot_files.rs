@@ -4,12 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{Command, Image, Machine, Operation};
-use raft_node::model::{
-    BootstrapEntry, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term,
-};
-use raft_node::storage::{FileReport, FileWork, Opened, SnapshotHead, SnapshotSource};
-use raft_node::wire::KeptSnapshot;
+use raft_model::{BootstrapEntry, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
+use raft_state::kv::{Command, Image, Machine, Operation};
+use raft_storage::{FileReport, FileWork, Opened, SnapshotHead, SnapshotSource};
+use raft_wire::KeptSnapshot;
 
 use crate::offline::{bootstrap, directory, open};
 use crate::support::run_on;

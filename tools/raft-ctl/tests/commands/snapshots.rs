@@ -1,7 +1,8 @@
 //! Taking and listing snapshots.
 
+use raft_wire::RefusalCode;
+
 use crate::support::{FakeCluster, Mood, Ran, endpoints, kept, on_terminal, raft_ctl};
-use raft_node::wire::RefusalCode;
 
 const HASH: u128 = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
 

@@ -6,32 +6,25 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{
+use raft_client::tls::{Credentials, Stream};
+use raft_commands::redis::typed_scan::TypedScan;
+use raft_model::{
+    ClusterId, Configuration, EntryHeader, EntryKind, EntryRef, Incarnation, Index, LogId, LogTime,
+    MAX_CHUNK_BYTES, Member, MemberInfo, MemberRole, NodeId, SnapshotId, Term,
+};
+use raft_state::kv::{
     Applied, Event, Inspection, InspectionPosition, Machine, PermissionChange, check_command,
 };
-use raft_node::model::{
-    Boot, ClusterId, Configuration, EntryHeader, EntryKind, EntryRef, Epoch, Incarnation, Index,
-    LogId, LogTime, MAX_CHUNK_BYTES, Member, MemberInfo, MemberRole, NodeId, SnapshotId, Term,
-};
-use raft_node::redis::typed_scan::TypedScan;
-use raft_node::tls::{Credentials, Stream};
-use raft_node::wire::RefusalCode::Unsupported;
-use raft_node::wire::{
+use raft_test_cluster::fake;
+use raft_wire::RefusalCode::Unsupported;
+use raft_wire::{
     Consistency, HelloRefusal, KeptSnapshot, MEMORY_FULL, NodeQuestion, OTHER_MACHINE,
     PERMISSION_DENIED, RefusalCode, ReplyBody, Request, RequestBody, StatusReply, StatusRole,
-    StorageKind,
 };
-use raft_node::{model, wire};
-
-#[expect(dead_code, reason = "the client's own tests need more of it")]
-#[path = "../../../../src/client/tests/fake.rs"]
-mod fake;
 mod process;
-#[path = "../../../../tests/processes/harness/wait.rs"]
-mod wait;
-
 use fake::{FakeNode, Reaction};
 pub(crate) use process::*;
+use raft_test_support::wait;
 pub(crate) use wait::wait_until;
 
 /// How a node misbehaves.
@@ -429,7 +422,7 @@ impl State {
 
     /// The refusal of a follower. It names the last of the other members as the leader.
     fn referral(&self) -> ReplyBody {
-        let hint = |leader: &MemberInfo| wire::LeaderHint {
+        let hint = |leader: &MemberInfo| raft_wire::LeaderHint {
             id: leader.id,
             term: Term(7),
             address: leader.address.clone(),
@@ -457,51 +450,27 @@ impl State {
             node,
             label: char::from(b'@' + self.id as u8).to_string(),
             address,
-            version: "0.1.0".to_owned(),
-            boot: Boot(3),
-            uptime: Duration::from_secs(3600),
-            cluster_name: "raft".to_owned(),
             cluster: (!forming).then_some(ClusterId(0x6f1d_2c00 << 96)),
-            epoch: Epoch(1),
             role: match (forming, leads) {
                 (true, _) => StatusRole::Forming,
                 (false, true) => StatusRole::Leader,
                 (false, false) => StatusRole::Candidate,
             },
-            role_for: Duration::from_secs(76 * 3600),
-            term: Term(7),
             leader: match self.mood {
                 Mood::Following => NodeId::new(9),
                 _ => leads.then_some(node.id),
             },
-            heard_ago: Some(Duration::ZERO),
-            voter: true,
-            first: Index(1),
             last: index,
             durable: index,
             commit: index,
             applied: index,
             applied_time: time(self.index),
             log_time: time(self.index),
-            snapshot: Index(0),
-            snapshot_time: LogTime(0),
-            log_bytes: 16 << 20,
-            segments: 1,
-            writes: 2,
-            storage: StorageKind::Synced,
-            disk_ok: true,
-            sync_p99: Some(Duration::from_micros(250)),
-            feature_level: 1,
-            state_hash: 0x1234,
             state_hash_index: index,
             keys: self.machine.keys(),
-            state_bytes: 0,
-            clients: 1,
             configuration_index: Index(u64::from(!forming)),
             configuration: Configuration::new(infos),
-            peers: Vec::new(),
-            waits_for: Vec::new(),
-            reasons: Vec::new(),
+            ..fake::status()
         }
     }
 }

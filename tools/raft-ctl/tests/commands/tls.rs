@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use raft_node::tls::{Credentials, Files};
+use raft_client::tls::{Credentials, Files};
 use tempfile::TempDir;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;

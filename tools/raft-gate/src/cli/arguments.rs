@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use clap::builder::BoolishValueParser;
-use raft_node::client::{AccessFiles, Endpoint};
-use raft_node::config::Gate;
-use raft_node::daemon::exit::listing;
-use raft_node::daemon::{Filter, LogFormat};
+use raft_client::{AccessFiles, Endpoint};
+use raft_ops::config::Gate;
+use raft_ops::daemon::exit::listing;
+use raft_ops::daemon::{Filter, LogFormat};
 
 use crate::exit;
 
@@ -274,7 +274,7 @@ impl Arguments {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
-    use raft_node::config::{self, Overrides};
+    use raft_ops::config::{self, Overrides};
 
     use super::*;
 

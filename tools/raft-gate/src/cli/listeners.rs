@@ -7,7 +7,7 @@ use std::path::Path;
 
 use listenfd::ListenFd;
 use log::info;
-use raft_node::config::Gate;
+use raft_ops::config::Gate;
 use socket2::SockRef;
 
 use crate::exit::Exit;

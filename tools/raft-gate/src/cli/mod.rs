@@ -10,13 +10,15 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use arguments::Arguments;
 use clap::{CommandFactory, Parser};
+use listeners::{Inherited, Listeners};
 use log::{Level, LevelFilter, info, warn};
-use raft_node::client::{Access, Options};
-use raft_node::config::{self, Gate, Loaded, Overrides, Place, USUAL_FILES};
-use raft_node::daemon::exit::{CLEAN, CONFIGURATION};
-use raft_node::daemon::{self, Lines, Log, LogOptions, Speaker};
-use raft_node::tls::ServerCertificate;
+use raft_client::tls::ServerCertificate;
+use raft_client::{Access, Options};
+use raft_ops::config::{self, Gate, Loaded, Overrides, Place, USUAL_FILES};
+use raft_ops::daemon::exit::{CLEAN, CONFIGURATION};
+use raft_ops::daemon::{self, Lines, Log, LogOptions, Speaker};
 use rustix::process::{Resource, getrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
@@ -28,8 +30,6 @@ use crate::files::{ConfigFile, Files, Hangups};
 use crate::redis::gate::Settings;
 use crate::restart::Restart;
 use crate::server::{Listener, Server};
-use arguments::Arguments;
-use listeners::{Inherited, Listeners};
 
 /// The descriptors that the gate needs besides those of its clients: for its connections to the
 /// cluster, for polling and for name look-ups. A generous number.

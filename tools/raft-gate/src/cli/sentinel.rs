@@ -5,9 +5,9 @@ use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use raft_node::config::{Address, Gate};
-use raft_node::kv::TokenHash;
-use raft_node::wire::{Announcement, GatePort, ListedGate};
+use raft_ops::config::{Address, Gate};
+use raft_state::kv::TokenHash;
+use raft_wire::{Announcement, GatePort, ListedGate};
 use sha2::{Digest, Sha256};
 
 use crate::exit::Exit;

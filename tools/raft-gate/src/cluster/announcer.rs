@@ -4,8 +4,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use raft_node::client::{Access, Client, Failure, Options, Reason};
-use raft_node::wire::{Announcement, Consistency, ListedGate, NodeQuestion, Roster};
+use raft_client::{Access, Client, Failure, Options, Reason};
+use raft_wire::{Announcement, Consistency, ListedGate, NodeQuestion, Roster};
 
 /// The pause between two announcements.
 pub(crate) const ANNOUNCEMENT_PAUSE: Duration = Duration::from_millis(200);

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use log::warn;
-use raft_node::client::{Client, Failure};
-use raft_node::wire::{Intent, NodeQuestion};
+use raft_client::{Client, Failure};
+use raft_wire::{Intent, NodeQuestion};
 
 /// How often the gate asks whether its own user is an admin. Roles change while it runs.
 const ADMIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,14 +1,14 @@
 //! The feature levels that the gate needs, and what its clients are told if the cluster lacks them.
 
-use raft_node::client::{Failure, Reason};
-use raft_node::wire::{RefusalCause, RefusalCode};
+use raft_client::{Failure, Reason};
+use raft_wire::{RefusalCause, RefusalCode};
 
 use super::Cluster;
 
 /// The lowest feature levels at which nodes understand everything that the gate sends for Redis clients,
 /// and for etcd clients.
-pub(crate) const REDIS_LEVEL: u32 = raft_node::kv::MAPS_LEVEL;
-pub(crate) const ETCD_LEVEL: u32 = raft_node::etcd::LEVEL;
+pub(crate) const REDIS_LEVEL: u32 = raft_state::kv::MAPS_LEVEL;
+pub(crate) const ETCD_LEVEL: u32 = raft_commands::etcd::LEVEL;
 
 pub(crate) const MUST_BE_UPGRADED: &str = concat!(
     "the cluster must be upgraded: run raft ",
@@ -52,8 +52,8 @@ pub(crate) fn is_unsupported(failure: &Failure) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::client::Refused;
-    use raft_node::wire::PERMISSION_DENIED;
+    use raft_client::Refused;
+    use raft_wire::PERMISSION_DENIED;
 
     use super::*;
 

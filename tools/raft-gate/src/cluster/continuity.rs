@@ -4,9 +4,9 @@
 //! `cluster_emptied` if the log has become shorter, and `cluster_replaced` if only another cluster answers.
 
 use log::error;
-use raft_node::client::{Failure, Reason};
-use raft_node::model::Index;
-use raft_node::wire::HelloRefusal;
+use raft_client::{Failure, Reason};
+use raft_model::Index;
+use raft_wire::HelloRefusal;
 
 const REPLACED: &str = "no node of this gate's cluster answers, and nodes of another cluster do; \
                         the gate refuses all requests. Check the addresses, and that the nodes \

@@ -12,8 +12,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Client, Failure, Reason};
-use raft_node::wire::{HealthReason, StatusReply};
+use raft_client::{Client, Failure, Reason};
+use raft_wire::{HealthReason, StatusReply};
 
 use crate::metrics::Metric;
 

@@ -9,10 +9,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
-use raft_node::client::{Access, Client, Failure, Options};
-use raft_node::kv::FEATURE_LEVEL;
-use raft_node::model::Configuration;
-use raft_node::wire::{Consistency, StatusReply};
+use raft_client::{Access, Client, Failure, Options};
+use raft_model::Configuration;
+use raft_state::kv::FEATURE_LEVEL;
+use raft_wire::{Consistency, StatusReply};
 
 use super::anonymous::AdminCheck;
 use super::continuity::Continuity;

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Instant;
 
 use log::warn;
-use raft_node::client::{Access, Client, Options};
+use raft_client::{Access, Client, Options};
 
 /// The credentials of a session's user, and the session's name.
 type UserSession = (Access, Vec<u8>);

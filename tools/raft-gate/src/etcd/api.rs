@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
-use raft_node::client::{Access, Options};
-use raft_node::config;
-use raft_node::etcd::TxnLimit;
-use raft_node::etcd::problem::Problem;
+use raft_client::{Access, Options};
+use raft_commands::etcd::TxnLimit;
+use raft_commands::etcd::problem::Problem;
+use raft_ops::config;
 use tokio::time::Instant;
 
 use super::header::Terms;

@@ -7,12 +7,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use raft_node::client::{Ask, AsyncClient};
-use raft_node::daemon;
-use raft_node::etcd::problem::{AUTH_FAILED, AUTH_OFF, BAD_TOKEN, DENIED, Problem, USER_EMPTY};
-use raft_node::kv::{KnownUsers, TokenHash, UserQuery};
-use raft_node::model::{IncidentKind, Index};
-use raft_node::wire::{Consistency, ReplyBody};
+use raft_client::{Ask, AsyncClient};
+use raft_commands::etcd::problem::{AUTH_FAILED, AUTH_OFF, BAD_TOKEN, DENIED, Problem, USER_EMPTY};
+use raft_model::{IncidentKind, Index};
+use raft_ops::daemon;
+use raft_state::kv::{KnownUsers, TokenHash, UserQuery};
+use raft_wire::{Consistency, ReplyBody};
 
 use super::api::{Api, Call, User};
 use super::failure::{problem_of, unreadable};

@@ -21,9 +21,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use raft_node::client::Number;
-use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
-use raft_node::etcd::{Answer, Request};
+use raft_client::Number;
+use raft_commands::etcd::problem::{Code, Problem, TIMED_OUT};
+use raft_commands::etcd::{Answer, Request};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use raft_node::client::{Failure, Reason};
-use raft_node::etcd::problem::{
+use raft_client::{Failure, Reason};
+use raft_commands::etcd::problem::{
     BAD_TOKEN, BUSY, Code, DENIED, NO_LEADER, NO_SPACE, Problem, TIMED_OUT, TOO_LARGE,
 };
-use raft_node::kv::CommandRefusal;
-use raft_node::wire::{HelloRefusal, RefusalCode};
+use raft_state::kv::CommandRefusal;
+use raft_wire::{HelloRefusal, RefusalCode};
 
 use super::api::{Call, User};
 use super::log_rate_limit::LogRateLimit;

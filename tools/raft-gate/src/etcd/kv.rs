@@ -1,11 +1,11 @@
 //! The service KV, whose calls the nodes execute.
 
 use bytes::Bytes;
-use raft_node::client::{Ask, Failure, Number};
-use raft_node::etcd::problem::{Problem, TIMED_OUT};
-use raft_node::etcd::{self, Answer, Request};
-use raft_node::kv::{Command, MAX_KEY_BYTES, Operation, SessionPart};
-use raft_node::wire::{Consistency, ReplyBody};
+use raft_client::{Ask, Failure, Number};
+use raft_commands::etcd::problem::{Problem, TIMED_OUT};
+use raft_commands::etcd::{self, Answer, Request};
+use raft_state::kv::{Command, MAX_KEY_BYTES, Operation, SessionPart};
+use raft_wire::{Consistency, ReplyBody};
 
 use super::api::Call;
 use super::failure::unreadable;

@@ -7,12 +7,14 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use raft_node::client::{Ask, Failure, Reason, Session};
-use raft_node::etcd::problem::{LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, NO_SPACE, Problem};
-use raft_node::etcd::{Lease, LeaseQuery, Request, session_name};
-use raft_node::kv::CommandRefusal;
-use raft_node::model::LogTime;
-use raft_node::wire::ReplyBody;
+use raft_client::{Ask, Failure, Reason, Session};
+use raft_commands::etcd::problem::{
+    LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, NO_SPACE, Problem,
+};
+use raft_commands::etcd::{Lease, LeaseQuery, Request, session_name};
+use raft_model::LogTime;
+use raft_state::kv::CommandRefusal;
+use raft_wire::ReplyBody;
 use tokio::time::{Instant, sleep};
 
 use super::api::{Call, Messages};

@@ -16,11 +16,11 @@ mod own_node;
 
 use std::sync::Arc;
 
-use raft_node::client::Ask;
-use raft_node::etcd::problem::{Code, NO_LEADER, Problem};
-use raft_node::kv::UserQuery;
-use raft_node::model::{MemberInfo, NodeId};
-use raft_node::wire::{Consistency, ReplyBody, StatusReply};
+use raft_client::Ask;
+use raft_commands::etcd::problem::{Code, NO_LEADER, Problem};
+use raft_model::{MemberInfo, NodeId};
+use raft_state::kv::UserQuery;
+use raft_wire::{Consistency, ReplyBody, StatusReply};
 
 use self::own_node::{NodeClient, node_of};
 use super::api::{Call, Protocol, VERSION};

@@ -1,19 +1,19 @@
 //! The messages of etcd's API that only the gate needs, with the fields that are used here.
 
 use bytes::Bytes;
-pub(super) use raft_node::etcd::messages::*;
+pub(super) use raft_commands::etcd::messages::*;
 
 use super::fields::json_fields;
 
 /// Declares messages with their forms in protobuf and in JSON.
 macro_rules! declare {
     ($($messages:tt)*) => {
-        raft_node::messages! { $($messages)* }
+        raft_state::messages! { $($messages)* }
         json_fields! { $($messages)* }
     };
 }
 
-raft_node::shared_messages!(json_fields);
+raft_state::shared_messages!(json_fields);
 
 declare! {
     /// An answer without further fields.
@@ -138,7 +138,7 @@ declare! {
     }
 }
 
-raft_node::enumerations! {
+raft_state::enumerations! {
     AlarmAction { Get = 0, Activate = 1, Deactivate = 2, }
     AlarmType { None = 0, Nospace = 1, Corrupt = 2, }
 }

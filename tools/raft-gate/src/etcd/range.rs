@@ -6,10 +6,10 @@
 use std::io;
 
 use bytes::Bytes;
-use raft_node::client::{Ask, RemainingParts};
-use raft_node::etcd::problem::Problem;
-use raft_node::etcd::{Answer, RangeStart, Request};
-use raft_node::wire::{Consistency, ReplyBody};
+use raft_client::{Ask, RemainingParts};
+use raft_commands::etcd::problem::Problem;
+use raft_commands::etcd::{Answer, RangeStart, Request};
+use raft_wire::{Consistency, ReplyBody};
 
 use super::api::Call;
 use super::failure::unreadable;

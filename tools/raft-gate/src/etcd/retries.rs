@@ -11,9 +11,9 @@
 use std::time::Duration;
 
 use prost::Message;
-use raft_node::client::{Ask, AsyncClient, Doubt, Failure, Number, Reason};
-use raft_node::etcd::{Request, TxnLimit};
-use raft_node::wire::{RefusalCode, ReplyBody};
+use raft_client::{Ask, AsyncClient, Doubt, Failure, Number, Reason};
+use raft_commands::etcd::{Request, TxnLimit};
+use raft_wire::{RefusalCode, ReplyBody};
 use tokio::time::{Instant, sleep};
 
 use super::api::Call;

@@ -22,9 +22,9 @@ use std::thread;
 use std::time::Duration;
 
 use log::warn;
-use raft_node::client::{Access, Options};
-use raft_node::config;
-use raft_node::tls::ServerCertificate;
+use raft_client::tls::ServerCertificate;
+use raft_client::{Access, Options};
+use raft_ops::config;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, stream};
-use raft_node::client::{Ask, AsyncClient, Options};
-use raft_node::etcd::problem::{BUSY, Problem, TIMED_OUT};
-use raft_node::model::{SnapshotId, etcd_trailer};
-use raft_node::wire::ReplyBody;
+use raft_client::{Ask, AsyncClient, Options};
+use raft_commands::etcd::problem::{BUSY, Problem, TIMED_OUT};
+use raft_model::{SnapshotId, etcd_trailer};
+use raft_wire::ReplyBody;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 

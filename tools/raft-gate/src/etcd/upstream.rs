@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lru::LruCache;
-use raft_node::client::{Access, Ask, AsyncClient, Failure, Number, Options, Reason, Refused};
-use raft_node::etcd::problem::{BUSY, Problem};
-use raft_node::kv::{GATE_SESSION_PREFIX, SessionPart};
-use raft_node::wire::ReplyBody;
+use raft_client::{Access, Ask, AsyncClient, Failure, Number, Options, Reason, Refused};
+use raft_commands::etcd::problem::{BUSY, Problem};
+use raft_state::kv::{GATE_SESSION_PREFIX, SessionPart};
+use raft_wire::ReplyBody;
 use tokio::time::{Instant, timeout};
 
 use super::api::User;

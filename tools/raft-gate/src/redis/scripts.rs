@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lru::LruCache;
-use raft_node::redis::{Mistake, Script};
+use raft_commands::redis::{Mistake, Script};
 use sha1_smol::Sha1;
 
 const MAX_SCRIPT_BYTES: usize = 512 << 10;

@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mio::Token;
-use raft_node::client::rules::Greeting;
-use raft_node::client::{Access, Lookout, Options};
-use raft_node::config::Address;
-use raft_node::model::{StartNumber, Time};
+use raft_client::rules::Greeting;
+use raft_client::{Access, Lookout, Options};
+use raft_model::{StartNumber, Time};
+use raft_ops::config::Address;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -3,8 +3,8 @@
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
 
-use raft_node::model::Time;
-use raft_node::tls::{Failure, Session};
+use raft_client::tls::{Failure, Session};
+use raft_model::Time;
 
 use crate::redis::resp::Buffer;
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
-use raft_node::tls::{ServerCertificate, Session};
+use raft_client::tls::{ServerCertificate, Session};
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
 use crate::keepalive::KEEPALIVE;

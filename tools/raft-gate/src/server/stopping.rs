@@ -3,8 +3,8 @@
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
-use raft_node::daemon::ONE_REQUEST;
-use raft_node::model::Time;
+use raft_model::Time;
+use raft_ops::daemon::ONE_REQUEST;
 
 use super::{Listener, Server, drain, now};
 use crate::cluster;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use h2::client::ResponseFuture;
-use raft_node::client;
 
 use crate::grpc::{self, CREATE_WATCH, Client, WATCH, finish};
 use crate::locks::{Cut, ask, relay};
@@ -18,7 +17,7 @@ struct Relayed {
     gate: Gate,
     replies: Cut,
     /// It reaches the node directly.
-    cluster: client::Client,
+    cluster: raft_client::Client,
 }
 
 impl Relayed {

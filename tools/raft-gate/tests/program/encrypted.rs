@@ -5,18 +5,15 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use raft_node::client::Client;
-use raft_node::model::NodeId;
-use raft_node::tls::{Credentials, Expected, Files, Stream};
+use certificates::Authority;
+use raft_client::Client;
+use raft_client::tls::{Credentials, Expected, Files, Stream};
+use raft_model::NodeId;
+use raft_test_support::certificates;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-#[expect(dead_code, reason = "the tests of the node need more of it")]
-#[path = "../../../../tests/certificates/mod.rs"]
-mod certificates;
-
 use crate::support::{Gate, PATIENCE, PUT, cluster, post};
-use certificates::Authority;
 
 /// The client of this project knows only servers by such names.
 const NAME: &str = "node-1.test.raft.internal";

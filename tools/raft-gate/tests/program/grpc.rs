@@ -1,4 +1,4 @@
-//! Clients of gRPC, frame by frame. tests/processes has etcd's own clients.
+//! Clients of gRPC, frame by frame. tests/suites/processes has etcd's own clients.
 
 use std::future::poll_fn;
 
@@ -7,7 +7,9 @@ use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use hyper::{Request, Response};
 use prost::Message;
-use raft_node::etcd::messages::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
+use raft_commands::etcd::messages::{
+    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+};
 use rustix::process::Signal;
 use tokio::net::TcpStream;
 

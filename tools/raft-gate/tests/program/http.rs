@@ -153,7 +153,7 @@ fn a_slow_client_is_disconnected_and_an_idle_one_is_not() {
 
 #[test]
 fn the_descriptors_bound_the_connections() {
-    raft_node::daemon::raise_file_limit();
+    raft_ops::daemon::raise_file_limit();
     // Those that the gate always reserves are for 1,000 connections.
     let mut gate = Gate::start_for_etcd_after("ulimit -n 1466", &cluster().0);
     let mut clients: Vec<_> = (0..1003).map(|_| gate.connect()).collect();

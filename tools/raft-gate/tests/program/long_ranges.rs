@@ -10,7 +10,7 @@ use h2::RecvStream;
 use h2::client::ResponseFuture;
 use hyper::Response;
 use prost::Message;
-use raft_node::etcd::messages::{RangeRequest, RangeResponse};
+use raft_commands::etcd::messages::{RangeRequest, RangeResponse};
 
 use crate::grpc::{Client, RANGE, framed, read_to_end};
 use crate::support::{Gate, PATIENCE, file, post, start_node};

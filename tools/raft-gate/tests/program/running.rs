@@ -5,8 +5,8 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::{UnixDatagram, UnixStream};
 
 use bytes::BytesMut;
-use raft_node::model::{Incarnation, Member, NodeId};
-use raft_node::wire::{Addressed, FrameReader, HelloAnswer, Party, Verdict, VersionRange};
+use raft_model::{Incarnation, Member, NodeId};
+use raft_wire::{Addressed, FrameReader, HelloAnswer, Party, Verdict, VersionRange};
 use rustix::process::Signal;
 
 use crate::support::lone_node::{Begin, free_port, start_from};
@@ -36,7 +36,7 @@ fn a_unix_socket_replaces_that_of_a_killed_gate_and_nothing_else() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("redis.sock");
     let start = || Gate::start(&file, &["--redis-socket", path.to_str().unwrap()]);
-    let unavailable = raft_node::daemon::exit::UNAVAILABLE.into();
+    let unavailable = raft_ops::daemon::exit::UNAVAILABLE.into();
     start().serving().kill();
     let mut gate = start().serving();
     start().ends_with(unavailable, &["can't create the socket"]);

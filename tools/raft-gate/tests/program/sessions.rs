@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use raft_node::kv::{PermissionChange, TokenHash};
+use raft_state::kv::{PermissionChange, TokenHash};
 use rustix::process::Signal;
 
 use crate::support::{Gate, PUT, cluster, post};

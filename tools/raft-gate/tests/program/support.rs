@@ -6,23 +6,15 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::ops::{Deref, DerefMut};
 use std::process::Command;
 
-use raft_node::client::{self, Endpoint, Options};
-use socket2::{Domain, Socket, Type};
-use tempfile::TempDir;
-
-#[expect(dead_code, reason = "the examples of the library need more of it")]
-#[path = "../../../../tests/lone_node/mod.rs"]
-pub(crate) mod lone_node;
-#[expect(dead_code, reason = "the tests of the node need more of it")]
-#[path = "../../../../tests/processes/harness/process.rs"]
-mod process;
-#[expect(dead_code, reason = "the tests of the node need more of it")]
-#[path = "../../../../tests/processes/harness/wait.rs"]
-mod wait;
-
 pub(crate) use lone_node::file;
 use lone_node::{Begin, deadline, free_port, start_from};
 use process::Process;
+use raft_client::{Endpoint, Options};
+pub(crate) use raft_test_cluster::lone_node;
+use raft_test_support::process;
+use raft_test_support::wait;
+use socket2::{Domain, Socket, Type};
+use tempfile::TempDir;
 pub(crate) use wait::{PATIENCE, wait_for};
 
 /// The program, without environment variables that would change its settings.
@@ -34,14 +26,14 @@ pub(crate) fn raft_gate(arguments: &[&str]) -> Command {
 }
 
 /// Starts a cluster of one node. Returns the node's address, and a client.
-pub(crate) fn start_node() -> (SocketAddr, client::Client) {
+pub(crate) fn start_node() -> (SocketAddr, raft_client::Client) {
     let (node, _) = start_from(&file(free_port(), "", ""), Begin::Together);
     let endpoint = Endpoint::parse(&node.to_string()).unwrap();
-    (node, client::Client::new(Options::new(vec![endpoint])))
+    (node, raft_client::Client::new(Options::new(vec![endpoint])))
 }
 
 /// The same, but returns a raft.ini in place of the address.
-pub(crate) fn cluster() -> (String, client::Client) {
+pub(crate) fn cluster() -> (String, raft_client::Client) {
     let (node, client) = start_node();
     (file(node.port(), "", ""), client)
 }

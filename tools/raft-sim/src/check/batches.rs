@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_node::kv::{Command, Executed, Operation, UserCommand};
-use raft_node::model::{EntryKind, EntryRef, Index, LogTime};
-use raft_node::redis::{Call, CallOutcome};
+use raft_commands::redis::{Call, CallOutcome};
+use raft_model::{EntryKind, EntryRef, Index, LogTime};
+use raft_state::kv::{Command, Executed, Operation, UserCommand};
 
 use super::keyspace::Keyspace;
 use super::revisions::Revisions;

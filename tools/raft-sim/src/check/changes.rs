@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::model::{Index, LogId};
+use raft_model::{Index, LogId};
 
 use super::history::{Asked, Change, Completion, End, Freshness, History, Operation, WriteResult};
 use super::values::{Key, Sight};

@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_node::etcd::messages::{
+use raft_commands::etcd::messages::{
     DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
-use raft_node::etcd::problem::{COMPACTED, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem};
-use raft_node::etcd::{Answer, Request};
+use raft_commands::etcd::problem::{
+    COMPACTED, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem,
+};
+use raft_commands::etcd::{Answer, Request};
 
 use super::revisions::same;
 

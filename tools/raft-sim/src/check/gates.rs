@@ -18,9 +18,9 @@ mod queues;
 mod tests;
 
 use bytes::Bytes;
-use raft_node::kv::{Effect, Executed, State};
-use raft_node::model::EntryRef;
-use raft_node::redis::{self, Batch, Call, Database, Environment, Reply};
+use raft_commands::redis::{self, Batch, Call, Database, Environment, Reply};
+use raft_model::EntryRef;
+use raft_state::kv::{Effect, Executed, State};
 
 use self::counters::Counts;
 use self::messages::Messages;

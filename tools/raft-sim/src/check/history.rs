@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::kv::{self, Answer, Item, Refusal, Scan, SessionId};
-use raft_node::model::{Index, LogId, LogTime};
+use raft_model::{Index, LogId, LogTime};
+use raft_state::kv::{self, Answer, Item, Refusal, Scan, SessionId};
 
 #[cfg(feature = "store")]
 use super::batches::Batches;

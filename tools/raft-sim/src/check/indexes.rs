@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_node::model::LogId;
+use raft_model::LogId;
 
 use super::changes::{Changed, Done, Seen};
 use super::course::{Course, Doubt, Doubts, Event, Occupied, REFUSED_FOR_NOTHING, Refused, What};

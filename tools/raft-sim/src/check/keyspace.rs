@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::kv::MapKind;
-use raft_node::model::{Index, LogTime};
-use raft_node::redis::{Call, CallOutcome, Reply, Wait};
+use raft_commands::redis::{Call, CallOutcome, Reply, Wait};
+use raft_model::{Index, LogTime};
+use raft_state::kv::MapKind;
 
 /// The keys of the workers, as of an entry.
 #[derive(Clone, Debug, Default)]

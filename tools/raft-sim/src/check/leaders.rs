@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::model::{Index, LogTime};
+use raft_model::{Index, LogTime};
 
 /// What the clients know of the leader key.
 #[derive(Clone, Debug, Default)]

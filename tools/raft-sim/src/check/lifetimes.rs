@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_node::model::{Batch, LogId, LogTime};
+use raft_model::{Batch, LogId, LogTime};
 
 const MILLION: i128 = 1_000_000;
 
@@ -79,7 +79,7 @@ impl Lifetimes {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::model::{BatchBuilder, EntryHeader, EntryKind, Index, Term};
+    use raft_model::{BatchBuilder, EntryHeader, EntryKind, Index, Term};
 
     use super::*;
 

@@ -1,11 +1,11 @@
 //! Transactions that move money between accounts. They must form one sequence, be atomic, and take
 //! effect once.
 
-use raft_node::kv::{
+use raft_model::Index;
+use raft_state::kv::{
     Action, Answer, Comparand, Condition, Found, Lifetime, Operation, Refusal, Sign,
     TransactionBuilder,
 };
-use raft_node::model::Index;
 
 /// The accounts. All begin with the same amount.
 const ACCOUNTS: [&[u8]; 4] = [b"t0", b"t1", b"t2", b"t3"];
@@ -236,7 +236,7 @@ impl Payments {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::kv::Item;
+    use raft_state::kv::Item;
 
     use super::*;
 

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::etcd::messages::{Event, EventType, KeyValue};
-use raft_node::etcd::{Answer, Changes, Poll, Request, lease_of, session_name};
-use raft_node::kv::{Executed, KeyEnd, Machine};
-use raft_node::model::{EntryRef, Index};
+use raft_commands::etcd::messages::{Event, EventType, KeyValue};
+use raft_commands::etcd::{Answer, Changes, Poll, Request, lease_of, session_name};
+use raft_model::{EntryRef, Index};
+use raft_state::kv::{Executed, KeyEnd, Machine};
 
 pub(crate) use self::watches::Delivery;
 use super::batches::RequestId;

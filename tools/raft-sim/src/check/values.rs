@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use raft_node::kv::{Found, Item, PageItem};
+use raft_state::kv::{Found, Item, PageItem};
 
 /// A key, numbered by first use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -186,7 +186,7 @@ pub(crate) struct ExploreArgs {
     /// List the scopes
     #[arg(long)]
     list: bool,
-    /// Begin with a script such as those in tests/scripts
+    /// Begin with a script such as those in tests/data/scripts
     #[arg(long, value_name = "FILE", conflicts_with = "scopes")]
     setup: Option<PathBuf>,
     #[command(flatten)]

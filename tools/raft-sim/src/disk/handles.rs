@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::MutexGuard;
 
-use raft_node::storage::{Access, Disk, DiskFile, Region};
+use raft_storage::{Access, Disk, DiskFile, Region};
 
 use super::SimulatedDisk;
 use super::journal::Undo;

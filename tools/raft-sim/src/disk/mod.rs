@@ -7,7 +7,7 @@
 //! middle of a store. The work of the two threads overlaps: operations on the same file or
 //! directory follow each other in order, and all others run at the same time.
 //!
-//! A power cut loses only what the rules of [`Disk`](raft_node::storage::Disk) allow. Of the
+//! A power cut loses only what the rules of [`Disk`](raft_storage::Disk) allow. Of the
 //! sectors written since the last good sync of a file, any subset survives. Of the changes of names
 //! since the last good sync of their directory, any subset survives in which the changes of each
 //! name keep their order. Damage to durable data is a fault of its own, and the disk knows where it

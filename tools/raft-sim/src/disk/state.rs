@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raft_node::model::SplitMix64;
+use raft_model::SplitMix64;
 
 use super::faults::DiskFaults;
 use super::file::{FileState, PAGE};

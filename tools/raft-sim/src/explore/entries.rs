@@ -1,6 +1,6 @@
 //! Logs as single numbers, which are quick to compare.
 
-use raft_node::model::{Index, LogId, Term};
+use raft_model::{Index, LogId, Term};
 
 /// The longest log that an exploration can reach.
 pub(super) const MAX_ENTRIES: u64 = 16;

@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use raft_node::model::{Body, Member, MemberRole, Message, NodeId};
-use raft_node::raft::{Input, Token};
+use raft_consensus::{Input, Token};
+use raft_model::{Body, Member, MemberRole, Message, NodeId};
 
 use crate::script::{Host, member_info};
 

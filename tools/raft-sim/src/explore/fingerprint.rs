@@ -9,7 +9,7 @@ use std::iter::Peekable;
 use std::str::Bytes;
 use std::time::Duration;
 
-use raft_node::model::{Append, Body, Hash128, LogId, Message, Time};
+use raft_model::{Append, Body, Hash128, LogId, Message, Time};
 
 use super::scope::Scope;
 use crate::script::{Disk, Host, PendingWrite, Stored};

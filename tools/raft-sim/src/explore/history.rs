@@ -1,6 +1,6 @@
 //! What has happened in a cluster, as far as the checks need it, and the checks.
 
-use raft_node::model::Index;
+use raft_model::Index;
 
 use super::entries::Entries;
 use super::event::{LIMITED, Limited};
@@ -155,7 +155,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::model::{LogId, Term};
+    use raft_model::{LogId, Term};
 
     use super::*;
 

@@ -19,7 +19,6 @@ mod trace;
 
 pub use self::scope::Scope;
 pub use self::scopes::{Named, named};
-
 use crate::script;
 
 /// How long to explore.
@@ -58,7 +57,7 @@ impl Report {
 pub struct Finding {
     /// What is wrong.
     pub text: String,
-    /// The shortest way there, as a script for `tests/scripts`. After a rollback it has only comments.
+    /// The shortest way there, as a script for `tests/data/scripts`. After a rollback it has only comments.
     pub script: String,
 }
 

@@ -8,10 +8,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use hashbrown::HashMap;
-use raft_node::model::{
-    Body, Configuration, EntryKind, Index, MemberInfo, MemberRole, Message, Term,
-};
-use raft_node::raft::{Output, RoleKind};
+use raft_consensus::{Output, RoleKind};
+use raft_model::{Body, Configuration, EntryKind, Index, MemberInfo, MemberRole, Message, Term};
 
 use super::entries::Entries;
 use super::event::{Arrival, Event, Limited, Packet, depends_on_leader_timeout, followed};

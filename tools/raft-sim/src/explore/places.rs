@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use hashbrown::HashMap;
-use raft_node::model::Message;
+use raft_model::Message;
 
 use super::event::{Arrival, Event, Limited};
 use super::nodes::{NodeNumber, Nodes, Numbered};

@@ -1,6 +1,6 @@
 //! How far an exploration goes.
 
-use raft_node::raft::Raft;
+use raft_consensus::Raft;
 
 use super::entries::MAX_ENTRIES;
 use super::event::Limited;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use hashbrown::hash_table::Entry;
 use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
-use raft_node::model::Message;
+use raft_model::Message;
 
 use super::event::Event;
 use super::history::History;

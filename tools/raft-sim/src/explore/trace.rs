@@ -1,6 +1,6 @@
 //! Writes what has happened in a cluster as a script.
 
-use raft_node::model::Message;
+use raft_model::Message;
 
 use super::event::{Event, Packet, followed, voters};
 use super::fingerprint;

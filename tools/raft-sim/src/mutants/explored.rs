@@ -26,7 +26,7 @@ pub enum Explored {
 impl Mutant {
     /// Whether the bug is in the consensus core.
     pub fn is_of_core(&self) -> Result<bool, MutantError> {
-        Ok(self.files()?.iter().any(|file| file.starts_with("src/raft")))
+        Ok(self.files()?.iter().any(|file| file.starts_with("src/consensus")))
     }
 }
 

@@ -12,8 +12,8 @@ use syn::visit::Visit;
 /// The variable of the environment that names the bugs to switch on, separated by commas.
 pub(super) const VARIABLE: &str = "RAFT_SIM_BUG";
 
-/// The file that gets the function `is_planted`.
-pub(super) const LIBRARY_ROOT: &str = "src/lib.rs";
+/// The file that gets the function `is_planted`. Every other crate depends on this one.
+pub(super) const LIBRARY_ROOT: &str = "src/model/lib.rs";
 
 /// What a patch does to a file. `function` counts the functions of the original, from 0.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ pub(super) fn with_changes(
     original: &str,
     changes: &[(usize, Change)],
 ) -> Result<String, String> {
-    let library = if file.starts_with("src") { "crate" } else { "raft_node" };
+    let library = if file.starts_with("src/model") { "crate" } else { "raft_model" };
     let source = Source::parse(original)?;
     let count = source.functions.len();
     let mut branches = vec![String::new(); count];

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::Duration;
 
-use raft_node::model::{
+use raft_consensus::{Input, Token};
+use raft_model::{
     Boot, Configuration, EntryHeader, EntryKind, HardState, Incarnation, Index, LogId, LogTime,
     Member, MemberInfo, MemberRole, Message, NodeId, Term,
 };
-use raft_node::raft::{Input, Token};
 
 use super::host::{Disk, Host, Stored, bootstrapped, config, member, member_info, voters};
 use super::recovery::recovers;

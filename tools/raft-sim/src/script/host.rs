@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use raft_node::model::{
+use raft_consensus::{Config, Input, Output, Raft, Restored, Token, Write};
+use raft_model::{
     Append, Batch, BatchBuilder, Body, Boot, Bootstrap, ClusterId, Configuration,
     ENTRY_HEADER_BYTES, EntryHeader, EntryKind, Epoch, HardState, Incarnation, Index, LogId,
     LogTime, Member, MemberInfo, MemberRole, Message, NodeId, Span, Term, TermRun, Time, WriteSeq,
 };
-use raft_node::raft::{Config, Input, Output, Raft, Restored, Token, Write};
 
 use super::snapshots::{Files, Part, RecordingMachine, Snapshot};
 
@@ -467,7 +467,7 @@ fn configuration_in(entry: &Stored) -> Option<Configuration> {
             Some(Bootstrap::decode(&entry.payload).expect("a bootstrap").configuration)
         }
         EntryKind::CONFIGURATION => {
-            let mut reader = raft_node::model::ByteReader::new(&entry.payload);
+            let mut reader = raft_model::ByteReader::new(&entry.payload);
             Some(Configuration::decode(&mut reader).expect("a configuration"))
         }
         _ => None,

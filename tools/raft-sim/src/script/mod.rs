@@ -2,7 +2,7 @@
 //!
 //! A [`Host`] carries out what its core asks for, on a disk and a network that are plain data.
 //! Nothing happens by itself: the caller decides when a message arrives, a write completes or time
-//! passes. The scripts in `tests/scripts` and the random tests beside them use it.
+//! passes. The scripts in `tests/data/scripts` and the random tests beside them use it.
 
 mod commands;
 mod host;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use raft_node::model::{
+use raft_consensus::Input;
+use raft_model::{
     AppendReply, Body, Boot, Incarnation, Index, LogId, LogTime, Message, ReadQuestion, Round, Term,
 };
-use raft_node::raft::Input;
 
 use super::commands::{Arguments, World, command_entry, log_id, number};
 use super::host::{Stored, batch_of, member};
@@ -104,7 +104,7 @@ impl World {
                     .collect();
                 let batch = (!entries.is_empty()).then(|| batch_of(&entries));
                 let commit = Index(arguments.number("commit", 0));
-                Body::Append(raft_node::model::Append { prev, commit, batch })
+                Body::Append(raft_model::Append { prev, commit, batch })
             }
             other => panic!("{other:?} isn't a message"),
         };

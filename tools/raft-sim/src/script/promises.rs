@@ -1,6 +1,6 @@
 //! What a message says about its sender's disk.
 
-use raft_node::model::{AppendReply, Body, ChunkReply, Index, Member, Message, Receipt};
+use raft_model::{AppendReply, Body, ChunkReply, Index, Member, Message, Receipt};
 
 use super::host::Host;
 

@@ -1,7 +1,7 @@
 //! Whether a cluster works again once nothing goes wrong any more.
 
-use raft_node::model::{Index, Member, MemberInfo, Message};
-use raft_node::raft::{Input, Token};
+use raft_consensus::{Input, Token};
+use raft_model::{Index, Member, MemberInfo, Message};
 
 use super::host::Host;
 

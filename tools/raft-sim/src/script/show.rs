@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
-use raft_node::model::{
+use raft_consensus::{Event, Output, Refusal, RoleKind, Status};
+use raft_model::{
     AppendReply, Batch, Body, Chunk, ChunkReply, Configuration, EntryKind, Incarnation, LogId,
     MemberRole, Message, ReadQuestion, Receipt, Span,
 };
-use raft_node::raft::{Event, Output, Refusal, RoleKind, Status};
 
 use super::host::{Host, Stored};
 
@@ -127,7 +127,7 @@ pub(crate) fn output(host: &Host, output: &Output) -> Option<String> {
         }
         Output::Apply(entries) => {
             let shown: Vec<String> = (entries.first.0..=entries.last.0)
-                .filter_map(|index| host.entry(raft_node::model::Index(index)))
+                .filter_map(|index| host.entry(raft_model::Index(index)))
                 .map(entry)
                 .collect();
             match &shown[..] {

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, BufMut, Bytes};
-use raft_node::model::{
+use raft_consensus::{Input, Output};
+use raft_model::{
     Body, ByteReader, Chunk, Configuration, Hash128, Index, LogId, LogTime, Member, Message,
     SnapshotId, Span, Term,
 };
-use raft_node::raft::{Input, Output};
 
 use super::host::Host;
 

@@ -1,8 +1,8 @@
 //! The fault `Accidents`: one mishap with disks or names hits three healthy nodes with `AutoJoin`. They are restarted
 //! after every exit, and nobody else helps them. The network is calm, so the simulator knows what each could prevent.
 
-use raft_node::model::{ClusterId, Index, Member};
-use raft_node::storage::SetAside;
+use raft_model::{ClusterId, Index, Member};
+use raft_storage::SetAside;
 
 use super::invariants::Broken;
 use super::process::Death;

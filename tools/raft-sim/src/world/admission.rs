@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::model::{Boot, Configuration, Index, Member, PeerMatch, StartNumber, Term};
-use raft_node::wire::Party;
+use raft_model::{Boot, Configuration, Index, Member, PeerMatch, StartNumber, Term};
+use raft_wire::Party;
 
 /// What one process knows of the others.
 #[derive(Debug, Default)]
@@ -118,8 +118,8 @@ impl Admission {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::model::{ClusterId, Epoch, Incarnation, LogId, NodeId};
-    use raft_node::wire::VersionRange;
+    use raft_model::{ClusterId, Epoch, Incarnation, LogId, NodeId};
+    use raft_wire::VersionRange;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use raft_node::model::{Configuration, Member, MemberInfo, MemberRole, NodeId};
+use raft_model::{Configuration, Member, MemberInfo, MemberRole, NodeId};
 
 use super::host::State;
 use super::invariants::Broken;

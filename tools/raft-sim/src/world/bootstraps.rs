@@ -3,7 +3,7 @@
 //! cut off before it has told any other node, so the others bootstrap a rival cluster. In the end one
 //! bootstrap entry must remain.
 
-use raft_node::node::Begin;
+use raft_server::Begin;
 
 use super::queue::Event;
 use super::{Fault, Phase, Scenario, World};

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use raft_node::model::{Index, LogId, Term};
-use raft_node::raft::Raft;
-use raft_node::storage::{Inspection, SetAside};
+use raft_consensus::Raft;
+use raft_model::{Index, LogId, Term};
+use raft_storage::{Inspection, SetAside};
 
 use super::disks::DATA;
 use super::invariants::Broken;

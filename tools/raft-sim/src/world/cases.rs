@@ -1,7 +1,7 @@
-//! The markers of states in which a seed once had a finding. tests/seeds/cases.txt pins a seed for each.
+//! The markers of states in which a seed once had a finding. tests/suites/seeds/cases.txt pins a seed for each.
 
-use raft_node::model::Index;
-use raft_node::storage::FileWork;
+use raft_model::Index;
+use raft_storage::FileWork;
 
 use super::{World, journal};
 

@@ -21,13 +21,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_node::client::{
+use raft_client::{
     Ask, Call, Endpoint, Event, Failure, Finder, Greeting, Next, Numbering, Options, Reason,
     Session,
 };
-use raft_node::kv::Answer;
-use raft_node::model::{Index, LogTime, NodeId, StartNumber, Time};
-use raft_node::wire::ReplyBody;
+use raft_model::{Index, LogTime, NodeId, StartNumber, Time};
+use raft_state::kv::Answer;
+use raft_wire::ReplyBody;
 
 use self::election::Leading;
 use self::expiry::Expiring;

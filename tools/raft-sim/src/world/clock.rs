@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_node::model::{LogTime, Time};
+use raft_model::{LogTime, Time};
 
 /// The wall time at the beginning of the world.
 const EPOCH: u64 = 1_700_000_000_000_000_000;

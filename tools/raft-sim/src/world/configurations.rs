@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raft_node::model::{Configuration, Index, LogId, Member, Term};
+use raft_model::{Configuration, Index, LogId, Member, Term};
 
 /// The place of a bootstrap entry. At first there may be several.
 const BOOTSTRAP: LogId = LogId { term: Term::ZERO, index: Index(1) };

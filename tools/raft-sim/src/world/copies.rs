@@ -6,8 +6,8 @@
 //! is a copy that isn't in doubt after a member has told it of its loss. An unexposed copy votes, and
 //! [`super::branches`] checks what follows.
 
-use raft_node::model::Configuration;
-use raft_node::wire::Party;
+use raft_model::Configuration;
+use raft_wire::Party;
 
 use super::accidents::Accident;
 use super::admission::{Admission, MatchReport};

@@ -12,8 +12,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_node::client::{Ask, Dispatcher, Endpoint, Greeting, Options};
-use raft_node::model::{StartNumber, Time};
+use raft_client::{Ask, Dispatcher, Endpoint, Greeting, Options};
+use raft_model::{StartNumber, Time};
 
 use super::line::{Alarm, dial, endpoints};
 use super::lookout::FedLookout;

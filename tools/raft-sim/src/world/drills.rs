@@ -13,8 +13,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use raft_node::model::{LogTime, Term};
-use raft_node::raft::Input;
+use raft_consensus::Input;
+use raft_model::{LogTime, Term};
 
 use super::process::Death;
 use super::queue::Event;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use raft_node::kv::FEATURE_LEVEL;
-use raft_node::model::LogId;
-use raft_node::node::driver::Driver;
+use raft_model::LogId;
+use raft_server::driver::Driver;
+use raft_state::kv::FEATURE_LEVEL;
 
 use super::clients::Client;
 use super::host::{Host, State};
@@ -221,7 +221,7 @@ impl World {
     #[cfg(feature = "store")]
     fn check_store(&mut self) -> Result<(), String> {
         let Some(driver) = self.needed_drivers().next() else { return Ok(()) };
-        let view = raft_node::kv_server::store_of(driver).view();
+        let view = raft_kv_server::store_of(driver).view();
         let time_us = self.now / 1000;
         // The changes by payments are checked by their own rules.
         let recorded = view.range(b"").filter(|(key, _)| key < &&b"t"[..]);

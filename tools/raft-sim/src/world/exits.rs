@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use raft_node::node::Exit;
+use raft_server::Exit;
 
 use super::host::State;
 use super::network::Party;

@@ -21,10 +21,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_client::{Leader, Options};
 use raft_gate::simulation::{Dial, Output, RedisGate};
-use raft_node::client::{Leader, Options};
-use raft_node::kv::State;
-use raft_node::model::{Term, Time};
+use raft_model::{Term, Time};
+use raft_state::kv::State;
 
 use self::cache::CachingClient;
 use self::client::{Context, RedisClient};

@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_node::config::{self, Config, Overrides};
-use raft_node::model::{Index, NodeId};
-use raft_node::node::driver::Driver;
-use raft_node::node::{Begin, Job, Readiness, Report, Server, Store};
-use raft_node::raft::Raft;
+use raft_consensus::Raft;
+use raft_model::{Index, NodeId};
+use raft_ops::config::{self, Config, Overrides};
+use raft_server::driver::Driver;
+use raft_server::{Begin, Job, Readiness, Report, Server, Store};
 
 use super::admission::Admission;
 use super::auto_joins::LeaderView;

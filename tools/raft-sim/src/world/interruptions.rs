@@ -1,7 +1,7 @@
 //! Crashes at moments that random ones seldom meet: soon after something rare has happened to a log,
 //! so that the next start finds the files in a rare state.
 
-use raft_node::storage::{FileReport, LogWork, StorageError};
+use raft_storage::{FileReport, LogWork, StorageError};
 
 use super::process::Death;
 use super::{Fault, World};

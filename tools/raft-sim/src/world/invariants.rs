@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raft_node::model::{Configuration, Index, LogId, Member, MemberInfo, Term, TermRun};
-use raft_node::node::driver::Driver;
-use raft_node::raft::Raft;
+use raft_consensus::Raft;
+use raft_model::{Configuration, Index, LogId, Member, MemberInfo, Term, TermRun};
+use raft_server::driver::Driver;
 
 use super::configurations::Configurations;
 use super::ledger::Ledger;

@@ -11,10 +11,10 @@
 
 use std::time::Duration;
 
+use raft_model::Term;
+use raft_server::{Job, Report};
 #[cfg(feature = "store")]
-use raft_node::kv::State;
-use raft_node::model::Term;
-use raft_node::node::{Job, Report};
+use raft_state::kv::State;
 
 #[cfg(feature = "store")]
 use super::clients::read_all;
@@ -162,8 +162,8 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::etcd::Answer;
-    use raft_node::redis::{CallOutcome, Reply};
+    use raft_commands::etcd::Answer;
+    use raft_commands::redis::{CallOutcome, Reply};
 
     use super::*;
     use crate::check::batches::{Batches, RedisObservation};

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use raft_node::model::{Member, MemberInfo, SnapshotId, Term};
-use raft_node::raft::Raft;
+use raft_consensus::Raft;
+use raft_model::{Member, MemberInfo, SnapshotId, Term};
 
 use super::majorities::decides;
 use super::queue::Event;

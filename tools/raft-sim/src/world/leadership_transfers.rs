@@ -1,7 +1,7 @@
 //! Faults and checks during a leadership transfer. A leader chooses a successor that has just kept up, so
 //! random faults hardly ever meet one that can't take over.
 
-use raft_node::storage::LogWork;
+use raft_storage::LogWork;
 
 use super::journal;
 use super::queue::Event;

@@ -3,8 +3,8 @@
 //! Clients hardly ever show a wrong lease: a new leader must commit a write, and a client must read that key at
 //! the old one, all within a fraction of an election timeout. So the world asks copies of the cores instead.
 
-use raft_node::model::{Member, MemberInfo, Time};
-use raft_node::raft::{Input, Output, Raft, Token};
+use raft_consensus::{Input, Output, Raft, Token};
+use raft_model::{Member, MemberInfo, Time};
 
 use super::World;
 use super::majorities::decides;

@@ -1,12 +1,13 @@
 //! What each node has on its disk: what its log thread was given and has reported as done. The
 //! ledger is kept outside the node, so a wrong belief of the node doesn't change it.
 
-use super::journal;
 use std::collections::{BTreeMap, VecDeque};
 
-use raft_node::model::{Batch, HardState, Index, LogId, Member, Term, TermRun};
-use raft_node::raft::Raft;
-use raft_node::storage::LogWork;
+use raft_consensus::Raft;
+use raft_model::{Batch, HardState, Index, LogId, Member, Term, TermRun};
+use raft_storage::LogWork;
+
+use super::journal;
 
 /// How many of the latest writes are recorded one by one.
 const WRITES: usize = 8;
@@ -281,7 +282,7 @@ fn runs_of(batches: &[Batch]) -> Vec<TermRun> {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::model::{
+    use raft_model::{
         BatchBuilder, EntryHeader, EntryKind, Incarnation, LogTime, NodeId, WriteSeq,
     };
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 
-use raft_node::model::{LogId, Member};
+use raft_model::{LogId, Member};
 
 use super::ledger::Ledger;
 

@@ -4,12 +4,10 @@
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 
-use raft_node::client::{
-    Channel, ChannelEvent, Connection, Endpoint, Event, Greeting, Lost, Unopened,
-};
-use raft_node::config::Address;
-use raft_node::model::NodeId;
-use raft_node::wire::{self, FillEnd, Reply, Verdict};
+use raft_client::{Channel, ChannelEvent, Connection, Endpoint, Event, Greeting, Lost, Unopened};
+use raft_model::NodeId;
+use raft_ops::config::Address;
+use raft_wire::{FillEnd, Reply, Verdict};
 
 use super::moves::FREE_PLACES;
 use super::network::{Party, address, place_of};
@@ -106,7 +104,7 @@ pub(super) struct Line {
     pub(super) channel: Channel,
     pub(super) address: Address,
     /// The node that has accepted the handshake. `None` until one has.
-    pub(super) accepted_by: Option<wire::Party>,
+    pub(super) accepted_by: Option<raft_wire::Party>,
     /// Why the last read from the socket has stopped. The line acts on that only after it has handed out the
     /// frames of that read, so that a reply isn't lost to the end of the stream that follows it.
     last_read: Option<FillEnd>,

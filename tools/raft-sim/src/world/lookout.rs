@@ -4,8 +4,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use raft_node::client::{Endpoint, Greeting, Leader, Lookout};
-use raft_node::model::Term;
+use raft_client::{Endpoint, Greeting, Leader, Lookout};
+use raft_model::Term;
 
 use super::line::endpoint;
 use super::{World, journal};

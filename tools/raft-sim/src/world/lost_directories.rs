@@ -1,8 +1,8 @@
 //! Machines whose directory is lost or deleted. Their nodes return empty and wait until an operator
 //! adds them, as new members with their old numbers.
 
-use raft_node::model::{Configuration, Index, Member, MemberInfo};
-use raft_node::node::Begin;
+use raft_model::{Configuration, Index, Member, MemberInfo};
+use raft_server::Begin;
 
 use super::branches::DirectoryView;
 use super::host::State;

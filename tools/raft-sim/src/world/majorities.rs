@@ -1,6 +1,6 @@
 //! Majorities, computed independently of the nodes' own arithmetic.
 
-use raft_node::model::{Configuration, MemberInfo, MemberRole};
+use raft_model::{Configuration, MemberInfo, MemberRole};
 
 /// Whether `has` is true for a majority of each set of voters.
 pub(super) fn decides(configuration: &Configuration, has: impl Fn(&MemberInfo) -> bool) -> bool {
@@ -29,7 +29,7 @@ pub(super) fn decides(configuration: &Configuration, has: impl Fn(&MemberInfo) -
 
 #[cfg(test)]
 mod tests {
-    use raft_node::model::{Incarnation, NodeId};
+    use raft_model::{Incarnation, NodeId};
 
     use super::*;
 

@@ -66,7 +66,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_node::model::{Batch, EntryRef, Index, LogId};
+use raft_model::{Batch, EntryRef, Index, LogId};
 
 use self::branches::Branches;
 use self::clients::Client;

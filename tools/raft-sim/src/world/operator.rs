@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::client::Ask;
-use raft_node::model::{Configuration, Index, Member, MemberInfo, MemberRole, NodeId};
-use raft_node::wire::{ReplyBody, StatusReply};
+use raft_client::Ask;
+use raft_model::{Configuration, Index, Member, MemberInfo, MemberRole, NodeId};
+use raft_wire::{ReplyBody, StatusReply};
 
 use super::random::Random;
 use super::scenario::{Fault, Scenario};

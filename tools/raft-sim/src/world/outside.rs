@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_node::config::Address;
-use raft_node::model::{LogTime, Time};
-use raft_node::node::{Callee, ConnectionId, Job, Outside, Workers};
-use raft_node::storage::{FileWork, LogWork};
+use raft_model::{LogTime, Time};
+use raft_ops::config::Address;
+use raft_server::{Callee, ConnectionId, Job, Outside, Workers};
+use raft_storage::{FileWork, LogWork};
 
 use super::clock::Clock;
 use super::journal;

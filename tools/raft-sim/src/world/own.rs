@@ -9,11 +9,11 @@ use std::path::Path;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use raft_node::machine::own::{FromDefault, Model, decode_reply};
-use raft_node::machine::{Error, Machine, StateMachine};
-use raft_node::model::Index;
-use raft_node::node::driver::Driver;
-use raft_node::node::{Exit, MachineType};
+use raft_model::Index;
+use raft_server::driver::Driver;
+use raft_server::{Exit, MachineType};
+use raft_state::machine::own::{FromDefault, Model, decode_reply};
+use raft_state::machine::{Error, Machine, StateMachine};
 
 use super::invariants::Broken;
 use super::machine_files::MachineFiles;
@@ -124,7 +124,7 @@ fn conclude(seed: u64, world: World, workload: &Workload) -> Result<Summary, Fai
 }
 
 /// What a client of [`simulate`] sends, encoded as the machine reads it. For a
-/// [`SerdeMachine`](raft_node::machine::SerdeMachine), use [`to_cbor`](crate::to_cbor).
+/// [`SerdeMachine`](raft_state::machine::SerdeMachine), use [`to_cbor`](crate::to_cbor).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Request {
@@ -199,7 +199,7 @@ impl World {
     pub(super) fn open_state_machine(&self, host: usize) -> Result<MachineType, Exit> {
         #[cfg(feature = "store")]
         if self.scenario.runs_store() {
-            return Ok(raft_node::kv_server::STORE);
+            return Ok(raft_kv_server::STORE);
         }
         let own = self.own.as_ref().expect("`simulate_with` has set it");
         (own.open)(&own.files.directory(host))

@@ -3,13 +3,11 @@
 use std::mem;
 use std::time::Duration;
 
-use raft_node::config::TlsMode;
-use raft_node::model::Index;
-use raft_node::node::{Begin, INCONSISTENT_MACHINE, Readiness, Report, Server, Store, open_on};
-use raft_node::raft::Raft;
-use raft_node::storage::{
-    ErrorClass, FileReport, FileWork, LogDone, LogWork, RecoveryReport, Rotated,
-};
+use raft_consensus::Raft;
+use raft_model::Index;
+use raft_ops::config::TlsMode;
+use raft_server::{Begin, INCONSISTENT_MACHINE, Readiness, Report, Server, Store, open_on};
+use raft_storage::{ErrorClass, FileReport, FileWork, LogDone, LogWork, RecoveryReport, Rotated};
 
 use super::auto_joins::Attendance;
 use super::clock::Clock;
@@ -210,7 +208,7 @@ impl World {
         let Some(server) = host.server.as_mut() else { return };
         host.disk.begin(now);
         for (token, readiness) in host.process.ready.drain(..) {
-            server.note(raft_node::node::ConnectionId(token), readiness);
+            server.note(raft_server::ConnectionId(token), readiness);
         }
         if mem::take(&mut host.process.is_called) {
             server.may_accept();

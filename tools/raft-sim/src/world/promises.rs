@@ -1,6 +1,6 @@
 //! No promise before it is durable: compares what a node sends with what is on its disk.
 
-use raft_node::model::{Index, LogId, Term};
+use raft_model::{Index, LogId, Term};
 
 use super::World;
 use super::invariants::{Broken, Vote};
@@ -123,8 +123,8 @@ impl World {
 mod tests {
     use std::time::Duration;
 
-    use raft_node::model::{HardState, WriteSeq};
-    use raft_node::storage::LogWork;
+    use raft_model::{HardState, WriteSeq};
+    use raft_storage::LogWork;
 
     use super::*;
     use crate::world::ledger::Done;

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use raft_node::model::Member;
+use raft_model::Member;
 
 use super::drills::Outage;
 use super::network::Transit;

@@ -1,7 +1,7 @@
 //! Checks that the queues in a node keep within their limits, whatever the other nodes do.
 
-use raft_node::node::Unsent;
-use raft_node::wire::MAX_BULK_FRAME_BYTES;
+use raft_server::Unsent;
+use raft_wire::MAX_BULK_FRAME_BYTES;
 
 use super::World;
 use super::invariants::Broken;

@@ -1,6 +1,6 @@
 //! Random streams. Each purpose has its own, so that a change in one doesn't affect the others.
 
-use raft_node::model::SplitMix64;
+use raft_model::SplitMix64;
 
 /// A stream of random numbers that depends only on its seed.
 #[derive(Clone, Debug)]

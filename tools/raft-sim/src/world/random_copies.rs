@@ -1,8 +1,8 @@
 //! The fault `Copies`: rounds of rollbacks, clones of one or all nodes, power cuts, partitions and replaced members,
 //! in any order. After each round the clones stop, and the nodes must reach one log by themselves.
 
-use raft_node::model::{Configuration, LogId, MemberInfo};
-use raft_node::raft::Raft;
+use raft_consensus::Raft;
+use raft_model::{Configuration, LogId, MemberInfo};
 
 use super::accidents::{SECOND, VIGIL};
 use super::host::{Host, State};

@@ -4,9 +4,9 @@
 //! In a *calm* world, only crashes and stops disturb the cluster. There it is known how long clients may have to
 //! wait while a node could serve them. That is checked twice in each election timeout.
 
-use raft_node::model::{Index, Term};
-use raft_node::node::driver::Driver;
-use raft_node::storage::FileWork;
+use raft_model::{Index, Term};
+use raft_server::driver::Driver;
+use raft_storage::FileWork;
 
 use super::host::Host;
 use super::random::Random;

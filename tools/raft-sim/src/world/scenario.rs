@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use raft_node::kv::FEATURE_LEVEL;
+use raft_state::kv::FEATURE_LEVEL;
 
 use super::network::Weather;
 use super::random::Random;

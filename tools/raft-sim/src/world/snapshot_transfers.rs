@@ -1,7 +1,7 @@
 //! Faults during a snapshot transfer. Transfers are rare and short, so random faults seldom meet
 //! one.
 
-use raft_node::storage::FileWork;
+use raft_storage::FileWork;
 
 use super::queue::Event;
 use super::{Fault, Phase, World};

@@ -2,8 +2,8 @@
 //! A decision inside a node isn't a promise yet: the node doesn't send it before it is durable, and
 //! may forget it until then.
 
-use raft_node::model::{Boot, Incarnation, Index, LogId, Member, NodeId, PeerMatch, Term};
-use raft_node::wire::{FRAME_HEADER_BYTES, FrameReader, HELLO_MAGIC, Kind, Party, Purpose};
+use raft_model::{Boot, Incarnation, Index, LogId, Member, NodeId, PeerMatch, Term};
+use raft_wire::{FRAME_HEADER_BYTES, FrameReader, HELLO_MAGIC, Kind, Party, Purpose};
 
 use super::journal;
 
@@ -249,8 +249,8 @@ mod tests {
     use std::time::Duration;
 
     use bytes::{Bytes, BytesMut};
-    use raft_node::model::{AppendReply, Body, LogTime, Round};
-    use raft_node::wire::{encode_done, encode_goodbye, encode_message};
+    use raft_model::{AppendReply, Body, LogTime, Round};
+    use raft_wire::{encode_done, encode_goodbye, encode_message};
 
     use super::*;
 

@@ -3,10 +3,10 @@
 //! The sources of that version aren't here: such a node is one that supports only an earlier feature
 //! level. What it couldn't read must never reach it, unless it is added to the cluster too late.
 
-use raft_node::kv::{Executed, FEATURE_LEVEL, FeatureLevel, MAPS_LEVEL, level_of_command};
-use raft_node::model::{EntryKind, EntryRef, Member};
-use raft_node::node::driver::Driver;
-use raft_node::storage::LogWork;
+use raft_model::{EntryKind, EntryRef, Member};
+use raft_server::driver::Driver;
+use raft_state::kv::{Executed, FEATURE_LEVEL, FeatureLevel, MAPS_LEVEL, level_of_command};
+use raft_storage::LogWork;
 
 use super::host::State;
 use super::invariants::Broken;

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_node::client::Access;
-use raft_node::client::rules::Greeting;
-use raft_node::kv::{
-    Command, Machine, Operation, PermissionChange, Permissions, Query, Right, Role, TokenHash,
-};
-use raft_node::model::{
+use raft_client::Access;
+use raft_client::rules::Greeting;
+use raft_model::{
     Batch, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, StartNumber, Term,
 };
-use raft_node::wire::{Consistency, PERMISSION_DENIED, ReplyBody, RequestBody};
+use raft_state::kv::{
+    Command, Machine, Operation, PermissionChange, Permissions, Query, Right, Role, TokenHash,
+};
+use raft_wire::{Consistency, PERMISSION_DENIED, ReplyBody, RequestBody};
 
 use super::journal;
 use super::line::{Alarm, Line, News, endpoint};

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use raft_node::model::{Index, Member, MemberRole, Term};
+use raft_model::{Index, Member, MemberRole, Term};
 
 use super::invariants::Broken;
 use super::majorities::decides;

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
-use raft_node::client::{
+use raft_client::{
     Endpoint, Event, Finder, Greeting, KeyDetails, KeyEvent, KeyEventKind, Options, WatchEnd,
     WatchNext, Watching,
 };
-use raft_node::kv::{KeyRange, UNKNOWN_CREATION, WatchQuery};
-use raft_node::model::{Index, StartNumber, Time};
+use raft_model::{Index, StartNumber, Time};
+use raft_state::kv::{KeyRange, UNKNOWN_CREATION, WatchQuery};
 
 use super::journal;
 use super::line::{Alarm, Line, News, endpoint, unreachable};

@@ -14,13 +14,13 @@ mod sparse;
 mod tests;
 
 use bytes::Bytes;
+use raft_state::kv::Right;
 
 pub use self::format::hyperloglog_registers;
 use self::format::{DENSE_BYTES, Sketch, Union};
 use self::hash::{REGISTERS, index_and_rank};
 use self::patches::changed_ranges;
 use self::sparse::Corrupt;
-use crate::kv::Right;
 use crate::redis::expiry::Left;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::Class;

@@ -1,4 +1,4 @@
-//! Tests of the sketch without a store. `tests/redis` compares the commands with a real Redis.
+//! Tests of the sketch without a store. `tests/suites/redis` compares the commands with a real Redis.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,7 +1,8 @@
 //! The commands that address the elements of a list by index. A negative index counts from the back.
 
-use crate::kv::MapKind::List;
-use crate::kv::{Map, Right};
+use raft_state::kv::MapKind::List;
+use raft_state::kv::{Map, Right};
+
 use crate::redis::commands::arguments::index_range;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::listing::{Item, Listing, Ranks};

@@ -19,9 +19,9 @@ use std::iter;
 use std::ops::Range;
 
 use bytes::Bytes;
+use raft_state::kv::Map;
+use raft_state::kv::MapKind::List;
 
-use crate::kv::Map;
-use crate::kv::MapKind::List;
 use crate::redis::commands::pops::End;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;

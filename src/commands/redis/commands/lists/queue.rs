@@ -1,10 +1,10 @@
 //! The commands that push, pop or move the elements at the ends of a list.
 
 use bytes::Bytes;
+use raft_state::kv::MapKind::List;
+use raft_state::kv::Right;
 
 use super::layout;
-use crate::kv::MapKind::List;
-use crate::kv::Right;
 use crate::redis::commands::arguments::{parse_timeout, read_pop_count};
 use crate::redis::commands::pops::{End, EndNames, Pop};
 use crate::redis::keyspace::Keyspace;

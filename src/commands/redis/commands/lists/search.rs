@@ -1,8 +1,9 @@
 //! The commands that search a list for an element.
 
+use raft_state::kv::Map;
+use raft_state::kv::MapKind::List;
+
 use super::layout;
-use crate::kv::Map;
-use crate::kv::MapKind::List;
 use crate::redis::commands::arguments::{read_at_least, read_signed_count, zero_as_unlimited};
 use crate::redis::commands::pops::{End, EndNames};
 use crate::redis::keyspace::Keyspace;

@@ -3,9 +3,10 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use raft_state::kv::{Map, MapKind, Typed};
+
 use super::layout::{self, Members, ScoredMember};
 use super::members_reply;
-use crate::kv::{Map, MapKind, Typed};
 use crate::redis::commands::arguments::{double, read_at_least, takes_with_values};
 use crate::redis::commands::hashed_names::{NO_PREFIX, hashed, unhashed};
 use crate::redis::keyspace::Keyspace;

@@ -14,9 +14,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use raft_state::kv::Map;
+use raft_state::kv::MapKind::SortedSet;
 
-use crate::kv::Map;
-use crate::kv::MapKind::SortedSet;
 use crate::redis::commands::hashed_names::hashed;
 use crate::redis::commands::pops::End;
 use crate::redis::digits;

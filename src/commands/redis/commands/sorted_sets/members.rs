@@ -1,10 +1,10 @@
 //! The commands that add, remove or look up single members of a sorted set.
 
 use bytes::Bytes;
+use raft_state::kv::MapKind::SortedSet;
+use raft_state::kv::Right;
 
 use super::layout::{self, BY_MEMBER, Members, Side};
-use crate::kv::MapKind::SortedSet;
-use crate::kv::Right;
 use crate::redis::commands::arguments::{double, expect_end, read_signed_count};
 use crate::redis::commands::collection_scan::Scan;
 use crate::redis::commands::pops::End;

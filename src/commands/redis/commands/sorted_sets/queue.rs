@@ -1,8 +1,9 @@
 //! The commands that pop the members with the lowest or the highest scores.
 
+use raft_state::kv::MapKind::SortedSet;
+
 use super::layout::{self, Members, ScoredMember};
 use super::pairs_reply;
-use crate::kv::MapKind::SortedSet;
 use crate::redis::commands::arguments::read_pop_count;
 use crate::redis::commands::pops::{End, EndNames, Pop};
 use crate::redis::keyspace::Keyspace;

@@ -2,10 +2,10 @@
 //! restore it.
 
 use bytes::Bytes;
+use raft_state::kv::Map;
 
 use super::codec::Reader;
 use super::layout::{Consumer, Head, Pending, Progress, StreamEntry, id_in_field, tag};
-use crate::kv::Map;
 
 /// The order in which an import must restore the parts.
 const ALL_PARTS: &[u8] = &[tag::GROUP, tag::PENDING, tag::CONSUMER, tag::ENTRY, tag::HEAD];

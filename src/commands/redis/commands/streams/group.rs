@@ -6,6 +6,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use raft_state::kv::{Map, MapKind};
 
 use super::codec::Writer;
 use super::id::Id;
@@ -13,7 +14,6 @@ use super::layout::{
     Consumer, Pending, Progress, field_with_id, fields_by_id, set_if_changed, tag,
 };
 use super::stream::Stream;
-use crate::kv::{Map, MapKind};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::Class;
 use crate::redis::stop::{Result, Stop};

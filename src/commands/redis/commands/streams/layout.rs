@@ -18,10 +18,10 @@ use std::iter;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use raft_state::kv::{Map, MapKind};
 
 use super::codec::{Reader, Writer};
 use super::id::Id;
-use crate::kv::{Map, MapKind};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;
 
@@ -190,7 +190,8 @@ impl Pending<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::kv::Typed;
+    use raft_state::kv::Typed;
+
     use crate::redis::Local;
 
     /// The name and the value of a field.

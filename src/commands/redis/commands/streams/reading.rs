@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_state::kv::MapKind;
 
 use super::count_or_all;
 use super::group::{Activity, Group, Owner, no_such_key_or_group};
 use super::id::Id;
 use super::layout::Pending;
 use super::stream::{Stream, charged_id_reply, entries_reply, entry_reply};
-use crate::kv::MapKind;
 use crate::redis::commands::arguments::{read_integer_or, takes_with_value, takes_with_values};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};

@@ -4,13 +4,13 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use raft_state::kv::{Map, MapKind};
 
 use super::id::Id;
 use super::layout::{
     HEAD_FIELD, Head, StreamEntry, field_with_id, fields_by_id, id_in_field, set_if_changed,
     stream_length, tag,
 };
-use crate::kv::{Map, MapKind};
 use crate::redis::Reply;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;

@@ -1,9 +1,10 @@
 //! The checks that protect the data: lost state, copied directories, and refusals that count.
 
+use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
+
 use super::super::witness::{HELLO_DELAY, MAX_NON_MEMBERS};
 use super::started;
-use crate::model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
-use crate::node::connections::handshake::*;
+use crate::connections::handshake::*;
 
 fn member(number: u16) -> Member {
     let id = NodeId::new(number).unwrap();

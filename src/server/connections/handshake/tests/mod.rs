@@ -1,8 +1,9 @@
 mod guards;
 mod table;
 
+use raft_state::machine::checkpoint::FEATURE_LEVEL;
+
 use super::*;
-use crate::machine::checkpoint::FEATURE_LEVEL;
 
 /// The handshake of this node in this boot.
 fn started(member: Member, boot: u64) -> Handshake {

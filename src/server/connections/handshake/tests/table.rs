@@ -1,8 +1,9 @@
 //! Each check of the handshake, case by case.
 
+use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
+
 use super::started;
-use crate::model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
-use crate::node::connections::handshake::*;
+use crate::connections::handshake::*;
 
 const CLUSTER: ClusterId = ClusterId(7);
 

@@ -4,13 +4,13 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains};
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 
 use super::Archive;
 use super::mock::{Fault, MockS3, Operation};
-use crate::harness::{Cluster, Shape, assert_contains};
 
 const HOST: &str = "127.0.0.1";
 const REFUSED: &str = "invalid peer certificate";

@@ -6,12 +6,12 @@ use std::process::Command;
 use std::sync::mpsc::{Receiver, channel};
 use std::{env, fs, thread};
 
+use raft_test_cluster::harness::{
+    Cluster, PATIENCE, Process, Shape, assert_contains, in_project, run, wait_until,
+};
 use rustix::process::Signal;
 
 use super::{Archive, TWO_PARTS_MEBIBYTES, put_mebibytes};
-use crate::harness::{
-    Cluster, PATIENCE, Process, Shape, assert_contains, in_project, run, wait_until,
-};
 
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "test", "secretKey": "right"}]}]}"#;

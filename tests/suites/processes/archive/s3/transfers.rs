@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use raft_test_cluster::harness::{Cluster, Shape, assert_contains, wait_until};
+
 use super::mock::Fault::{
     CutAfter, Discard, IgnoreRange, LoseAnswer, ReadSlowly, Refuse, RefuseEarly,
 };
 use super::mock::MockS3;
 use super::mock::Operation::{AbortUpload, BeginUpload, CompleteUpload, Get, List, Put, PutPart};
 use super::{TWO_PARTS_MEBIBYTES, put_mebibytes};
-use crate::harness::{Cluster, Shape, assert_contains, wait_until};
 
 const STORED: &str = "stored a base";
 const FAILED: &str = "can't be";

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{self, Path, PathBuf};
 use std::sync::Once;
 
-use raft_node::archive::BASES;
+use raft_archive::BASES;
 use tempfile::NamedTempFile;
 
 use super::{Storage, Upload};

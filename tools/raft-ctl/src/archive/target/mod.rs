@@ -5,7 +5,7 @@ mod s3;
 
 use std::sync::Arc;
 
-use raft_node::archive::{Storage, Target, Upload};
+use raft_archive::{Storage, Target, Upload};
 
 use self::directory::Directory;
 use self::s3::S3;

@@ -1,11 +1,11 @@
 //! `backup export`: print the keys of an archived moment, so that `import` can put them back.
 
-use raft_node::archive::{Moment, Restored, WallTime};
-use raft_node::etcd::lease_of;
-use raft_node::kv::{KeyEnd, Lifetime, Scan, State};
-use raft_node::model::LogTime;
-use raft_node::redis::typed_scan::{Detail, TypedRecord};
-use raft_node::redis::{DATABASES, Database};
+use raft_archive::{Moment, Restored, WallTime};
+use raft_commands::etcd::lease_of;
+use raft_commands::redis::typed_scan::{Detail, TypedRecord};
+use raft_commands::redis::{DATABASES, Database};
+use raft_model::LogTime;
+use raft_state::kv::{KeyEnd, Lifetime, Scan, State};
 
 use super::Archive;
 use super::restore::replay;

@@ -1,9 +1,7 @@
 //! `backup log`: print archived entries, so that an operator can find the one that did harm.
 
-use raft_node::archive::{
-    Catalog, Dating, Error, LogReader, Name, Point, Timeline, crosses_outage,
-};
-use raft_node::model::Index;
+use raft_archive::{Catalog, Dating, Error, LogReader, Name, Point, Timeline, crosses_outage};
+use raft_model::Index;
 
 use super::{Archive, note_choice};
 use crate::archive::{Base, Identities};

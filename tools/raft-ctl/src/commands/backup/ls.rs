@@ -1,6 +1,6 @@
 //! `backup ls`: the moments that can be restored, by the names of the files.
 
-use raft_node::archive::{Catalog, Error, FIRST_TIMELINE, Timeline, WallTime};
+use raft_archive::{Catalog, Error, FIRST_TIMELINE, Timeline, WallTime};
 use serde::Serialize;
 
 use super::list;

@@ -6,11 +6,11 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use raft_node::archive::{self, Checked, Error, Name, Target};
-use raft_node::kv;
-use raft_node::kv_server::STORE;
-use raft_node::model::{Batch, LogTime};
-use raft_node::replay::{self, Replay, Request};
+use raft_archive::{Checked, Error, Name, Target};
+use raft_kv_server::STORE;
+use raft_model::{Batch, LogTime};
+use raft_server::replay::{self, Replay, Request};
+use raft_state::kv;
 
 use crate::archive::{Base, Identities};
 use crate::error::CliError;
@@ -28,7 +28,7 @@ enum Place {
     Program(UnixStream),
 }
 
-impl archive::Replayable for ReplayMachine<'_> {
+impl raft_archive::Replayable for ReplayMachine<'_> {
     fn load(&mut self, target: &Target, name: &Name) -> Checked<()> {
         let mut progress = Progress::waiting_for();
         let mut show = |bytes| progress.say(format!("reading a base: {}", output::bytes(bytes)));

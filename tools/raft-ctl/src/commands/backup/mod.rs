@@ -1,4 +1,4 @@
-//! `backup`: keep an [archive](raft_node::archive), and restore any moment from it.
+//! `backup`: keep an [archive](raft_archive), and restore any moment from it.
 
 mod export;
 mod follow;
@@ -8,7 +8,7 @@ mod machine;
 mod restore;
 mod verify;
 
-use raft_node::archive::Timeline;
+use raft_archive::Timeline;
 
 pub(super) use self::follow::archive_age;
 use crate::archive::{Identities, target_at};

@@ -3,7 +3,7 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use raft_node::archive::{self, Point, Replayable as _, Replayer, Restored, WallTime};
+use raft_archive::{Point, Replayable as _, Replayer, Restored, WallTime};
 use serde::Serialize;
 
 use super::machine::ReplayMachine;
@@ -89,7 +89,7 @@ pub(super) fn replay<'a>(
     let mut replayer = Replayer::new(ReplayMachine::start(program, identities)?);
     let mut progress = Progress::percent("replaying");
     let mut show = |files: usize, needed: usize| progress.set_part(files as u64, needed as u64);
-    let restored = archive::restore(timelines, until, identities, &mut replayer, &mut show)?;
+    let restored = raft_archive::restore(timelines, until, identities, &mut replayer, &mut show)?;
     drop(progress);
     note_choice(timelines, restored.timeline);
     if restored.may_lack_entries {

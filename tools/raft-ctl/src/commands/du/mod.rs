@@ -2,8 +2,8 @@
 
 pub(super) mod usage;
 
-use raft_node::kv::Scan;
-use raft_node::redis::typed_scan::{Content, Detail};
+use raft_commands::redis::typed_scan::{Content, Detail};
+use raft_state::kv::Scan;
 use serde::Serialize;
 
 use self::usage::{Largest, Sum, Usage};

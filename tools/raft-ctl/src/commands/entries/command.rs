@@ -1,7 +1,7 @@
 //! Formats the commands of clients, as the log holds them.
 
-use raft_node::kv::{Action, Command, Expected, Lifetime, Operation, SessionId, Transaction};
-use raft_node::machine::own;
+use raft_state::kv::{Action, Command, Expected, Lifetime, Operation, SessionId, Transaction};
+use raft_state::machine::own;
 use serde_json::{Value, json};
 
 use super::decoded::Write;

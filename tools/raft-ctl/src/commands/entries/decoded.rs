@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 
-use raft_node::kv::{
+use raft_model::{EntryKind, EntryRef};
+use raft_state::kv::{
     Action, Command, Effect, Executed, Lifetime, Operation, PermissionChange, SessionPart,
     Transaction, UserCommand,
 };
-use raft_node::machine::own;
-use raft_node::model::{EntryKind, EntryRef};
+use raft_state::machine::own;
 
 pub(in crate::commands) struct Decoded<'a> {
     pub(in crate::commands) entry: EntryRef<'a>,

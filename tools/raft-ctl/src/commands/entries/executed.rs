@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use raft_node::kv::{Effect, Executed, KeyEnd};
-use raft_node::model::LogTime;
-use raft_node::redis::FieldChange;
+use raft_commands::redis::FieldChange;
+use raft_model::LogTime;
+use raft_state::kv::{Effect, Executed, KeyEnd};
 use serde_json::{Value, json};
 
 use super::decoded::Write;
@@ -119,7 +119,6 @@ fn effect_text(key: &[u8], effect: Effect<'_>, time: LogTime, style: Style<'_>) 
         }
         Effect::JournaledDelete => format!("etcd del {key}"),
         Effect::Compact(revision) => format!("etcd compact {revision}"),
-        _ => format!("unknown {key}"),
     }
 }
 
@@ -154,7 +153,6 @@ fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
         }
         Effect::JournaledDelete => ("etcd_del", json!({})),
         Effect::Compact(revision) => return json!({ "type": "compact", "revision": revision.0 }),
-        _ => ("unknown", json!({})),
     };
     if let Some(FieldChange::Command(verb, words)) = FieldChange::of(effect) {
         fields["verb"] = json!(verb);

@@ -4,8 +4,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
 
-use raft_node::kv::KeyRange;
-use raft_node::model::Index;
+use raft_model::Index;
+use raft_state::kv::KeyRange;
 
 use super::decoded::{Decoded, Write};
 use super::types;

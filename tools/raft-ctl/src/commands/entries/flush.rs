@@ -2,8 +2,8 @@
 //!
 //! A flush deletes keys in ascending order, a page at a time, and marks the end of each page.
 
-use raft_node::kv::{Effect, Executed};
-use raft_node::redis::link::FLUSH_CHANNEL;
+use raft_commands::redis::link::FLUSH_CHANNEL;
+use raft_state::kv::{Effect, Executed};
 
 use super::style::Style;
 use crate::output;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_node::kv::{Checkpoint, FeatureLevel, PermissionChange, Settings};
-use raft_node::model::{Bootstrap, ByteReader, ClockOffset, Configuration, EntryKind, EntryRef};
+use raft_model::{Bootstrap, ByteReader, ClockOffset, Configuration, EntryKind, EntryRef};
+use raft_state::kv::{Checkpoint, FeatureLevel, PermissionChange, Settings};
 use serde_json::{Value, json};
 
 use crate::commands::member_list::{members_json, members_text};

@@ -1,6 +1,6 @@
 //! The columns of a listing of entries.
 
-use raft_node::storage::PlacedEntry;
+use raft_storage::PlacedEntry;
 
 use super::selected::Selected;
 use crate::output::{self, Output};

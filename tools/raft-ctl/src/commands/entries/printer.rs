@@ -1,7 +1,7 @@
 //! Prints selected entries, one per line, and explains the marks that it has used.
 
-use raft_node::model::{EntryKind, Index};
-use raft_node::storage::PlacedEntry;
+use raft_model::{EntryKind, Index};
+use raft_storage::PlacedEntry;
 
 use super::decoded::Body;
 use super::executed::{Part, parts};

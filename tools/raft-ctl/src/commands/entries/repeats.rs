@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::mem;
 
-use raft_node::kv::SessionId;
-use raft_node::model::{Hash128, Index};
+use raft_model::{Hash128, Index};
+use raft_state::kv::SessionId;
 
 /// At least so many of the latest requests are remembered. A retry follows its first attempt closely.
 pub(super) const REMEMBERED_REQUESTS: usize = 50_000;

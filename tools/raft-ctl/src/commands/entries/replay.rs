@@ -1,10 +1,10 @@
 //! Applies entries to the store, to learn what they have done.
 
 use bytes::BytesMut;
-use raft_node::kv::{
+use raft_model::{EntryKind, Index, LogId};
+use raft_state::kv::{
     Answer, Applied, EventKind, FOREIGN_SESSION_ANSWER, Machine, PermissionChange,
 };
-use raft_node::model::{EntryKind, Index, LogId};
 
 use super::decoded::{Body, Decoded};
 use crate::commands::snapshot::state::not_the_store;

@@ -1,8 +1,8 @@
 //! An entry with its date and its outcome, as text and as JSON.
 
-use raft_node::kv::{Command, Operation};
-use raft_node::model::{EntryRef, Index};
-use raft_node::storage::PlacedEntry;
+use raft_model::{EntryRef, Index};
+use raft_state::kv::{Command, Operation};
+use raft_storage::PlacedEntry;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 

@@ -1,7 +1,7 @@
 //! Takes all entries in order, and returns the wanted ones with what is known of their outcome.
 
-use raft_node::kv::Command;
-use raft_node::model::{EntryRef, Index};
+use raft_model::{EntryRef, Index};
+use raft_state::kv::Command;
 
 use super::blind_spots::BlindSpots;
 use super::decoded::{Body, Decoded};

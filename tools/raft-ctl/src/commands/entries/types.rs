@@ -1,7 +1,7 @@
 //! The types that `--type` finds in an entry. Gates send their clients' writes within a `txn` or an
 //! `exec`, so these also have the types of their parts.
 
-use raft_node::kv::{Action, Command, Effect, Executed};
+use raft_state::kv::{Action, Command, Effect, Executed};
 
 use super::decoded::{Body, Decoded, Write, all_actions};
 use super::flush::{effects_in_runs, is_flush_mark};

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use raft_node::storage::EVENT_FILES;
+use raft_storage::EVENT_FILES;
 
 use super::{Event, Missing};
 use crate::commands::log;

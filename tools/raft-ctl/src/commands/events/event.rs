@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use anstyle::Style;
 use log::{Level, Record, kv};
-use raft_node::daemon::{DETAIL_PREFIX, Speaker, write_event};
-use raft_node::model::NodeId;
+use raft_model::NodeId;
+use raft_ops::daemon::{DETAIL_PREFIX, Speaker, write_event};
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};

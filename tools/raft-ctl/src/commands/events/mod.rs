@@ -15,7 +15,7 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant, SystemTime};
 
 use log::Level;
-use raft_node::client::{AttemptResult, Failure};
+use raft_client::{AttemptResult, Failure};
 
 pub(crate) use self::event::Event;
 #[cfg(test)]
@@ -236,7 +236,7 @@ fn print(events: &[Event], out: &mut Output) -> Result<(), CliError> {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::client::{Attempt, Endpoint, Reason, Refused};
+    use raft_client::{Attempt, Endpoint, Reason, Refused};
 
     use super::*;
 

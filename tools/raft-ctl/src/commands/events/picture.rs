@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use raft_node::model::NodeId;
+use raft_model::NodeId;
 
 use super::Event;
 use super::story::{Role, Row, rows};

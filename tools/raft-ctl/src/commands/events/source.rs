@@ -4,8 +4,8 @@ use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::SystemTime;
 
-use raft_node::client::{Client, Failure, Reason};
-use raft_node::wire::EventPage;
+use raft_client::{Client, Failure, Reason};
+use raft_wire::EventPage;
 
 use super::{Event, Missing};
 use crate::commands::nodes::Node;

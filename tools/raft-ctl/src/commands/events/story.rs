@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_node::model::NodeId;
+use raft_model::NodeId;
 use serde::Serialize;
 
 use super::Event;

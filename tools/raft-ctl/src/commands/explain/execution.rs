@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_node::machine::own::SNAPSHOT_CHUNKS;
+use raft_state::machine::own::SNAPSHOT_CHUNKS;
 
 use super::cause::{Cause, CauseCode};
 use super::pause::Pause;

@@ -4,7 +4,7 @@
 //! describe the past and give no advice. Advice depends on the present: once a node has joined anew, its old
 //! directory is of no use.
 
-use raft_node::identity::HAS_LOST_STATE;
+use raft_server::identity::HAS_LOST_STATE;
 
 use super::cause::{Cause, CauseCode};
 use super::change::LeaderChange;

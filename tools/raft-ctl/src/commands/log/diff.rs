@@ -2,8 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use raft_node::model::{Batch, BootstrapEntry, ClusterId, Index};
-use raft_node::storage::{Inspection, LogItem};
+use raft_model::{Batch, BootstrapEntry, ClusterId, Index};
+use raft_storage::{Inspection, LogItem};
 use serde::Serialize;
 
 use super::Range;

@@ -1,8 +1,8 @@
 //! Lists the entries of a node's log, for `log dump` and `log tail`.
 
-use raft_node::kv::Machine;
-use raft_node::model::{Index, LogId};
-use raft_node::storage::LogItem;
+use raft_model::{Index, LogId};
+use raft_state::kv::Machine;
+use raft_storage::LogItem;
 
 use super::source::Source;
 use crate::cli::ListingArgs;

@@ -1,7 +1,7 @@
 //! `log ls`: list the segments.
 
-use raft_node::model::Index;
-use raft_node::storage::SegmentSummary;
+use raft_model::Index;
+use raft_storage::SegmentSummary;
 use serde::Serialize;
 
 use super::Range;

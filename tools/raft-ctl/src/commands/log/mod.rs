@@ -14,8 +14,8 @@ mod verify;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use raft_node::model::Index;
-use raft_node::storage::{ErrorClass, Inspection, RealDisk, StorageError};
+use raft_model::Index;
+use raft_storage::{ErrorClass, Inspection, RealDisk, StorageError};
 use serde::Serialize;
 
 use crate::cli::{Global, LogCommand};

@@ -1,7 +1,7 @@
 //! `log show`: print everything about one entry.
 
-use raft_node::model::Index;
-use raft_node::storage::{LogItem, PlacedEntry};
+use raft_model::Index;
+use raft_storage::{LogItem, PlacedEntry};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 

@@ -3,8 +3,8 @@
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
 
-use raft_node::model::{EntryHeader, Index};
-use raft_node::storage::{Corruption, Finding, Inspection, LogItem, LogView, RealDisk};
+use raft_model::{EntryHeader, Index};
+use raft_storage::{Corruption, Finding, Inspection, LogItem, LogView, RealDisk};
 use serde::Serialize;
 use serde_json::{Map, Value};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-use raft_node::model::EntryHeader;
-use raft_node::storage::{LogItem, PlacedEntry};
+use raft_model::EntryHeader;
+use raft_storage::{LogItem, PlacedEntry};
 use serde::Serialize;
 
 use super::listing::COMPACTED;

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use raft_node::model::Index;
-use raft_node::storage::LogItem;
+use raft_model::Index;
+use raft_storage::LogItem;
 
 use super::listing::{COMPACTED, Listing, selector};
 use super::source::Source;

@@ -1,6 +1,6 @@
 //! `log verify`: check every byte, and tell damage from a torn end.
 
-use raft_node::storage::{Corruption, Finding, SegmentSummary, TornTail, Verdict, Verification};
+use raft_storage::{Corruption, Finding, SegmentSummary, TornTail, Verdict, Verification};
 use serde::Serialize;
 
 use super::Range;

@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::Endpoint;
-use raft_node::identity::unfinished_change;
-use raft_node::model::{Index, MemberInfo, MemberRole};
-use raft_node::wire::StatusReply;
+use raft_client::Endpoint;
+use raft_model::{Index, MemberInfo, MemberRole};
+use raft_server::identity::unfinished_change;
+use raft_wire::StatusReply;
 
 use super::goal::Goal;
 use crate::codes::Code;

@@ -1,8 +1,8 @@
 //! Computes the requested members from the present ones and the command line.
 
-use raft_node::config::Address;
-use raft_node::model::{Index, Member, MemberInfo, MemberRole, NodeId};
-use raft_node::wire::StatusReply;
+use raft_model::{Index, Member, MemberInfo, MemberRole, NodeId};
+use raft_ops::config::Address;
+use raft_wire::StatusReply;
 
 use super::identify::{Found, identify};
 use crate::codes::Code;

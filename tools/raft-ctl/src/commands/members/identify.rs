@@ -3,11 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{AttemptResult, Client, Endpoint, Failure, Reason, ask_each};
-use raft_node::config::Address;
-use raft_node::identity::shares_members;
-use raft_node::model::{Member, MemberInfo};
-use raft_node::wire::{HelloRefusal, StatusReply};
+use raft_client::{AttemptResult, Client, Endpoint, Failure, Reason, ask_each};
+use raft_model::{Member, MemberInfo};
+use raft_ops::config::Address;
+use raft_server::identity::shares_members;
+use raft_wire::{HelloRefusal, StatusReply};
 
 use crate::codes::Code;
 use crate::commands::nodes::INTERVAL;

@@ -1,8 +1,8 @@
 //! `members ls`: list the members, and show the progress of a change.
 
 use anstyle::Style;
-use raft_node::model::{MemberInfo, MemberRole};
-use raft_node::wire::StatusReply;
+use raft_model::{MemberInfo, MemberRole};
+use raft_wire::StatusReply;
 use serde::Serialize;
 
 use super::follow::{describe, lag};

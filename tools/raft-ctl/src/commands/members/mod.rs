@@ -7,8 +7,8 @@ mod identify;
 mod ls;
 mod show;
 
-use raft_node::model::{Configuration, MemberRole};
-use raft_node::wire::Intent;
+use raft_model::{Configuration, MemberRole};
+use raft_wire::Intent;
 
 use self::goal::Goal;
 use self::show::ChangeProgress;

@@ -1,6 +1,6 @@
 //! Prints a change: the members before and after, and how many failures are tolerated.
 
-use raft_node::model::{Index, MemberInfo, MemberRole};
+use raft_model::{Index, MemberInfo, MemberRole};
 use serde::Serialize;
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use raft_node::storage::{Directory, EpochBegun, Inspection, NewEpoch, RealDisk};
+use raft_storage::{Directory, EpochBegun, Inspection, NewEpoch, RealDisk};
 use serde::Serialize;
 
 use super::plan::{self, Kept, Plan};

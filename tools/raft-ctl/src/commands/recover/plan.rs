@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
-use raft_node::model::{
+use raft_model::{
     Batch, BatchBuilder, Configuration, EntryHeader, EntryKind, Epoch, Hash128, Index, LogId,
     LogTime, Member, Term,
 };
-use raft_node::storage::NewEpoch;
+use raft_storage::NewEpoch;
 use serde::{Deserialize, Serialize};
 
 use super::file_content;

@@ -1,6 +1,6 @@
 //! Majorities: of the voters, or of both sets of voters in a joint configuration.
 
-use raft_node::model::{Configuration, Member, MemberInfo};
+use raft_model::{Configuration, Member, MemberInfo};
 
 /// Whether the members that `are_there` could have committed entries by themselves, as a majority
 /// of each set. A vacancy counts as a voter that is absent.
@@ -32,9 +32,10 @@ fn halves(configuration: &Configuration) -> [Vec<&MemberInfo>; 2] {
 
 #[cfg(test)]
 mod tests {
+    use raft_model::MemberRole::{self, Incoming, Learner, Outgoing, Voter};
+    use raft_model::{Incarnation, NodeId};
+
     use super::*;
-    use raft_node::model::MemberRole::{self, Incoming, Learner, Outgoing, Voter};
-    use raft_node::model::{Incarnation, NodeId};
 
     fn members(roles: &[MemberRole]) -> Configuration {
         let member = |(at, role): (usize, &MemberRole)| MemberInfo {

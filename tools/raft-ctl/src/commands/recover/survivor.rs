@@ -5,11 +5,11 @@ use std::fs;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use raft_node::model::{
+use raft_model::{
     ClusterId, Configuration, Incarnation, Index, Lineage, LogId, MAX_ADDRESS_BYTES, MAX_MEMBERS,
     Member, MemberInfo, MemberRole, NodeId, Term,
 };
-use raft_node::storage::{Inspection, RealDisk, StorageError, Survey};
+use raft_storage::{Inspection, RealDisk, StorageError, Survey};
 use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use raft_node::storage::{Attempt, COME_IN_ANEW, RealDisk, Repair, Repaired};
-use raft_node::wire::Intent;
+use raft_storage::{Attempt, COME_IN_ANEW, RealDisk, Repair, Repaired};
+use raft_wire::Intent;
 use serde::Serialize;
 
 use super::plan::{self, Plan};

@@ -3,9 +3,9 @@
 mod apply;
 mod plan;
 
-use raft_node::client::{Client, Options};
-use raft_node::repair::RepairSource;
-use raft_node::storage::{RealDisk, Repair, StorageError};
+use raft_client::{Client, Options};
+use raft_server::repair::RepairSource;
+use raft_storage::{RealDisk, Repair, StorageError};
 
 use crate::cli::RepairCommand;
 use crate::codes::Code;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use raft_node::model::Hash128;
-use raft_node::storage::{
+use raft_model::Hash128;
+use raft_storage::{
     COME_IN_ANEW, Corruption, Finding, Holder, Inspection, Lack, Looked, Lost, OpenOptions,
     RealDisk, Refusal, Repair, SnapshotSink, SyncMode,
 };

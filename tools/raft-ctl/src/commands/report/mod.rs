@@ -12,7 +12,7 @@ use std::env::consts::ARCH;
 use std::fs;
 use std::time::SystemTime;
 
-use raft_node::config::Loaded;
+use raft_ops::config::Loaded;
 use serde::Serialize;
 
 pub(crate) use self::redact::error as redacted_error;

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use raft_node::daemon::exit::BUG;
+use raft_ops::daemon::exit::BUG;
 use serde_json::Value;
 
 use super::secrets;

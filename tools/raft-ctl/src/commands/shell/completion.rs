@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use clap::Command;
-use raft_node::client::{Client, Options};
-use raft_node::kv::Scan;
-use raft_node::wire::Consistency;
+use raft_client::{Client, Options};
+use raft_state::kv::Scan;
+use raft_wire::Consistency;
 use rustyline::completion::Completer;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;

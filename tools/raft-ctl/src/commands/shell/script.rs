@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use raft_node::kv::MAX_COMMAND_BYTES;
+use raft_state::kv::MAX_COMMAND_BYTES;
 use signal_hook::consts::SIGINT;
 
 use super::words::Words;

@@ -9,8 +9,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_node::client::Client;
-use raft_node::model::SnapshotId;
+use raft_client::Client;
+use raft_model::SnapshotId;
 
 use super::kept::{Kept, Source};
 use crate::codes::Code;

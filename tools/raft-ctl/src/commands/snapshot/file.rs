@@ -7,8 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process;
 
-use raft_node::model::SnapshotId;
-use raft_node::storage::{RealDisk, SnapshotFault, SnapshotFile};
+use raft_model::SnapshotId;
+use raft_storage::{RealDisk, SnapshotFault, SnapshotFile};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use rustix::io::Errno;
 use signal_hook::low_level::emulate_default_handler;

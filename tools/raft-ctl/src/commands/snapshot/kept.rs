@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft_node::client::Endpoint;
-use raft_node::model::{Index, SnapshotId};
-use raft_node::wire::KeptSnapshot;
+use raft_client::Endpoint;
+use raft_model::{Index, SnapshotId};
+use raft_wire::KeptSnapshot;
 
 use crate::commands::nodes::{Node, Nodes};
 use crate::context::Context;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use raft_node::model::Index;
-use raft_node::wire::KeptSnapshot;
+use raft_model::Index;
+use raft_wire::KeptSnapshot;
 use serde::Serialize;
 
 use super::kept::Kept;

@@ -1,6 +1,6 @@
 //! Formats the identity of a snapshot.
 
-use raft_node::model::{LogTime, SnapshotId};
+use raft_model::{LogTime, SnapshotId};
 use serde::Serialize;
 
 use crate::output;

@@ -3,8 +3,8 @@
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
-use raft_node::model::Index;
-use raft_node::wire::{Intent, KeptSnapshot};
+use raft_model::Index;
+use raft_wire::{Intent, KeptSnapshot};
 use serde::Serialize;
 
 use super::file::{Target, Unfinished};

@@ -2,10 +2,10 @@
 
 use std::os::unix::ffi::OsStrExt;
 
-use raft_node::kv::Scan;
-use raft_node::model::SnapshotId;
-use raft_node::redis::typed_scan::Detail;
-use raft_node::storage::SnapshotHead;
+use raft_commands::redis::typed_scan::Detail;
+use raft_model::SnapshotId;
+use raft_state::kv::Scan;
+use raft_storage::SnapshotHead;
 use serde::Serialize;
 use serde_json::Value;
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use bytes::BytesMut;
-use raft_node::kv::{LoadError, Loader, Machine, Scan, State};
-use raft_node::machine::own;
-use raft_node::redis::typed_scan::{Detail, Resume, TypedPage, TypedRecord, TypedScan};
-use raft_node::storage::{RealDisk, Refusal, SnapshotFile};
+use raft_commands::redis::typed_scan::{Detail, Resume, TypedPage, TypedRecord, TypedScan};
+use raft_state::kv::{LoadError, Loader, Machine, Scan, State};
+use raft_state::machine::own;
+use raft_storage::{RealDisk, Refusal, SnapshotFile};
 
 use crate::codes::Code;
 use crate::error::CliError;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Client, Options};
-use raft_node::wire::{Intent, KeptSnapshot};
+use raft_client::{Client, Options};
+use raft_wire::{Intent, KeptSnapshot};
 use serde::Serialize;
 
 use super::object::{SnapshotObject, hash, name};

@@ -3,10 +3,10 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use raft_node::kv::{LoadError, Loader, Machine};
-use raft_node::machine::own;
-use raft_node::model::SnapshotId;
-use raft_node::storage::{RealDisk, Refusal, SnapshotFault, SnapshotFile, SnapshotHead};
+use raft_model::SnapshotId;
+use raft_state::kv::{LoadError, Loader, Machine};
+use raft_state::machine::own;
+use raft_storage::{RealDisk, Refusal, SnapshotFault, SnapshotFile, SnapshotHead};
 use serde::Serialize;
 
 use super::object::{SnapshotObject, name};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_node::model::Index;
-use raft_node::wire::{StatusReply, StatusRole};
+use raft_model::Index;
+use raft_wire::{StatusReply, StatusRole};
 
 use crate::commands::nodes::{Node, Nodes};
 use crate::output::{self, BAD, GOOD, Table, node_cell, or_dash};

@@ -9,10 +9,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use raft_node::model::NodeId;
-use raft_node::tls::{
+use raft_client::tls::{
     self, CertificateName, Credentials, Holder, LoadError, ServerCertificate, Validity,
 };
+use raft_model::NodeId;
 use serde::Serialize;
 
 use super::Files;

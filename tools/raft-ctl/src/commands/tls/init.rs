@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
-use raft_node::config::TlsMode;
-use raft_node::tls::Holder;
+use raft_client::tls::Holder;
+use raft_ops::config::TlsMode;
 
 use super::Files;
 use super::object::{self, CertificateObject};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_node::model::NodeId;
-use raft_node::tls::Holder;
+use raft_client::tls::Holder;
+use raft_model::NodeId;
 
 use super::{Files, object};
 use crate::error::CliError;

@@ -12,9 +12,9 @@ use std::path::PathBuf;
 use std::slice;
 use std::time::Duration;
 
-use raft_node::config::{Config, Tls};
-use raft_node::daemon::keep_secrets;
-use raft_node::tls::{CertificateName, Holder};
+use raft_client::tls::{CertificateName, Holder};
+use raft_ops::config::{Config, Tls};
+use raft_ops::daemon::keep_secrets;
 
 use self::object::CertificateObject;
 use crate::cli::{Global, TlsCommand};

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use raft_node::tls::{CertificateName, Holder};
+use raft_client::tls::{CertificateName, Holder};
 use serde::Serialize;
 
 use crate::error::CliError;

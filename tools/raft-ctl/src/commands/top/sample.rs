@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_node::client::Failure;
-use raft_node::model::NodeId;
-use raft_node::wire::NodeQuestion;
+use raft_client::Failure;
+use raft_model::NodeId;
+use raft_wire::NodeQuestion;
 use serde::Serialize;
 
 use crate::commands::nodes::{Node, Nodes};
@@ -243,7 +243,7 @@ fn client_load(node: &Node, fields: &Fields, baseline: Baseline<'_>) -> ClientLo
 
 #[cfg(test)]
 mod tests {
-    use raft_node::client::{Endpoint, Reason, Refused};
+    use raft_client::{Endpoint, Reason, Refused};
 
     use super::*;
 

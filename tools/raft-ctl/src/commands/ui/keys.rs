@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::client::{Inspected, Seen};
-use raft_node::kv::{Inspection, KeyRange, MapKind, RangeQuery, Scan};
-use raft_node::redis::typed_scan::{Collection, Content, Detail, TypedRecord};
+use raft_client::{Inspected, Seen};
+use raft_commands::redis::typed_scan::{Collection, Content, Detail, TypedRecord};
+use raft_state::kv::{Inspection, KeyRange, MapKind, RangeQuery, Scan};
 use serde_json::{Value, json};
 
 use crate::age::Age;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use http::Request;
 use prost::Message;
-use raft_node::etcd::messages::{AuthenticateRequest, AuthenticateResponse};
+use raft_commands::etcd::messages::{AuthenticateRequest, AuthenticateResponse};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::runtime::{self, Runtime};

@@ -16,9 +16,9 @@ use std::ops::Bound;
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
-use raft_node::client::{Client, Failure};
-use raft_node::etcd::messages::{LeaseRequest, LeaseTimeToLiveResponse};
-use raft_node::etcd::session_name;
+use raft_client::{Client, Failure};
+use raft_commands::etcd::messages::{LeaseRequest, LeaseTimeToLiveResponse};
+use raft_commands::etcd::session_name;
 
 use super::client::EtcdClient;
 use super::grpc::CallError;

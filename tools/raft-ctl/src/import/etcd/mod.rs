@@ -16,8 +16,8 @@ use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 
 use bytes::Bytes;
 use prost::Message;
-use raft_node::etcd::messages::{KeyValue, RangeRequest, RangeResponse};
-use raft_node::kv::KeyRange;
+use raft_commands::etcd::messages::{KeyValue, RangeRequest, RangeResponse};
+use raft_state::kv::KeyRange;
 
 use self::client::EtcdClient;
 use self::grpc::CallError;

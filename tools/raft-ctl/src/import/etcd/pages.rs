@@ -13,8 +13,8 @@
 //! ```
 
 use bytes::Bytes;
-use raft_node::etcd::messages::{KeyValue, RangeRequest, RangeResponse};
-use raft_node::kv::KeyRange;
+use raft_commands::etcd::messages::{KeyValue, RangeRequest, RangeResponse};
+use raft_state::kv::KeyRange;
 
 /// The most keys of a page. It starts low, since the size of the values is unknown.
 const FIRST_LIMIT: i64 = 16;

@@ -11,10 +11,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::etcd::messages::{
+use raft_commands::etcd::messages::{
     Empty, EventType, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use raft_node::kv::KeyRange;
+use raft_state::kv::KeyRange;
 
 use super::grpc::{CallError, Stream};
 use super::{Etcd, newest_revision, pages};

@@ -1,7 +1,7 @@
 //! Which of Redis' numbered databases an import takes, and where the cluster keeps their keys.
 
-use raft_node::kv::KeyRange;
-use raft_node::redis::{DATABASES, Database};
+use raft_commands::redis::{DATABASES, Database};
+use raft_state::kv::KeyRange;
 
 use crate::error::CliError;
 

@@ -11,10 +11,10 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::client::{Client, InspectedKey, KeyLife};
-use raft_node::kv::{Inspection, KeyRange, MAX_KEY_BYTES, MAX_TIME_TO_LIVE, RangeQuery};
-use raft_node::model::LogTime;
-use raft_node::redis::{Call, Database};
+use raft_client::{Client, InspectedKey, KeyLife};
+use raft_commands::redis::{Call, Database};
+use raft_model::LogTime;
+use raft_state::kv::{Inspection, KeyRange, MAX_KEY_BYTES, MAX_TIME_TO_LIVE, RangeQuery};
 
 use super::databases::{Databases, key_range};
 use super::runner::Runner;

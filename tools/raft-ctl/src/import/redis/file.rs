@@ -10,9 +10,9 @@ use std::fs::File;
 use std::io::BufReader;
 use std::mem;
 
-use raft_node::kv::MapKind;
-use raft_node::redis::Database;
-use raft_node::redis::elements::{self, Element};
+use raft_commands::redis::Database;
+use raft_commands::redis::elements::{self, Element};
+use raft_state::kv::MapKind;
 
 use super::Mode;
 use super::databases::{Databases, no_such_database};

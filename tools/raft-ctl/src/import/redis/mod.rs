@@ -28,7 +28,7 @@ mod translate;
 use std::fs::File;
 use std::io;
 
-use raft_node::kv::KeyRange;
+use raft_state::kv::KeyRange;
 
 use self::databases::Databases;
 use self::feed::Feed;

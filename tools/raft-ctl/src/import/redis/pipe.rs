@@ -3,11 +3,11 @@
 use std::mem;
 
 use bytes::Bytes;
-use raft_node::kv::MapKind;
-use raft_node::redis::Database;
-use raft_node::redis::elements::{Element, Target};
-use raft_node::redis::notifications::SETTING_KEY;
-use raft_node::redis::typed_scan::{Collection, Content, TypedRecord};
+use raft_commands::redis::Database;
+use raft_commands::redis::elements::{Element, Target};
+use raft_commands::redis::notifications::SETTING_KEY;
+use raft_commands::redis::typed_scan::{Collection, Content, TypedRecord};
+use raft_state::kv::MapKind;
 
 use super::resp::put_command;
 

@@ -5,7 +5,7 @@
 //! a log entry.
 
 use bytes::Bytes;
-use raft_node::redis::{integer, table};
+use raft_commands::redis::{integer, table};
 
 use super::deadlines::postponed;
 use super::runner::cannot_apply;

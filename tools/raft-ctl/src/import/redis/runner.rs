@@ -6,8 +6,8 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use raft_node::client::{Failure, Pipeline};
-use raft_node::redis::{Batch, Call, CallOutcome, Database, Reply};
+use raft_client::{Failure, Pipeline};
+use raft_commands::redis::{Batch, Call, CallOutcome, Database, Reply};
 
 use crate::codes::Code;
 use crate::context::Context;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use raft_node::redis::DATABASES;
+use raft_commands::redis::DATABASES;
 
 use super::link::{Info, Link};
 use super::rdb;

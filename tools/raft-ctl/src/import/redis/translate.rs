@@ -4,7 +4,7 @@
 //! A write outside `MULTI` becomes a step at once. Those between `MULTI` and `EXEC` gather in a
 //! [`Block`], which becomes one step at `EXEC`.
 
-use raft_node::redis::{Call, Database, integer};
+use raft_commands::redis::{Call, Database, integer};
 
 use super::databases::{Databases, no_such_database};
 use super::rewrite::{MAX_WEIGHT, NO_SUCH_COMMAND, Words, rewrite, split, weight};

@@ -72,7 +72,7 @@ pub(crate) fn run_on(arguments: &[&str], path: &Path) -> Ran {
 
 /// Runs the program.
 pub(crate) fn raft_ctl(arguments: &[&str], input: &[u8]) -> Ran {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let mut process = program(arguments);
     process.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut process = process.spawn().unwrap();
@@ -115,7 +115,7 @@ pub(crate) fn with_terminal(
     typed: Option<&str>,
     program: &mut Process,
 ) -> (i32, String) {
-    crate::deadline::start();
+    raft_test_support::deadline::start();
     let (mut terminal, end) = open_terminal();
     tcsetwinsize(&end, Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })
         .unwrap();

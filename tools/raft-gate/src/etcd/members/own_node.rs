@@ -8,11 +8,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_node::client::{Ask, AsyncClient, Endpoint, Options};
-use raft_node::etcd::problem::{Code, Problem};
-use raft_node::kv::UserQuery;
-use raft_node::model::{MemberInfo, NodeId};
-use raft_node::wire::{Consistency, HealthReason, ReplyBody, StatusReply};
+use raft_client::{Ask, AsyncClient, Endpoint, Options};
+use raft_commands::etcd::problem::{Code, Problem};
+use raft_model::{MemberInfo, NodeId};
+use raft_state::kv::UserQuery;
+use raft_wire::{Consistency, HealthReason, ReplyBody, StatusReply};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -146,7 +146,7 @@ fn source_for(target: SocketAddr) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::model::{MemberRole, NodeId};
+    use raft_model::{MemberRole, NodeId};
 
     use super::*;
 

@@ -17,7 +17,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use prost::Message;
-use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
+use raft_commands::etcd::problem::{Code, Problem, TIMED_OUT};
 
 use super::connection::{Peer, TimeLimit};
 use super::{MAX_WHOLE_RANGE_BYTES, Protocol, SHORT_MESSAGE_BYTES, grpc, json};

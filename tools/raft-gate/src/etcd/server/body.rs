@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
-use raft_node::etcd::problem::Problem;
+use raft_commands::etcd::problem::Problem;
 use tokio::sync::{mpsc, oneshot};
 
 use super::requests::malformed;

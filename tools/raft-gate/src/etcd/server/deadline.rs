@@ -15,7 +15,7 @@ use http_body_util::BodyExt;
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderName};
-use raft_node::etcd::problem::DEADLINE_EXCEEDED;
+use raft_commands::etcd::problem::DEADLINE_EXCEEDED;
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
 use super::answers::{self, Response, grpc_error};

@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
-use raft_node::etcd::TxnLimit;
-use raft_node::etcd::problem::Problem;
+use raft_commands::etcd::TxnLimit;
+use raft_commands::etcd::problem::Problem;
 
 use super::{grpc, json};
 use crate::etcd::fields::Json;

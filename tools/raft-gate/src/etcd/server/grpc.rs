@@ -7,9 +7,9 @@ use bytes::{Buf, Bytes};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use prost::Message;
-use raft_node::etcd::messages::TxnRequest;
-use raft_node::etcd::problem::{Code, Problem, TOO_LARGE, TOO_MANY_OPS};
-use raft_node::etcd::{MAX_REQUEST_BYTES, TxnLimit};
+use raft_commands::etcd::messages::TxnRequest;
+use raft_commands::etcd::problem::{Code, Problem, TOO_LARGE, TOO_MANY_OPS};
+use raft_commands::etcd::{MAX_REQUEST_BYTES, TxnLimit};
 
 use super::requests::malformed;
 

@@ -1,8 +1,8 @@
 //! The JSON API on top of HTTP: objects follow each other in a body, and errors have a status.
 
 use hyper::StatusCode;
-use raft_node::etcd::TxnLimit;
-use raft_node::etcd::problem::{BUSY, Code, NO_SPACE, Problem};
+use raft_commands::etcd::TxnLimit;
+use raft_commands::etcd::problem::{BUSY, Code, NO_SPACE, Problem};
 use serde_json::Value;
 
 use super::requests::malformed;

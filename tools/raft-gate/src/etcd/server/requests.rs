@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use hyper::body::Incoming;
 use prost::Message;
-use raft_node::etcd::problem::{BUSY, Code, Problem, TOO_LARGE};
+use raft_commands::etcd::problem::{BUSY, Code, Problem, TOO_LARGE};
 
 use super::body::Body;
 use super::connection::Peer;

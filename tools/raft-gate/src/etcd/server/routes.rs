@@ -21,7 +21,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, EXPECT, HOST, HeaderName, Heade
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Version};
 use prost::Message;
-use raft_node::etcd::problem::{BUSY, Code, Problem};
+use raft_commands::etcd::problem::{BUSY, Code, Problem};
 use tokio::time::timeout;
 
 use self::probes::{Probe, watch_health};

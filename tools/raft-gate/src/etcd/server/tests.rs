@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use raft_node::etcd::problem::{BUSY, Code, NO_SPACE, Problem, TOO_LARGE, TOO_MANY_OPS};
-use raft_node::etcd::{MAX_REQUEST_BYTES, TxnLimit};
+use raft_commands::etcd::problem::{BUSY, Code, NO_SPACE, Problem, TOO_LARGE, TOO_MANY_OPS};
+use raft_commands::etcd::{MAX_REQUEST_BYTES, TxnLimit};
 use serde_json::Value;
 
 use super::{grpc, json};

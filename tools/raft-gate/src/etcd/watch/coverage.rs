@@ -8,7 +8,7 @@
 //! feed then discards that poll's answer, and asks again for the same revisions.
 
 use bytes::Bytes;
-use raft_node::etcd::{Poll, Span};
+use raft_commands::etcd::{Poll, Span};
 
 use super::keys::Keys;
 

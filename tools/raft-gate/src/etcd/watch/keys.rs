@@ -3,7 +3,7 @@
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
-use raft_node::etcd::Span;
+use raft_commands::etcd::Span;
 
 /// As `range_end` of a request, this means all keys from `key` on.
 const NO_END: &[u8] = &[0];

@@ -27,7 +27,8 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::stream::{self, StreamExt};
-use raft_node::etcd::problem::Problem;
+pub use raft_commands::etcd::messages::{Filter, WatchCreateRequest, WatchResponse};
+use raft_commands::etcd::problem::Problem;
 
 pub use self::feed::{Feed, Job, JobResult, Question, Serial, access_check};
 pub use self::outbox::{Backlog, Message};
@@ -36,7 +37,6 @@ use self::requests::RequestTask;
 use super::api::{Call, Messages, Protocol, User};
 use super::messages::WatchRequest;
 pub use super::quota::{Permit, Quota};
-pub use raft_node::etcd::messages::{Filter, WatchCreateRequest, WatchResponse};
 
 /// The most watches of a gate.
 const MAX_WATCHES: usize = 250_000;

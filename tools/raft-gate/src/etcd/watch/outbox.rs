@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 
 use prost::Message as _;
-use raft_node::etcd::MAX_REQUEST_BYTES;
-use raft_node::etcd::problem::Problem;
+use raft_commands::etcd::MAX_REQUEST_BYTES;
+use raft_commands::etcd::problem::Problem;
 
 use super::events::SharedEvent;
 use crate::etcd::messages::{Event, ResponseHeader, WatchResponse};

@@ -3,7 +3,7 @@
 use std::task::{Context, Poll, ready};
 
 use futures_util::stream::{self, Stream};
-use raft_node::etcd::problem::{COMPACTED, Problem};
+use raft_commands::etcd::problem::{COMPACTED, Problem};
 use tokio::task::JoinHandle;
 
 use super::feed::Serial;
@@ -103,7 +103,7 @@ fn explain_compaction(message: &mut Message) {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::etcd::problem::NO_LEADER;
+    use raft_commands::etcd::problem::NO_LEADER;
 
     use super::*;
 

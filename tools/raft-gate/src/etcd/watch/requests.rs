@@ -14,8 +14,8 @@ use std::future::poll_fn;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
-use raft_node::etcd::Span;
-use raft_node::etcd::problem::{BUSY, Code, FUTURE_REVISION, NO_LEADER, Problem};
+use raft_commands::etcd::Span;
+use raft_commands::etcd::problem::{BUSY, Code, FUTURE_REVISION, NO_LEADER, Problem};
 use tokio::time::sleep;
 
 use super::feed::{EMPTY_RANGE, Feed, Serial};

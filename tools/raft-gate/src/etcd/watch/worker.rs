@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
-use raft_node::client::{Ask, AsyncClient};
-use raft_node::etcd::problem::Problem;
-use raft_node::etcd::{self, Changes, Span};
-use raft_node::model::Time;
-use raft_node::wire::ReplyBody;
+use raft_client::{Ask, AsyncClient};
+use raft_commands::etcd::problem::Problem;
+use raft_commands::etcd::{self, Changes, Span};
+use raft_model::Time;
+use raft_wire::ReplyBody;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 

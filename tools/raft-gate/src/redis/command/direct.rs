@@ -9,13 +9,13 @@
 //! [`Direct::add`] adds its steps. When the store has answered each step, [`Steps::reply`] makes the reply.
 
 use bytes::Bytes;
-use raft_node::kv::{
+use raft_commands::redis::expiry::{Expiry, Left, Since, Unit};
+use raft_commands::redis::set_options::{Condition, Set, SetAnswer, parse_set};
+use raft_commands::redis::{Mistake, Reply, WRONG_TYPE, Words};
+use raft_model::Malformed;
+use raft_state::kv::{
     self, Action, Answer, Lifetime, MAX_STEPS, Operation, Refusal, TransactionBuilder,
 };
-use raft_node::model::Malformed;
-use raft_node::redis::expiry::{Expiry, Left, Since, Unit};
-use raft_node::redis::set_options::{Condition, Set, SetAnswer, parse_set};
-use raft_node::redis::{Mistake, Reply, WRONG_TYPE, Words};
 
 /// About what a step takes in a transaction beside its key and value.
 const STEP_OVERHEAD_BYTES: usize = 32;

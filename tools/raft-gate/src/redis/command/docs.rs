@@ -1,8 +1,8 @@
 //! `COMMAND`: what each command takes and does. redis-cli shows that while a user types.
 
 use bytes::Bytes;
-use raft_node::redis::table::{Entry, Keys};
-use raft_node::redis::{Mistake, Reply, Words};
+use raft_commands::redis::table::{Entry, Keys};
+use raft_commands::redis::{Mistake, Reply, Words};
 
 use super::subcommand::{help, of as subcommands_of, subcommand};
 use super::table::{all, find};

@@ -10,11 +10,11 @@
 //! [`Numbered::add`] builds the transaction, and returns what is [`Expected`] of its answer.
 
 use bytes::Bytes;
-use raft_node::kv::{self, Action, Answer, MAX_STEPS, Operation, TransactionBuilder};
-use raft_node::model::Malformed;
-use raft_node::redis::expiry::{Expiry, Since};
-use raft_node::redis::set_options::{Condition, SetAnswer, parse_set, positive_expiry};
-use raft_node::redis::{Mistake, Reply, Words};
+use raft_commands::redis::expiry::{Expiry, Since};
+use raft_commands::redis::set_options::{Condition, SetAnswer, parse_set, positive_expiry};
+use raft_commands::redis::{Mistake, Reply, Words};
+use raft_model::Malformed;
+use raft_state::kv::{self, Action, Answer, MAX_STEPS, Operation, TransactionBuilder};
 
 use super::direct::{Direct, Steps, When, count_deleted, is_done, ok_if_done, unit_of};
 

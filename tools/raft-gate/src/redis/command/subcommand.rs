@@ -1,7 +1,7 @@
 //! The subcommands, such as `CLIENT ID`, and the help that lists them.
 
-use raft_node::redis::table::fits;
-use raft_node::redis::{Mistake, Reply, Words, quoted};
+use raft_commands::redis::table::fits;
+use raft_commands::redis::{Mistake, Reply, Words, quoted};
 
 pub(super) struct Subcommand {
     /// The name of the command and its own, as in `client|id`.

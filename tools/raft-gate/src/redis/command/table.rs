@@ -5,7 +5,7 @@
 //! summary.
 
 use bytes::Bytes;
-use raft_node::redis::table::{self, ALL as ALL_ARE_KEYS, Entry, Keys, Mode, NO as NO_KEYS};
+use raft_commands::redis::table::{self, ALL as ALL_ARE_KEYS, Entry, Keys, Mode, NO as NO_KEYS};
 
 /// Commands of the nodes that only the gate sends.
 const INTERNAL: [&str; 6] = [

@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft_node::client::{Failure, Reason};
-use raft_node::kv::Answer;
-use raft_node::model::Index;
-use raft_node::redis::link::Ticket;
-use raft_node::redis::report::CallReport;
-use raft_node::redis::{Call, CallOutcome, ErrorCode, Reply};
-use raft_node::wire::{RefusalCause, RefusalCode, ReplyBody};
+use raft_client::{Failure, Reason};
+use raft_commands::redis::link::Ticket;
+use raft_commands::redis::report::CallReport;
+use raft_commands::redis::{Call, CallOutcome, ErrorCode, Reply};
+use raft_model::Index;
+use raft_state::kv::Answer;
+use raft_wire::{RefusalCause, RefusalCode, ReplyBody};
 
 use super::batch::{Batch, Command, Kind, ReplySource};
 use super::clients::{Activity, ClientId};

@@ -17,10 +17,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft_node::kv::{MAX_STEPS, TransactionBuilder};
-use raft_node::model::Time;
-use raft_node::redis::report::ReportRequest;
-use raft_node::redis::{self, Database, Reply, Script};
+use raft_commands::redis::report::ReportRequest;
+use raft_commands::redis::{self, Database, Reply, Script};
+use raft_model::Time;
+use raft_state::kv::{MAX_STEPS, TransactionBuilder};
 
 use super::calls::{After, Job};
 use super::clients::ClientId;

@@ -14,9 +14,9 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::model::{Index, Time};
-use raft_node::redis::link::{Cause, ChangedKey, TopicKind};
-use raft_node::redis::{Call, prefixes_of};
+use raft_commands::redis::link::{Cause, ChangedKey, TopicKind};
+use raft_commands::redis::{Call, prefixes_of};
+use raft_model::{Index, Time};
 
 use super::Gate;
 use super::batch::{Batch, Kind};

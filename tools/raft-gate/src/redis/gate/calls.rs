@@ -7,9 +7,9 @@
 //! A client's *place* is its index in `Gate::clients`.
 
 use bytes::Bytes;
-use raft_node::model::Time;
-use raft_node::redis::table::{Entry, Mode};
-use raft_node::redis::{Call, Database, ErrorCode, Mistake, Reply, Script, Words};
+use raft_commands::redis::table::{Entry, Mode};
+use raft_commands::redis::{Call, Database, ErrorCode, Mistake, Reply, Script, Words};
+use raft_model::Time;
 
 use super::batch::{Batch, Command, Kind};
 use super::clients::{Activity, ClientId};

@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_node::model::Time;
-use raft_node::redis::link::Ticket;
-use raft_node::redis::{Database, Reply, Version};
+use raft_commands::redis::link::Ticket;
+use raft_commands::redis::{Database, Reply, Version};
+use raft_model::Time;
 
 use super::batch::{Command, Kind};
 use super::login::Login;

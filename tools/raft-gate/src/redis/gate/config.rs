@@ -7,9 +7,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::kv::MAX_KEY_BYTES;
-use raft_node::redis::notifications::Notifications;
-use raft_node::redis::{Mistake, Reply, Words, glob, integer, quoted};
+use raft_commands::redis::notifications::Notifications;
+use raft_commands::redis::{Mistake, Reply, Words, glob, integer, quoted};
+use raft_state::kv::MAX_KEY_BYTES;
 
 use super::batch::Kind;
 use super::calls::{After, Job};

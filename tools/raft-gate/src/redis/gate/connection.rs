@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use raft_node::redis::{Database, Mistake, Reply, Version, Words, integer, quoted};
+use raft_commands::redis::{Database, Mistake, Reply, Version, Words, integer, quoted};
 
 use super::calls::take_flush_mode;
 use super::clients::{Client, ReplyMode};
@@ -21,7 +21,7 @@ use crate::redis::resp::Reader;
 use crate::redis::scripts::Scripts;
 
 /// The version in the reply to `HELLO`. redis-py refuses to cache below it. `INFO` has a
-/// [lower one](raft_node::redis::table::VERSION), by which programs choose their commands.
+/// [lower one](raft_commands::redis::table::VERSION), by which programs choose their commands.
 const HELLO_VERSION: &str = "7.4.0";
 
 /// The reply to a command, or the mistake in it, which the client gets as an error.

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use raft_node::model::Time;
-use raft_node::redis::{Mistake, Reply, Words};
+use raft_commands::redis::{Mistake, Reply, Words};
+use raft_model::Time;
 
 use super::Gate;
 

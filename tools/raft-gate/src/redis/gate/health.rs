@@ -4,7 +4,7 @@
 //! Without a leader the gate looks like a replica that has lost its master. Clients and load balancers
 //! know that state.
 
-use raft_node::redis::{Mistake, Reply, Words};
+use raft_commands::redis::{Mistake, Reply, Words};
 
 use super::Gate;
 use crate::cluster::Obstacle;

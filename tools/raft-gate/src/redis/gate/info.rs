@@ -5,9 +5,9 @@
 //! `Gate::clients`.
 
 use bytes::Bytes;
-use raft_node::redis::Reply;
-use raft_node::redis::link::TopicKind;
-use raft_node::redis::table::VERSION;
+use raft_commands::redis::Reply;
+use raft_commands::redis::link::TopicKind;
+use raft_commands::redis::table::VERSION;
 
 use super::batch::Kind;
 use super::calls::{After, Job};

@@ -8,9 +8,9 @@
 use std::mem;
 
 use bytes::Bytes;
-use raft_node::model::Index;
-use raft_node::redis::link::TopicKind;
-use raft_node::redis::{Reply, Version};
+use raft_commands::redis::link::TopicKind;
+use raft_commands::redis::{Reply, Version};
+use raft_model::Index;
 
 use super::Gate;
 use super::clients::{Client, ClientId};

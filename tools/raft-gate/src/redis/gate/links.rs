@@ -10,11 +10,11 @@
 //!    and `notified` takes what the leader sends.
 //! 4. After `link_lost` it goes on with `opening`. After `link_closed` the link is gone.
 
-use raft_node::client::{Access, Failure};
-use raft_node::model::{Index, Time};
-use raft_node::redis::link::{Notice, Refusal, Topic, TopicKind, Update};
-use raft_node::redis::{ErrorCode, NOT_PERMITTED, Reply};
-use raft_node::wire::Consistency;
+use raft_client::{Access, Failure};
+use raft_commands::redis::link::{Notice, Refusal, Topic, TopicKind, Update};
+use raft_commands::redis::{ErrorCode, NOT_PERMITTED, Reply};
+use raft_model::{Index, Time};
+use raft_wire::Consistency;
 
 use super::clients::ClientId;
 use super::invalidations::INVALIDATION_CHANNEL;

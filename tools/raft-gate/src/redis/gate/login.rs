@@ -1,10 +1,10 @@
 //! `AUTH` and `HELLO ... AUTH`: clients log in as users of the cluster, with their tokens.
 
 use bytes::Bytes;
-use raft_node::client::Access;
-use raft_node::kv::{KnownUsers, MAX_KEYS, TokenHash, UserQuery};
-use raft_node::model::Time;
-use raft_node::redis::{Database, Reply, Version};
+use raft_client::Access;
+use raft_commands::redis::{Database, Reply, Version};
+use raft_model::Time;
+use raft_state::kv::{KnownUsers, MAX_KEYS, TokenHash, UserQuery};
 
 use super::clients::{Activity, ClientId, ReplyMode};
 use super::requests::{Disposition, Handled};

@@ -2,8 +2,8 @@
 //!
 //! The gate keeps the leader's last figures. So an election doesn't reset an alert, and a transaction can show them.
 
-use raft_node::daemon;
-use raft_node::redis::Reply;
+use raft_commands::redis::Reply;
+use raft_ops::daemon;
 
 use super::Gate;
 

@@ -54,21 +54,20 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lru::LruCache;
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use slab::Slab;
-
 pub(crate) use batch::{Batch, Kind};
 pub(crate) use clients::{Client, ClientId};
 pub(crate) use info::Counters;
 pub(crate) use login::Logins;
-use raft_node::client::{Access, Failure, Reason};
-use raft_node::model::Time;
-use raft_node::redis::report::{REPORTS_LEVEL, ReportRequest};
-use raft_node::redis::{Cursors, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
-use raft_node::wire::{HelloRefusal, ListedGate, RefusalCause};
+use lru::LruCache;
+use raft_client::{Access, Failure, Reason};
+use raft_commands::redis::report::{REPORTS_LEVEL, ReportRequest};
+use raft_commands::redis::{Cursors, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
+use raft_model::Time;
+use raft_wire::{HelloRefusal, ListedGate, RefusalCause};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 pub(crate) use sentinel::SentinelSettings;
+use slab::Slab;
 pub(crate) use users::{UserId, Users};
 
 use self::clients::Timer;

@@ -5,8 +5,8 @@
 //! own. A client's *place* is its index in `Gate::clients`.
 
 use bytes::Bytes;
-use raft_node::kv::{Answer, MAX_SESSION_NAME_BYTES, TransactionBuilder};
-use raft_node::redis::{Mistake, Reply, Words};
+use raft_commands::redis::{Mistake, Reply, Words};
+use raft_state::kv::{Answer, MAX_SESSION_NAME_BYTES, TransactionBuilder};
 
 use super::batch::{Batch, Command, Kind, ReplySource, Slot};
 use super::calls::{After, Job, NO_SCRIPT, is_call};

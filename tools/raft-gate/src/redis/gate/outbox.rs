@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use raft_node::model::Time;
+use raft_model::Time;
 
 use super::batch::{Batch, Kind};
 use super::clients::{Activity, ClientId};

@@ -10,10 +10,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_node::client::{Failure, Reason};
-use raft_node::model::Time;
-use raft_node::redis::{ErrorCode, Reply};
-use raft_node::wire::{RefusalCause, RefusalCode};
+use raft_client::{Failure, Reason};
+use raft_commands::redis::{ErrorCode, Reply};
+use raft_model::Time;
+use raft_wire::{RefusalCause, RefusalCode};
 
 use super::batch::{Batch, Command, Kind};
 use super::clients::{Activity, Client, ClientId};

@@ -14,8 +14,8 @@
 
 use std::borrow::Cow;
 
-use raft_node::model::Time;
-use raft_node::redis::{ErrorCode, Reply};
+use raft_commands::redis::{ErrorCode, Reply};
+use raft_model::Time;
 
 use super::clients::Client;
 use super::{Gate, not_ready};

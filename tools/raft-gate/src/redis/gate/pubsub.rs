@@ -15,8 +15,8 @@
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::redis::link::{Topic, TopicKind};
-use raft_node::redis::{Mistake, Reply, Version};
+use raft_commands::redis::link::{Topic, TopicKind};
+use raft_commands::redis::{Mistake, Reply, Version};
 
 use super::Gate;
 use super::clients::{Activity, Client, ClientId};

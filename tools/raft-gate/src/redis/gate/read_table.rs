@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
 use bytes::Bytes;
-use raft_node::model::Index;
+use raft_model::Index;
 
 use super::clients::ClientId;
 

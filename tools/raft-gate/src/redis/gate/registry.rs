@@ -13,10 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use raft_node::model::Index;
-use raft_node::redis::glob;
-use raft_node::redis::link::{Change, MAX_UPDATE_WEIGHT, Ticket, Topic, TopicKind, Update, Waiter};
-use raft_node::wire::Consistency;
+use raft_commands::redis::glob;
+use raft_commands::redis::link::{
+    Change, MAX_UPDATE_WEIGHT, Ticket, Topic, TopicKind, Update, Waiter,
+};
+use raft_model::Index;
+use raft_wire::Consistency;
 
 use super::ClientId;
 

@@ -10,8 +10,8 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use raft_node::redis::table::Entry;
-use raft_node::redis::{Mistake, QUOTED_BYTES, Reply, Words, quoted};
+use raft_commands::redis::table::Entry;
+use raft_commands::redis::{Mistake, QUOTED_BYTES, Reply, Words, quoted};
 
 use super::batch::{Batch, Command, Kind, ReplySource};
 use super::calls::is_call;

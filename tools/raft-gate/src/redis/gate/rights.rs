@@ -8,8 +8,8 @@
 //! A client's *place* is its index in `Gate::clients`.
 
 use bytes::Bytes;
-use raft_node::model::IncidentKind;
-use raft_node::redis::{DENIAL_REASON, ErrorCode, NOT_PERMITTED, Reply, Words};
+use raft_commands::redis::{DENIAL_REASON, ErrorCode, NOT_PERMITTED, Reply, Words};
+use raft_model::IncidentKind;
 
 use super::batch::Kind;
 use super::calls::{After, Job};

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::redis::{Call, Mistake, Reply, Words};
+use raft_commands::redis::{Call, Mistake, Reply, Words};
 
 use super::Gate;
 use super::clients::ClientId;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::model::{Term, Time};
-use raft_node::redis::report::Report;
-use raft_node::redis::table::{Entry, Mode};
-use raft_node::redis::{ErrorCode, Reply};
+use raft_commands::redis::report::Report;
+use raft_commands::redis::table::{Entry, Mode};
+use raft_commands::redis::{ErrorCode, Reply};
+use raft_model::{Term, Time};
 
 use super::{Counters, Gate};
 use crate::redis::command::{has_subcommands, name_with_subcommand};

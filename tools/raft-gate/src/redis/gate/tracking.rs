@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use raft_node::redis::link::{Topic, TopicKind};
-use raft_node::redis::table::Entry;
-use raft_node::redis::{Mistake, Reply, Words, quoted};
+use raft_commands::redis::link::{Topic, TopicKind};
+use raft_commands::redis::table::Entry;
+use raft_commands::redis::{Mistake, Reply, Words, quoted};
 
 use super::batch::Kind;
 use super::calls::{After, Job};

@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_node::model::{Index, LogTime};
-use raft_node::redis::table::{Entry, Mode};
-use raft_node::redis::{Call, Database, Mistake, Reply, Script, Watched, Words, integer};
+use raft_commands::redis::table::{Entry, Mode};
+use raft_commands::redis::{Call, Database, Mistake, Reply, Script, Watched, Words, integer};
+use raft_model::{Index, LogTime};
 
 use super::batch::Kind;
 use super::calls::{After, Job, NO_SCRIPT, is_call};

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::ops::{Index, IndexMut};
 
-use raft_node::client::Access;
-use raft_node::kv::TokenHash;
-use raft_node::model::Time;
+use raft_client::Access;
+use raft_model::Time;
+use raft_state::kv::TokenHash;
 use slab::Slab;
 
 use super::batch::Batch;

@@ -20,9 +20,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::model::Time;
-use raft_node::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Waiter};
-use raft_node::redis::{ErrorCode, Mistake, Reply, Wait, Words};
+use raft_commands::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Waiter};
+use raft_commands::redis::{ErrorCode, Mistake, Reply, Wait, Words};
+use raft_model::Time;
 
 use super::Gate;
 use super::batch::{Batch, Command};

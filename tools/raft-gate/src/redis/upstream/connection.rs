@@ -21,13 +21,13 @@
 use std::time::Duration;
 
 use mio::Token;
-use raft_node::client::rules::{Ask, Greeting, Numbering, Session};
-use raft_node::client::{Access, Dispatcher, Failure, Reason, Refused, Seen};
-use raft_node::daemon;
-use raft_node::kv::{Answer, MAX_COMMAND_BYTES, UserQuery};
-use raft_node::model::{Index, LogTime, Malformed, Time};
-use raft_node::redis::report::REPORTS_LEVEL;
-use raft_node::wire::{Consistency, LONG_CALLS_LEVEL, RefusalCode, ReplyBody};
+use raft_client::rules::{Ask, Greeting, Numbering, Session};
+use raft_client::{Access, Dispatcher, Failure, Reason, Refused, Seen};
+use raft_commands::redis::report::REPORTS_LEVEL;
+use raft_model::{Index, LogTime, Malformed, Time};
+use raft_ops::daemon;
+use raft_state::kv::{Answer, MAX_COMMAND_BYTES, UserQuery};
+use raft_wire::{Consistency, LONG_CALLS_LEVEL, RefusalCode, ReplyBody};
 
 use super::dialer::Dialer;
 use super::transport::{Dialed, Dispatchers, Io, Transport};

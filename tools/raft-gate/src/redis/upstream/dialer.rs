@@ -10,8 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use mio::{Interest, Registry, Token, Waker};
-use raft_node::client::rules;
-use raft_node::config::Address;
+use raft_client::rules;
+use raft_ops::config::Address;
 
 use super::transport::{Dialed, Transport};
 

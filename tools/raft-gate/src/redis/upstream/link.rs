@@ -16,12 +16,12 @@ use std::io;
 use std::time::Duration;
 
 use mio::Token;
-use raft_node::client::rules::{Ask, Connection, Greeting};
-use raft_node::client::{Dispatcher, Options, ReplyReader};
-use raft_node::daemon;
-use raft_node::model::Time;
-use raft_node::redis::link::Notice;
-use raft_node::wire::{ReplyBody, RequestBody};
+use raft_client::rules::{Ask, Connection, Greeting};
+use raft_client::{Dispatcher, Options, ReplyReader};
+use raft_commands::redis::link::Notice;
+use raft_model::Time;
+use raft_ops::daemon;
+use raft_wire::{ReplyBody, RequestBody};
 use slab::Slab;
 
 use super::dialer::Dialer;

@@ -16,9 +16,9 @@
 use std::time::Duration;
 
 use mio::Token;
-use raft_node::client::rules::Greeting;
-use raft_node::client::{Access, Endpoint, Options};
-use raft_node::model::Time;
+use raft_client::rules::Greeting;
+use raft_client::{Access, Endpoint, Options};
+use raft_model::Time;
 
 use super::connection::{Traffic, Upstream};
 use super::dialer::Dialer;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::Token;
-use raft_node::client::rules::Greeting;
-use raft_node::client::{Dispatcher, Lookout, Options};
-use raft_node::config::Address;
-use raft_node::model::Time;
+use raft_client::rules::Greeting;
+use raft_client::{Dispatcher, Lookout, Options};
+use raft_model::Time;
+use raft_ops::config::Address;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

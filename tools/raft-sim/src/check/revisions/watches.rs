@@ -4,8 +4,8 @@
 //! exactly the changes between the old position and the new one. Clients resume at their position, so over all
 //! its streams and gates a watch sees every change once and in order, until it is told "compacted".
 
+use raft_commands::etcd::messages::{Event, EventType};
 use raft_gate::simulation::watch::{Filter, WatchCreateRequest, WatchResponse};
-use raft_node::etcd::messages::{Event, EventType};
 
 use super::{revision_and_key, revision_of, same};
 use crate::check::etcd_model::is_within;
@@ -81,7 +81,7 @@ impl Delivery {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::etcd::messages::{KeyValue, ResponseHeader};
+    use raft_commands::etcd::messages::{KeyValue, ResponseHeader};
 
     use super::*;
 

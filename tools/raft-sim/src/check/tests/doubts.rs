@@ -1,6 +1,6 @@
 //! Changes with unknown outcome.
 
-use raft_node::kv::{Answer, Expected, Found, Operation};
+use raft_state::kv::{Answer, Expected, Found, Operation};
 
 use super::story::{item, story, swap};
 use crate::check::{Check, Freshness};

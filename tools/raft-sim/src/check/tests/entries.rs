@@ -1,7 +1,7 @@
 //! Compares the check of the indexes with one that tries every entry for every change whose answer
 //! names none.
 
-use raft_node::model::LogId;
+use raft_model::LogId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

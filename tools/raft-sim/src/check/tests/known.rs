@@ -1,7 +1,7 @@
 //! Histories written by hand.
 
-use raft_node::kv::{Answer, Expected, Found, Operation, PageItem, Scan};
-use raft_node::model::Index;
+use raft_model::Index;
+use raft_state::kv::{Answer, Expected, Found, Operation, PageItem, Scan};
 
 use super::story::{item, story, swap};
 use crate::check::{Check, Freshness, Request};

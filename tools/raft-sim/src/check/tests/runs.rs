@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::kv::{Answer, Item, Operation};
-use raft_node::model::{Index, LogId, Term};
+use raft_model::{Index, LogId, Term};
+use raft_state::kv::{Answer, Item, Operation};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

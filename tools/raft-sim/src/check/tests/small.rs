@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::kv::{Expected, Operation, Scan, SessionId};
-use raft_node::model::{Index, LogId, LogTime, Term};
+use raft_model::{Index, LogId, LogTime, Term};
+use raft_state::kv::{Expected, Operation, Scan, SessionId};
 use rand::RngExt;
 use rand::rngs::StdRng;
 

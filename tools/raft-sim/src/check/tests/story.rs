@@ -1,7 +1,7 @@
 //! A short way to write a history.
 
-use raft_node::kv::{Answer, Expected, Item, Operation, Refusal, SessionId};
-use raft_node::model::{Index, LogId, LogTime, Term};
+use raft_model::{Index, LogId, LogTime, Term};
+use raft_state::kv::{Answer, Expected, Item, Operation, Refusal, SessionId};
 
 use crate::check::{Call, Check, Freshness, History, Number, Request};
 

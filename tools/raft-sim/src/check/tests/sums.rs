@@ -1,6 +1,6 @@
 //! Refused sums, whose answers name no entry.
 
-use raft_node::kv::{Answer, Expected, Operation, Refusal};
+use raft_state::kv::{Answer, Expected, Operation, Refusal};
 
 use super::story::{Story, story};
 use crate::check::Check;

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use raft_node::storage::{Access, Disk, DiskFile, Region};
+use raft_storage::{Access, Disk, DiskFile, Region};
 
 use super::super::DiskMark;
 use super::{DiskFaults, SimulatedDisk, disk, path};

@@ -6,7 +6,7 @@ mod storage;
 
 use std::path::{Path, PathBuf};
 
-use raft_node::storage::Disk;
+use raft_storage::Disk;
 
 use super::{DiskFaults, SimulatedDisk};
 use crate::Random;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_node::storage::{Access, Disk, DiskFile};
+use raft_storage::{Access, Disk, DiskFile};
 
 use super::{DiskFaults, Random, SimulatedDisk, disk, path};
 

@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use raft_node::model::{
+use raft_model::{
     BootstrapEntry, EntryHeader, EntryKind, HardState, Incarnation, Index, LogId, LogTime, NodeId,
     Term, WriteSeq,
 };
-use raft_node::storage::{
+use raft_storage::{
     Directory, FileWork, LogWork, OpenOptions, Opened, Recovered, SnapshotSink, SyncMode,
 };
 

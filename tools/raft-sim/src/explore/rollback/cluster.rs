@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::rc::Rc;
 
-use raft_node::identity::{Evidence, PeerVerdict, RollbackProtection};
-use raft_node::model::{Body, Hash128, Message, Provenance, StartNumber};
-use raft_node::raft::{Config, Input, Raft};
-use raft_node::wire::{KnownMatch, PeerState};
+use raft_consensus::{Config, Input, Raft};
+use raft_model::{Body, Hash128, Message, Provenance, StartNumber};
+use raft_server::identity::{Evidence, PeerVerdict, RollbackProtection};
+use raft_wire::{KnownMatch, PeerState};
 
 use crate::explore::fingerprint;
 use crate::script::{Disk, Host, Stored, bootstrapped, config, member, voters};

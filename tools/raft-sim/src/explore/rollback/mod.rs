@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use hashbrown::HashSet;
-use raft_node::model::Index;
-use raft_node::raft::{Input, Raft, Token};
+use raft_consensus::{Input, Raft, Token};
+use raft_model::Index;
 
 use self::cluster::{Cluster, NODES};
 use super::event::{LIMITED, Limited};

@@ -1,8 +1,8 @@
 //! Rules that the explored scopes don't reach.
 
-use raft_node::identity::{Evidence, PeerVerdict, RollbackProtection};
-use raft_node::model::{Append, Body, Doubt, LogId, Message, Provenance, StartNumber, Term};
-use raft_node::wire::PeerState;
+use raft_model::{Append, Body, Doubt, LogId, Message, Provenance, StartNumber, Term};
+use raft_server::identity::{Evidence, PeerVerdict, RollbackProtection};
+use raft_wire::PeerState;
 
 use super::*;
 use crate::script::{Host, bootstrapped, config, member, voters};

@@ -5,8 +5,8 @@ use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::archive::{BASES, Name, Storage, Upload};
-use raft_node::model::Time;
+use raft_archive::{BASES, Name, Storage, Upload};
+use raft_model::Time;
 
 use super::process::Process;
 

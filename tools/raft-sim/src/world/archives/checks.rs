@@ -4,11 +4,10 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::archive::{
-    self, Checked, Decrypt, Error, Finding, Name, Point, Replayable, Replayer, Target, Timeline,
-    WallTime,
+use raft_archive::{
+    Checked, Decrypt, Error, Finding, Name, Point, Replayable, Replayer, Target, Timeline, WallTime,
 };
-use raft_node::model::Batch;
+use raft_model::Batch;
 
 use super::cluster::{Lifetime, next_hash, wall_time};
 use super::process::Process;
@@ -37,7 +36,7 @@ struct NoKeys;
 
 struct State {
     lifetime: Lifetime,
-    restored: archive::Restored,
+    restored: raft_archive::Restored,
 }
 
 impl Checks {
@@ -130,7 +129,13 @@ fn restore(
         if timelines.is_empty() {
             return Err(Error::Empty("the timeline".to_owned()));
         }
-        archive::restore(&timelines, until.map(Point::Time), &NoKeys, &mut replayer, &mut |_, _| {})
+        raft_archive::restore(
+            &timelines,
+            until.map(Point::Time),
+            &NoKeys,
+            &mut replayer,
+            &mut |_, _| {},
+        )
     });
     let restored = match result {
         Ok(restored) => restored,

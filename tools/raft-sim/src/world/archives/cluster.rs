@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::archive::archiver::Front;
-use raft_node::archive::{Moment, WallTime};
-use raft_node::config::MaxArchiveAge;
-use raft_node::kv::CheckpointReport;
-use raft_node::model::{
+use raft_archive::archiver::Front;
+use raft_archive::{Moment, WallTime};
+use raft_model::{
     ClockOffset, EntryHeader, EntryKind, Hash128, Index, LogId, LogTime, SnapshotId, Term, Time,
 };
-use raft_node::node::driver::ArchiveWatch;
-use raft_node::wire::{KeptSnapshot, LogPart, LogQuestion};
+use raft_ops::config::MaxArchiveAge;
+use raft_server::driver::ArchiveWatch;
+use raft_state::kv::CheckpointReport;
+use raft_wire::{KeptSnapshot, LogPart, LogQuestion};
 
 /// Five minutes before a full hour, so that the archive soon has a second folder.
 const START_NANOS: u64 = 1_798_329_300_000_000_000;

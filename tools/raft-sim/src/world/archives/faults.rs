@@ -4,8 +4,8 @@
 use std::mem;
 use std::time::Duration;
 
-use raft_node::archive::Error;
-use raft_node::archive::archiver::Settings;
+use raft_archive::Error;
+use raft_archive::archiver::Settings;
 
 use super::bucket::{Request, Trouble};
 use super::process::Process;

@@ -11,9 +11,9 @@ mod scheduler;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_node::archive::archiver::Settings;
-use raft_node::archive::{Error, KeysId};
-use raft_node::model::Time;
+use raft_archive::archiver::Settings;
+use raft_archive::{Error, KeysId};
+use raft_model::Time;
 
 use self::bucket::Bucket;
 use self::checks::Checks;

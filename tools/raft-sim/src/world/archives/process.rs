@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use raft_node::archive::archiver::{Archiver, Event, Front, Leader, Outside, Settings, Sink};
-use raft_node::archive::{Error, Lineage, Target, Upload, WallTime};
-use raft_node::model::{SnapshotId, Time};
-use raft_node::wire::{ArchiverStatus, KeptSnapshot, LogPart, LogQuestion};
+use raft_archive::archiver::{Archiver, Event, Front, Leader, Outside, Settings, Sink};
+use raft_archive::{Error, Lineage, Target, Upload, WallTime};
+use raft_model::{SnapshotId, Time};
+use raft_wire::{ArchiverStatus, KeptSnapshot, LogPart, LogQuestion};
 
 use super::World;
 use super::cluster::{Cluster, wall_time};

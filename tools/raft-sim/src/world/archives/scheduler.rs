@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raft_node::model::Time;
+use raft_model::Time;
 
 #[derive(Clone, Default)]
 pub(super) struct Scheduler(Arc<Mutex<Tasks>>);

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use raft_node::client::{Ask, Failure};
-use raft_node::kv::{
+use raft_client::{Ask, Failure};
+use raft_model::{Index, LogTime};
+use raft_state::kv::{
     Action, Command, Comparand, Condition, InspectedPage, InspectedPart, Inspection, KeyEnd,
     Operation, RangeQuery, SessionId, Sign, TransactionBuilder,
 };
-use raft_node::model::{Index, LogTime};
-use raft_node::wire::{Consistency, ReplyBody};
+use raft_wire::{Consistency, ReplyBody};
 
 use super::Client;
 use crate::check::Leaders;

@@ -16,16 +16,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use raft_node::client::Ask;
-use raft_node::etcd::messages::{
+use raft_client::Ask;
+use raft_commands::etcd::messages::{
     CompactionRequest, Compare, CompareTarget, DeleteRangeRequest, EventType, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
 };
-use raft_node::etcd::problem::COMPACTED;
-use raft_node::etcd::{Answer, Changes, Poll, Request, Span, session_name};
-use raft_node::kv::{Command, Lifetime, Operation, SessionId};
-use raft_node::model::{Index, LogTime};
-use raft_node::wire::{Consistency, ReplyBody};
+use raft_commands::etcd::problem::COMPACTED;
+use raft_commands::etcd::{Answer, Changes, Poll, Request, Span, session_name};
+use raft_model::{Index, LogTime};
+use raft_state::kv::{Command, Lifetime, Operation, SessionId};
+use raft_wire::{Consistency, ReplyBody};
 
 use self::watch_gate::WatchGate;
 use super::worker::{NumberedWrite, Protocol, Work};

@@ -4,10 +4,10 @@
 use std::mem;
 use std::time::Duration;
 
-use raft_node::client::Ask;
-use raft_node::kv::{Answer, Command, KeyEnd, Lifetime, Operation, Query, Scan};
-use raft_node::model::{Index, LogTime};
-use raft_node::wire::{Consistency, ReplyBody};
+use raft_client::Ask;
+use raft_model::{Index, LogTime};
+use raft_state::kv::{Answer, Command, KeyEnd, Lifetime, Operation, Query, Scan};
+use raft_wire::{Consistency, ReplyBody};
 
 use super::Client;
 use crate::world::random::Random;
@@ -113,7 +113,7 @@ fn shown(known: Known, answer: &[u8]) -> Option<(Index, LogTime)> {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use raft_node::kv::Item;
+    use raft_state::kv::Item;
 
     use super::*;
     use crate::world::Choices;

@@ -1,10 +1,10 @@
 //! A client of an earlier version, which asks for the outcomes of other clients' requests. Nodes
 //! must refuse to tell it what it couldn't read.
 
-use raft_node::client::{Ask, Failure, Greeting, Reason};
-use raft_node::kv::{Query, is_newer_answer};
-use raft_node::model::StartNumber;
-use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
+use raft_client::{Ask, Failure, Greeting, Reason};
+use raft_model::StartNumber;
+use raft_state::kv::{Query, is_newer_answer};
+use raft_wire::{Consistency, RefusalCode, ReplyBody};
 
 use super::Client;
 use crate::check::Payments;

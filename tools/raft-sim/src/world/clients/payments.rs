@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use raft_node::client::{Ask, Failure};
-use raft_node::kv::{Answer, Lifetime};
-use raft_node::wire::ReplyBody;
+use raft_client::{Ask, Failure};
+use raft_state::kv::{Answer, Lifetime};
+use raft_wire::ReplyBody;
 
 use super::Client;
 use crate::check::{Payments, payment};

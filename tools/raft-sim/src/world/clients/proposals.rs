@@ -2,9 +2,9 @@
 //! They send the commands and queries that the program's `Workload` draws, and record the answers in it. When
 //! the world ends, `world/own.rs` compares these answers with a replay of the log.
 
-use raft_node::client::{Ask, Failure, Reason};
-use raft_node::model::Index;
-use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
+use raft_client::{Ask, Failure, Reason};
+use raft_model::Index;
+use raft_wire::{Consistency, RefusalCode, ReplyBody};
 
 use super::{Client, Purpose};
 use crate::world::own::{RecordedAnswer, Request, Workload};

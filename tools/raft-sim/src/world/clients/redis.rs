@@ -13,11 +13,11 @@ mod commands;
 
 use std::mem::take;
 
-use raft_node::client::Ask;
-use raft_node::kv::{Answer, Command, Operation};
-use raft_node::model::{Index, LogTime};
-use raft_node::redis::{Call, CallOutcome, Reply, Watched};
-use raft_node::wire::{Consistency, ReplyBody};
+use raft_client::Ask;
+use raft_commands::redis::{Call, CallOutcome, Reply, Watched};
+use raft_model::{Index, LogTime};
+use raft_state::kv::{Answer, Command, Operation};
+use raft_wire::{Consistency, ReplyBody};
 
 use self::commands::Names;
 pub(in crate::world) use self::commands::read_all;

@@ -23,10 +23,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::model::Index;
-use raft_node::redis::link::{Awaited, Change, Notice, Ticket, Update, Waiter};
-use raft_node::redis::{Call, CallOutcome, Database, Wait};
-use raft_node::wire::{Consistency, Reply, ReplyBody, RequestBody};
+use raft_commands::redis::link::{Awaited, Change, Notice, Ticket, Update, Waiter};
+use raft_commands::redis::{Call, CallOutcome, Database, Wait};
+use raft_model::Index;
+use raft_wire::{Consistency, Reply, ReplyBody, RequestBody};
 
 use super::Client;
 use crate::check::batches::{Batches, RedisObservation};

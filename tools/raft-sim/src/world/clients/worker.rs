@@ -12,10 +12,10 @@
 //! All workers record their requests and answers in one [`Batches`]. When the world ends, that record is
 //! compared with a replay of the committed log.
 
-use raft_node::client::{Ask, Failure, Reason};
-use raft_node::model::Index;
-use raft_node::redis::Call;
-use raft_node::wire::{RefusalCode, ReplyBody};
+use raft_client::{Ask, Failure, Reason};
+use raft_commands::redis::Call;
+use raft_model::Index;
+use raft_wire::{RefusalCode, ReplyBody};
 
 use super::etcd::{EtcdWork, EtcdWorker};
 use super::redis::RedisWorker;

@@ -1,8 +1,8 @@
 //! What a client asks for next.
 
-use raft_node::client::{Ask, Session};
-use raft_node::kv::{Expected, Operation, Query, Scan, SessionId};
-use raft_node::wire::Consistency;
+use raft_client::{Ask, Session};
+use raft_state::kv::{Expected, Operation, Query, Scan, SessionId};
+use raft_wire::Consistency;
 
 use super::{Client, Purpose};
 use crate::check::{Freshness, History, Number, Request};

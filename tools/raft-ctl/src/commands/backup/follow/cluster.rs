@@ -5,10 +5,10 @@ use std::sync::{Mutex, MutexGuard, Once};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use raft_node::archive::archiver::{self, Event, Outside, Sink};
-use raft_node::archive::{Error, Upload, WallTime};
-use raft_node::model::{SnapshotId, Time};
-use raft_node::wire::{ArchiverStatus, KeptSnapshot};
+use raft_archive::archiver::{self, Event, Outside, Sink};
+use raft_archive::{Error, Upload, WallTime};
+use raft_model::{SnapshotId, Time};
+use raft_wire::{ArchiverStatus, KeptSnapshot};
 
 use super::leader::Leader;
 use super::reports;

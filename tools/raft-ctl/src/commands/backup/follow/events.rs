@@ -1,7 +1,7 @@
 //! What the archiver prints.
 
-use raft_node::archive::WallTime;
-use raft_node::archive::archiver::{Event, Settings};
+use raft_archive::WallTime;
+use raft_archive::archiver::{Event, Settings};
 use serde::Serialize;
 
 use crate::archive::wall_time;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use raft_node::client::Client;
-use raft_node::model::NodeId;
-use raft_node::wire::{LogPart, LogQuestion, PeerReport, StatusReply};
+use raft_client::Client;
+use raft_model::NodeId;
+use raft_wire::{LogPart, LogQuestion, PeerReport, StatusReply};
 
 use crate::commands::nodes::{MAX_ANSWER_TIME, Node, Nodes};
 use crate::context::Context;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use raft_node::archive::archiver::{self, Front};
-use raft_node::archive::{Error, Lineage, Moment};
-use raft_node::client::{Client, Failure, Reason};
-use raft_node::kv::CheckpointReport;
-use raft_node::model::{Index, LogId, Member, Term};
-use raft_node::storage::SnapshotHead;
-use raft_node::wire::{HelloRefusal, LogPart, LogQuestion, StatusRole};
+use raft_archive::archiver::{self, Front};
+use raft_archive::{Error, Lineage, Moment};
+use raft_client::{Client, Failure, Reason};
+use raft_model::{Index, LogId, Member, Term};
+use raft_state::kv::CheckpointReport;
+use raft_storage::SnapshotHead;
+use raft_wire::{HelloRefusal, LogPart, LogQuestion, StatusRole};
 
 use super::followers::Followers;
 use crate::archive::wall_time;

@@ -1,4 +1,4 @@
-//! `backup follow` and `backup base`: run the tasks of the [archiver](raft_node::archive::archiver) on threads.
+//! `backup follow` and `backup base`: run the tasks of the [archiver](raft_archive::archiver) on threads.
 
 mod cluster;
 mod events;
@@ -11,8 +11,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raft_node::archive::archiver::{Archiver, Event, Settings};
-use raft_node::archive::{BASES, Error, Timeline};
+use raft_archive::archiver::{Archiver, Event, Settings};
+use raft_archive::{BASES, Error, Timeline};
 
 use self::cluster::Cluster;
 use self::events::Printer;

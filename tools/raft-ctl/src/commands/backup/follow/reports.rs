@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_node::client::{Client, Endpoint, Failure};
-use raft_node::wire::{ArchiveState, ArchiverStatus, NodeQuestion};
+use raft_client::{Client, Endpoint, Failure};
+use raft_wire::{ArchiveState, ArchiverStatus, NodeQuestion};
 
 use crate::commands::nodes::Nodes;
 use crate::context::Context;

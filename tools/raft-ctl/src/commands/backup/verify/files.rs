@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raft_node::archive::{
+use raft_archive::{
     BASES, Catalog, Error, Finding, Flaw, LogFile, LogReader, Name, Replayable as _, Replayer,
     Target, Timeline,
 };
-use raft_node::model::Index;
+use raft_model::Index;
 
 use crate::archive::Identities;
 use crate::commands::backup::machine::ReplayMachine;

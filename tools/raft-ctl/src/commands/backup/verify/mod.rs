@@ -4,7 +4,7 @@ mod files;
 
 use std::collections::BTreeSet;
 
-use raft_node::archive::{Error, Finding, Flaw, Kind, Name, Timeline, WallTime};
+use raft_archive::{Error, Finding, Flaw, Kind, Name, Timeline, WallTime};
 use serde::Serialize;
 
 use super::Archive;

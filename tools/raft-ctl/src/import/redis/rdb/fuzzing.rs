@@ -2,8 +2,8 @@
 
 use std::io::Cursor;
 
-use raft_node::kv::MapKind;
-use raft_node::redis::elements::Element;
+use raft_commands::redis::elements::Element;
+use raft_state::kv::MapKind;
 
 use super::{Dump, Next, Value};
 use crate::error::CliError;

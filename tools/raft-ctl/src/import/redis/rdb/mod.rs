@@ -19,9 +19,9 @@ mod value;
 use std::io::{Read, Seek};
 
 use bytes::Bytes;
-use raft_node::kv::MapKind;
-use raft_node::redis::elements::Element;
-use raft_node::redis::integer;
+use raft_commands::redis::elements::Element;
+use raft_commands::redis::integer;
+use raft_state::kv::MapKind;
 
 pub(super) use self::input::{CHECKSUM_BYTES, number};
 use self::input::{Input, Result};

@@ -74,7 +74,7 @@ impl Packed {
 
     pub(super) fn next_integer(&mut self) -> Option<i64> {
         let word = self.next_word()?;
-        raft_node::redis::integer(&word)
+        raft_commands::redis::integer(&word)
     }
 }
 

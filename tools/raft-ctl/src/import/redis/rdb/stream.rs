@@ -18,14 +18,14 @@
 //! The stream is passed on as *elements*: lists of byte strings, of which the first is a tag. Each
 //! `group` is followed by the `pending` entries of a consumer and that `consumer`, for each of its
 //! consumers. Then comes each `entry`, and at last `end` with the counters.
-//! [`raft_node::redis::elements`] has the details.
+//! [`raft_commands::redis::elements`] has the details.
 
 use std::cmp::Ordering;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bytes::Bytes;
-use raft_node::kv::MapKind;
-use raft_node::redis::elements::Element;
+use raft_commands::redis::elements::Element;
+use raft_state::kv::MapKind;
 use tempfile::SpooledTempFile;
 
 use super::input::{Input, Result};

@@ -7,9 +7,9 @@
 use std::io::{Read, Seek};
 
 use bytes::Bytes;
-use raft_node::kv::MapKind::{self, Hash, List, Set, SortedSet};
-use raft_node::redis::digits;
-use raft_node::redis::elements::has_single_words;
+use raft_commands::redis::digits;
+use raft_commands::redis::elements::has_single_words;
+use raft_state::kv::MapKind::{self, Hash, List, Set, SortedSet};
 
 use super::input::{Input, Result};
 use super::packed::Form::{self, Intset, Listpack, Ziplist};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hyper::{StatusCode, Uri};
-use raft_node::etcd::problem::{Code, Problem};
+use raft_commands::etcd::problem::{Code, Problem};
 use tokio::time::sleep;
 
 use super::{Answers, Call, Exchange, Response, answer_with_stream, json, refuse};

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use raft_node::etcd::problem::{BUSY, COMPACTED};
+use raft_commands::etcd::problem::{BUSY, COMPACTED};
 
 use super::{Feed, Serial, Stream, Watch};
 use crate::etcd::messages::{Filter, WatchCreateRequest};

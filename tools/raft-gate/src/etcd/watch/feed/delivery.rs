@@ -8,7 +8,7 @@
 //! An answer has all changes of the polled keys up to the revision `through`. If the node no longer knows
 //! the first of them, the answer has only `compact_revision`, the oldest revision that is available.
 
-use raft_node::etcd::Changes;
+use raft_commands::etcd::Changes;
 
 use super::{Feed, Serial, Watch};
 use crate::etcd::messages::{Event, EventType};

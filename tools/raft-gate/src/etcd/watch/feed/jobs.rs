@@ -25,7 +25,7 @@
 
 use std::task::Waker;
 
-use raft_node::etcd::{Poll, Request, Span};
+use raft_commands::etcd::{Poll, Request, Span};
 
 use super::{Feed, Serial, Watch};
 use crate::etcd::messages::{RangeRequest, RequestOp, TxnRequest};

@@ -41,7 +41,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use raft_node::etcd::problem::Problem;
+use raft_commands::etcd::problem::Problem;
 
 pub(super) use self::creation::EMPTY_RANGE;
 pub use self::jobs::{Job, Question, access_check};

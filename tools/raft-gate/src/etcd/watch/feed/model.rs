@@ -14,9 +14,9 @@ use std::task::{Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::etcd::problem::{BUSY, DENIED, Problem, TIMED_OUT};
-use raft_node::etcd::{self, Changes, Span, range_of};
-use raft_node::model::Time;
+use raft_commands::etcd::problem::{BUSY, DENIED, Problem, TIMED_OUT};
+use raft_commands::etcd::{self, Changes, Span, range_of};
+use raft_model::Time;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};

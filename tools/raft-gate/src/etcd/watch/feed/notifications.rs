@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_node::model::Time;
+use raft_model::Time;
 
 use super::{Feed, Serial};
 use crate::etcd::watch::outbox::{Content, Message};

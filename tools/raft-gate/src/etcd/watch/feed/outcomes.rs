@@ -10,9 +10,9 @@
 //! | a transient error | None. They still need the same, so a later job asks again. |
 //! | a permanent error | They are canceled. |
 
-use raft_node::etcd::Changes;
-use raft_node::etcd::problem::{NO_LEADER, Problem};
-use raft_node::model::Time;
+use raft_commands::etcd::Changes;
+use raft_commands::etcd::problem::{NO_LEADER, Problem};
+use raft_model::Time;
 
 use super::jobs::{Job, Purpose};
 use super::{Feed, Serial};

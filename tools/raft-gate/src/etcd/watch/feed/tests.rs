@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use raft_node::etcd::Changes;
-use raft_node::etcd::problem::{BAD_TOKEN, NO_LEADER, Problem, TIMED_OUT};
-use raft_node::model::Time;
+use raft_commands::etcd::Changes;
+use raft_commands::etcd::problem::{BAD_TOKEN, NO_LEADER, Problem, TIMED_OUT};
+use raft_model::Time;
 
 use super::*;
 use crate::etcd::messages::{Event, KeyValue, WatchCreateRequest, WatchResponse};

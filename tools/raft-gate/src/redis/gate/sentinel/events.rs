@@ -1,9 +1,9 @@
 //! Sentinel's channels. Their messages come only from changes of the roster.
 
-use raft_node::config::Address;
-use raft_node::redis::link::{Topic, TopicKind};
-use raft_node::redis::{Reply, glob};
-use raft_node::wire::{GatePort, ListedGate};
+use raft_commands::redis::link::{Topic, TopicKind};
+use raft_commands::redis::{Reply, glob};
+use raft_ops::config::Address;
+use raft_wire::{GatePort, ListedGate};
 
 use super::{SentinelSettings, run_id};
 use crate::redis::gate::Gate;

@@ -13,9 +13,9 @@ mod questions;
 
 use std::net::SocketAddr;
 
-use raft_node::config::Address;
-use raft_node::kv::TokenHash;
-use raft_node::wire::{Announcement, GatePort, ListedGate};
+use raft_ops::config::Address;
+use raft_state::kv::TokenHash;
+use raft_wire::{Announcement, GatePort, ListedGate};
 
 pub(super) use self::dismissal::MAX_HOSTS;
 use super::clients::Client;

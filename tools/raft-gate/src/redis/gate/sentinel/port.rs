@@ -1,9 +1,9 @@
 //! How connections to the Sentinel port differ from others: their commands, their login, and their `INFO`.
 
 use bytes::Bytes;
-use raft_node::kv::TokenHash;
-use raft_node::redis::table::VERSION;
-use raft_node::redis::{Mistake, Reply};
+use raft_commands::redis::table::VERSION;
+use raft_commands::redis::{Mistake, Reply};
+use raft_state::kv::TokenHash;
 
 use super::run_id;
 use crate::redis::command::name_with_subcommand;

@@ -1,9 +1,9 @@
 //! The subcommands of `SENTINEL`. Their maps have only strings, and Predis finds the fields by position.
 
 use bytes::Bytes;
-use raft_node::config::Address;
-use raft_node::redis::{Mistake, Reply, Words};
-use raft_node::wire::ListedGate;
+use raft_commands::redis::{Mistake, Reply, Words};
+use raft_ops::config::Address;
+use raft_wire::ListedGate;
 
 use super::run_id;
 use crate::redis::command::{help, subcommand};

@@ -1,6 +1,6 @@
 //! Commands and their replies, as clients see them.
 
-use raft_node::kv::{Action, Comparand, Condition, Operation, Sign};
+use raft_state::kv::{Action, Comparand, Condition, Operation, Sign};
 
 use super::*;
 
@@ -341,7 +341,7 @@ fn a_change_does_not_wait_for_the_end_of_a_slow_commit() {
 #[test]
 fn direct_commands_know_collections() {
     let (mut store, client) = Store::with_client();
-    let wrong = format!("-{}", raft_node::redis::WRONG_TYPE);
+    let wrong = format!("-{}", raft_commands::redis::WRONG_TYPE);
     check(&mut store, client, &[("RPUSH k v", ":1"), ("INCR k", &wrong), ("SETNX k v", ":0")]);
     check(&mut store, client, &[("RAFT.ONCE s 1 INCR k", &wrong), ("SET k v IFEQ v", &wrong)]);
     check(&mut store, client, &[("EXPIRE k 5", ":1"), ("SET k v KEEPTTL", "+OK"), ("TTL k", ":5")]);

@@ -304,7 +304,7 @@ fn a_refused_batch_is_sent_once_more_and_its_refused_clients_then_fail_no_other(
     let worker = store.connect();
     check(&mut store, worker, &[("SELECT 2; SET old 1", "+OK +OK")]);
     store.local.environment.spare.max_bytes = 0;
-    let refusals = format!("-{}\r\n", raft_node::redis::MEMORY_FULL).repeat(50);
+    let refusals = format!("-{}\r\n", raft_commands::redis::MEMORY_FULL).repeat(50);
     store.give(cache, &many(&["SET", "new", "1"], 50));
     store.give(worker, &requests("SET lock me NX PX 9000; ECHO a; DEL old lock"));
     let work = store.next_work().unwrap();

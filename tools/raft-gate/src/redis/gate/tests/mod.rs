@@ -16,12 +16,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::client::{Access, Doubt, Failure, Reason, Refused, Unknown};
-use raft_node::kv::{Command, TransactionBuilder};
-use raft_node::lua::Interpreter;
-use raft_node::model::{EntryKind, LogTime, Time};
-use raft_node::redis::{Halt, Invocation, Local, Reply, Scripts};
-use raft_node::wire::{RefusalCode, ReplyBody};
+use raft_client::{Access, Doubt, Failure, Reason, Refused, Unknown};
+use raft_commands::lua::Interpreter;
+use raft_commands::redis::{Halt, Invocation, Local, Reply, Scripts};
+use raft_model::{EntryKind, LogTime, Time};
+use raft_state::kv::{Command, TransactionBuilder};
+use raft_wire::{RefusalCode, ReplyBody};
 
 use super::{Batch, ClientId, Gate, Kind, Now, Settings, UserId, Work};
 
@@ -203,7 +203,7 @@ impl Store {
         ReplyBody::Answer { read_index, log_time, heard_ago: Some(Duration::ZERO), answer }
     }
 
-    fn first_calls(&self, batch: &Batch) -> raft_node::redis::Batch {
+    fn first_calls(&self, batch: &Batch) -> raft_commands::redis::Batch {
         let mut first = batch.calls.clone();
         first.calls.truncate(self.max_calls);
         first

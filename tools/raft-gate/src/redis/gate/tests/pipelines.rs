@@ -1,6 +1,6 @@
 //! Pipelines of clients that retry as redis-py and go-redis do, while the cluster fails.
 
-use raft_node::wire::{NOT_A_USER, PERMISSION_DENIED};
+use raft_wire::{NOT_A_USER, PERMISSION_DENIED};
 
 use super::*;
 

@@ -25,7 +25,7 @@ fn connect_and_ping(port: u16) -> std::io::Result<TcpStream> {
 
 impl Redis {
     pub(super) fn start() -> Redis {
-        crate::deadline::start();
+        raft_test_support::deadline::start();
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let arguments = ["--port", &port.to_string(), "--save", "", "--bind", "127.0.0.1"];
         let child = Program::new("redis-server").args(arguments).stdout(Stdio::null()).spawn();

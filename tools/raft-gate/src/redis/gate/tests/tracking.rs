@@ -1,7 +1,7 @@
 //! Clients with caches. The tests play the leader's side of the link, and choose what overtakes what.
 
-use raft_node::model::Index;
-use raft_node::redis::link::{Cause, ChangedKey, Notice};
+use raft_commands::redis::link::{Cause, ChangedKey, Notice};
+use raft_model::Index;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Clients that log in as users of the cluster.
 
-use raft_node::kv::{Action, Operation, PermissionChange, Right, Role, TokenHash, Transaction};
-use raft_node::wire::{NOT_A_USER, PERMISSION_DENIED};
+use raft_state::kv::{Action, Operation, PermissionChange, Right, Role, TokenHash, Transaction};
+use raft_wire::{NOT_A_USER, PERMISSION_DENIED};
 
 use super::redis::Redis;
 use super::*;

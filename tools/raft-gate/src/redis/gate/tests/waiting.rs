@@ -3,8 +3,8 @@
 //! Expected replies are RESP with spaces for line ends: `*2 $1 k $1 a` is the array `["k", "a"]`, `:1` an
 //! integer, `*-1` and `_` are nil, and `>3` begins a push of three elements.
 
-use raft_node::model::Index;
-use raft_node::redis::link::{Change, Notice, Refusal, Ticket, Topic, TopicKind, Update};
+use raft_commands::redis::link::{Change, Notice, Refusal, Ticket, Topic, TopicKind, Update};
+use raft_model::Index;
 
 use super::*;
 

@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::task::{Poll, Waker};
 
+use raft_commands::etcd::messages::ResponseHeader;
 use raft_gate::simulation::watch::{
     Feed, Filter, Permit, Serial, WatchCreateRequest, WatchResponse,
 };
-use raft_node::etcd::messages::ResponseHeader;
-use raft_node::model::Index;
+use raft_model::Index;
 
 use crate::check::revisions::{Delivery, EtcdObservation, Revisions};
 use crate::world::journal;

@@ -17,15 +17,15 @@ use std::task::Waker;
 use std::time::Duration;
 
 use prost::Message;
+use raft_client::Ask;
+use raft_commands::etcd::messages::ResponseHeader;
+use raft_commands::etcd::problem::{NO_LEADER, Problem, TIMED_OUT};
+use raft_commands::etcd::{Answer, Changes, Span};
 use raft_gate::simulation::watch::{
     Backlog, Feed, Job, JobResult, Question, Quota, Serial, access_check,
 };
-use raft_node::client::Ask;
-use raft_node::etcd::messages::ResponseHeader;
-use raft_node::etcd::problem::{NO_LEADER, Problem, TIMED_OUT};
-use raft_node::etcd::{Answer, Changes, Span};
-use raft_node::model::{Index, Time};
-use raft_node::wire::{Consistency, ReplyBody};
+use raft_model::{Index, Time};
+use raft_wire::{Consistency, ReplyBody};
 
 use super::watch_client::WatchClient;
 use crate::check::revisions::{EtcdObservation, Revisions};

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft_node::kv::State;
-use raft_node::redis::{self, Batch, Call, CallOutcome, Database, Environment, Watched};
+use raft_commands::redis::{self, Batch, Call, CallOutcome, Database, Environment, Watched};
+use raft_state::kv::State;
 
 use crate::check::batches::{Batches, RedisObservation, SHARED};
 use crate::world::random::Random;

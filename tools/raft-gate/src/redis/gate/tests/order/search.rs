@@ -1,10 +1,10 @@
 //! Looks for an order of requests that explains all replies.
 
-use raft_node::kv::State;
-use raft_node::model::{Index, LogId, Term};
-use raft_node::redis::{
+use raft_commands::redis::{
     Call, CallOutcome, Database, Environment, Request, Script, Version, Watched, execute,
 };
+use raft_model::{Index, LogId, Term};
+use raft_state::kv::State;
 
 use super::*;
 
@@ -22,7 +22,8 @@ impl Model {
 
     /// Carries out a command, or those of a transaction, and returns the reply.
     fn execute(&mut self, commands: &[Words], mut call: Call) -> Reply {
-        let mut batch = raft_node::redis::Batch { wall: 1_700_000_000_000, ..Default::default() };
+        let mut batch =
+            raft_commands::redis::Batch { wall: 1_700_000_000_000, ..Default::default() };
         for words in commands {
             let mut words: Vec<Bytes> = words.iter().map(|word| word.clone().into()).collect();
             if words[0] == "EVAL" {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
-use raft_node::client::Client;
-use raft_node::kv::{Expected, Operation, Scan};
+use raft_client::Client;
+use raft_state::kv::{Expected, Operation, Scan};
+use raft_test_cluster::harness::{Cluster, wait_for_more};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::recorder::Recorder;
-use super::{Cluster, wait_for_more};
+use crate::recorder::Recorder;
 
 /// Clients on separate threads, which all use the same few keys.
 pub(crate) struct Load {

@@ -4,10 +4,11 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use raft_node::client::{Client, Done, Failure, Page, Reason, Seen, Sum, Swap, Value};
-use raft_node::kv::{Answer, Found, Item, Operation, PageItem, Refusal, Scan};
-use raft_node::wire::Consistency;
+use raft_client::{Client, Done, Failure, Page, Reason, Seen, Sum, Swap, Value};
 use raft_sim::check::{Call, CheckReport, Freshness, History, Request};
+use raft_state::kv::{Answer, Found, Item, Operation, PageItem, Refusal, Scan};
+use raft_test_support::wait::wait_for;
+use raft_wire::Consistency;
 
 /// Records the calls of clients on several threads and their results, with times of the machine's
 /// monotonic clock.
@@ -79,9 +80,8 @@ impl Recorder {
     /// Records everything that is stored under `prefix` once all clients are done, and checks the
     /// whole history.
     pub(crate) fn check(&self, by: &mut Client, prefix: &[u8]) -> CheckReport {
-        let seen = super::wait_for("a scan to be answered", || {
-            by.scan(&Scan { prefix, ..Scan::ALL }).ok()
-        });
+        let seen =
+            wait_for("a scan to be answered", || by.scan(&Scan { prefix, ..Scan::ALL }).ok());
         assert!(seen.answer.cursor.is_none(), "one page holds all keys of a load");
         let Answer::Page { items, .. } = page(&seen.answer) else { unreachable!("a page is one") };
         let items = items.iter().map(|item| {

@@ -1,0 +1,6 @@
+//! The command line of `raft`, for any state machine.
+
+#[doc(hidden)]
+pub use raft_cli::run_as;
+#[doc(inline)]
+pub use raft_cli::{run, run_with};

@@ -1,0 +1,17 @@
+//! The stable API. Each module lists its items, so a new public item of an inner crate never becomes stable by accident.
+//! The hidden items were public in a release.
+
+#![allow(deprecated, reason = "released names stay available")]
+
+#[cfg(feature = "node")]
+pub mod cli;
+pub mod client;
+pub mod config;
+#[cfg(feature = "node")]
+pub mod embedded;
+pub mod kv;
+pub mod machine;
+pub mod model;
+#[cfg(feature = "tls")]
+pub mod tls;
+pub mod wire;

@@ -1,0 +1,18 @@
+//! Executes Redis commands, Lua scripts and etcd calls against the key-value store.
+//!
+//! # Guarantees
+//!
+//! - A write runs on a clone of the store, and produces a reply and a list of *effects*. Only those go into the log,
+//!   so a command may be nondeterministic, and its behaviour is no part of the log's format.
+//! - A script runs in a child process. If it crashes or exceeds its time limit, it has no effect.
+//!
+//! The crate knows nothing about Raft or sockets. `raft-kv-server` connects it to a node.
+
+#![allow(missing_docs, reason = "this is no stable API")]
+
+#[cfg(feature = "etcd")]
+pub mod etcd;
+#[cfg(feature = "lua")]
+pub mod lua;
+#[cfg(feature = "redis")]
+pub mod redis;

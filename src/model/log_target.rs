@@ -1,0 +1,16 @@
+//! The targets of log records. `--log` and the loggers of embedding programs filter by them, so they don't follow the
+//! names of the inner crates.
+
+#![allow(missing_docs, reason = "each constant is named after its value")]
+
+pub const ARCHIVE: &str = "raft_node::archive";
+pub const CLI: &str = "raft_node::cli";
+pub const CLIENT: &str = "raft_node::client";
+pub const DAEMON: &str = "raft_node::daemon";
+pub const EMBEDDED: &str = "raft_node::embedded";
+pub const LUA: &str = "raft_node::lua";
+pub const NODE: &str = "raft_node::node";
+pub const RAFT: &str = "raft_node::raft";
+pub const STORAGE: &str = "raft_node::storage";
+pub const TLS: &str = "raft_node::tls";
+pub const WIRE: &str = "raft_node::wire";

@@ -1,0 +1,17 @@
+//! What an operator configures and observes: raft.ini, logging, metrics, exit codes and the service manager.
+//!
+//! # Guarantees
+//!
+//! - Every value of a loaded [`config::Config`] is within its range, and consistent with the other values.
+//! - Logging never blocks the caller. If the bounded buffer is full, lines are dropped and counted.
+//!
+//! This crate is compiled without optimization. Code that runs for each request doesn't belong here, unless it is
+//! `#[inline]` or generic, and so compiled in the calling crate.
+
+#[cfg(feature = "allocator")]
+pub mod allocator;
+pub mod config;
+#[cfg(feature = "daemon")]
+pub mod daemon;
+#[cfg(feature = "daemon")]
+pub mod metrics;
