@@ -2,7 +2,7 @@
 
 use raft_model::{ByteReader, Malformed};
 
-pub(crate) use crate::machine::fields::{
+pub(super) use crate::machine::fields::{
     MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES, put_capped_timeout, put_id,
     put_timeout, read_id, read_session_name, read_timeout, read_up_to, reader_after,
 };

@@ -42,7 +42,7 @@ pub fn reader_after<'a>(
 }
 
 /// One byte that is at most `most`.
-pub(crate) fn read_up_to(
+pub fn read_up_to(
     most: u8,
     field: &'static str,
     reader: &mut ByteReader<'_>,

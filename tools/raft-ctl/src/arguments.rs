@@ -8,8 +8,9 @@ use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
+use raft_ctl_args::{Cli, command};
 
-use super::{Cli, command, escaped};
+use crate::escaped;
 
 /// Two options that are valid only together.
 const PAIR: [&str; 2] = ["client_id", "seq"];

@@ -5,11 +5,11 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 
-use super::{
+use raft_ctl_args::{
     ArchivedKeysArgs, BackupCommand, Cli, Command, ExportArgs, LogCommand, RoleCommand, ScanArgs,
     SnapshotCommand,
 };
-use crate::output;
+use raft_ctl_core::output;
 
 /// Replaces the escapes in the keys of a command, or warns of escapes that will be taken literally.
 pub(super) fn read_keys(cli: &mut Cli) -> Result<(), String> {
@@ -88,7 +88,6 @@ fn keys_of(command: &mut Command) -> Vec<&mut OsString> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli;
 
     #[test]
     fn every_argument_that_is_a_key_or_prefix_has_its_escapes_read() {
@@ -119,11 +118,12 @@ mod tests {
         ];
         for line in lines {
             let words = format!("raft-ctl --escaped {}", line.replace('K', "\\x4bey"));
-            let read = cli::read(words.split(' ').map(OsString::from).collect()).unwrap();
+            let read =
+                crate::arguments::read(words.split(' ').map(OsString::from).collect()).unwrap();
             let keys = format!("{:?}", read.command).matches("\"Key\"").count();
             assert_eq!(keys, line.matches('K').count(), "{line}");
         }
-        let mut all = cli::command();
+        let mut all = raft_ctl_args::command();
         all.build();
         for command in all.get_subcommands().filter(|command| takes_keys(command)) {
             let name = command.get_name();

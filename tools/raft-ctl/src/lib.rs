@@ -4,29 +4,10 @@
 //! change it.
 #![doc(hidden)]
 
-mod age;
-mod archive;
-mod bench;
-mod cli;
-mod codes;
+mod arguments;
 mod commands;
-mod context;
-mod dry_run;
-mod error;
-mod exit;
-mod explain;
-mod import;
-mod input;
-mod kept;
-mod log_time;
-mod notices;
-mod output;
-mod parallel;
-mod progress;
-mod signals;
-mod text;
+mod escaped;
 mod tls;
-mod transaction;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -34,13 +15,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-
-use crate::cli::Format;
-use crate::error::CliError;
-use crate::exit::Exit;
-pub use crate::import::redis::rdb::fuzzing;
-use crate::kept::Kept;
-use crate::output::Output;
+use raft_ctl_args::Format;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+pub use raft_ctl_core::import::redis::rdb::fuzzing;
+use raft_ctl_core::kept::Kept;
+use raft_ctl_core::output::Output;
+use raft_ctl_core::{notices, output};
 
 /// The values of a variable that clap takes for true.
 const TRUE_WORDS: &[&str] = &["1", "y", "yes", "t", "true", "on"];
@@ -52,7 +33,7 @@ pub fn run() -> ExitCode {
         return exit;
     }
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    let cli = match cli::read(arguments.clone()) {
+    let cli = match arguments::read(arguments.clone()) {
         Ok(cli) => cli,
         Err(error) => return report_unparsed(&error, &arguments).into(),
     };

@@ -4,18 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use raft_ops::daemon::exit::{BUG, CLEAN, CONFIGURATION, UNAVAILABLE, USAGE, stopped_by};
-
-/// Every exit code with its meaning.
-pub(crate) const MEANINGS: [(u8, &str); 7] = [
-    (CLEAN, "shut down cleanly"),
-    (USAGE, "the command line is wrong"),
-    (UNAVAILABLE, "the port is in use, or the system refuses a resource"),
-    (CONFIGURATION, "the configuration is wrong"),
-    (130, "stopped at once by a second SIGINT"),
-    (BUG, "a bug"),
-    (143, "stopped at once by a second SIGTERM"),
-];
+use raft_ops::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE, stopped_by};
 
 /// Why the gate has stopped. The text is for its operator.
 #[derive(Debug, thiserror::Error)]
@@ -93,7 +82,10 @@ mod tests {
             Exit::Listen { address, error: error(), option: "--redis" },
             Exit::System { what: "threads", error: error() },
         ] {
-            assert!(MEANINGS.iter().any(|(code, _)| *code == why.code()), "{why:?}");
+            assert!(
+                raft_gate_args::MEANINGS.iter().any(|(code, _)| *code == why.code()),
+                "{why:?}"
+            );
         }
     }
 }

@@ -14,6 +14,7 @@ pub use self::from_default::FromDefault;
 pub use self::shared::{MachineFailure, Shared, guarded};
 pub use self::wrapper::Model;
 pub use self::wrapper::Own;
+#[cfg(feature = "serde")]
 use super::Error;
 use super::command::SessionPart;
 use super::users::read_name;

@@ -13,7 +13,7 @@ use super::{KeysArgs, moment, parse};
 /// Keep a continuous backup, and restore any moment from it.
 #[derive(Subcommand, Debug)]
 #[command(after_long_help = HELP)]
-pub(crate) enum BackupCommand {
+pub enum BackupCommand {
     /// Archive all committed entries, until stopped
     ///
     /// Stores a snapshot from time to time, and the new entries every second. It waits while the
@@ -58,137 +58,137 @@ const INTERVALS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration
 const MAX_MERGED_FILES: i64 = 10_000;
 
 #[derive(Args, Debug)]
-pub(crate) struct TargetArgs {
+pub struct TargetArgs {
     /// Directory of the archive, or s3://BUCKET/PREFIX
-    pub(crate) target: String,
+    pub target: String,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ReadArgs {
+pub struct ReadArgs {
     #[command(flatten)]
-    pub(crate) place: TargetArgs,
+    pub place: TargetArgs,
     /// Decrypt with the private keys in this file of age-keygen
     #[arg(long, value_name = "FILE", env = "RAFT_ARCHIVE_IDENTITY")]
-    pub(crate) identity: Option<PathBuf>,
+    pub identity: Option<PathBuf>,
     /// Use only this timeline, if the nodes were rolled back
     #[arg(long, value_name = "NUMBER")]
-    pub(crate) timeline: Option<u32>,
+    pub timeline: Option<u32>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct UntilArgs {
+pub struct UntilArgs {
     /// End with this entry, or at this time, such as 2026-12-28T14:05:00Z [default: the newest]
     #[arg(long, value_name = "TIME|INDEX", value_parser = point)]
-    pub(crate) until: Option<Point>,
+    pub until: Option<Point>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ProgramArgs {
+pub struct ProgramArgs {
     /// Replay with this program, if the nodes run another state machine
     #[arg(long, value_name = "PATH", env = "RAFT_ARCHIVE_PROGRAM")]
-    pub(crate) program: Option<PathBuf>,
+    pub program: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct WriteArgs {
+pub struct WriteArgs {
     #[command(flatten)]
-    pub(crate) place: TargetArgs,
+    pub place: TargetArgs,
     /// Encrypt for this public key of age; can be repeated
     #[arg(long, value_name = "RECIPIENT", env = "RAFT_ARCHIVE_RECIPIENT", value_delimiter = ',')]
-    pub(crate) recipient: Vec<String>,
+    pub recipient: Vec<String>,
     /// Continue an encrypted archive without encryption
     #[arg(long)]
-    pub(crate) allow_plaintext: bool,
+    pub allow_plaintext: bool,
 }
 
 /// How far back an archive reaches.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Keep {
-    pub(crate) time: Duration,
+pub struct Keep {
+    pub time: Duration,
     /// Whether its unit has two readings. Then `time` is the longer.
-    pub(crate) is_ambiguous: bool,
+    pub is_ambiguous: bool,
 }
 
 /// `backup follow`
 #[derive(Args, Debug)]
-pub(crate) struct FollowArgs {
+pub struct FollowArgs {
     #[command(flatten)]
-    pub(crate) archive: WriteArgs,
+    pub archive: WriteArgs,
     /// Keep what a restore to any moment within this time needs, and delete the rest
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = keep)]
     #[arg(env = "RAFT_ARCHIVE_KEEP")]
-    pub(crate) keep: Keep,
+    pub keep: Keep,
     /// Store a snapshot after this time, if anything has changed
     #[arg(long, value_name = "TIME", default_value = "6h", value_parser = parse::lifetime)]
     #[arg(env = "RAFT_ARCHIVE_BASE_INTERVAL")]
-    pub(crate) base_interval: Duration,
+    pub base_interval: Duration,
     /// Store the new entries after this time; it bounds the loss, and the number of requests
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval)]
     #[arg(env = "RAFT_ARCHIVE_INTERVAL")]
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     /// Merge so many small files into one; 0: never
     #[arg(long, value_name = "FILES", default_value = "300", env = "RAFT_ARCHIVE_MERGE")]
     #[arg(value_parser = clap::value_parser!(u16).range(..=MAX_MERGED_FILES))]
-    pub(crate) merge: u16,
+    pub merge: u16,
 }
 
 /// `backup log`
 #[derive(Args, Debug)]
-pub(crate) struct ArchivedLogArgs {
+pub struct ArchivedLogArgs {
     #[command(flatten)]
-    pub(crate) archive: ReadArgs,
+    pub archive: ReadArgs,
     /// Begin with this entry, or at this time [default: the oldest]
     #[arg(long, value_name = "TIME|INDEX", value_parser = point)]
-    pub(crate) from: Option<Point>,
+    pub from: Option<Point>,
     #[command(flatten)]
-    pub(crate) end: UntilArgs,
+    pub end: UntilArgs,
     #[command(flatten)]
-    pub(crate) listing: ListingArgs,
+    pub listing: ListingArgs,
 }
 
 /// `backup restore`
 #[derive(Args, Debug)]
-pub(crate) struct RestoreArgs {
+pub struct RestoreArgs {
     #[command(flatten)]
-    pub(crate) archive: ReadArgs,
+    pub archive: ReadArgs,
     /// File to write
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
     #[command(flatten)]
-    pub(crate) end: UntilArgs,
+    pub end: UntilArgs,
     #[command(flatten)]
-    pub(crate) machine: ProgramArgs,
+    pub machine: ProgramArgs,
     /// Replace FILE if it exists
     #[arg(long)]
-    pub(crate) force: bool,
+    pub force: bool,
 }
 
 /// `backup export`
 #[derive(Args, Debug)]
-pub(crate) struct ArchivedKeysArgs {
+pub struct ArchivedKeysArgs {
     #[command(flatten)]
-    pub(crate) archive: ReadArgs,
+    pub archive: ReadArgs,
     #[command(flatten)]
-    pub(crate) keys: KeysArgs,
+    pub keys: KeysArgs,
     #[command(flatten)]
-    pub(crate) end: UntilArgs,
+    pub end: UntilArgs,
     /// Also print keys that have expired since, with this time to live from now; ever: no limit
     #[arg(long, value_name = "TIME", value_parser = parse::key_time)]
-    pub(crate) expired: Option<Lifetime>,
+    pub expired: Option<Lifetime>,
     /// Look for PREFIX in all databases of Redis, not only in database 0
     #[arg(long, conflicts_with_all = ["from", "to", "reverse"])]
-    pub(crate) all_databases: bool,
+    pub all_databases: bool,
 }
 
 /// `backup verify`
 #[derive(Args, Debug)]
-pub(crate) struct VerifyArchiveArgs {
+pub struct VerifyArchiveArgs {
     #[command(flatten)]
-    pub(crate) archive: ReadArgs,
+    pub archive: ReadArgs,
     #[command(flatten)]
-    pub(crate) machine: ProgramArgs,
+    pub machine: ProgramArgs,
     /// Check only what restores since then need, such as 2d or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = moment::since, env = "RAFT_ARCHIVE_VERIFY_SINCE")]
-    pub(crate) since: Option<SystemTime>,
+    pub since: Option<SystemTime>,
 }
 
 /// Units ignore case, but to systemd and rclone `1M` is a month.

@@ -11,7 +11,7 @@ use super::parse;
 
 /// Which requests the benchmark sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum Operation {
+pub enum Operation {
     /// Write only
     Put,
     /// Read only; the keys are written first
@@ -29,7 +29,7 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Operation::Put => "put",
             Operation::Get => "get",
@@ -44,87 +44,87 @@ impl Operation {
 
 /// `bench`
 #[derive(Args, Debug)]
-pub(crate) struct BenchArgs {
+pub struct BenchArgs {
     /// What to measure
     #[arg(value_enum)]
-    pub(crate) operation: Operation,
+    pub operation: Operation,
     /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 64,
           value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    pub(crate) clients: u16,
+    pub clients: u16,
     /// Number of requests in flight on each connection
     #[arg(long, value_name = "N", default_value_t = 32,
           value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    pub(crate) depth: u16,
+    pub depth: u16,
     /// Size of a key, for example 16 or 1KiB
     #[arg(long, value_name = "SIZE", default_value = "16", value_parser = parse::size)]
-    pub(crate) key_size: usize,
+    pub key_size: usize,
     /// Size of a value, for example 256, 4KiB or 1MiB
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = parse::size)]
-    pub(crate) value_size: usize,
+    pub value_size: usize,
     /// Number of different keys
     #[arg(long, value_name = "N", default_value = "100k", value_parser = parse::count)]
-    pub(crate) keys: u64,
+    pub keys: u64,
     /// Choose keys by Zipf's law with this exponent, so that few are used often (default: evenly)
     #[arg(long, value_name = "S", value_parser = parse::exponent)]
-    pub(crate) zipf: Option<f64>,
+    pub zipf: Option<f64>,
     /// Measure for this many seconds
     #[arg(long, value_name = "N", default_value_t = 10,
           value_parser = clap::value_parser!(u32).range(1..=86_400))]
-    pub(crate) seconds: u32,
+    pub seconds: u32,
     /// Measure this many requests instead, for example 100k; --warm-up then defaults to 0
     #[arg(long, value_name = "N", value_parser = parse::count,
           conflicts_with_all = ["seconds", "max_p99"])]
-    pub(crate) requests: Option<u64>,
+    pub requests: Option<u64>,
     /// Run for this many seconds first, without measuring
     #[arg(long, value_name = "N", default_value_t = 1,
           default_value_if("requests", ArgPredicate::IsPresent, "0"),
           value_parser = clap::value_parser!(u32).range(0..=3600))]
-    pub(crate) warm_up: u32,
+    pub warm_up: u32,
     /// Send this many requests per second (open loop)
     #[arg(long, value_name = "N", value_parser = parse::rate)]
-    pub(crate) rate: Option<f64>,
+    pub rate: Option<f64>,
     /// Find the highest rate, up to --rate, whose 99th percentile is within this, for example 10ms
     #[arg(long, value_name = "TIME", value_parser = parse::latency)]
-    pub(crate) max_p99: Option<Duration>,
+    pub max_p99: Option<Duration>,
     /// Write in a session for each connection, so that a retry takes effect once
     #[arg(long)]
-    pub(crate) session: bool,
+    pub session: bool,
     /// Number of keys in each transaction of txn
     #[arg(long, value_name = "N", default_value_t = 2,
           value_parser = clap::value_parser!(u32).range(1..=MAX_STEPS as i64))]
-    pub(crate) txn_keys: u32,
+    pub txn_keys: u32,
     /// Number of keys in each request of scan
     #[arg(long, value_name = "N", default_value_t = 100,
           value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub(crate) scan_keys: u32,
+    pub scan_keys: u32,
     /// Number of watches in watch, spread over the nodes; each reports all writes
     #[arg(long, value_name = "N", default_value_t = 3,
           value_parser = clap::value_parser!(u16).range(1..=1000))]
-    pub(crate) watchers: u16,
+    pub watchers: u16,
     /// Share of reads in mixed, from 0 to 1
     #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = parse::share)]
-    pub(crate) read_ratio: f64,
+    pub read_ratio: f64,
     /// Number of threads that generate load
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u16).range(1..=64))]
-    pub(crate) threads: u16,
+    pub threads: u16,
     /// Read every key back at the end, and compare it with what was acknowledged
     #[arg(long)]
-    pub(crate) check: bool,
+    pub check: bool,
     /// Print the figures of each second
     #[arg(long)]
-    pub(crate) per_second: bool,
+    pub per_second: bool,
     /// Write the latencies into this file, as HdrHistogram's percentiles (.hgrm) in milliseconds
     #[arg(long, value_name = "FILE")]
-    pub(crate) histogram: Option<PathBuf>,
+    pub histogram: Option<PathBuf>,
     /// Draw the latencies into this file, as SVG
     #[arg(long, value_name = "FILE")]
-    pub(crate) plot: Option<PathBuf>,
+    pub plot: Option<PathBuf>,
     /// Measure the disk that holds this directory (default: DataDirectory)
     #[arg(long, value_name = "DIR")]
-    pub(crate) disk: Option<PathBuf>,
+    pub disk: Option<PathBuf>,
     /// Don't measure the limits of this machine
     #[arg(long)]
-    pub(crate) no_limits: bool,
+    pub no_limits: bool,
 }

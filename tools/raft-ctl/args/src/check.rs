@@ -9,7 +9,7 @@ use super::parse;
 
 /// Check whether this machine is fit for a node.
 #[derive(Subcommand, Debug)]
-pub(crate) enum CheckCommand {
+pub enum CheckCommand {
     /// Measure a disk the way a node's log uses it
     ///
     /// Writes blocks to a preallocated file below DIR and syncs each. Prints how long that

@@ -10,73 +10,73 @@ use super::parse;
 
 /// `status`
 #[derive(Args, Debug)]
-pub(crate) struct StatusArgs {
+pub struct StatusArgs {
     /// Repeat every TIME (default: 1s) until interrupted
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "1s",
           value_parser = parse::duration)]
-    pub(crate) watch: Option<Duration>,
+    pub watch: Option<Duration>,
 }
 
 /// `health`
 #[derive(Args, Debug)]
-pub(crate) struct HealthArgs {
+pub struct HealthArgs {
     /// Also check that the newest backup in this directory is less than two days old
     ///
     /// Backups are files whose names end in .snap. `snapshot save` gives a file its name when it is
     /// complete.
     #[arg(long, value_name = "DIR")]
-    pub(crate) backups: Option<PathBuf>,
+    pub backups: Option<PathBuf>,
 }
 
 /// `wait`
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("what").required(true).args(["leader", "applied"]))]
-pub(crate) struct WaitArgs {
+pub struct WaitArgs {
     /// Wait until a quorum follows a leader
     #[arg(long)]
-    pub(crate) leader: bool,
+    pub leader: bool,
     /// Wait until this entry is applied on every member, or on the one of --node
     #[arg(long, value_name = "INDEX", value_parser = parse::index)]
-    pub(crate) applied: Option<u64>,
+    pub applied: Option<u64>,
 }
 
 /// `ping`
 #[derive(Args, Debug)]
-pub(crate) struct PingArgs {
+pub struct PingArgs {
     /// How many requests to send to each node
     #[arg(long, value_name = "N", default_value_t = 10,
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub(crate) count: u32,
+    pub count: u32,
 }
 
 /// `transfer-leader`
 #[derive(Args, Debug)]
-pub(crate) struct TransferArgs {
+pub struct TransferArgs {
     /// New leader (number or label) [default: the most up-to-date node]
     #[arg(value_name = "N")]
-    pub(crate) to: Option<String>,
+    pub to: Option<String>,
 }
 
 /// `top`
 #[derive(Args, Debug)]
-pub(crate) struct TopArgs {
+pub struct TopArgs {
     /// Measure for a second, print the result and exit
     #[arg(long)]
-    pub(crate) once: bool,
+    pub once: bool,
 }
 
 /// `log-level`
 #[derive(Args, Debug)]
-pub(crate) struct LogLevelArgs {
+pub struct LogLevelArgs {
     /// New levels, for example info,wire=debug
     #[arg(long_help = "New levels: off, error, warn, info, debug or trace, also for single \
                        components (node, raft, storage, wire), as in info,wire=debug")]
-    pub(crate) spec: Option<Filter>,
+    pub spec: Option<Filter>,
     /// Log again what the nodes were started with
     #[arg(long, conflicts_with = "spec")]
-    pub(crate) reset: bool,
+    pub reset: bool,
 }
 
 /// `hash`
 #[derive(Args, Debug)]
-pub(crate) struct HashArgs {}
+pub struct HashArgs {}

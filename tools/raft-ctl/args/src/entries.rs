@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use clap::Args;
-pub(crate) use raft_archive::Point;
+pub use raft_archive::Point;
+use raft_archive::WallTime;
 use raft_model::Index;
 
 use super::moment;
-use crate::archive::WallTime;
 
 /// From 2020 to 2100.
 const LIKELY_UNIX_SECONDS: Range<u64> = 1_577_836_800..4_102_444_800;
@@ -49,41 +49,41 @@ const TYPES: [&str; 27] = [
 
 // An entry must match each option that is given, and any of that option's values.
 #[derive(Args, Debug, Default)]
-pub(crate) struct FilterArgs {
+pub struct FilterArgs {
     /// Only writes of this key; can be repeated
     #[arg(long = "key", value_name = "KEY")]
-    pub(crate) keys: Vec<OsString>,
+    pub keys: Vec<OsString>,
     /// Only writes of keys that begin with this; can be repeated
     #[arg(long = "prefix", value_name = "PREFIX")]
-    pub(crate) prefixes: Vec<OsString>,
+    pub prefixes: Vec<OsString>,
     /// Only writes of this user; can be repeated
     #[arg(long = "user", value_name = "NAME")]
-    pub(crate) users: Vec<String>,
+    pub users: Vec<String>,
     /// Only entries of these types, such as put,txn,flush
     #[arg(long = "type", value_name = "LIST", value_delimiter = ',', value_parser = TYPES)]
     #[arg(hide_possible_values = true)]
-    pub(crate) types: Vec<String>,
+    pub types: Vec<String>,
     /// Only entries since then, such as 10m, 2d or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = moment::since)]
-    pub(crate) since: Option<SystemTime>,
+    pub since: Option<SystemTime>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ListingArgs {
+pub struct ListingArgs {
     #[command(flatten)]
-    pub(crate) filter: FilterArgs,
+    pub filter: FilterArgs,
     /// Show what each entry has done, and expired keys
     ///
     /// Applies the entries to a snapshot, which takes as much memory as the data does on a node.
     #[arg(long)]
-    pub(crate) replay: bool,
+    pub replay: bool,
     /// Print whole values and all columns, even if the terminal is too narrow
     #[arg(long)]
-    pub(crate) full: bool,
+    pub full: bool,
 }
 
 impl FilterArgs {
-    pub(super) fn keys_mut(&mut self) -> Vec<&mut OsString> {
+    pub fn keys_mut(&mut self) -> Vec<&mut OsString> {
         self.keys.iter_mut().chain(&mut self.prefixes).collect()
     }
 }
@@ -97,7 +97,7 @@ pub(super) fn point(text: &str) -> Result<Point, String> {
 }
 
 /// Warns of indexes that a log with the entries after `base` hasn't reached, or that may be meant as times.
-pub(crate) fn warn_of_absent(points: [Option<Point>; 2], base: Index, last: Index) {
+pub fn warn_of_absent(points: [Option<Point>; 2], base: Index, last: Index) {
     let warning = |point| match point {
         // After a restore, all indexes exceed the Unix time in seconds.
         Point::Entry(index) if index <= base => unix_time_hint(point),
@@ -120,7 +120,7 @@ fn beyond_end(point: Point, last: Index) -> Option<String> {
 }
 
 /// How to write this index as a time, if it looks like Unix seconds or milliseconds.
-pub(crate) fn unix_time_hint(point: Point) -> Option<String> {
+pub fn unix_time_hint(point: Point) -> Option<String> {
     let Point::Entry(Index(number)) = point else { return None };
     let (time, seconds) = if LIKELY_UNIX_SECONDS.contains(&number) {
         (WallTime(number * MS_PER_SECOND), number.to_string())

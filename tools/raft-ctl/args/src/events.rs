@@ -10,20 +10,20 @@ use super::{moment, parse};
 
 /// `events`
 #[derive(Args, Debug)]
-pub(crate) struct EventsArgs {
+pub struct EventsArgs {
     /// Also read these data directories, of nodes that are stopped
     #[arg(value_name = "DIR")]
-    pub(crate) directories: Vec<PathBuf>,
+    pub directories: Vec<PathBuf>,
     /// Only events since then, such as 10m, 2d or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = moment::since)]
-    pub(crate) since: Option<SystemTime>,
+    pub since: Option<SystemTime>,
     /// Only events of this level and more serious ones: error, warn, info or debug
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = parse::level)]
-    pub(crate) level: Level,
+    pub level: Level,
     /// Print the last ten, and new ones as they happen, until interrupted
     #[arg(short, long)]
-    pub(crate) follow: bool,
+    pub follow: bool,
     /// Draw how the cluster found its leader into this file, as SVG, instead of printing events
     #[arg(long, value_name = "FILE", conflicts_with = "follow")]
-    pub(crate) plot: Option<PathBuf>,
+    pub plot: Option<PathBuf>,
 }

@@ -9,17 +9,17 @@ use super::{moment, parse};
 
 /// `explain`
 #[derive(Args, Debug)]
-pub(crate) struct ExplainArgs {
+pub struct ExplainArgs {
     /// Also read these data directories, of nodes that are stopped
     #[arg(value_name = "DIR")]
-    pub(crate) directories: Vec<PathBuf>,
+    pub directories: Vec<PathBuf>,
     /// Explain how this term began
     #[arg(long, value_name = "TERM", value_parser = parse::index)]
-    pub(crate) term: Option<u64>,
+    pub term: Option<u64>,
     /// Explain all changes since then, such as 10m, 2d or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = moment::since)]
-    pub(crate) since: Option<SystemTime>,
+    pub since: Option<SystemTime>,
     /// List every incident, the oldest first, instead of ranking and grouping them
     #[arg(long)]
-    pub(crate) all: bool,
+    pub all: bool,
 }

@@ -11,7 +11,7 @@ use super::parse;
 
 /// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
-pub(crate) enum Format {
+pub enum Format {
     /// For people
     #[default]
     Text,
@@ -21,7 +21,7 @@ pub(crate) enum Format {
 
 /// How fresh a read must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
-pub(crate) enum Consistency {
+pub enum Consistency {
     /// Shows everything that was done before the read began
     #[default]
     Linearizable,
@@ -35,7 +35,7 @@ pub(crate) enum Consistency {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
 #[command(mut_args(|option| option.global(true).hide_env(true)))]
-pub(crate) struct Global {
+pub struct Global {
     /// Configuration that names the nodes (default: raft.ini)
     #[arg(
         short,
@@ -44,7 +44,7 @@ pub(crate) struct Global {
         env = "RAFT_CONFIG",
         long_help = "Configuration that names the nodes [./raft.ini, else /etc/raft/raft.ini]"
     )]
-    pub(crate) config: Option<PathBuf>,
+    pub config: Option<PathBuf>,
 
     /// Nodes to connect to (HOST:PORT,...), instead of the file's
     #[arg(
@@ -57,15 +57,15 @@ pub(crate) struct Global {
                      the configuration. One that is up is enough to find the others. Without \
                      --config, no file is read, so TLS needs --ca."
     )]
-    pub(crate) endpoints: Vec<String>,
+    pub endpoints: Vec<String>,
 
     /// Use only this node (number or label)
     #[arg(short, long, value_name = "N", env = "RAFT_NODE")]
-    pub(crate) node: Option<String>,
+    pub node: Option<String>,
 
     /// Output format: text or json
     #[arg(short, long, value_name = "FORMAT", hide_possible_values = true, env = "RAFT_OUTPUT")]
-    pub(crate) output: Option<Format>,
+    pub output: Option<Format>,
 
     /// Short for --output json
     #[arg(
@@ -74,7 +74,7 @@ pub(crate) struct Global {
         env = "RAFT_JSON",
         value_parser = BoolishValueParser::new()
     )]
-    pub(crate) json: bool,
+    pub json: bool,
 
     /// Give up after this time, as in 1m (default: 5s)
     #[arg(
@@ -86,7 +86,7 @@ pub(crate) struct Global {
         long_help = "Give up after this time, at most 1d [default: 5s]. A TIME is always a whole \
                      number with ms, s, m, h or d, for example 500ms, 30s or 12h."
     )]
-    pub(crate) timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
 
     /// linearizable (default), lease or stale reads
     #[arg(
@@ -100,7 +100,7 @@ pub(crate) struct Global {
                      majority. stale: they show what one node has applied, which works without a \
                      leader."
     )]
-    pub(crate) consistency: Option<Consistency>,
+    pub consistency: Option<Consistency>,
 
     /// Certificates of the cluster's CA; connects with TLS
     #[arg(
@@ -111,7 +111,7 @@ pub(crate) struct Global {
                      file. Without this option, [Tls] of the configuration says whether \
                      connections use TLS, and where ca.pem, client.pem and client.key are."
     )]
-    pub(crate) ca: Option<PathBuf>,
+    pub ca: Option<PathBuf>,
 
     /// Which name in a certificate is which node
     #[arg(
@@ -121,7 +121,7 @@ pub(crate) struct Global {
         long_help = "Say which name in a certificate is which node, as NodeNames in [Tls] does, for \
                      example DNS:raft-{node}.example.com."
     )]
-    pub(crate) node_names: Option<String>,
+    pub node_names: Option<String>,
 
     /// Certificate of this client (default: client.pem)
     #[arg(
@@ -130,11 +130,11 @@ pub(crate) struct Global {
         env = "RAFT_CERT",
         long_help = "The certificate that says which user this is. Connects with TLS."
     )]
-    pub(crate) cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
 
     /// Its private key, if it isn't beside it as NAME.key
     #[arg(long, value_name = "FILE", env = "RAFT_CERT_KEY")]
-    pub(crate) cert_key: Option<PathBuf>,
+    pub cert_key: Option<PathBuf>,
 
     /// File with a token that says which user this is
     #[arg(
@@ -144,7 +144,7 @@ pub(crate) struct Global {
         long_help = "A file with a token that says which user this is, in place of a certificate. \
                      It is sent only with TLS, or to a node on this machine."
     )]
-    pub(crate) token_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
 
     /// Session of an exactly-once request
     #[arg(
@@ -160,7 +160,7 @@ pub(crate) struct Global {
                      numbers from 2 on. RAFT_CLIENT_ID without a number is ignored, and so is \
                      RAFT_SEQ without a session."
     )]
-    pub(crate) client_id: Option<String>,
+    pub client_id: Option<String>,
 
     /// Number of that request, from 1
     #[arg(
@@ -169,7 +169,7 @@ pub(crate) struct Global {
         env = "RAFT_SEQ",
         value_parser = clap::value_parser!(u64).range(1..)
     )]
-    pub(crate) seq: Option<u64>,
+    pub seq: Option<u64>,
 
     /// Read keys as they are printed, as in '\xff1/'
     #[arg(
@@ -180,20 +180,20 @@ pub(crate) struct Global {
                      byte, \\u{202e} a character and \\\\ a backslash. For example, '\\xff1/' is the \
                      prefix of Redis' database 1. Without this option, a backslash stands for itself."
     )]
-    pub(crate) escaped: bool,
+    pub escaped: bool,
 
     /// Answer questions with yes
     #[arg(short, long, env = "RAFT_YES", value_parser = BoolishValueParser::new())]
-    pub(crate) yes: bool,
+    pub yes: bool,
 
     /// Check everything, also the permissions, and change nothing
     #[arg(long, env = "RAFT_DRY_RUN", value_parser = BoolishValueParser::new())]
-    pub(crate) dry_run: bool,
+    pub dry_run: bool,
 }
 
 impl Global {
     /// The files that say who the client is.
-    pub(crate) fn access_files(&self) -> AccessFiles {
+    pub fn access_files(&self) -> AccessFiles {
         AccessFiles {
             ca: self.ca.clone(),
             certificate: self.cert.clone(),
@@ -203,7 +203,7 @@ impl Global {
     }
 
     /// The output format that these options choose.
-    pub(crate) fn format(&self) -> Format {
+    pub fn format(&self) -> Format {
         if self.json { Format::Json } else { self.output.unwrap_or_default() }
     }
 }

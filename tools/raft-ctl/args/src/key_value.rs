@@ -9,28 +9,28 @@ use raft_state::kv::Lifetime;
 use super::parse;
 
 #[derive(Args, Debug)]
-pub(crate) struct GetArgs {
+pub struct GetArgs {
     /// The keys
     #[arg(required = true, value_name = "KEY")]
-    pub(crate) keys: Vec<OsString>,
+    pub keys: Vec<OsString>,
     /// Write only the bytes of the value (one key)
     #[arg(long, conflicts_with = "json")]
-    pub(crate) raw: bool,
+    pub raw: bool,
     /// Print whole values on a terminal, too; unprintable bytes are escaped
     #[arg(long)]
-    pub(crate) full: bool,
+    pub full: bool,
     /// Print the values as they were after this log entry; exit code 1 if that is no longer known
     #[arg(long, value_name = "INDEX", value_parser = parse::entry)]
-    pub(crate) at: Option<u64>,
+    pub at: Option<u64>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct HistoryArgs {
+pub struct HistoryArgs {
     /// The key
-    pub(crate) key: OsString,
+    pub key: OsString,
     /// Print whole values, even if the terminal is too narrow
     #[arg(long)]
-    pub(crate) full: bool,
+    pub full: bool,
 }
 
 #[derive(Args, Debug)]
@@ -42,18 +42,18 @@ pub(crate) struct HistoryArgs {
                   marks.\n\n\
                   The answer shows the version: 1 for a new key, and one more after each change."
 )]
-pub(crate) struct PutArgs {
+pub struct PutArgs {
     /// The key
-    pub(crate) key: OsString,
+    pub key: OsString,
     /// The value; - reads standard input, @FILE reads a file
     #[arg(allow_negative_numbers = true)]
-    pub(crate) value: Option<OsString>,
+    pub value: Option<OsString>,
     /// Take VALUE literally, even if it is - or begins with @
     #[arg(long)]
-    pub(crate) literal: bool,
+    pub literal: bool,
     /// Delete the key automatically after this time, for example 30s or 12h
     #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
-    pub(crate) ttl: Option<Duration>,
+    pub ttl: Option<Duration>,
 }
 
 #[derive(Args, Debug)]
@@ -61,9 +61,9 @@ pub(crate) struct PutArgs {
     override_usage = "raft-ctl txn [OPTIONS] [TEXT|-|@FILE]",
     after_help = TXN_HELP
 )]
-pub(crate) struct TxnArgs {
+pub struct TxnArgs {
     /// The transaction; - or nothing reads standard input, @FILE reads a file
-    pub(crate) text: Option<OsString>,
+    pub text: Option<OsString>,
 }
 
 const TXN_HELP: &str = "\
@@ -100,19 +100,19 @@ Exit code 1 if the conditions don't hold.";
     after_help = "Once its time has come, no read shows the key, except those with --consistency \
                   stale. Writing a key makes it permanent, unless a new time is given."
 )]
-pub(crate) struct TtlArgs {
+pub struct TtlArgs {
     /// The key
-    pub(crate) key: OsString,
+    pub key: OsString,
     /// New time to live, for example 30s or 12h, counted from now; ever: no limit
     #[arg(value_name = "TIME", value_parser = parse::key_time)]
-    pub(crate) time: Option<Lifetime>,
+    pub time: Option<Lifetime>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct DeleteArgs {
+pub struct DeleteArgs {
     /// The keys
     #[arg(required = true, value_name = "KEY")]
-    pub(crate) keys: Vec<OsString>,
+    pub keys: Vec<OsString>,
 }
 
 #[derive(Args, Debug)]
@@ -123,63 +123,63 @@ pub(crate) struct DeleteArgs {
     after_help = "OLD and NEW are values, - for standard input, or @FILE. If the key has another \
                   value, nothing is changed, the present value is printed, and the exit code is 1."
 )]
-pub(crate) struct CasArgs {
+pub struct CasArgs {
     /// The key
-    pub(crate) key: OsString,
+    pub key: OsString,
     /// The expected value; with --absent or --version, the new value
     #[arg(allow_negative_numbers = true)]
-    pub(crate) old: OsString,
+    pub old: OsString,
     /// The new value
     #[arg(allow_negative_numbers = true)]
-    pub(crate) new: Option<OsString>,
+    pub new: Option<OsString>,
     /// Set the value only if the key doesn't exist
     #[arg(long, conflicts_with = "version")]
-    pub(crate) absent: bool,
+    pub absent: bool,
     /// Set the value only if the key has this version
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) version: Option<u64>,
+    pub version: Option<u64>,
     /// Take OLD and NEW literally, even if one is - or begins with @
     #[arg(long)]
-    pub(crate) literal: bool,
+    pub literal: bool,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct IncrementArgs {
+pub struct IncrementArgs {
     /// The key
-    pub(crate) key: OsString,
+    pub key: OsString,
     /// Number to add; may be negative
     #[arg(default_value = "1", allow_negative_numbers = true, value_parser = parse::summand)]
-    pub(crate) by: i64,
+    pub by: i64,
 }
 
 /// Selects keys, and their order.
 #[derive(Args, Debug)]
-pub(crate) struct KeysArgs {
+pub struct KeysArgs {
     /// Only keys that begin with this
     #[arg(default_value = "", hide_default_value = true)]
-    pub(crate) prefix: OsString,
+    pub prefix: OsString,
     /// Only this key and later ones
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
-    pub(crate) from: OsString,
+    pub from: OsString,
     /// Only keys before this one
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
-    pub(crate) to: OsString,
+    pub to: OsString,
     /// List the last key first
     #[arg(long)]
-    pub(crate) reverse: bool,
+    pub reverse: bool,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ScanArgs {
+pub struct ScanArgs {
     #[command(flatten)]
-    pub(crate) keys: KeysArgs,
+    pub keys: KeysArgs,
     /// Print at most this many keys
     #[arg(long, value_name = "N", value_parser = parse::count)]
-    pub(crate) limit: Option<u64>,
+    pub limit: Option<u64>,
     /// Print keys without their values
     #[arg(long)]
-    pub(crate) keys_only: bool,
+    pub keys_only: bool,
     /// Print whole values, even if the terminal is too narrow
     #[arg(long)]
-    pub(crate) full: bool,
+    pub full: bool,
 }

@@ -1,12 +1,12 @@
-//! The command line. The comments of these types are the text of `--help`.
+//! The command line of `raft-ctl`, in a crate of its own so that it is compiled without optimization.
 
-mod arguments;
+#![allow(missing_docs, reason = "the doc comments are help texts")]
+
 mod backup;
 mod bench;
 mod check;
 mod cluster;
 mod entries;
-mod escaped;
 mod events;
 mod explain;
 mod global;
@@ -31,44 +31,43 @@ mod usage;
 mod watch;
 mod wire;
 
-pub(crate) use arguments::{as_variables, read};
-pub(crate) use backup::{
+pub use backup::{
     ArchivedKeysArgs, ArchivedLogArgs, BackupCommand, FollowArgs, ReadArgs, RestoreArgs,
     TargetArgs, VerifyArchiveArgs, WriteArgs,
 };
-pub(crate) use bench::{BenchArgs, Operation};
-pub(crate) use check::CheckCommand;
+pub use bench::{BenchArgs, Operation};
+pub use check::CheckCommand;
 use clap::{CommandFactory, Parser, Subcommand};
-pub(crate) use cluster::{
+pub use cluster::{
     HashArgs, HealthArgs, LogLevelArgs, PingArgs, StatusArgs, TopArgs, TransferArgs, WaitArgs,
 };
-pub(crate) use entries::{FilterArgs, ListingArgs, Point, unix_time_hint, warn_of_absent};
-pub(crate) use events::EventsArgs;
-pub(crate) use explain::ExplainArgs;
-pub(crate) use global::{Consistency, Format, Global};
-pub(crate) use key_value::{
+pub use entries::{FilterArgs, ListingArgs, Point, unix_time_hint, warn_of_absent};
+pub use events::EventsArgs;
+pub use explain::ExplainArgs;
+pub use global::{Consistency, Format, Global};
+pub use key_value::{
     CasArgs, DeleteArgs, GetArgs, HistoryArgs, IncrementArgs, KeysArgs, PutArgs, ScanArgs, TtlArgs,
     TxnArgs,
 };
-pub(crate) use lock::{ElectArgs, Holding, LockArgs};
-pub(crate) use members::{ChangeOptions, MembersCommand};
-pub(crate) use moving::{ExportArgs, ExportFormat, ImportArgs};
-pub(crate) use offline::{
+pub use lock::{ElectArgs, Holding, LockArgs};
+pub use members::{ChangeOptions, MembersCommand};
+pub use moving::{ExportArgs, ExportFormat, ImportArgs};
+pub use offline::{
     DiffArgs, DirArgs, DumpArgs, LogCommand, MetaCommand, ShowArgs, StatArgs, TailArgs,
 };
-pub(crate) use pages::{CompletionsArgs, ManArgs, ShellArgs};
-pub(crate) use parse::time;
-pub(crate) use permissions::{RoleCommand, RoleSetArgs, UserCommand};
-pub(crate) use recover::{ApplyArgs, PlanArgs, RecoverCommand};
-pub(crate) use repair::RepairCommand;
-pub(crate) use report::ReportArgs;
-pub(crate) use session::SessionCommand;
-pub(crate) use snapshot::{SaveArgs, SnapshotCommand, SnapshotFileArgs, SnapshotShowArgs};
-pub(crate) use tls::TlsCommand;
-pub(crate) use ui::UiArgs;
-pub(crate) use usage::{DuArgs, GroupingArgs};
-pub(crate) use watch::WatchArgs;
-pub(crate) use wire::WireArgs;
+pub use pages::{CompletionsArgs, ManArgs, ShellArgs};
+pub use parse::time;
+pub use permissions::{RoleCommand, RoleSetArgs, UserCommand};
+pub use recover::{ApplyArgs, PlanArgs, RecoverCommand};
+pub use repair::RepairCommand;
+pub use report::ReportArgs;
+pub use session::SessionCommand;
+pub use snapshot::{SaveArgs, SnapshotCommand, SnapshotFileArgs, SnapshotShowArgs};
+pub use tls::TlsCommand;
+pub use ui::UiArgs;
+pub use usage::{DuArgs, GroupingArgs};
+pub use watch::WatchArgs;
+pub use wire::WireArgs;
 
 /// Use and inspect a cluster of raft nodes.
 ///
@@ -85,15 +84,15 @@ pub(crate) use wire::WireArgs;
     after_help = AFTER_HELP,
     override_usage = "raft-ctl [OPTIONS] COMMAND"
 )]
-pub(crate) struct Cli {
+pub struct Cli {
     #[command(flatten)]
-    pub(crate) global: Global,
+    pub global: Global,
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub command: Command,
 }
 
 /// Describes the command line, for `--help`, the manual and shell completion.
-pub(crate) fn command() -> clap::Command {
+pub fn command() -> clap::Command {
     help::grouped(Cli::command())
 }
 
@@ -111,7 +110,7 @@ Exit codes:
 
 /// The commands.
 #[derive(Subcommand, Debug)]
-pub(crate) enum Command {
+pub enum Command {
     /// Print the values of keys
     ///
     /// If a key doesn't exist, the exit code is 1. With --json, one object is printed per key, and

@@ -12,11 +12,11 @@ use super::parse;
     override_usage = "raft-ctl lock [OPTIONS] NAME [-- COMMAND [ARGUMENTS]...]",
     after_help = LOCK_HELP
 )]
-pub(crate) struct LockArgs {
+pub struct LockArgs {
     /// Name of the lock; the keys NAME/lock-NUMBER are its queue
-    pub(crate) name: OsString,
+    pub name: OsString,
     #[command(flatten)]
-    pub(crate) holding: Holding,
+    pub holding: Holding,
 }
 
 #[derive(Args, Debug)]
@@ -26,18 +26,18 @@ pub(crate) struct LockArgs {
     after_help = "Without CANDIDATE, print the elected candidate; the exit code is 1 if there is \
                   none. With CANDIDATE, do the same as `lock`, and show CANDIDATE to other clients."
 )]
-pub(crate) struct ElectArgs {
+pub struct ElectArgs {
     /// Name of the election; its candidates are the keys NAME/lock-NUMBER
-    pub(crate) name: OsString,
+    pub name: OsString,
     /// Text that others see once this candidate is elected
-    pub(crate) candidate: Option<OsString>,
+    pub candidate: Option<OsString>,
     #[command(flatten)]
-    pub(crate) holding: Holding,
+    pub holding: Holding,
 }
 
 /// Options for waiting for a lock and for using it.
 #[derive(Args, Debug)]
-pub(crate) struct Holding {
+pub struct Holding {
     /// Release the lock when the client has been gone for this time, at most 1h
     #[arg(
         long,
@@ -45,13 +45,13 @@ pub(crate) struct Holding {
         default_value = "10s",
         value_parser = parse::session_timeout
     )]
-    pub(crate) ttl: Duration,
+    pub ttl: Duration,
     /// Give up after waiting for this time, for example 30s; 0s doesn't wait [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse::time)]
-    pub(crate) wait: Option<Duration>,
+    pub wait: Option<Duration>,
     /// Run this command while the lock is held
     #[arg(last = true, value_name = "COMMAND")]
-    pub(crate) command: Vec<OsString>,
+    pub command: Vec<OsString>,
 }
 
 const LOCK_HELP: &str = "\

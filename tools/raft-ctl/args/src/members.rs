@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 /// Show and change the members of the cluster.
 #[derive(Subcommand, Debug)]
-pub(crate) enum MembersCommand {
+pub enum MembersCommand {
     /// List the members, and the progress of a change
     ///
     /// Works without a leader.
@@ -42,57 +42,57 @@ pub(crate) enum MembersCommand {
 
 /// Options of all changes.
 #[derive(Args, Debug)]
-pub(crate) struct ChangeOptions {
+pub struct ChangeOptions {
     /// Don't wait until the change is complete; the cluster finishes it
     #[arg(long)]
-    pub(crate) no_wait: bool,
+    pub no_wait: bool,
 }
 
 /// `members add`
 #[derive(Args, Debug)]
-pub(crate) struct AddArgs {
+pub struct AddArgs {
     /// The new nodes: HOST:PORT, or a number or label of the configuration
     #[arg(required = true, value_name = "NODE")]
-    pub(crate) nodes: Vec<String>,
+    pub nodes: Vec<String>,
     /// Keep them as learners, which receive the log and don't vote
     #[arg(long)]
-    pub(crate) learner_only: bool,
+    pub learner_only: bool,
     #[command(flatten)]
-    pub(crate) options: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// `members promote`, `demote` and `rm`
 #[derive(Args, Debug)]
-pub(crate) struct NodesArgs {
+pub struct NodesArgs {
     /// The members
     #[arg(required = true, value_name = "NODE")]
-    pub(crate) nodes: Vec<String>,
+    pub nodes: Vec<String>,
     #[command(flatten)]
-    pub(crate) options: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// `members replace`
 #[derive(Args, Debug)]
-pub(crate) struct ReplaceArgs {
+pub struct ReplaceArgs {
     /// The member to replace
     #[arg(value_name = "NODE")]
-    pub(crate) member: String,
+    pub member: String,
     /// The address of the new node, if it isn't that of the old one
     #[arg(value_name = "HOST:PORT")]
-    pub(crate) with: Option<String>,
+    pub with: Option<String>,
     #[command(flatten)]
-    pub(crate) options: ChangeOptions,
+    pub options: ChangeOptions,
 }
 
 /// `members set`
 #[derive(Args, Debug)]
-pub(crate) struct SetArgs {
+pub struct SetArgs {
     /// All voters: members, or new nodes as in add
     #[arg(required = true, value_name = "NODE")]
-    pub(crate) voters: Vec<String>,
+    pub voters: Vec<String>,
     /// All learners
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
-    pub(crate) learners: Vec<String>,
+    pub learners: Vec<String>,
     #[command(flatten)]
-    pub(crate) options: ChangeOptions,
+    pub options: ChangeOptions,
 }

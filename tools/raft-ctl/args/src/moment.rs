@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::civil::DateTime;
 use jiff::{SignedDuration, Timestamp};
+use raft_archive::WallTime;
 
 use super::parse;
-use crate::archive::WallTime;
 
 /// Completes "expected ..., or".
 pub(super) const EXPECTED: &str = "a time in UTC or with a numeric offset: 2026-12-28T14:05:00Z, \

@@ -14,7 +14,7 @@ use super::{KeysArgs, parse};
 #[command(
     override_usage = "raft-ctl import [OPTIONS] FILE\n       raft-ctl import [OPTIONS] --from URL"
 )]
-pub(crate) struct ImportArgs {
+pub struct ImportArgs {
     /// JSON lines, dump.rdb, or an export of etcd or Consul; - for standard input
     file: Option<PathBuf>,
     /// redis://HOST:PORT[/DATABASE], etcd://HOST:PORT, or a file
@@ -24,34 +24,34 @@ pub(crate) struct ImportArgs {
     from: Option<PathBuf>,
     /// Keep up with the server's changes until Ctrl-C
     #[arg(long)]
-    pub(crate) follow: bool,
+    pub follow: bool,
     /// First delete the cluster's keys where the source has its own
     #[arg(long)]
-    pub(crate) replace: bool,
+    pub replace: bool,
     /// Go on although some of the source can't be imported
     #[arg(long)]
-    pub(crate) skip_unsupported: bool,
+    pub skip_unsupported: bool,
     /// Only compare the source with the cluster
     #[arg(long, conflicts_with_all = ["follow", "replace"])]
-    pub(crate) compare: bool,
+    pub compare: bool,
     /// Take only the keys of etcd or Consul that begin with this
     #[arg(long, value_name = "PREFIX")]
-    pub(crate) prefix: Option<OsString>,
+    pub prefix: Option<OsString>,
     /// Time to live for the keys with a lease in a file of etcdctl; ever: no limit
     #[arg(long, value_name = "TIME", value_parser = parse::key_time)]
-    pub(crate) lease_ttl: Option<Lifetime>,
+    pub lease_ttl: Option<Lifetime>,
     /// File with the password for the server; or set RAFT_FROM_PASSWORD
     #[arg(long, value_name = "FILE")]
-    pub(crate) from_password_file: Option<PathBuf>,
+    pub from_password_file: Option<PathBuf>,
     /// Certificates of the server's CA (default: those of the system)
     #[arg(long, value_name = "FILE")]
-    pub(crate) from_ca: Option<PathBuf>,
+    pub from_ca: Option<PathBuf>,
     /// Certificate to show to the server
     #[arg(long, value_name = "FILE", requires = "from_key")]
-    pub(crate) from_cert: Option<PathBuf>,
+    pub from_cert: Option<PathBuf>,
     /// Its private key
     #[arg(long, value_name = "FILE", requires = "from_cert")]
-    pub(crate) from_key: Option<PathBuf>,
+    pub from_key: Option<PathBuf>,
     /// Number of connections
     #[arg(
         long,
@@ -59,40 +59,40 @@ pub(crate) struct ImportArgs {
         default_value_t = 4,
         value_parser = clap::value_parser!(u16).range(1..=256)
     )]
-    pub(crate) clients: u16,
+    pub clients: u16,
 }
 
 impl ImportArgs {
     /// The file or the URL. A URL may contain a password.
-    pub(crate) fn input(&self) -> &Path {
+    pub fn input(&self) -> &Path {
         self.from.as_ref().or(self.file.as_ref()).expect("the parser requires one of them")
     }
 
     /// The bytes of `--prefix`. Without that option they are empty, so that every key matches.
-    pub(crate) fn prefix_bytes(&self) -> Vec<u8> {
+    pub fn prefix_bytes(&self) -> Vec<u8> {
         self.prefix.as_ref().map_or(Vec::new(), |prefix| prefix.as_bytes().to_vec())
     }
 
     /// Whether JSON lines are written as they arrive, without a check before and a comparison after.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub fn is_plain(&self) -> bool {
         self.from.is_none() && !(self.replace || self.skip_unsupported || self.compare)
     }
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ExportArgs {
+pub struct ExportArgs {
     #[command(flatten)]
-    pub(crate) keys: KeysArgs,
+    pub keys: KeysArgs,
     /// Keep times to live: add expires_at_ms to the keys that expire
     #[arg(long)]
-    pub(crate) ttl: bool,
+    pub ttl: bool,
     /// json: lines for import; redis: commands for redis-cli --pipe, with times to live
     #[arg(long, value_name = "FORMAT", default_value = "json", hide_possible_values = true)]
-    pub(crate) format: ExportFormat,
+    pub format: ExportFormat,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ExportFormat {
+pub enum ExportFormat {
     Json,
     Redis,
 }

@@ -10,7 +10,7 @@ use super::{GroupingArgs, parse};
 /// Read a log on disk, also while its node runs. Changes nothing.
 #[derive(Subcommand, Debug)]
 #[command(after_long_help = LOG_HELP)]
-pub(crate) enum LogCommand {
+pub enum LogCommand {
     /// List the segments
     #[command(alias = "list")]
     Ls(DirArgs),
@@ -46,49 +46,49 @@ with 7.";
 
 /// `log ls`, `log verify`
 #[derive(Args, Debug)]
-pub(crate) struct DirArgs {
+pub struct DirArgs {
     /// Data directory of the node, or a segment [default: that of --node]
-    pub(crate) dir: Option<PathBuf>,
+    pub dir: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct RangeArgs {
+pub struct RangeArgs {
     /// Begin with this entry, or at this time, such as 2026-12-28T14:05:00Z
     #[arg(long, value_name = "TIME|INDEX", value_parser = point)]
-    pub(crate) from: Option<Point>,
+    pub from: Option<Point>,
     /// End with this entry, or at this time
     #[arg(long, alias = "until", value_name = "TIME|INDEX", value_parser = point)]
-    pub(crate) to: Option<Point>,
+    pub to: Option<Point>,
 }
 
 /// `log dump`
 #[derive(Args, Debug)]
-pub(crate) struct DumpArgs {
+pub struct DumpArgs {
     #[command(flatten)]
-    pub(crate) source: DirArgs,
+    pub source: DirArgs,
     #[command(flatten)]
-    pub(crate) range: RangeArgs,
+    pub range: RangeArgs,
     #[command(flatten)]
-    pub(crate) listing: ListingArgs,
+    pub listing: ListingArgs,
 }
 
 /// `log stat`
 #[derive(Args, Debug)]
-pub(crate) struct StatArgs {
+pub struct StatArgs {
     #[command(flatten)]
-    pub(crate) source: DirArgs,
+    pub source: DirArgs,
     #[command(flatten)]
-    pub(crate) range: RangeArgs,
+    pub range: RangeArgs,
     #[command(flatten)]
-    pub(crate) filter: FilterArgs,
+    pub filter: FilterArgs,
     #[command(flatten)]
-    pub(crate) grouping: GroupingArgs,
+    pub grouping: GroupingArgs,
 }
 
 /// `log show`
 #[derive(Args, Debug)]
 #[command(override_usage = "raft-ctl log show [OPTIONS] [DIR] <INDEX>")]
-pub(crate) struct ShowArgs {
+pub struct ShowArgs {
     /// Data directory of the node, or a segment [default: that of --node]
     dir: Option<PathBuf>,
     /// Index of the entry
@@ -96,13 +96,13 @@ pub(crate) struct ShowArgs {
     index: Option<u64>,
     /// Print whole values and all bytes of the payload
     #[arg(long)]
-    pub(crate) full: bool,
+    pub full: bool,
 }
 
 impl ShowArgs {
     /// A single argument is the index. clap's own way to omit the first one fails if an option stands
     /// between the two.
-    pub(crate) fn dir_and_index(&self) -> Option<(Option<&Path>, u64)> {
+    pub fn dir_and_index(&self) -> Option<(Option<&Path>, u64)> {
         let first = self.dir.as_deref()?;
         match self.index {
             Some(index) => Some((Some(first), index)),
@@ -113,38 +113,38 @@ impl ShowArgs {
 
 /// `log diff`
 #[derive(Args, Debug)]
-pub(crate) struct DiffArgs {
+pub struct DiffArgs {
     /// Data directory of one node
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// Data directory of another node, or a copy of it [default: that of --node]
-    pub(crate) other: Option<PathBuf>,
+    pub other: Option<PathBuf>,
 }
 
 /// `log tail`
 #[derive(Args, Debug)]
-pub(crate) struct TailArgs {
+pub struct TailArgs {
     #[command(flatten)]
-    pub(crate) source: DirArgs,
+    pub source: DirArgs,
     /// Print this many entries
     #[arg(long, value_name = "N", default_value = "10", value_parser = parse::index)]
-    pub(crate) lines: u64,
+    pub lines: u64,
     /// Print new entries as they are written, until interrupted
     #[arg(short, long)]
-    pub(crate) follow: bool,
+    pub follow: bool,
     #[command(flatten)]
-    pub(crate) listing: ListingArgs,
+    pub listing: ListingArgs,
 }
 
 /// Read the identity, term and vote of a node on disk.
 #[derive(Subcommand, Debug)]
-pub(crate) enum MetaCommand {
+pub enum MetaCommand {
     /// Print identity, term and vote
     Show(MetaShowArgs),
 }
 
 /// `meta show`
 #[derive(Args, Debug)]
-pub(crate) struct MetaShowArgs {
+pub struct MetaShowArgs {
     /// Data directory of the node [default: that of --node]
-    pub(crate) dir: Option<PathBuf>,
+    pub dir: Option<PathBuf>,
 }

@@ -6,25 +6,25 @@ use clap::Args;
 use clap_complete::Shell;
 
 #[derive(Args, Debug)]
-pub(crate) struct ShellArgs {
+pub struct ShellArgs {
     /// Read the commands from this file
     #[arg(short, long)]
-    pub(crate) file: Option<PathBuf>,
+    pub file: Option<PathBuf>,
     /// Go on after a command that fails
     #[arg(short, long)]
-    pub(crate) keep_going: bool,
+    pub keep_going: bool,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct CompletionsArgs {
+pub struct CompletionsArgs {
     /// bash, elvish, fish, powershell or zsh
     #[arg(value_enum, hide_possible_values = true)]
-    pub(crate) shell: Shell,
+    pub shell: Shell,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ManArgs {
+pub struct ManArgs {
     /// Write raft-ctl.1 and a page for each command into this directory
     #[arg(value_name = "DIR")]
-    pub(crate) dir: Option<PathBuf>,
+    pub dir: Option<PathBuf>,
 }

@@ -8,7 +8,7 @@ use raft_state::kv::{Lifetime, MAX_TIME_TO_LIVE};
 
 /// A time with its unit, as in raft.ini. A bare number is refused: raft.ini takes it as
 /// milliseconds, but most people who type one here mean seconds.
-pub(crate) fn time(text: &str) -> Result<Duration, String> {
+pub fn time(text: &str) -> Result<Duration, String> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) && !text.is_empty() {
         return Err(format!("give a unit, as in {text}s or {text}ms"));
     }

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum UserCommand {
+pub enum UserCommand {
     /// List the users, their roles and tokens
     #[command(alias = "list")]
     Ls,
@@ -53,7 +53,7 @@ pub(crate) enum UserCommand {
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum RoleCommand {
+pub enum RoleCommand {
     /// List the roles and what they permit
     #[command(alias = "list")]
     Ls,
@@ -69,23 +69,23 @@ pub(crate) enum RoleCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct RoleSetArgs {
+pub struct RoleSetArgs {
     /// Name of the role: lower-case letters, digits, - and _
     #[arg(value_name = "NAME")]
-    pub(crate) role: String,
+    pub role: String,
     /// Permit reading the keys with this prefix, '' for all keys; repeat it for more
     #[arg(long = "read", value_name = "PREFIX")]
-    pub(crate) reads: Vec<OsString>,
+    pub reads: Vec<OsString>,
     /// Permit writing the keys with this prefix, '' for all keys; repeat it for more
     #[arg(long = "write", value_name = "PREFIX")]
-    pub(crate) writes: Vec<OsString>,
+    pub writes: Vec<OsString>,
     /// Permit events, explain, top and snapshot ls, which show no keys
     #[arg(long)]
-    pub(crate) monitor: bool,
+    pub monitor: bool,
     /// Permit taking and saving snapshots, which contain all keys
     #[arg(long)]
-    pub(crate) backup: bool,
+    pub backup: bool,
     /// Permit everything: all keys, members, snapshots, logs, users and roles
     #[arg(long)]
-    pub(crate) admin: bool,
+    pub admin: bool,
 }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 /// Restart a cluster that lost its majority for good.
 #[derive(Subcommand, Debug)]
 #[command(after_long_help = HELP)]
-pub(crate) enum RecoverCommand {
+pub enum RecoverCommand {
     /// Show what a surviving node holds
     ///
     /// Reads every byte of the directory and changes nothing. --save writes a file for
@@ -46,37 +46,37 @@ With one host for each node:
   raft-ctl recover apply --plan HASH --from PLAN DIR  on each";
 
 #[derive(Args, Debug)]
-pub(crate) struct PlanArgs {
+pub struct PlanArgs {
     /// Data directories of the surviving nodes, or files of `recover survey`
     #[arg(required = true, value_name = "DIR|FILE")]
-    pub(crate) survivors: Vec<PathBuf>,
+    pub survivors: Vec<PathBuf>,
     /// Make only these nodes voters, for example 1,3 (default: all that are given)
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
-    pub(crate) keep: Vec<u16>,
+    pub keep: Vec<u16>,
     /// Write the plan to this new file
     #[arg(long, value_name = "FILE")]
-    pub(crate) save: Option<PathBuf>,
+    pub save: Option<PathBuf>,
     /// Skip the check that no member listens at its address
     #[arg(long)]
-    pub(crate) no_probe: bool,
+    pub no_probe: bool,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ApplyArgs {
+pub struct ApplyArgs {
     /// Hash that `recover plan` has printed
     #[arg(long, value_name = "HASH")]
-    pub(crate) plan: String,
+    pub plan: String,
     /// Read the plan from this file of `recover plan --save` (default: plan again, from all
     /// directories)
     #[arg(long, value_name = "FILE")]
-    pub(crate) from: Option<PathBuf>,
+    pub from: Option<PathBuf>,
     /// Make only these nodes voters, as given to `recover plan`
     #[arg(long, value_name = "NODES", value_delimiter = ',', conflicts_with = "from")]
-    pub(crate) keep: Vec<u16>,
+    pub keep: Vec<u16>,
     /// Skip the check that no lost node listens at its address
     #[arg(long)]
-    pub(crate) no_probe: bool,
+    pub no_probe: bool,
     /// Data directories of the surviving nodes
     #[arg(required = true, value_name = "DIR")]
-    pub(crate) dirs: Vec<PathBuf>,
+    pub dirs: Vec<PathBuf>,
 }

@@ -7,7 +7,7 @@ use clap::Subcommand;
 /// Repair the damaged log of a stopped node with entries from the other nodes.
 #[derive(Subcommand, Debug)]
 #[command(after_long_help = HELP)]
-pub(crate) enum RepairCommand {
+pub enum RepairCommand {
     /// Show the damage, and which nodes hold the lost entries
     ///
     /// Changes nothing. Prints the hash of the damage, which `repair apply` requires. Exit code

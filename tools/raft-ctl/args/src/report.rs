@@ -6,8 +6,8 @@ use clap::Args;
 
 /// `report`
 #[derive(Args, Debug)]
-pub(crate) struct ReportArgs {
+pub struct ReportArgs {
     /// Also read the events in these data directories, of nodes that are stopped
     #[arg(value_name = "DIR")]
-    pub(crate) directories: Vec<PathBuf>,
+    pub directories: Vec<PathBuf>,
 }

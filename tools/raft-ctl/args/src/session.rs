@@ -8,7 +8,7 @@ use clap::Subcommand;
 use super::parse;
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum SessionCommand {
+pub enum SessionCommand {
     /// Open a session, or keep it alive if it is open
     #[command(after_help = OPEN_HELP)]
     Open {

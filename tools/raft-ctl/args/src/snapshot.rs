@@ -10,7 +10,7 @@ use super::parse;
 /// Take, list and save snapshots of the state, and read their files.
 #[derive(Subcommand, Debug)]
 #[command(after_long_help = HELP)]
-pub(crate) enum SnapshotCommand {
+pub enum SnapshotCommand {
     /// Take a snapshot on every node now
     ///
     /// Waits until the leader has written its snapshot, which takes longer the larger the state
@@ -54,39 +54,39 @@ nodes that take one after the same entry write the same bytes.";
 
 /// `snapshot save`
 #[derive(Args, Debug)]
-pub(crate) struct SaveArgs {
+pub struct SaveArgs {
     /// File to write
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
     /// Take a new snapshot first, and save that one
     #[arg(long, conflicts_with = "index")]
-    pub(crate) trigger: bool,
+    pub trigger: bool,
     /// Save the snapshot of this entry instead of the newest one
     #[arg(long, value_name = "INDEX", value_parser = parse::index)]
-    pub(crate) index: Option<u64>,
+    pub index: Option<u64>,
     /// Replace FILE if it exists
     #[arg(long)]
-    pub(crate) force: bool,
+    pub force: bool,
 }
 
 /// `snapshot show`
 #[derive(Args, Debug)]
-pub(crate) struct SnapshotShowArgs {
+pub struct SnapshotShowArgs {
     /// Snapshot file
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
     /// List the keys, which takes as much memory as they do on a node
     #[arg(long)]
-    pub(crate) keys: bool,
+    pub keys: bool,
     /// List only the keys that begin with this
     #[arg(long, value_name = "PREFIX")]
-    pub(crate) prefix: Option<OsString>,
+    pub prefix: Option<OsString>,
     /// List the keys with their values
     #[arg(long)]
-    pub(crate) values: bool,
+    pub values: bool,
 }
 
 /// `snapshot verify`
 #[derive(Args, Debug)]
-pub(crate) struct SnapshotFileArgs {
+pub struct SnapshotFileArgs {
     /// Snapshot file
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
 }

@@ -9,7 +9,7 @@ use super::parse;
 /// Make and renew the certificates with which nodes and clients identify themselves.
 #[derive(Subcommand, Debug)]
 #[command(after_help = HELP)]
-pub(crate) enum TlsCommand {
+pub enum TlsCommand {
     /// Make everything that the cluster of raft.ini needs
     ///
     /// Makes a certificate authority (CA), a certificate for each node, and one for a user `admin`.

@@ -6,11 +6,11 @@ use clap::Args;
 
 /// `ui`
 #[derive(Args, Debug)]
-pub(crate) struct UiArgs {
+pub struct UiArgs {
     /// Port, or loopback address and port (default: a free port)
     #[arg(long, value_name = "ADDRESS", default_value = "0", hide_default_value = true,
           value_parser = loopback)]
-    pub(crate) listen: SocketAddr,
+    pub listen: SocketAddr,
 }
 
 fn loopback(text: &str) -> Result<SocketAddr, String> {

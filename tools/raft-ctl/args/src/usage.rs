@@ -6,27 +6,27 @@ use clap::Args;
 
 /// `du`
 #[derive(Args, Debug)]
-pub(crate) struct DuArgs {
+pub struct DuArgs {
     /// Only keys that begin with this
     #[arg(default_value = "", hide_default_value = true)]
-    pub(crate) prefix: OsString,
+    pub prefix: OsString,
     #[command(flatten)]
-    pub(crate) grouping: GroupingArgs,
+    pub grouping: GroupingArgs,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct GroupingArgs {
+pub struct GroupingArgs {
     /// How many parts of the keys to tell apart, after PREFIX
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) depth: u32,
+    pub depth: u32,
     /// Characters that end a part of a key
     #[arg(long, value_name = "CHARS", default_value = "/:", value_parser = delimiters)]
-    pub(crate) delimiter: String,
+    pub delimiter: String,
     /// Print at most this many prefixes
     #[arg(long, value_name = "N", default_value_t = 20,
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub(crate) limit: u32,
+    pub limit: u32,
 }
 
 /// Keys are split by bytes, and only these characters have one byte each.

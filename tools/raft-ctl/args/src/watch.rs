@@ -11,28 +11,28 @@ use super::parse;
     override_usage = "raft-ctl watch [OPTIONS] [PREFIX] [-- COMMAND [ARGUMENTS]...]",
     after_help = HELP
 )]
-pub(crate) struct WatchArgs {
+pub struct WatchArgs {
     /// Only keys that begin with this
     #[arg(conflicts_with_all = ["key", "from", "to"])]
-    pub(crate) prefix: Option<OsString>,
+    pub prefix: Option<OsString>,
     /// Only this key
     #[arg(long, value_name = "KEY", conflicts_with_all = ["from", "to"])]
-    pub(crate) key: Option<OsString>,
+    pub key: Option<OsString>,
     /// Only this key and later ones
     #[arg(long, value_name = "KEY")]
-    pub(crate) from: Option<OsString>,
+    pub from: Option<OsString>,
     /// Only keys before this one
     #[arg(long, value_name = "KEY")]
-    pub(crate) to: Option<OsString>,
+    pub to: Option<OsString>,
     /// Begin with the changes made by this log entry [default: new changes only]
     #[arg(long, value_name = "INDEX", value_parser = parse::entry)]
-    pub(crate) since: Option<u64>,
+    pub since: Option<u64>,
     /// Print whole values, even if the terminal is too narrow
     #[arg(long)]
-    pub(crate) full: bool,
+    pub full: bool,
     /// Run this command for each change
     #[arg(last = true, value_name = "COMMAND")]
-    pub(crate) command: Vec<OsString>,
+    pub command: Vec<OsString>,
 }
 
 const HELP: &str = "\

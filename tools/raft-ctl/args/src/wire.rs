@@ -17,7 +17,7 @@ Examples:
 /// `log wire`
 #[derive(Args, Debug)]
 #[command(after_long_help = WIRE_HELP)]
-pub(crate) struct WireArgs {
+pub struct WireArgs {
     /// File that socat or tcpflow has saved, or - for standard input
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
 }

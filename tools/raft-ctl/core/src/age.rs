@@ -3,35 +3,35 @@
 use std::time::Duration;
 
 use raft_client::Seen;
+use raft_ctl_args::Consistency;
 use serde::{Serialize, Serializer};
 
-use crate::cli::Consistency;
 use crate::context::Context;
 use crate::output::{self, Seconds};
 
 /// How long before its answer a node last heard from a leader; `None` if it hasn't since its start.
 /// The answer may lack everything that was written after that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Age(Option<Duration>);
+pub struct Age(Option<Duration>);
 
 impl Age {
     /// The age of a stale answer; other answers have none.
-    pub(crate) fn of<T>(seen: &Seen<T>, context: &Context) -> Option<Age> {
+    pub fn of<T>(seen: &Seen<T>, context: &Context) -> Option<Age> {
         (context.global.consistency == Some(Consistency::Stale)).then_some(Age(seen.heard_ago))
     }
 
     /// The greater of two ages.
-    pub(crate) fn or_older(self, other: Option<Age>) -> Age {
+    pub fn or_older(self, other: Option<Age>) -> Age {
         let Some(other) = other else { return self };
         Age(self.0.zip(other.0).map(|(one, other)| one.max(other)))
     }
 
     /// Prints the age beside the answer.
-    pub(crate) fn print(self) {
+    pub fn print(self) {
         output::note(&format!("note: stale: {}", self.text()));
     }
 
-    pub(crate) fn text(self) -> String {
+    pub fn text(self) -> String {
         match self.0 {
             Some(Duration::ZERO) => "the answer of a node that believes it leads".into(),
             Some(ago) => format!("the node heard from a leader {} ago", output::duration(ago)),

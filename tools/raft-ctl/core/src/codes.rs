@@ -9,7 +9,7 @@ macro_rules! codes {
     ($($variant:ident $name:literal $exit:ident $outcome:literal $meaning:literal)*) => {
         /// Why a command failed.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub(crate) enum Code {
+        pub enum Code {
             $(#[doc = $meaning] $variant,)*
         }
 
@@ -37,7 +37,7 @@ macro_rules! codes {
 
             /// The value of `"retry_safe"`: the same command can be repeated without harm, and may
             /// succeed.
-            pub(crate) const fn retry_safe(self) -> bool {
+            pub const fn retry_safe(self) -> bool {
                 matches!(self.exit(), Exit::NotDone | Exit::CannotConnect)
             }
         }
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_page_lists_exactly_these() {
-        let page = include_str!("../../../docs/output-formats.md");
+        let page = include_str!("../../../../docs/output-formats.md");
         let (_, rest) = page.split_once("## Error codes\n").expect("the page has the section");
         let (section, _) = rest.split_once("\n#").expect("another section follows");
         let mut listed = BTreeSet::new();

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use raft_client::{Access, Client, Endpoint, Failure, Options, Setup};
+use raft_ctl_args::{Consistency, Global};
 use raft_ops::config::{self, Config, Loaded, Overrides, USUAL_FILES};
 
-use crate::cli::{Consistency, Global};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::explain;
@@ -17,16 +17,16 @@ const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The global options, evaluated.
 #[derive(Clone)]
-pub(crate) struct Context {
-    pub(crate) global: Global,
+pub struct Context {
+    pub global: Global,
     /// The nodes to connect to, at least one.
-    pub(crate) endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<Endpoint>,
     /// Whether only these nodes may be used, even if they name others.
-    pub(crate) fixed: bool,
+    pub fixed: bool,
     /// The configuration, if one was read.
-    pub(crate) config: Option<Config>,
+    pub config: Option<Config>,
     /// How the command proves who it is, and how it recognises the nodes.
-    pub(crate) access: Access,
+    pub access: Access,
     /// The name that the configuration gives the cluster, if any.
     cluster: Option<String>,
     /// Where the client of an earlier command may be.
@@ -35,7 +35,7 @@ pub(crate) struct Context {
 
 impl Context {
     /// Evaluates the options. Reads the configuration if the nodes come from it.
-    pub(crate) fn new(global: Global) -> Result<Context, CliError> {
+    pub fn new(global: Global) -> Result<Context, CliError> {
         let given = endpoints(&global.endpoints)?;
         // With --endpoints, no configuration is needed.
         let reads_file = global.config.is_some() || given.is_empty();
@@ -75,13 +75,13 @@ impl Context {
 
     /// Like [`Context::new`], for a command that can do without nodes: `None` if there are neither
     /// options nor a configuration that name them.
-    pub(crate) fn find(global: Global) -> Result<Option<Context>, CliError> {
+    pub fn find(global: Global) -> Result<Option<Context>, CliError> {
         let is_named = global.config.is_some() || !global.endpoints.is_empty();
         let is_known = is_named || config::usual_file().is_some();
         is_known.then(|| Context::new(global)).transpose()
     }
 
-    pub(crate) fn options(&self) -> Options {
+    pub fn options(&self) -> Options {
         Options {
             fixed: self.fixed,
             cluster: self.cluster.clone(),
@@ -102,17 +102,17 @@ impl Context {
     }
 
     /// All that a new connection needs: the options and the credentials.
-    pub(crate) fn setup(&self) -> Setup {
+    pub fn setup(&self) -> Setup {
         self.options().with(&self.access)
     }
 
     /// A client with these options.
-    pub(crate) fn client(&self) -> Lent {
+    pub fn client(&self) -> Lent {
         self.kept.lend(self)
     }
 
     /// Sends requests with [`Context::client`], and explains a failure.
-    pub(crate) fn request<T>(
+    pub fn request<T>(
         &self,
         send: impl FnOnce(&mut Client) -> Result<T, Failure>,
     ) -> Result<T, CliError> {
@@ -130,12 +130,12 @@ impl Context {
     }
 
     /// How long the command tries.
-    pub(crate) fn timeout(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         self.timeout_or(USUAL_TIMEOUT)
     }
 
     /// How long the command tries; `usual` applies without --timeout.
-    pub(crate) fn timeout_or(&self, usual: Duration) -> Duration {
+    pub fn timeout_or(&self, usual: Duration) -> Duration {
         self.global.timeout.unwrap_or(usual)
     }
 }
@@ -153,7 +153,7 @@ fn endpoints(texts: &[String]) -> Result<Vec<Endpoint>, CliError> {
 }
 
 /// Reads the configuration, for a command that needs it and no nodes.
-pub(crate) fn configuration(global: &Global) -> Result<Loaded, CliError> {
+pub fn configuration(global: &Global) -> Result<Loaded, CliError> {
     let file = global.config.clone().or_else(config::usual_file).ok_or_else(|| {
         let [here, there] = USUAL_FILES;
         let text = format!("no configuration found: neither {here} nor {there} exists");
@@ -207,9 +207,9 @@ fn select(name: &str, all: &[Endpoint], config: Option<&Config>) -> Result<Endpo
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use raft_ctl_args::Cli;
 
     use super::*;
-    use crate::cli::Cli;
 
     fn context(arguments: &[&str]) -> Result<Context, CliError> {
         let arguments = ["raft-ctl", "health"].iter().chain(arguments);

@@ -12,13 +12,13 @@ use crate::explain::{self, one_reason};
 use crate::output::{GOOD, Output, VERSION, styled};
 
 /// Fails as the command would if the user lacks a permission.
-pub(crate) fn permit(intent: Intent, context: &Context) -> Result<(), CliError> {
+pub fn permit(intent: Intent, context: &Context) -> Result<(), CliError> {
     permit_all(vec![intent], context)
 }
 
 /// Like [`permit`], for commands of the store. With `--client-id`, the user must also be allowed to
 /// open that session.
-pub(crate) fn permit_commands(commands: &[Command<'_>], context: &Context) -> Result<(), CliError> {
+pub fn permit_commands(commands: &[Command<'_>], context: &Context) -> Result<(), CliError> {
     let session = context.global.client_id.as_ref().map(|name| opening(name.as_bytes()));
     permit_all(commands.iter().chain(&session).map(write).collect(), context)
 }
@@ -42,29 +42,29 @@ fn is_denial(failure: &Failure) -> bool {
 }
 
 /// The intent to send this command. The node checks it without applying it.
-pub(crate) fn write(command: &Command<'_>) -> Intent {
+pub fn write(command: &Command<'_>) -> Intent {
     let mut encoded = Vec::new();
     command.encode(&mut encoded);
     Intent::Write(encoded.into())
 }
 
 /// The command for an operation outside of a session.
-pub(crate) const fn change(operation: Operation<'_>) -> Command<'_> {
+pub const fn change(operation: Operation<'_>) -> Command<'_> {
     Command::Change { session: None, operation }
 }
 
 /// A stand-in for the session of this name. A dry run opens none, so it has no real time of opening.
-pub(crate) const fn session(name: &[u8]) -> SessionId<'_> {
+pub const fn session(name: &[u8]) -> SessionId<'_> {
     SessionId { name, opened_at: LogTime(0) }
 }
 
 /// The command that opens the session of this name.
-pub(crate) const fn opening(name: &[u8]) -> Command<'_> {
+pub const fn opening(name: &[u8]) -> Command<'_> {
     Command::OpenSession { id: session(name), timeout: None }
 }
 
 /// Prints what would be sent, for a command that has nothing else to show.
-pub(crate) fn print(op: &str, subject: &str, out: &mut Output) -> Result<Exit, CliError> {
+pub fn print(op: &str, subject: &str, out: &mut Output) -> Result<Exit, CliError> {
     match out.is_json() {
         true => out.json(
             &serde_json::json!({ "v": VERSION, "outcome": "ok", "dry_run": true, "op": op }),

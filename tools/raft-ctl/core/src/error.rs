@@ -13,7 +13,7 @@ use crate::output::{BAD, BOLD, VERSION, error_width, note, printable_json, style
 
 /// A failed command.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct CliError {
+pub struct CliError {
     code: Code,
     message: String,
     details: Vec<String>,
@@ -43,17 +43,17 @@ struct ErrorObject<'a> {
 }
 
 impl CliError {
-    pub(crate) fn new(code: Code, message: impl Into<String>) -> CliError {
+    pub fn new(code: Code, message: impl Into<String>) -> CliError {
         CliError { code, message: message.into(), details: Vec::new(), hint: None, silent: false }
     }
 
     /// The command line is wrong.
-    pub(crate) fn usage(message: impl Into<String>) -> CliError {
+    pub fn usage(message: impl Into<String>) -> CliError {
         CliError::new(Code::Usage, message)
     }
 
     /// The command line is wrong, as the parser describes it.
-    pub(crate) fn command_line(error: &clap::Error) -> CliError {
+    pub fn command_line(error: &clap::Error) -> CliError {
         if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             return CliError::usage("a command is missing").hint("--help lists the commands");
         }
@@ -71,25 +71,25 @@ impl CliError {
     }
 
     /// Something on this machine has failed.
-    pub(crate) fn local(what: impl Display, error: impl Display) -> CliError {
+    pub fn local(what: impl Display, error: impl Display) -> CliError {
         CliError::new(Code::LocalIo, format!("{what}: {error}"))
     }
 
     /// A file on this machine can't be read or written.
-    pub(crate) fn file(path: &Path, doing: &str, error: &io::Error) -> CliError {
+    pub fn file(path: &Path, doing: &str, error: &io::Error) -> CliError {
         CliError::local(format!("{} can't be {doing}", path.display()), error)
     }
 
     /// Standard output can't be written. If its reader has closed it, as `head` does, that is no
     /// failure.
-    pub(crate) fn output(error: io::Error) -> CliError {
+    pub fn output(error: io::Error) -> CliError {
         let silent = error.kind() == io::ErrorKind::BrokenPipe;
         CliError { silent, ..CliError::local("standard output can't be written", error) }
             .hint("the command itself was carried out; only its answer is lost")
     }
 
     /// Adds what to do next, and what happened to the data.
-    pub(crate) fn hint(mut self, hint: impl Into<String>) -> CliError {
+    pub fn hint(mut self, hint: impl Into<String>) -> CliError {
         self.hint = Some(hint.into());
         self
     }
@@ -100,13 +100,13 @@ impl CliError {
         self
     }
 
-    pub(crate) fn details(mut self, details: impl IntoIterator<Item = String>) -> CliError {
+    pub fn details(mut self, details: impl IntoIterator<Item = String>) -> CliError {
         self.details.extend(details);
         self
     }
 
     /// Passes the message and the hint through `text`, and each detail through `detail`, which may drop it.
-    pub(crate) fn rewritten(
+    pub fn rewritten(
         mut self,
         text: impl Fn(&str) -> String,
         detail: impl Fn(&str) -> Option<String>,
@@ -117,15 +117,15 @@ impl CliError {
         self
     }
 
-    pub(crate) fn code(&self) -> Code {
+    pub fn code(&self) -> Code {
         self.code
     }
 
-    pub(crate) fn exit(&self) -> Exit {
+    pub fn exit(&self) -> Exit {
         if self.silent { Exit::Done } else { self.code.exit() }
     }
 
-    pub(crate) fn message(&self) -> &str {
+    pub fn message(&self) -> &str {
         &self.message
     }
 
@@ -139,7 +139,7 @@ impl CliError {
 
     /// Prints it on standard error for people and, with `json`, as one object on standard output
     /// for programs.
-    pub(crate) fn report(&self, json: bool) {
+    pub fn report(&self, json: bool) {
         if self.silent {
             return;
         }
@@ -159,7 +159,7 @@ impl CliError {
     }
 
     /// The object that `--json` prints.
-    pub(crate) fn json(&self) -> String {
+    pub fn json(&self) -> String {
         let object = Failure {
             v: VERSION,
             outcome: self.code.outcome(),

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 /// The exit codes. Scripts rely on them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Exit {
+pub enum Exit {
     /// Done.
     Done,
     /// A negative answer: no such key, not swapped, unhealthy, states differ.
@@ -28,7 +28,7 @@ pub(crate) enum Exit {
 }
 
 impl Exit {
-    pub(crate) const fn number(self) -> u8 {
+    pub const fn number(self) -> u8 {
         match self {
             Exit::Done => 0,
             Exit::Negative => 1,

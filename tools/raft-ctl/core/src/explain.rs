@@ -9,7 +9,7 @@ use raft_state::kv::Refusal;
 use raft_wire::{HelloRefusal, RefusalCause, RefusalCode, StatusReply, StatusRole};
 
 use crate::codes::Code;
-use crate::commands::unreachable_leader;
+use crate::commands::nodes::unreachable_leader;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output;
@@ -23,7 +23,7 @@ const ACCESS: &str = "see --ca, --cert and --token-file, and [Tls] in raft.ini";
 const TRY_AGAIN: &str = "try again; nothing was written";
 
 /// Turns a failed request into an error for people.
-pub(crate) fn failed(failure: &Failure, context: &Context) -> CliError {
+pub fn failed(failure: &Failure, context: &Context) -> CliError {
     match failure {
         Failure::Refused(refused) => self::refused(refused, context),
         Failure::Unknown(unknown) => self::unknown(unknown, context),
@@ -60,7 +60,7 @@ fn cannot_connect(tried: &[Attempt]) -> CliError {
 }
 
 /// What to do if no node has answered, for these reasons.
-pub(crate) fn advice<'a>(mut failures: impl Iterator<Item = &'a Failure>) -> &'static str {
+pub fn advice<'a>(mut failures: impl Iterator<Item = &'a Failure>) -> &'static str {
     let is_about_access = |failure: &Failure| match failure {
         Failure::Refused(refused) => {
             matches!(refused.reason, Reason::Door { code: HelloRefusal::AUTHENTICATION, .. })
@@ -81,7 +81,7 @@ fn lines(tried: &[Attempt]) -> Vec<String> {
 }
 
 /// Asks the nodes why there is no leader.
-pub(crate) fn no_leader(context: &Context) -> CliError {
+pub fn no_leader(context: &Context) -> CliError {
     let options = Options { timeout: SURVEY_TIME, ..context.options() };
     let answers = survey_with(&options, &context.access);
     let up: Vec<&StatusReply> =
@@ -156,7 +156,7 @@ fn not_formed(up: &[&StatusReply]) -> CliError {
 }
 
 /// Why a node didn't answer, in a few words.
-pub(crate) fn one_reason(failure: &Failure) -> String {
+pub fn one_reason(failure: &Failure) -> String {
     match failure.tried().last() {
         Some(Attempt { result: AttemptResult::Refused { text, .. }, .. }) => text.clone(),
         Some(attempt) => attempt.result.to_string(),

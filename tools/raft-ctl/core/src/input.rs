@@ -16,7 +16,7 @@ use crate::output;
 use crate::text::{BYTE_ORDER_MARK, Text};
 
 /// The bytes of a key, if their length is allowed.
-pub(crate) fn key(text: &OsStr) -> Result<&[u8], CliError> {
+pub fn key(text: &OsStr) -> Result<&[u8], CliError> {
     let bytes = text.as_bytes();
     check_key(bytes).map_err(|message| {
         let code = if bytes.is_empty() { Code::Usage } else { Code::TooLarge };
@@ -25,12 +25,12 @@ pub(crate) fn key(text: &OsStr) -> Result<&[u8], CliError> {
     Ok(bytes)
 }
 
-pub(crate) fn keys(texts: &[OsString]) -> Result<Vec<&[u8]>, CliError> {
+pub fn keys(texts: &[OsString]) -> Result<Vec<&[u8]>, CliError> {
     texts.iter().map(|text| key(text)).collect()
 }
 
 /// The bytes of a session's name.
-pub(crate) fn session(text: &OsStr) -> Result<&[u8], CliError> {
+pub fn session(text: &OsStr) -> Result<&[u8], CliError> {
     let bytes = text.as_bytes();
     match bytes.len() {
         1..=MAX_NAME_BYTES => Ok(bytes),
@@ -44,7 +44,7 @@ pub(crate) fn session(text: &OsStr) -> Result<&[u8], CliError> {
 const MAX_NAME_BYTES: usize = MAX_SESSION_NAME_BYTES as usize;
 
 /// Says why bytes can't be a key.
-pub(crate) fn check_key(bytes: &[u8]) -> Result<(), String> {
+pub fn check_key(bytes: &[u8]) -> Result<(), String> {
     match bytes.len() {
         0 => Err("a key has at least 1 byte".to_owned()),
         length if length > MAX_KEY_BYTES as usize => {
@@ -56,7 +56,7 @@ pub(crate) fn check_key(bytes: &[u8]) -> Result<(), String> {
 
 /// The value that an argument stands for: itself, standard input (`-` or no argument), or the
 /// content of a file (`@FILE`). With `literal`, it always stands for itself.
-pub(crate) fn value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8>, CliError> {
+pub fn value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8>, CliError> {
     match argument {
         Some(argument) if literal => Ok(argument.as_bytes().to_vec()),
         _ => read("value", argument),
@@ -64,7 +64,7 @@ pub(crate) fn value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8
 }
 
 /// The text of a transaction, read from the same places as a value.
-pub(crate) fn transaction(argument: Option<&OsString>) -> Result<String, CliError> {
+pub fn transaction(argument: Option<&OsString>) -> Result<String, CliError> {
     let mut text = String::new();
     match Text::new(&read("transaction", argument)?[..]).read_to_string(&mut text) {
         Ok(_) => Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned()),
@@ -98,7 +98,7 @@ fn read(what: &str, argument: Option<&OsString>) -> Result<Vec<u8>, CliError> {
 }
 
 /// Says `what` will happen, and asks whether to go on. Only a person at a terminal is asked.
-pub(crate) fn confirm(what: &str, context: &Context) -> Result<(), CliError> {
+pub fn confirm(what: &str, context: &Context) -> Result<(), CliError> {
     let stdin = io::stdin();
     let stderr = io::stderr();
     if context.global.yes || !stdin.is_terminal() || !stderr.is_terminal() {
@@ -118,7 +118,7 @@ pub(crate) fn confirm(what: &str, context: &Context) -> Result<(), CliError> {
 static IS_RESERVED: AtomicBool = AtomicBool::new(false);
 
 /// Keeps values from being read from standard input, which has the commands of a shell.
-pub(crate) fn reserve() {
+pub fn reserve() {
     IS_RESERVED.store(true, Ordering::Relaxed);
 }
 

@@ -10,7 +10,7 @@ use raft_client::{Access, AccessFiles, Client, Options};
 use crate::context::Context;
 
 #[derive(Clone, Default)]
-pub(crate) struct Kept {
+pub struct Kept {
     client: Arc<Mutex<Option<(Origin, Client)>>>,
     /// The access of the first command that has used these nodes. It knows their cluster.
     first_accesses: Arc<Mutex<HashMap<Vec<String>, Access>>>,
@@ -26,7 +26,7 @@ struct Origin {
 }
 
 /// A client, which is kept when it is dropped.
-pub(crate) struct Lent {
+pub struct Lent {
     /// This is `None` only during the drop.
     client: Option<(Origin, Client)>,
     kept: Kept,
@@ -34,7 +34,7 @@ pub(crate) struct Lent {
 
 impl Kept {
     /// Lets a command use the kept client, and keeps it with the cluster of the commands before it.
-    pub(crate) fn share_with(&self, mut context: Context) -> Context {
+    pub fn share_with(&self, mut context: Context) -> Context {
         context.kept = self.clone();
         if context.access.known_cluster().is_none() {
             let global = &context.global;

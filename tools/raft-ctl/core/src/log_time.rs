@@ -22,7 +22,7 @@ pub(crate) fn compare_entry(index: u64, time: u64) {
 }
 
 /// Prints how far the present log time of a cluster, in nanoseconds, is from this machine's clock.
-pub(crate) fn compare_present(time: u64) {
+pub fn compare_present(time: u64) {
     if let Some(difference) = difference(time, now()) {
         output::note(&format!("note: log time isn't wall time: it is now {difference} this clock"));
     }

@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
+use raft_ctl_args::Format;
 use raft_model::log_target;
 
-use crate::cli::Format;
 use crate::output::{self, WARN, styled};
 
 /// Prints what is logged, but not the same text again and again.
@@ -22,13 +22,13 @@ const REPEAT: Duration = Duration::from_secs(60);
 static NOTICES: Notices = Notices { shown: Mutex::new(BTreeMap::new()) };
 
 /// Starts to print what is logged.
-pub(crate) fn show(format: Format) {
+pub fn show(format: Format) {
     log::set_logger(&NOTICES).expect("this is the only logger");
     limit(format);
 }
 
 /// With JSON output, only warnings are printed.
-pub(crate) fn limit(format: Format) {
+pub fn limit(format: Format) {
     log::set_max_level(match format {
         Format::Text => LevelFilter::Info,
         Format::Json => LevelFilter::Warn,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// A line that shows the progress of a command. It is removed when this is dropped.
-pub(crate) struct Progress {
+pub struct Progress {
     bar: ProgressBar,
 }
 
@@ -47,7 +47,7 @@ impl Progress {
     }
 
     /// Shows what a command waits for, and for how long.
-    pub(crate) fn waiting_for() -> Progress {
+    pub fn waiting_for() -> Progress {
         Progress::ticking("{spinner} {msg}  {elapsed}")
     }
 
@@ -116,7 +116,7 @@ impl Progress {
     }
 
     /// Sets the message in the line.
-    pub(crate) fn say(&mut self, message: String) {
+    pub fn say(&mut self, message: String) {
         self.bar.set_message(crate::output::printable(&message));
     }
 

@@ -9,13 +9,13 @@ use crate::error::CliError;
 use crate::exit::Exit;
 
 /// Calls `act` with each signal that would end the process, in a thread of its own.
-pub(crate) fn before_end(act: impl FnMut(i32) + Send + 'static) -> Result<(), CliError> {
+pub fn before_end(act: impl FnMut(i32) + Send + 'static) -> Result<(), CliError> {
     catch(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM], act)
 }
 
 /// Makes SIGINT and SIGTERM end the command with exit code 0 from now on: it runs until it is
 /// stopped, so that is how it succeeds.
-pub(crate) fn end_is_success() -> Result<(), CliError> {
+pub fn end_is_success() -> Result<(), CliError> {
     catch(&[SIGINT, SIGTERM], |_| process::exit(i32::from(Exit::Done.number())))
 }
 
@@ -30,7 +30,7 @@ fn catch(signals: &[i32], act: impl FnMut(i32) + Send + 'static) -> Result<(), C
 
 /// These signals without SIGHUP and SIGQUIT if those are ignored; otherwise `nohup` would have no
 /// effect. SIGINT stays: scripts start background jobs with SIGINT ignored, but may still send it.
-pub(crate) fn unless_nohup(signals: &[i32]) -> impl Iterator<Item = i32> {
+pub fn unless_nohup(signals: &[i32]) -> impl Iterator<Item = i32> {
     let mut ignored = ignored();
     ignored.retain(|signal| [SIGHUP, SIGQUIT].contains(signal));
     signals.iter().copied().filter(move |signal| !ignored.contains(signal))
@@ -38,7 +38,7 @@ pub(crate) fn unless_nohup(signals: &[i32]) -> impl Iterator<Item = i32> {
 
 /// The signals that the parent process made this one ignore: `nohup` does so with SIGHUP, and a
 /// shell with SIGINT for the background jobs of a script. A handler would undo that.
-pub(crate) fn ignored() -> Vec<i32> {
+pub fn ignored() -> Vec<i32> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);

@@ -3,15 +3,15 @@
 use std::io::{self, BufRead, Read};
 
 /// The byte order mark that text may begin with. In UTF-8 it has no meaning and is skipped.
-pub(crate) const BYTE_ORDER_MARK: &str = "\u{feff}";
+pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 /// A byte that UTF-8 never contains. It replaces invalid UTF-16, so that the parser refuses that
 /// place.
-pub(crate) const NO_LETTER: u8 = 0xff;
+pub const NO_LETTER: u8 = 0xff;
 
 /// Converts UTF-16 to UTF-8 if the text begins with a byte order mark of UTF-16, and passes on any
 /// other text unchanged. The mark stays in the text.
-pub(crate) struct Text<R> {
+pub struct Text<R> {
     from: R,
     form: Form,
     /// Bytes that aren't converted to UTF-8 yet: less than two characters.
@@ -32,7 +32,7 @@ enum Form {
 }
 
 impl<R: BufRead> Text<R> {
-    pub(crate) fn new(from: R) -> Text<R> {
+    pub fn new(from: R) -> Text<R> {
         Text { from, form: Form::Unknown, rest: Vec::new(), ready: Vec::new(), at: 0, bytes: 0 }
     }
 
@@ -42,7 +42,7 @@ impl<R: BufRead> Text<R> {
     }
 
     /// Whether the text is UTF-16, which other tools can't split into lines.
-    pub(crate) fn is_utf16(&self) -> bool {
+    pub fn is_utf16(&self) -> bool {
         matches!(self.form, Form::Utf16(_))
     }
 

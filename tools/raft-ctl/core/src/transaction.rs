@@ -8,27 +8,27 @@
 
 mod show;
 
+use raft_ctl_args::time;
 use raft_model::Index;
 use raft_state::kv::{
     Action, Comparand, Condition, KeyRange, Lifetime, MAX_TIME_TO_LIVE, Operation, Sign,
     TransactionBuilder,
 };
 
-pub(crate) use self::show::{show, show_action, show_condition, show_lifetime};
-use crate::cli::time;
+pub use self::show::{show, show_action, show_condition, show_lifetime};
 use crate::error::CliError;
 use crate::input;
 use crate::output;
 
 #[derive(Debug, Default)]
-pub(crate) struct Parsed {
-    pub(crate) builder: TransactionBuilder,
+pub struct Parsed {
+    pub builder: TransactionBuilder,
     /// Warnings: parts that probably don't mean what was intended.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Parses a transaction. An error names the line, and what was expected there.
-pub(crate) fn parse(text: &str) -> Result<Parsed, CliError> {
+pub fn parse(text: &str) -> Result<Parsed, CliError> {
     let mut reader = Reader { text, at: 0, parsed: Parsed::default() };
     let Err(expected) = reader.transaction() else { return Ok(reader.parsed) };
     let before = &text[..reader.at];

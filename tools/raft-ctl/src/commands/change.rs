@@ -3,18 +3,17 @@
 use std::ffi::OsString;
 
 use raft_client::{Client, Done, Failure, Swap, Value};
+use raft_ctl_args::{CasArgs, DeleteArgs, IncrementArgs, PutArgs};
+use raft_ctl_core::commands::answers;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::dry_run;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::input;
+use raft_ctl_core::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
 use raft_model::Index;
 use raft_state::kv::{Expected, Lifetime, Operation};
 use serde::Serialize;
-
-use super::answers;
-use crate::cli::{CasArgs, DeleteArgs, IncrementArgs, PutArgs};
-use crate::context::Context;
-use crate::dry_run;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::input;
-use crate::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
 
 /// The most columns for the value that a failed `cas` has found.
 const FOUND_VALUE_COLUMNS: usize = 48;

@@ -10,11 +10,10 @@ use std::process::ExitStatus;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raft_ctl_core::commands::child::POLL_INTERVAL;
+use raft_ctl_core::output;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
-
-use super::child::POLL_INTERVAL;
-use crate::output;
 
 /// The time in which the kernel normally kills everything that it can.
 const KILL_TIME: Duration = Duration::from_millis(500);

@@ -2,21 +2,21 @@
 
 use raft_client::Value;
 use raft_commands::redis::typed_scan::{Collection, Content, Detail, TypedRecord};
+use raft_ctl_args::GetArgs;
+use raft_ctl_core::age::Age;
+use raft_ctl_core::commands::answers;
+use raft_ctl_core::commands::collections::{self, CollectionObject};
+use raft_ctl_core::commands::reading::Reading;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::input;
+use raft_ctl_core::output::{self, Blob, Output, VERSION};
 use raft_model::Index;
 use raft_state::kv::{MAX_KEY_BYTES, Scan};
 use serde::Serialize;
 
-use super::answers;
-use super::collections::{self, CollectionObject};
 use super::history;
-use super::reading::Reading;
-use crate::age::Age;
-use crate::cli::GetArgs;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::input;
-use crate::output::{self, Blob, Output, VERSION};
 
 /// How many keys one request asks for at most.
 const KEYS_AT_ONCE: usize = 256;

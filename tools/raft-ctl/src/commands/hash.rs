@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{self, BAD, GOOD, Output, Table, VERSION, WARN, styled};
 use serde::Serialize;
-
-use super::nodes::{Node, Nodes};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, Output, Table, VERSION, WARN, styled};
 
 /// The interval between questions, until all nodes report the hash of the same entry.
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -6,17 +6,16 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use raft_ctl_args::HealthArgs;
+use raft_ctl_core::commands::backup::archive_age;
+use raft_ctl_core::commands::identities::Exclusion;
+use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{self, BAD, DIM, GOOD, Output, Seconds, VERSION, WARN, styled};
 use raft_wire::StatusRole;
 use serde::Serialize;
-
-use super::backup::archive_age;
-use super::identities::Exclusion;
-use super::nodes::{Node, Nodes};
-use crate::cli::HealthArgs;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{self, BAD, DIM, GOOD, Output, Seconds, VERSION, WARN, styled};
 
 /// Slower syncs delay every write, and come close to an election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(250);

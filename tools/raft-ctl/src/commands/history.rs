@@ -1,18 +1,17 @@
 //! `history`, and the read of `get --at`: the earlier values of a key.
 
 use raft_client::{History, KeyChange, Value, ValueAt};
+use raft_ctl_args::HistoryArgs;
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::answers;
+use raft_ctl_core::commands::watch::{EMPTY_VALUE, EventObject};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::input;
+use raft_ctl_core::output::{self, Blob, DIM, Output, VERSION, styled};
 use raft_model::Index;
 use serde::Serialize;
-
-use super::answers;
-use super::watch::{EMPTY_VALUE, EventObject};
-use crate::cli::HistoryArgs;
-use crate::codes::Code;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::input;
-use crate::output::{self, Blob, DIM, Output, VERSION, styled};
 
 /// The last line of `--json`.
 #[derive(Serialize)]

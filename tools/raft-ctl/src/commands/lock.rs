@@ -8,22 +8,22 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::{Failure, Lock, holder};
+use raft_ctl_args::{ElectArgs, Holding, LockArgs};
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::child::POLL_INTERVAL;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::dry_run;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::explain;
+use raft_ctl_core::input;
+use raft_ctl_core::output::{self, Blob, DIM, Output, VERSION, styled};
+use raft_ctl_core::signals;
 use raft_state::kv::Operation;
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
-use super::child::POLL_INTERVAL;
 use super::watchdog::{Guarded, NOTICE};
-use crate::cli::{ElectArgs, Holding, LockArgs};
-use crate::codes::Code;
-use crate::context::Context;
-use crate::dry_run;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::explain;
-use crate::input;
-use crate::output::{self, Blob, DIM, Output, VERSION, styled};
-use crate::signals;
 
 const WHY_LOST: &str =
     "its key was deleted, the cluster wasn't reached in time, or this process was paused";

@@ -1,16 +1,15 @@
 //! `log-level`: show or set what running nodes log.
 
+use raft_ctl_args::LogLevelArgs;
+use raft_ctl_core::commands::nodes::Nodes;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::dry_run;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::explain::{self, one_reason};
+use raft_ctl_core::output::{BAD, Output, Table, VERSION, node_cell};
 use raft_wire::{Intent, NodeQuestion};
 use serde::Serialize;
-
-use super::nodes::Nodes;
-use crate::cli::LogLevelArgs;
-use crate::context::Context;
-use crate::dry_run;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::explain::{self, one_reason};
-use crate::output::{BAD, Output, Table, VERSION, node_cell};
 
 #[derive(Serialize)]
 struct LogLevelObject {

@@ -7,6 +7,12 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use raft_client::tls::Validity;
+use raft_ctl_core::commands::backup::archive_age;
+use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{Output, Seconds};
 use raft_model::NodeId;
 use raft_ops::metrics::{
     ARCHIVE_AGE, CERTIFICATE_END, CLIENT_CERTIFICATE_END, Labels, Metric, OF_A_NODE, Observed,
@@ -14,13 +20,7 @@ use raft_ops::metrics::{
 };
 use serde::{Serialize, Serializer};
 
-use super::backup::archive_age;
 use super::health;
-use super::nodes::{Node, Nodes};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{Output, Seconds};
 
 #[derive(Serialize)]
 struct SampleObject<'a> {

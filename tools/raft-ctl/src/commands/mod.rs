@@ -1,43 +1,23 @@
 //! The commands.
 
-mod answers;
-mod backup;
 mod change;
-mod check;
-mod child;
-mod collections;
 mod descendants;
-mod du;
-mod entries;
 mod events;
 mod explain;
-mod export;
 mod get;
 mod hash;
 mod health;
 mod history;
-mod identities;
-mod import;
 mod lock;
-mod log;
 mod log_level;
-mod member_list;
 mod members;
-mod meta;
 mod metrics;
-mod nodes;
 mod pages;
 mod permissions;
 mod ping;
-mod reading;
-mod recover;
-mod repair;
-mod replies;
 pub(crate) mod report;
-mod scan;
 mod session;
 mod shell;
-mod snapshot;
 mod status;
 mod tls;
 mod top;
@@ -46,20 +26,19 @@ mod ttl;
 mod txn;
 mod ui;
 mod wait;
-mod watch;
 mod watchdog;
-mod wire;
 
-pub(crate) use nodes::unreachable_leader;
+use raft_ctl_args::{Cli, Command, SnapshotCommand};
+use raft_ctl_core::bench;
+use raft_ctl_core::commands::{
+    backup, check, du, export, import, log, meta, recover, repair, scan, snapshot, watch,
+};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::kept::Kept;
+use raft_ctl_core::output::Output;
 pub(crate) use watchdog::run as run_as_watchdog;
-
-use crate::bench;
-use crate::cli::{Cli, Command, SnapshotCommand};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::kept::Kept;
-use crate::output::Output;
 
 /// Runs the command that the command line names. Its requests use the client that is kept, if they
 /// can.

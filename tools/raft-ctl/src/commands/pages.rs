@@ -4,12 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use clap::CommandFactory;
+use raft_ctl_args::{Cli, CompletionsArgs, ManArgs};
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::Output;
 use raft_ops::daemon::manual_page;
-
-use crate::cli::{Cli, CompletionsArgs, ManArgs};
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::Output;
 
 pub(super) fn completions(args: &CompletionsArgs, out: &mut Output) -> Result<Exit, CliError> {
     let mut script = Vec::new();

@@ -7,22 +7,21 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::Failure;
+use raft_ctl_args::{RoleCommand, RoleSetArgs, UserCommand};
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::nodes::{INTERVAL, MAX_ANSWER_TIME, Node, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::dry_run;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::explain;
+use raft_ctl_core::output::{self, Blob, Output, Table, VERSION, WARN, styled};
 use raft_state::kv::{
     MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES_OF_USER, PermissionChange,
     PermissionRefusal, Permissions, Privilege, Right, Role, TokenHash, User, is_name,
 };
 use raft_wire::{Intent, StatusReply};
 use serde_json::{Value, json};
-
-use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Node, Nodes};
-use crate::cli::{RoleCommand, RoleSetArgs, UserCommand};
-use crate::codes::Code;
-use crate::context::Context;
-use crate::dry_run;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::explain;
-use crate::output::{self, Blob, Output, Table, VERSION, WARN, styled};
 
 /// What helps if a change wasn't made, or perhaps wasn't.
 const LIST_HINT: &str = "`raft-ctl user ls` and `raft-ctl role ls` show what there is";

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use raft_client::{Client, Endpoint, Failure, ask_each};
+use raft_ctl_args::PingArgs;
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::explain::{advice, one_reason};
+use raft_ctl_core::output::{self, BAD, Output, Seconds, Table, VERSION};
 use serde::Serialize;
-
-use crate::cli::PingArgs;
-use crate::codes::Code;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::explain::{advice, one_reason};
-use crate::output::{self, BAD, Output, Seconds, Table, VERSION};
 
 #[derive(Serialize)]
 struct PingObject {

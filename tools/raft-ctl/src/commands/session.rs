@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use raft_client::{Done, NumberOutcome, Outcome};
+use raft_ctl_args::SessionCommand;
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::answers;
+use raft_ctl_core::commands::replies;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::dry_run;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::input;
+use raft_ctl_core::log_time;
+use raft_ctl_core::output::{self, Blob, Output, Table, VERSION};
 use raft_model::LogTime;
 use raft_state::kv::{Command, MAX_KEYS, SessionState, Settings};
 use serde_json::json;
-
-use super::{answers, replies};
-use crate::cli::SessionCommand;
-use crate::codes::Code;
-use crate::context::Context;
-use crate::dry_run;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::input;
-use crate::log_time;
-use crate::output::{self, Blob, Output, Table, VERSION};
 
 pub(crate) fn run(
     command: &SessionCommand,

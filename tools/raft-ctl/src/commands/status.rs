@@ -6,19 +6,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::{Client, Options};
+use raft_ctl_args::StatusArgs;
+use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{self, BAD, BOLD, GOOD, Output, Seconds, VERSION, WARN, styled};
+use raft_ctl_core::signals;
 use raft_model::Epoch;
 use raft_wire::StorageKind;
 use serde::Serialize;
 use table::{matched, round_trip, table};
 
 use super::health;
-use super::nodes::{Node, Nodes};
-use crate::cli::StatusArgs;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{self, BAD, BOLD, GOOD, Output, Seconds, VERSION, WARN, styled};
-use crate::signals;
 
 /// The time over which the rate of commits is measured, and how long the leader may take to answer.
 const RATE_TIME: Duration = Duration::from_millis(100);

@@ -4,19 +4,18 @@ use std::thread;
 use std::time::Instant;
 
 use raft_client::{Client, Failure, Options};
+use raft_ctl_args::TransferArgs;
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::nodes::{INTERVAL, MAX_ANSWER_TIME, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::dry_run;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::explain;
+use raft_ctl_core::output::{GOOD, Output, VERSION, styled};
 use raft_model::{MemberRole, NodeId, Term};
 use raft_wire::{Intent, StatusReply};
 use serde::Serialize;
-
-use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Nodes};
-use crate::cli::TransferArgs;
-use crate::codes::Code;
-use crate::context::Context;
-use crate::dry_run;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::explain;
-use crate::output::{GOOD, Output, VERSION, styled};
 
 #[derive(Serialize)]
 struct TransferObject {

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use raft_client::KeyLife;
+use raft_ctl_args::TtlArgs;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::input;
+use raft_ctl_core::output::{self, Blob, GOOD, Output, VERSION, styled};
 use raft_model::LogTime;
 use raft_state::kv::{Lifetime, Operation};
 use serde_json::json;
 
 use super::change;
-use crate::cli::TtlArgs;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::input;
-use crate::output::{self, Blob, GOOD, Output, VERSION, styled};
 
 pub(crate) fn run(args: &TtlArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let key = input::key(&args.key)?;

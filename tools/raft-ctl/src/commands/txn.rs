@@ -1,19 +1,20 @@
 //! `txn`: make several changes at one entry, if conditions hold.
 
 use raft_client::{Done, Transacted};
+use raft_ctl_args::TxnArgs;
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::answers;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::dry_run;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::input;
+use raft_ctl_core::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
+use raft_ctl_core::transaction::{self, Parsed};
 use raft_state::kv::{Action, Command, Transaction, TransactionBuilder};
 use serde_json::{Value, json};
 
-use super::{answers, change};
-use crate::cli::TxnArgs;
-use crate::codes::Code;
-use crate::context::Context;
-use crate::dry_run;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::input;
-use crate::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
-use crate::transaction::{self, Parsed};
+use super::change;
 
 pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let Parsed { builder, warnings } =

@@ -1,15 +1,14 @@
 //! `wait`: wait for a leader, or until an entry is applied.
 
+use raft_ctl_args::WaitArgs;
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::nodes::Nodes;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{self, Output, VERSION};
 use raft_wire::StatusReply;
 use serde::Serialize;
-
-use super::nodes::Nodes;
-use crate::cli::WaitArgs;
-use crate::codes::Code;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{self, Output, VERSION};
 
 #[derive(Serialize)]
 struct WaitObject {

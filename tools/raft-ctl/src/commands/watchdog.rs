@@ -22,6 +22,10 @@ use std::process::{self, Child, Command, ExitCode};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raft_ctl_core::commands::child::{self, POLL_INTERVAL, THIS_PROGRAM, cannot_run, exit_of};
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::signals::unless_nohup;
 use rustix::process::{
     Pid, Signal, getpid, getppid, kill_process, set_child_subreaper,
     set_parent_process_death_signal,
@@ -29,11 +33,7 @@ use rustix::process::{
 use signal_hook::consts::{SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
-use super::child::{self, POLL_INTERVAL, THIS_PROGRAM, cannot_run, exit_of};
 use super::descendants;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::signals::unless_nohup;
 
 /// The name by which the program recognises that it runs as a watchdog.
 const NAME: &str = "lock-watchdog";

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use raft_client::tls::Holder;
+use raft_ctl_core::error::CliError;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
@@ -10,7 +11,6 @@ use rcgen::{
 
 use super::certificate::{Certificate, Serial};
 use super::subject::Subject;
-use crate::error::CliError;
 
 /// How far the clock of another host may be behind this one: certificates are valid from this much
 /// earlier on. Short-lived ones begin later, since the time of warnings follows from their lifetime.

@@ -6,6 +6,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::error::CliError;
 use raft_ops::config::{Names, Tls};
 use rcgen::KeyPair;
 use tempfile::NamedTempFile;
@@ -14,8 +16,6 @@ use super::authority::{Authority, new_key};
 use super::certificate::Certificate;
 use super::key;
 use super::revocations::Revocations;
-use crate::codes::Code;
-use crate::error::CliError;
 
 /// The files of the CA, without their endings.
 pub(crate) const AUTHORITY: &str = "ca";

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pem::Pem;
+use raft_ctl_core::error::CliError;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use time::OffsetDateTime;
 use x509_parser::asn1_rs::FromDer;
@@ -10,7 +11,6 @@ use x509_parser::revocation_list::CertificateRevocationList;
 
 use super::authority::{Authority, failed};
 use super::certificate::{Certificate, Serial, pem_parts};
-use crate::error::CliError;
 
 const TAG: &str = "X509 CRL";
 

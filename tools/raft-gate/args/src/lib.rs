@@ -1,4 +1,6 @@
-//! The command line of `raft-gate`.
+//! The command line of `raft-gate`, in a crate of its own so that it is compiled without optimization.
+
+#![allow(missing_docs, reason = "the doc comments are help texts")]
 
 use std::path::PathBuf;
 
@@ -6,19 +8,28 @@ use clap::Parser;
 use clap::builder::BoolishValueParser;
 use raft_client::{AccessFiles, Endpoint};
 use raft_ops::config::Gate;
-use raft_ops::daemon::exit::listing;
+use raft_ops::daemon::exit::{BUG, CLEAN, CONFIGURATION, UNAVAILABLE, USAGE, listing};
 use raft_ops::daemon::{Filter, LogFormat};
 
-use crate::exit;
+/// Every exit code with its meaning.
+pub const MEANINGS: [(u8, &str); 7] = [
+    (CLEAN, "shut down cleanly"),
+    (USAGE, "the command line is wrong"),
+    (UNAVAILABLE, "the port is in use, or the system refuses a resource"),
+    (CONFIGURATION, "the configuration is wrong"),
+    (130, "stopped at once by a second SIGINT"),
+    (BUG, "a bug"),
+    (143, "stopped at once by a second SIGTERM"),
+];
 
 /// Serve programs written for Redis or etcd from a cluster of raft nodes
 #[derive(Parser, Clone, Debug)]
 #[command(name = "raft-gate", version, max_term_width = 80, after_help = after_help())]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// Read the nodes and the settings from this file [default: ./raft.ini, else
     /// /etc/raft/raft.ini]
     #[arg(short, long, value_name = "FILE", env = "RAFT_CONFIG")]
-    pub(crate) config: Option<PathBuf>,
+    pub config: Option<PathBuf>,
 
     /// Connect to these nodes, instead of the file's; one that is up is enough to find the others
     #[arg(
@@ -29,7 +40,7 @@ pub(crate) struct Arguments {
         value_parser = Endpoint::parse,
         env = "RAFT_ENDPOINTS"
     )]
-    pub(crate) endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<Endpoint>,
 
     /// Connect to the nodes with TLS, and only to those with a certificate of the CAs in this file
     /// [default: as raft.ini says]
@@ -39,7 +50,7 @@ pub(crate) struct Arguments {
     /// Say which name in a certificate is which node, for example DNS:raft-{node}.example.com
     /// [default: NodeNames in raft.ini]
     #[arg(long, value_name = "NAMES", env = "RAFT_NODE_NAMES")]
-    pub(crate) node_names: Option<String>,
+    pub node_names: Option<String>,
 
     /// Prove with this certificate which user of the cluster the gate is [default: client.pem, if
     /// raft.ini turns TLS on]
@@ -129,7 +140,7 @@ pub(crate) struct Arguments {
         value_parser = value_of("Etcd"),
         env = "RAFT_GATE_ETCD"
     )]
-    pub(crate) etcd: Option<String>,
+    pub etcd: Option<String>,
 
     /// Tell etcd clients that the gates are at these URLs [default: the URL that a client uses]
     #[arg(
@@ -193,23 +204,23 @@ pub(crate) struct Arguments {
 
     /// Log events from this level on (off, error, warn, info, debug, trace) [default: info]
     #[arg(long, value_name = "LEVEL", env = "RAFT_LOG")]
-    pub(crate) log: Option<Filter>,
+    pub log: Option<Filter>,
 
     /// Log a line of text or a JSON object for each event
     #[arg(long, value_name = "FORMAT", env = "RAFT_LOG_FORMAT", default_value = "text")]
-    pub(crate) log_format: LogFormat,
+    pub log_format: LogFormat,
 
     /// Check the configuration, the certificates and the token file, and exit
     #[arg(long)]
-    pub(crate) check_config: bool,
+    pub check_config: bool,
 
     /// Write the manual page and shell completions into this directory
     #[arg(long, value_name = "DIR", hide = true, exclusive = true)]
-    pub(crate) pages: Option<PathBuf>,
+    pub pages: Option<PathBuf>,
 }
 
 fn after_help() -> String {
-    format!("{SETTINGS}\n\n{}", listing(&exit::MEANINGS))
+    format!("{SETTINGS}\n\n{}", listing(&MEANINGS))
 }
 
 const SETTINGS: &str = "\
@@ -227,7 +238,7 @@ fn value_of(
 
 impl Arguments {
     /// The files that say who the gate is.
-    pub(crate) fn access_files(&self) -> AccessFiles {
+    pub fn access_files(&self) -> AccessFiles {
         AccessFiles {
             ca: self.ca.clone(),
             certificate: self.cert.clone(),
@@ -237,7 +248,7 @@ impl Arguments {
     }
 
     /// Changes the settings of the file to those of the command line.
-    pub(crate) fn override_settings(&self, gate: &mut Gate) {
+    pub fn override_settings(&self, gate: &mut Gate) {
         let options = [
             ("Redis", &self.redis),
             ("RedisSocket", &self.redis_socket),

@@ -1,6 +1,5 @@
 //! Runs what the command line asks for.
 
-mod arguments;
 mod listeners;
 mod sentinel;
 
@@ -10,12 +9,12 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use arguments::Arguments;
 use clap::{CommandFactory, Parser};
 use listeners::{Inherited, Listeners};
 use log::{Level, LevelFilter, info, warn};
 use raft_client::tls::ServerCertificate;
 use raft_client::{Access, Options};
+use raft_gate_args::Arguments;
 use raft_ops::config::{self, Gate, Loaded, Overrides, Place, USUAL_FILES};
 use raft_ops::daemon::exit::{CLEAN, CONFIGURATION};
 use raft_ops::daemon::{self, Lines, Log, LogOptions, Speaker};

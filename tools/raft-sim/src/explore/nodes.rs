@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use hashbrown::HashMap;
+use foldhash::HashMap;
 use raft_consensus::{Output, RoleKind};
 use raft_model::{Body, Configuration, EntryKind, Index, MemberInfo, MemberRole, Message, Term};
 
@@ -78,7 +78,7 @@ pub(super) struct Numbered<T> {
 
 impl<T: Default + Eq + std::hash::Hash> Default for Numbered<T> {
     fn default() -> Numbered<T> {
-        let mut numbered = Numbered { values: Vec::new(), numbers: HashMap::new() };
+        let mut numbered = Numbered { values: Vec::new(), numbers: HashMap::default() };
         numbered.number(T::default());
         numbered
     }
@@ -107,10 +107,10 @@ impl Nodes {
             scope,
             cut,
             states: Vec::new(),
-            by_fingerprint: HashMap::new(),
+            by_fingerprint: HashMap::default(),
             packets: Vec::new(),
-            packet_numbers: HashMap::new(),
-            steps: HashMap::new(),
+            packet_numbers: HashMap::default(),
+            steps: HashMap::default(),
             mails: Numbered::default(),
             answers: Numbered::default(),
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use hashbrown::HashMap;
+use foldhash::HashMap;
 use raft_model::Message;
 
 use super::event::{Arrival, Event, Limited};
@@ -59,9 +59,9 @@ impl Places {
             nodes: Nodes::new(scope, cut),
             inboxes: Numbered::default(),
             places: Vec::new(),
-            numbers: HashMap::new(),
+            numbers: HashMap::default(),
             moves: Vec::new(),
-            received: HashMap::new(),
+            received: HashMap::default(),
         }
     }
 

@@ -3,8 +3,10 @@
 use std::hash::BuildHasher;
 use std::rc::Rc;
 
+use foldhash::HashSet;
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
-use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
 use raft_model::Message;
 
 use super::event::Event;
@@ -42,7 +44,7 @@ struct Search<const N: usize> {
     parents: Vec<u32>,
     /// Positions in `reached`.
     index: HashTable<u32>,
-    hasher: DefaultHashBuilder,
+    hasher: RandomState,
     steps: u64,
     /// The nodes from which the cluster was seen to recover.
     recovered: HashSet<[NodeNumber; N]>,
@@ -61,9 +63,9 @@ pub(super) fn search<const N: usize>(
         reached: Vec::new(),
         parents: Vec::new(),
         index: HashTable::new(),
-        hasher: DefaultHashBuilder::default(),
+        hasher: RandomState::default(),
         steps: 0,
-        recovered: HashSet::new(),
+        recovered: HashSet::default(),
     };
     search.begin(begin);
     let mut at = 0;

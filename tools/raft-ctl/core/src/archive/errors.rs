@@ -4,9 +4,9 @@ use std::fmt;
 use std::io::ErrorKind;
 
 use raft_archive::{Error, Finding, Flaw, Period};
+use raft_ctl_args::unix_time_hint;
 
 use super::keys::ADD_KEYS;
-use crate::cli::unix_time_hint;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;

@@ -31,11 +31,11 @@ use cluster::Cluster;
 use interrupt::Interrupt;
 use ledger::{Checked, Ledger};
 use plan::Plan;
+use raft_ctl_args::{BenchArgs, Operation};
 use report::{Limits, Report};
 use runner::{Measurement, Runner};
 use search::Search;
 
-use crate::cli::{BenchArgs, Operation};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -43,7 +43,7 @@ use crate::explain;
 use crate::output::{self, Output};
 use crate::progress::Progress;
 
-pub(crate) fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     if args.operation == Operation::Clean {
         return clean::run(context, out);
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raft_ctl_args::{BenchArgs, Operation};
 use raft_state::kv::{MAX_COMMAND_BYTES, MAX_KEY_BYTES, SESSION_WINDOW};
 use raft_wire::Consistency;
 use rand::rngs::SmallRng;
@@ -9,7 +10,6 @@ use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
 use super::timeline::Kind;
-use crate::cli::{BenchArgs, Operation};
 use crate::error::CliError;
 
 /// The prefix of all keys.

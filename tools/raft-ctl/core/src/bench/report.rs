@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_ctl_args::Operation;
 use raft_wire::Consistency;
 use serde::Serialize;
 
@@ -14,7 +15,6 @@ use super::plan::Plan;
 use super::runner::Measurement;
 use super::search::Search;
 use super::timeline::{Kind, Second};
-use crate::cli::Operation;
 use crate::output;
 
 /// A thread that is busy for a larger share of its time limits the result.

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use raft_client::Channel;
+use raft_ctl_args::Operation;
 use raft_model::Index;
 use raft_state::kv::{
     self, Action, Answer, Command, Comparand, Condition, Query, Scan, SessionPart, Sign,
@@ -13,7 +14,6 @@ use raft_wire::{LeaderHint, RefusalCode, ReplyBody};
 use super::ledger::Put;
 use super::plan::{Maker, Mark, PREFIX, Plan};
 use super::timeline::Kind;
-use crate::cli::Operation;
 use crate::explain;
 
 /// All that is needed to send a request, or to send it again.

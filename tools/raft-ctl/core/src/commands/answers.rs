@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 use crate::output::{self, Blob, DIM, Output, styled};
 
 /// How many columns a line may take. `full` is --full.
-pub(super) fn room(full: bool, out: &Output) -> usize {
+pub fn room(full: bool, out: &Output) -> usize {
     if out.is_terminal() && !full { out.width() } else { usize::MAX }
 }
 
@@ -20,12 +20,12 @@ pub(super) fn pair(key: &[u8], value: Option<&[u8]>, room: usize) -> String {
 }
 
 /// The entry that has made a change.
-pub(super) fn entry(id: LogId) -> String {
+pub fn entry(id: LogId) -> String {
     styled(DIM, format!("entry {}, term {}", id.index.0, id.term.0))
 }
 
 /// The fields that `--json` prints for a result.
-pub(super) fn json(answer: &Changed) -> Json {
+pub fn json(answer: &Changed) -> Json {
     match answer {
         Changed::Put { version } => json!({ "version": version }),
         Changed::Deleted { existed } => json!({ "deleted": existed }),
@@ -42,7 +42,7 @@ pub(super) fn json(answer: &Changed) -> Json {
 }
 
 /// A result as text.
-pub(super) fn text(answer: &Changed) -> String {
+pub fn text(answer: &Changed) -> String {
     match answer {
         Changed::Put { version } => format!("version {version}"),
         Changed::Deleted { existed: true } => "deleted".to_owned(),

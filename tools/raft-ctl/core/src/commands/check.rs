@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use hdrhistogram::Histogram;
+use raft_ctl_args::CheckCommand;
 use raft_storage::{Access, Disk, DiskFile, RealDisk, Region};
 use rustix::fs::statfs;
 use serde::Serialize;
 
 use crate::bench::limits::{microseconds, quantile_us, record};
-use crate::cli::CheckCommand;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, Blob, GOOD, Output, VERSION, styled};
@@ -60,7 +60,7 @@ struct SyncObject {
     max_us: f64,
 }
 
-pub(super) fn run(command: &CheckCommand, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(command: &CheckCommand, out: &mut Output) -> Result<Exit, CliError> {
     let CheckCommand::Disk { dir, time } = command;
     let failed = |error: io::Error| CliError::file(dir, "measured", &error);
     let free_bytes = RealDisk.free_bytes(dir).map_err(failed)?;

@@ -13,14 +13,14 @@ use crate::exit::Exit;
 use crate::output;
 
 /// This program, even if its file was replaced since it was started.
-pub(super) const THIS_PROGRAM: &str = "/proc/self/exe";
+pub const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// How often to check for signals, and whether a command has ended.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static CHILDREN_CAN_BE_WAITED_FOR: Once = Once::new();
 
-pub(super) fn spawn(command: &mut Command) -> Result<Child, CliError> {
+pub fn spawn(command: &mut Command) -> Result<Child, CliError> {
     // If the parent process ignores SIGCHLD, this one inherits that, and the kernel keeps no exit
     // codes. Any handler undoes it. The command itself gets the default.
     CHILDREN_CAN_BE_WAITED_FOR.call_once(|| {
@@ -33,12 +33,12 @@ pub(super) fn spawn(command: &mut Command) -> Result<Child, CliError> {
     })
 }
 
-pub(super) fn cannot_run(error: impl Display) -> CliError {
+pub fn cannot_run(error: impl Display) -> CliError {
     CliError::local("the command can't be run", error)
 }
 
 /// The exit code as shells report it: the code itself, or 128 plus the signal.
-pub(super) fn exit_of(status: ExitStatus) -> Exit {
+pub fn exit_of(status: ExitStatus) -> Exit {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     Exit::Of(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
 }

@@ -12,7 +12,7 @@ const MIN_WORD_COLUMNS: usize = 24;
 
 /// The fields that JSON has in place of a value.
 #[derive(Serialize)]
-pub(super) struct CollectionObject<'a> {
+pub struct CollectionObject<'a> {
     #[serde(rename = "type")]
     kind: &'static str,
     length: u64,
@@ -25,7 +25,7 @@ impl CollectionObject<'_> {
         CollectionObject { kind: collection.kind.name(), length: collection.length, elements: None }
     }
 
-    pub(super) fn with_elements(collection: &Collection) -> CollectionObject<'_> {
+    pub fn with_elements(collection: &Collection) -> CollectionObject<'_> {
         let elements = Some(Elements(collection));
         CollectionObject { elements, ..CollectionObject::without_elements(collection) }
     }
@@ -54,7 +54,7 @@ impl Serialize for Words<'_> {
 }
 
 /// `(hash, 3 fields)`. Values are always in quotes, so this can't be taken for one.
-pub(super) fn summary(collection: &Collection) -> String {
+pub fn summary(collection: &Collection) -> String {
     let (singular, plural) = match collection.kind {
         MapKind::Hash => ("field", "fields"),
         MapKind::Set | MapKind::SortedSet => ("member", "members"),
@@ -69,7 +69,7 @@ pub(super) fn summary(collection: &Collection) -> String {
 }
 
 /// The words of an element, each cut to its share of `room` columns.
-pub(super) fn element(kind: MapKind, element: &Element, room: usize) -> String {
+pub fn element(kind: MapKind, element: &Element, room: usize) -> String {
     // The first word of a stream's element names its kind. Only entries are shown, so it says
     // nothing.
     let skipped_words = if kind == MapKind::Stream { 1 } else { 0 };

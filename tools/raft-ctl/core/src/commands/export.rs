@@ -8,12 +8,12 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use raft_commands::redis::typed_scan::{Detail, TypedRecord};
+use raft_ctl_args::{ExportArgs, ExportFormat};
 use raft_state::kv::MapKind;
 use serde_json::json;
 
 use super::reading::Reading;
 use super::scan::{RecordObject, scan_of};
-use crate::cli::{ExportArgs, ExportFormat};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -43,11 +43,7 @@ struct Unfinished {
     expires_at_ms: Option<i64>,
 }
 
-pub(crate) fn run(
-    args: &ExportArgs,
-    context: &Context,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
+pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let pipe = (args.format == ExportFormat::Redis).then(Pipe::default);
     if pipe.is_some() && out.is_terminal() {
         return Err(CliError::usage("the commands for Redis aren't text for a terminal")

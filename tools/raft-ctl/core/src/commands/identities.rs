@@ -13,7 +13,7 @@ use crate::output::{self, counted};
 const DATA_LOST: &str = "data_lost";
 
 /// Why a node that answers has no vote, and so counts as down.
-pub(super) enum Exclusion {
+pub enum Exclusion {
     /// With the remedy.
     LostData(String),
     OtherCluster,
@@ -77,7 +77,7 @@ impl Nodes {
     }
 
     /// Describes the clusters, if the nodes are in several. Only a person knows which is the right one.
-    pub(super) fn several_clusters(&self) -> Option<String> {
+    pub fn several_clusters(&self) -> Option<String> {
         let mut clusters: Vec<Vec<&Node>> = Vec::new();
         for node in self.nodes.iter().filter(|node| node.formed().is_some()) {
             match clusters.iter_mut().find(|nodes| !nodes[0].is_foreign_to(node)) {

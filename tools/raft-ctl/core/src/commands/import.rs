@@ -3,9 +3,9 @@
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
+use raft_ctl_args::ImportArgs;
 use serde::Serialize;
 
-use crate::cli::ImportArgs;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -33,11 +33,7 @@ struct ImportObject {
     lines_per_second: f64,
 }
 
-pub(crate) fn run(
-    args: &ImportArgs,
-    context: &Context,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
+pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let mut import_context = context.clone();
     import_context.global.timeout = Some(context.timeout_or(USUAL_TIMEOUT));
     // The comparison must see what was just written, whatever --consistency says.

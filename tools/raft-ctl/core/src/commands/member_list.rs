@@ -4,7 +4,7 @@ use raft_model::{MemberInfo, MemberRole};
 use serde_json::{Value, json};
 
 /// All members in one line: `1 a:7001, 2 b:7001 learner, 3 c:7001 absent`.
-pub(super) fn members_text(members: &[MemberInfo]) -> String {
+pub fn members_text(members: &[MemberInfo]) -> String {
     let text = |member: &MemberInfo| {
         let role = match member.standing {
             MemberRole::Voter => String::new(),
@@ -18,7 +18,7 @@ pub(super) fn members_text(members: &[MemberInfo]) -> String {
 }
 
 /// The members as `--json` prints them.
-pub(super) fn members_json(members: &[MemberInfo]) -> Value {
+pub fn members_json(members: &[MemberInfo]) -> Value {
     let member = |member: &MemberInfo| {
         json!({
             "id": member.id.number(),
@@ -30,7 +30,7 @@ pub(super) fn members_json(members: &[MemberInfo]) -> Value {
     members.iter().map(member).collect()
 }
 
-pub(super) fn member_role_name(role: MemberRole) -> &'static str {
+pub fn member_role_name(role: MemberRole) -> &'static str {
     match role {
         MemberRole::Learner => "learner",
         MemberRole::Voter => "voter",

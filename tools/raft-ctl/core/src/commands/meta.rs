@@ -1,11 +1,11 @@
 //! `meta show`: the identity, term and vote of a node.
 
+use raft_ctl_args::{Global, MetaCommand};
 use raft_model::LogId;
 use raft_storage::Meta;
 use serde::Serialize;
 
 use super::log::{failed, open};
-use crate::cli::{Global, MetaCommand};
 use crate::context::data_directory;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -38,11 +38,7 @@ struct SnapshotName {
     term: u64,
 }
 
-pub(crate) fn run(
-    command: &MetaCommand,
-    global: &Global,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
+pub fn run(command: &MetaCommand, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
     let MetaCommand::Show(args) = command;
     let inspection = open(&data_directory(args.dir.as_deref(), global)?)?;
     let meta = inspection.meta().map_err(|error| failed(&error))?;

@@ -21,37 +21,37 @@ use crate::parallel::in_parallel;
 const USUAL_TIME: Duration = Duration::from_secs(2);
 
 /// How often to ask the nodes for the leader.
-pub(super) const INTERVAL: Duration = Duration::from_millis(50);
+pub const INTERVAL: Duration = Duration::from_millis(50);
 
 /// After this time, a command that keeps asking prints what it waits for.
 const LATE: Duration = Duration::from_secs(1);
 
 /// How long a node may take to answer, for commands that keep asking.
-pub(super) const MAX_ANSWER_TIME: Duration = Duration::from_millis(500);
+pub const MAX_ANSWER_TIME: Duration = Duration::from_millis(500);
 
 /// All known nodes, by number if they have one.
-pub(super) struct Nodes {
-    pub(super) nodes: Vec<Node>,
+pub struct Nodes {
+    pub nodes: Vec<Node>,
 }
 
-pub(super) struct Node {
-    pub(super) endpoint: Endpoint,
+pub struct Node {
+    pub endpoint: Endpoint,
     /// The node's status, or why it didn't answer.
-    pub(super) answer: Result<Box<StatusReply>, Failure>,
+    pub answer: Result<Box<StatusReply>, Failure>,
     /// The node's certificate, if it answered over TLS.
-    pub(super) certificate: Option<Certificate>,
-    pub(super) facts: NodeFacts,
-    pub(super) exclusion: Option<Exclusion>,
+    pub certificate: Option<Certificate>,
+    pub facts: NodeFacts,
+    pub exclusion: Option<Exclusion>,
 }
 
 /// A leader that a follower hears, and that this program can't connect to.
-pub(super) struct UnreachableLeader<'a> {
-    pub(super) node: &'a Node,
+pub struct UnreachableLeader<'a> {
+    pub node: &'a Node,
     follower: &'a StatusReply,
 }
 
 impl UnreachableLeader<'_> {
-    pub(super) fn message(&self) -> String {
+    pub fn message(&self) -> String {
         format!(
             "{} leads, but can't be reached from here at {}: {}",
             self.node.name(),
@@ -78,34 +78,34 @@ pub(crate) fn unreachable_leader(context: &Context, timeout: Duration) -> Option
 
 impl Node {
     /// The node's status, unless it is down.
-    pub(super) fn status(&self) -> Option<&StatusReply> {
+    pub fn status(&self) -> Option<&StatusReply> {
         self.answer.as_deref().ok().filter(|_| self.exclusion.is_none())
     }
 
-    pub(super) fn id(&self) -> Option<NodeId> {
+    pub fn id(&self) -> Option<NodeId> {
         self.answer.as_ref().map_or(self.endpoint.node, |status| Some(status.node.id))
     }
 
-    pub(super) fn number(&self) -> Option<u16> {
+    pub fn number(&self) -> Option<u16> {
         self.id().map(NodeId::number)
     }
 
     /// `node 3`, or its address if the number isn't known.
-    pub(super) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.id().map_or_else(|| self.endpoint.address.to_string(), |id| format!("node {id}"))
     }
 
-    pub(super) fn label(&self) -> Option<&str> {
+    pub fn label(&self) -> Option<&str> {
         let told = self.answer.as_ref().ok().map(|status| status.label.as_str());
         told.filter(|label| !label.is_empty()).or(self.endpoint.label.as_deref())
     }
 
-    pub(super) fn client(&self, context: &Context) -> Client {
+    pub fn client(&self, context: &Context) -> Client {
         context.direct_client(&self.endpoint, context.timeout_or(USUAL_TIME))
     }
 
     /// Why it counts as down.
-    pub(super) fn reason(&self) -> Option<String> {
+    pub fn reason(&self) -> Option<String> {
         match &self.answer {
             Err(failure) => Some(one_reason(failure)),
             Ok(_) => Some(self.exclusion.as_ref()?.describe().to_owned()),
@@ -116,19 +116,19 @@ impl Node {
 impl Nodes {
     /// Asks all nodes that the options name and, unless --node selects one, the members that these
     /// name.
-    pub(super) fn ask(context: &Context) -> Nodes {
+    pub fn ask(context: &Context) -> Nodes {
         Nodes::ask_within(context, context.timeout_or(USUAL_TIME))
     }
 
     /// The same, but fails if no node answers.
-    pub(super) fn answering(context: &Context) -> Result<Nodes, CliError> {
+    pub fn answering(context: &Context) -> Result<Nodes, CliError> {
         let nodes = Nodes::ask(context);
         nodes.require_any()?;
         Ok(nodes)
     }
 
     /// The leader. Waits for one as long as any other command would.
-    pub(super) fn led(context: &Context) -> Result<StatusReply, CliError> {
+    pub fn led(context: &Context) -> Result<StatusReply, CliError> {
         // With --node, only that node is asked. If it follows another one, waiting is useless.
         let followed_leader = |nodes: &Nodes| match context.fixed {
             true => nodes.up().find_map(|status| status.leader),
@@ -156,7 +156,7 @@ impl Nodes {
     }
 
     /// Asks again and again, until `is_done` or the end of --timeout. Returns the last answers.
-    pub(super) fn ask_until(context: &Context, mut is_done: impl FnMut(&Nodes) -> bool) -> Nodes {
+    pub fn ask_until(context: &Context, mut is_done: impl FnMut(&Nodes) -> bool) -> Nodes {
         let begun = Instant::now();
         let left = || context.timeout().saturating_sub(begun.elapsed());
         loop {
@@ -173,7 +173,7 @@ impl Nodes {
         }
     }
 
-    pub(super) fn ask_within(context: &Context, timeout: Duration) -> Nodes {
+    pub fn ask_within(context: &Context, timeout: Duration) -> Nodes {
         let options = Options { timeout, ..context.options() };
         let mut nodes = ask_endpoints(&options, context);
         if !context.fixed {
@@ -192,7 +192,7 @@ impl Nodes {
 
     /// Sends a further request to the nodes that answered, all at once. The results are in the
     /// order of the nodes.
-    pub(super) fn ask_further<T: Send>(
+    pub fn ask_further<T: Send>(
         &self,
         context: &Context,
         ask: impl Fn(&mut Client) -> Result<T, Failure> + Sync,
@@ -200,19 +200,19 @@ impl Nodes {
         in_parallel(&self.nodes, |node| node.status().map(|_| ask(&mut node.client(context))))
     }
 
-    pub(super) fn up(&self) -> impl Iterator<Item = &StatusReply> {
+    pub fn up(&self) -> impl Iterator<Item = &StatusReply> {
         self.nodes.iter().filter_map(Node::status)
     }
 
     /// The leader: if several nodes claim to lead, the one with the highest term.
-    pub(super) fn leader(&self) -> Option<&StatusReply> {
+    pub fn leader(&self) -> Option<&StatusReply> {
         self.up()
             .filter(|status| status.role == StatusRole::Leader)
             .max_by_key(|status| status.term)
     }
 
     /// The leader, if the nodes that answer follow one that can't be reached from here.
-    pub(super) fn unreachable_leader(&self) -> Option<UnreachableLeader<'_>> {
+    pub fn unreachable_leader(&self) -> Option<UnreachableLeader<'_>> {
         let follower =
             self.up().filter(|status| status.leader.is_some()).max_by_key(|status| status.term)?;
         let node = self.nodes.iter().find(|node| node.id() == follower.leader)?;
@@ -225,28 +225,28 @@ impl Nodes {
     }
 
     /// The node with the latest knowledge of the members.
-    pub(super) fn best(&self) -> Option<&StatusReply> {
+    pub fn best(&self) -> Option<&StatusReply> {
         self.leader()
             .or_else(|| self.up().max_by_key(|status| (status.configuration_index, status.term)))
     }
 
-    pub(super) fn members(&self) -> &[MemberInfo] {
+    pub fn members(&self) -> &[MemberInfo] {
         self.best().map_or(&[], |status| status.configuration.members())
     }
 
     /// Whether the node is a member, as far as the leader knows. Without a leader, any node may be.
-    pub(super) fn may_be_member(&self, id: Option<NodeId>) -> bool {
+    pub fn may_be_member(&self, id: Option<NodeId>) -> bool {
         let (Some(id), Some(leader)) = (id, self.leader()) else { return true };
         leader.configuration.members().iter().any(|member| member.id == id)
     }
 
     /// What the leader knows about a node.
-    pub(super) fn peer(&self, id: Option<NodeId>) -> Option<&PeerReport> {
+    pub fn peer(&self, id: Option<NodeId>) -> Option<&PeerReport> {
         self.leader()?.peers.iter().find(|peer| Some(peer.member.id) == id)
     }
 
     /// The voters of the configuration, and those that are up.
-    pub(super) fn voters(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+    pub fn voters(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
         let members = self.members();
         let voting = members.iter().filter(|member| member.standing.votes());
         let mut voters: BTreeSet<NodeId> = voting.clone().map(|member| member.id).collect();
@@ -262,7 +262,7 @@ impl Nodes {
     }
 
     /// Whether a quorum of the voters follows the leader.
-    pub(super) fn has_quorum(&self) -> bool {
+    pub fn has_quorum(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let (voters, _) = self.voters();
         let follows = |status: &&StatusReply| {
@@ -274,13 +274,13 @@ impl Nodes {
     }
 
     /// The highest index that any node knows as committed.
-    pub(super) fn commit(&self) -> Option<Index> {
+    pub fn commit(&self) -> Option<Index> {
         self.up().map(|status| status.commit).max()
     }
 
     /// How far a node lags: the committed entries that it isn't known to hold or hasn't applied
     /// yet, and the log time that they span.
-    pub(super) fn behind(&self, status: &StatusReply) -> (u64, Duration) {
+    pub fn behind(&self, status: &StatusReply) -> (u64, Duration) {
         let commit = self.commit().unwrap_or_default();
         // A follower learns of a commit only with the next heartbeat. The leader knows sooner what
         // the follower holds.
@@ -299,7 +299,7 @@ impl Nodes {
     }
 
     /// Fails if no node answered.
-    pub(super) fn require_any(&self) -> Result<(), CliError> {
+    pub fn require_any(&self) -> Result<(), CliError> {
         if self.nodes.iter().any(|node| node.answer.is_ok()) {
             return Ok(());
         }

@@ -45,17 +45,17 @@ struct ReadIndexes {
 }
 
 /// A scan, and how far it is.
-pub(super) struct Reading<'a> {
+pub struct Reading<'a> {
     context: &'a Context,
     pub(super) scan: Scan<'a>,
     detail: Detail,
     /// The most keys to read.
-    pub(super) limit: u64,
+    pub limit: u64,
     /// Whether the lengths of values are needed although only keys are read.
-    pub(super) needs_lengths: bool,
+    pub needs_lengths: bool,
     /// Where the next page begins, or `None` after the last page. In reverse order, the next page
     /// begins below this key.
-    pub(super) cursor: Option<Vec<u8>>,
+    pub cursor: Option<Vec<u8>>,
     /// Where to continue within a collection. It is set while the last record announces a further
     /// part.
     resume: Option<Resume>,
@@ -68,7 +68,7 @@ pub(super) struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    pub(super) fn new(context: &'a Context, scan: Scan<'a>, detail: Detail) -> Reading<'a> {
+    pub fn new(context: &'a Context, scan: Scan<'a>, detail: Detail) -> Reading<'a> {
         Reading {
             context,
             scan,
@@ -84,7 +84,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Passes every page to `on_page`, with the number of keys read so far.
-    pub(super) fn each_page(
+    pub fn each_page(
         &mut self,
         mut on_page: impl FnMut(&Seen<TypedPage>, u64) -> Result<(), CliError>,
     ) -> Result<(), CliError> {

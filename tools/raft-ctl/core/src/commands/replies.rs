@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::output::{self, Blob};
 
 /// Returns the answer to a batch as JSON and as text. `None` if it is the answer to something else.
-pub(super) fn decode(answer: &[u8]) -> Option<(Value, String)> {
+pub fn decode(answer: &[u8]) -> Option<(Value, String)> {
     let outcomes = CallOutcome::decode_all(&Bytes::copy_from_slice(answer)).ok()?;
     let (values, texts): (Vec<_>, Vec<_>) = outcomes.iter().map(format_outcome).unzip();
     Some((Value::Array(values), texts.join("; ")))

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use raft_commands::redis::typed_scan::{Content, Detail, TypedRecord};
+use raft_ctl_args::{KeysArgs, ScanArgs};
 use raft_state::kv::{MAX_KEY_BYTES, Scan};
 use serde::Serialize;
 
@@ -11,7 +12,6 @@ use super::answers;
 use super::collections::{self, CollectionObject};
 use super::reading::Reading;
 use crate::age::Age;
-use crate::cli::{KeysArgs, ScanArgs};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -91,7 +91,7 @@ impl RecordObject<'_> {
     }
 }
 
-pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+pub fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let scan = Scan { keys_only: args.keys_only, ..scan_of(&args.keys)? };
     let mut reading = Reading::new(context, scan, Detail::Nothing);
     reading.limit = args.limit.unwrap_or(u64::MAX);

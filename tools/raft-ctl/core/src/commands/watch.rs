@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raft_client::{Client, KeyEvent, KeyEventKind, Options, Watch, WatchEnd};
+use raft_ctl_args::WatchArgs;
 use raft_model::Index;
 use raft_state::kv::KeyRange;
 use raft_wire::Consistency;
@@ -18,7 +19,6 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::answers;
 use super::child::{self, exit_of};
-use crate::cli::WatchArgs;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -35,21 +35,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_VARIABLE_BYTES: usize = 64 << 10;
 
 /// Events don't tell the type of a key.
-pub(super) const EMPTY_VALUE: &str = "note: a change of a hash, list, set, sorted set or stream shows as \
+pub const EMPTY_VALUE: &str = "note: a change of a hash, list, set, sorted set or stream shows as \
                                       an empty value; `raft-ctl get KEY` shows what the key holds";
 
 /// A change, as `--json` prints it.
 #[derive(Serialize)]
-pub(super) struct EventObject<'a> {
-    pub(super) index: u64,
-    pub(super) key: Blob<'a>,
+pub struct EventObject<'a> {
+    pub index: u64,
+    pub key: Blob<'a>,
     #[serde(rename = "type")]
-    pub(super) kind: &'static str,
-    pub(super) value: Option<Blob<'a>>,
-    pub(super) version: Option<u64>,
+    pub kind: &'static str,
+    pub value: Option<Blob<'a>>,
+    pub version: Option<u64>,
 }
 
-pub(crate) fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     // Set up first, so that no signal ends the command in another way.
     let stopped = Arc::new(AtomicBool::new(false));
     let opening = Arc::new(AtomicBool::new(true));

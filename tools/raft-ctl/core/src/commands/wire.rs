@@ -5,12 +5,12 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
+use raft_ctl_args::WireArgs;
 use raft_kv_server::describe;
 use raft_ops::daemon::Quoted;
 use raft_wire::{Capture, CaptureError, Field, Foreign, Summary, WireError};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-use crate::cli::WireArgs;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;

@@ -9,13 +9,13 @@ use std::io;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use raft_ctl_args::ImportArgs;
 use raft_state::kv::{KeyRange, Lifetime};
 
 pub(super) use self::parser::is_export;
 use self::parser::{Entry, Found, Position, STOP, parse};
 use super::rereadable::Rereadable;
 use super::source::{Item, Life, Record, Sink, Source, Value};
-use crate::cli::ImportArgs;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::output;

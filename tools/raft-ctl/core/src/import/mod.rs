@@ -23,7 +23,7 @@ mod open;
 mod plain;
 mod pool;
 mod probe;
-pub(crate) mod redis;
+pub mod redis;
 mod remote;
 mod rereadable;
 mod session;
@@ -32,6 +32,6 @@ mod worker;
 mod writer;
 
 pub(crate) use lookup::deadlines;
-pub(crate) use moving::run;
-pub(crate) use open::{Input, open};
-pub(crate) use plain::{Imported, StopReason, Stopped, check, import};
+pub use moving::run;
+pub use open::{Input, open};
+pub use plain::{Imported, StopReason, Stopped, check, import};

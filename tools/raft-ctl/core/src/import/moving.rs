@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use raft_client::{Client, Failure};
+use raft_ctl_args::ImportArgs;
 use raft_model::Index;
 use raft_state::kv::{Inspection, KeyRange, MAX_RANGE_KEYS, TransactionBuilder};
 use serde::Serialize;
@@ -26,7 +27,6 @@ use super::probe::{Permission, Probe, delete_first_keys, scan_first_key};
 use super::source::Source;
 use super::writer::Writer;
 use super::{lookup, session};
-use crate::cli::ImportArgs;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -65,7 +65,7 @@ struct Migration<'a> {
     summary: Summary,
 }
 
-pub(crate) fn run(
+pub fn run(
     source: &mut dyn Source,
     args: &ImportArgs,
     context: &Context,

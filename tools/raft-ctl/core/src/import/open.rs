@@ -5,6 +5,8 @@ use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use raft_ctl_args::ImportArgs;
+
 use super::etcd::Etcd;
 use super::exports::{self, Export, LEASE_TTL_MISUSED};
 use super::lines::MAX_LINE_BYTES;
@@ -13,7 +15,6 @@ use super::redis::{self, Mode};
 use super::remote::{Remote, Store};
 use super::rereadable::{READ_BUFFER_BYTES, Rereadable, spool};
 use super::source::Source;
-use crate::cli::ImportArgs;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -23,7 +24,7 @@ const MAGIC_BYTES: u64 = 7;
 
 const PREFIX_MISUSED: &str = "--prefix is for etcd and Consul";
 
-pub(crate) enum Input {
+pub enum Input {
     /// JSON lines that are imported as they arrive. `file_bytes` is `None` for a pipe.
     Lines { reader: Box<dyn BufRead>, file_bytes: Option<u64> },
     /// Anything that is checked before it is written.
@@ -39,7 +40,7 @@ enum Format {
     Dump,
 }
 
-pub(crate) fn open(args: &ImportArgs, context: &Context) -> Result<Input, CliError> {
+pub fn open(args: &ImportArgs, context: &Context) -> Result<Input, CliError> {
     match Remote::from_args(args)? {
         Some(remote) => connect(remote, args, context).map(Input::Source),
         None => open_file(args, context),

@@ -20,7 +20,7 @@ const MAX_WRONG: usize = 1000;
 
 /// The result of an import, or of its dry run.
 #[derive(Default)]
-pub(crate) struct Imported {
+pub struct Imported {
     /// Lines that were read, without empty ones.
     pub(crate) lines: u64,
     /// Lines that the cluster has acknowledged.
@@ -41,7 +41,7 @@ pub(crate) struct Imported {
 }
 
 /// An import that ended early.
-pub(crate) struct Stopped {
+pub struct Stopped {
     pub(crate) why: StopReason,
     /// Every line before this one is done or wrong.
     pub(crate) first_undone: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Stopped {
 }
 
 /// Why an import ended early.
-pub(crate) enum StopReason {
+pub enum StopReason {
     /// The input can't be read.
     Input(io::Error),
     /// The cluster didn't answer.
@@ -74,7 +74,7 @@ impl Imported {
 
 /// The dry run: reads and checks all lines, and writes nothing. With a `context`, it also asks whether
 /// the cluster would accept them. `progress` gets the number of bytes read.
-pub(crate) fn check<R: BufRead>(
+pub fn check<R: BufRead>(
     input: R,
     context: Option<&Context>,
     mut progress: impl FnMut(u64),
@@ -131,7 +131,7 @@ fn ask_cluster(probe: &mut Option<Probe<'_>>, line: &Line) -> Result<Option<Stri
 }
 
 /// Writes every line. `progress` gets the number of bytes read, and of lines done.
-pub(crate) fn import<R: BufRead>(
+pub fn import<R: BufRead>(
     input: R,
     setup: &Setup,
     connections: u16,

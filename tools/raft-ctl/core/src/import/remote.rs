@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
+use raft_ctl_args::ImportArgs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::cli::ImportArgs;
 use crate::error::CliError;
 
 const PASSWORD_VARIABLE: &str = "RAFT_FROM_PASSWORD";

@@ -18,7 +18,7 @@ use crate::error::CliError;
 ///
 /// The last two reads count the new snapshot, and compare it. A comparison that finds a difference
 /// reads once more.
-pub(crate) trait Source {
+pub trait Source {
     /// What messages call the source. This contains no password.
     fn name(&self) -> String;
 
@@ -57,7 +57,7 @@ pub(crate) type Sink<'a> = dyn FnMut(Item) -> Result<(), CliError> + 'a;
 
 /// Something that a source has found.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Item {
+pub enum Item {
     Record(Record),
     /// What can't be imported, and why. It stops an import without `--skip-unsupported`.
     Unsupported(String),
@@ -72,7 +72,7 @@ pub(crate) enum Item {
 
 /// A key with its value, or with some of its elements.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Record {
+pub struct Record {
     /// The key as the cluster stores it: with the prefix of its Redis database, if it has one.
     pub(crate) key: Vec<u8>,
     pub(crate) value: Value,
@@ -112,7 +112,7 @@ pub(crate) enum Life {
 }
 
 /// The operator's side of `--follow`.
-pub(crate) trait Follower {
+pub trait Follower {
     /// Whether the operator has asked for the end.
     fn is_stopped(&self) -> bool;
 
@@ -121,7 +121,7 @@ pub(crate) trait Follower {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Lag {
+pub struct Lag {
     /// How much the server has that the cluster lacks.
     pub(crate) behind: u64,
     /// The unit of `behind`, in the plural.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 /// Bytes to write as JSON.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Blob<'a>(pub(crate) &'a [u8]);
+pub struct Blob<'a>(pub &'a [u8]);
 
 impl Serialize for Blob<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -21,7 +21,7 @@ impl Serialize for Blob<'_> {
 
 /// Bytes read from JSON.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct OwnedBlob(pub(crate) Vec<u8>);
+pub struct OwnedBlob(pub(crate) Vec<u8>);
 
 impl<'de> Deserialize<'de> for OwnedBlob {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {

@@ -19,7 +19,7 @@ static OWN_STYLE_START: LazyLock<String> =
     LazyLock::new(|| format!("{STYLE_START}{};", rand::random::<u64>()));
 
 /// Adds a style to `text`. [`Output::line`](super::Output::line) removes it if styles aren't shown.
-pub(crate) fn styled(style: Style, text: impl fmt::Display) -> String {
+pub fn styled(style: Style, text: impl fmt::Display) -> String {
     let mark_as_own = |sequence: String| sequence.replace(STYLE_START, &OWN_STYLE_START);
     let start = mark_as_own(format!("{style}"));
     let reset = mark_as_own(format!("{style:#}"));
@@ -28,7 +28,7 @@ pub(crate) fn styled(style: Style, text: impl fmt::Display) -> String {
 
 /// The text as it is printed: with its styles, and with escapes for all other control characters but
 /// new lines and tabs.
-pub(crate) fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     let between_own_styles: Vec<_> =
         text.split(&*OWN_STYLE_START).map(printable_unstyled).collect();
     between_own_styles.join(STYLE_START)
@@ -40,7 +40,7 @@ pub(super) fn printable_unstyled(text: &str) -> Cow<'_, str> {
 }
 
 /// JSON with the same values, in which no character controls a terminal.
-pub(crate) fn printable_json(json: &str) -> Cow<'_, str> {
+pub fn printable_json(json: &str) -> Cow<'_, str> {
     replace_harmful(json, |letter, to| match letter {
         // JSON allows this only as white space between values, where an escape would be wrong.
         '\r' => to.push(' '),
@@ -60,7 +60,7 @@ fn replace_harmful(text: &str, replace: impl Fn(char, &mut String)) -> Cow<'_, s
 }
 
 /// Whether these bytes are text that has no effect on a terminal except for new lines and tabs.
-pub(crate) fn is_harmless(bytes: &[u8]) -> bool {
+pub fn is_harmless(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok_and(|text| !text.contains(is_harmful))
 }
 

@@ -8,7 +8,7 @@ use super::escape::{is_harmful, is_harmless};
 use crate::archive::WallTime;
 
 /// A number with commas between its thousands.
-pub(crate) fn count(number: u64) -> String {
+pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (place, digit) in digits.chars().enumerate() {
@@ -21,12 +21,12 @@ pub(crate) fn count(number: u64) -> String {
 }
 
 /// A number of things: `1 entry`, `1,024 entries`.
-pub(crate) fn counted(number: u64, one: &str, more: &str) -> String {
+pub fn counted(number: u64, one: &str, more: &str) -> String {
     format!("{} {}", count(number), if number == 1 { one } else { more })
 }
 
 /// A size: `512 B`, `16.0 MiB`.
-pub(crate) fn bytes(size: u64) -> String {
+pub fn bytes(size: u64) -> String {
     let mut scaled = size as f64;
     if size < 1024 {
         return format!("{size} B");
@@ -41,7 +41,7 @@ pub(crate) fn bytes(size: u64) -> String {
 }
 
 /// A duration with about three digits: `0.18 ms`, `6.0 s`, `3d 4h`.
-pub(crate) fn duration(duration: Duration) -> String {
+pub fn duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
     let whole = duration.as_secs();
     match whole {
@@ -57,12 +57,12 @@ pub(crate) fn duration(duration: Duration) -> String {
 }
 
 /// How long something has lasted: `3d 4h`, `12s`.
-pub(crate) fn since(time: Duration) -> String {
+pub fn since(time: Duration) -> String {
     if time < Duration::from_secs(60) { format!("{}s", time.as_secs()) } else { duration(time) }
 }
 
 /// Joins parts with two spaces, in as many lines as the width requires. Styles take no columns.
-pub(crate) fn flowed(parts: &[String], width: usize) -> Vec<String> {
+pub fn flowed(parts: &[String], width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let mut used = 0;
     for part in parts {
@@ -84,7 +84,7 @@ pub(crate) fn flowed(parts: &[String], width: usize) -> Vec<String> {
 
 /// Wraps a sentence at `width` columns, and indents all lines but the first by `indent`. Words stay
 /// whole.
-pub(crate) fn wrapped(text: &str, indent: usize, width: usize) -> String {
+pub fn wrapped(text: &str, indent: usize, width: usize) -> String {
     let mut lines = String::new();
     let mut used = 0;
     for (place, word) in text.split(' ').enumerate() {
@@ -104,7 +104,7 @@ pub(crate) fn wrapped(text: &str, indent: usize, width: usize) -> String {
 }
 
 /// How long ago something happened: `2h ago`.
-pub(crate) fn ago(age: Duration) -> String {
+pub fn ago(age: Duration) -> String {
     let whole = age.as_secs();
     match whole {
         0..60 => format!("{whole}s ago"),
@@ -115,36 +115,36 @@ pub(crate) fn ago(age: Duration) -> String {
 }
 
 /// An exact duration, for configured limits: `5s`, `1s 500ms`.
-pub(crate) fn seconds(duration: Duration) -> String {
+pub fn seconds(duration: Duration) -> String {
     humantime::format_duration(duration).to_string()
 }
 
 /// A date and time: `2026-11-23T13:05:17.204Z`.
-pub(crate) fn wall_time(nanoseconds: u64) -> String {
+pub fn wall_time(nanoseconds: u64) -> String {
     WallTime::of_nanos(nanoseconds).to_string()
 }
 
 /// Bytes between quotation marks. Unprintable ones are escaped, so that they can't control a
 /// terminal.
-pub(crate) fn quoted(bytes: &[u8]) -> String {
+pub fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", escaped(bytes))
 }
 
 /// What [`quoted`] has between the quotation marks.
-pub(crate) fn escaped(bytes: &[u8]) -> String {
+pub fn escaped(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     letters(bytes).for_each(|letter| letter.push_to(&mut text));
     text
 }
 
 /// Like [`quoted`], but short enough to name a key in a message.
-pub(crate) fn quoted_briefly(bytes: &[u8]) -> String {
+pub fn quoted_briefly(bytes: &[u8]) -> String {
     const COLUMNS: usize = 60;
     quoted_within(bytes, COLUMNS)
 }
 
 /// Like [`quoted`], in about `width` columns: a longer value is cut, and its size is added.
-pub(crate) fn quoted_within(bytes: &[u8], width: usize) -> String {
+pub fn quoted_within(bytes: &[u8], width: usize) -> String {
     let size = format!("... ({} bytes)", count(bytes.len() as u64));
     let room = width.saturating_sub(size.len() + 2).max(SHOWN_COLUMNS);
     let mut kept = String::new();
@@ -169,7 +169,7 @@ pub(crate) fn quoted_within(bytes: &[u8], width: usize) -> String {
 const SHOWN_COLUMNS: usize = 8;
 
 /// The width of a text in columns. Styles take none, some characters take two.
-pub(crate) fn columns(text: &str) -> usize {
+pub fn columns(text: &str) -> usize {
     anstream::adapter::strip_str(text).to_string().width()
 }
 
@@ -210,7 +210,7 @@ fn letters(bytes: &[u8]) -> impl Iterator<Item = Letter> {
 }
 
 /// Quotes bytes as one argument for a shell.
-pub(crate) fn shell_quoted(bytes: &[u8]) -> String {
+pub fn shell_quoted(bytes: &[u8]) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-./:@%+=,".contains(byte);
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.is_empty() && bytes.iter().all(plain) => text.to_owned(),

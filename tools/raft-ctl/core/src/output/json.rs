@@ -6,15 +6,15 @@ use serde::{Serialize, Serializer};
 
 /// The version of the JSON: the value of `"v"`. It changes when a key changes its meaning or
 /// disappears, not when one is added.
-pub(crate) const VERSION: u32 = 1;
+pub const VERSION: u32 = 1;
 
 /// A duration as a number of seconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Seconds(pub(crate) Duration);
+pub struct Seconds(pub Duration);
 
 impl Seconds {
     /// A number of milliseconds; a negative one counts as none.
-    pub(crate) fn of_millis(milliseconds: i64) -> Seconds {
+    pub fn of_millis(milliseconds: i64) -> Seconds {
         Seconds(Duration::from_millis(u64::try_from(milliseconds).unwrap_or_default()))
     }
 }

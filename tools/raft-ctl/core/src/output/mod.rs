@@ -18,36 +18,36 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use anstyle::{AnsiColor, Style};
-pub(crate) use blob::{Blob, OwnedBlob};
-pub(crate) use escape::{is_harmless, printable, printable_json, styled};
-pub(crate) use human::{
+pub use blob::{Blob, OwnedBlob};
+pub use escape::{is_harmless, printable, printable_json, styled};
+pub use human::{
     ago, bytes, columns, count, counted, duration, escaped, flowed, quoted, quoted_briefly,
     quoted_within, seconds, shell_quoted, since, wall_time, wrapped,
 };
-pub(crate) use json::{Seconds, VERSION};
+pub use json::{Seconds, VERSION};
+use raft_ctl_args::Format;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde::Serialize;
-pub(crate) use svg::Svg;
-pub(crate) use table::{Table, node_cell, or_dash};
-pub(crate) use unescape::{ESCAPES_HINT, unescaped, unquoted};
+pub use svg::Svg;
+pub use table::{Table, node_cell, or_dash};
+pub use unescape::{ESCAPES_HINT, unescaped, unquoted};
 
-use crate::cli::Format;
 use crate::error::CliError;
 
-pub(crate) const BAD: Style = AnsiColor::Red.on_default().bold();
-pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
-pub(crate) const WARN: Style = AnsiColor::Yellow.on_default();
+pub const BAD: Style = AnsiColor::Red.on_default().bold();
+pub const GOOD: Style = AnsiColor::Green.on_default();
+pub const WARN: Style = AnsiColor::Yellow.on_default();
 /// The style of headings and main figures.
-pub(crate) const BOLD: Style = Style::new().bold();
+pub const BOLD: Style = Style::new().bold();
 /// The style of secondary details.
-pub(crate) const DIM: Style = Style::new().dimmed();
+pub const DIM: Style = Style::new().dimmed();
 
 /// The width of text without a terminal.
 const USUAL_WIDTH: usize = 80;
 
 /// Prints the answer.
-pub(crate) struct Output {
+pub struct Output {
     format: Format,
     terminal: bool,
     width: usize,
@@ -55,28 +55,28 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(crate) fn standard(format: Format) -> Output {
+    pub fn standard(format: Format) -> Output {
         let terminal = io::stdout().is_terminal();
         let width = if terminal { width_of(io::stdout()) } else { USUAL_WIDTH };
         // Values must pass byte for byte, so styles are removed when a text is made, not here.
         Output { format, terminal, width, out: BufWriter::new(io::stdout()) }
     }
 
-    pub(crate) fn is_json(&self) -> bool {
+    pub fn is_json(&self) -> bool {
         self.format == Format::Json
     }
 
-    pub(crate) fn is_terminal(&self) -> bool {
+    pub fn is_terminal(&self) -> bool {
         self.terminal
     }
 
-    pub(crate) fn width(&self) -> usize {
+    pub fn width(&self) -> usize {
         self.width
     }
 
     /// Takes in the present size of the terminal, and returns how many rows it has. Other outputs
     /// have no end.
-    pub(crate) fn measure(&mut self) -> usize {
+    pub fn measure(&mut self) -> usize {
         if !self.terminal {
             return usize::MAX;
         }
@@ -89,19 +89,19 @@ impl Output {
     }
 
     /// Prints one JSON object on a line of its own.
-    pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
+    pub fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
         self.json_text(
             &serde_json::to_string(value).map_err(|error| CliError::output(error.into()))?,
         )
     }
 
     /// The same for an object that is text already.
-    pub(crate) fn json_text(&mut self, json: &str) -> Result<(), CliError> {
+    pub fn json_text(&mut self, json: &str) -> Result<(), CliError> {
         writeln!(self.out, "{}", printable_json(json)).map_err(CliError::output)
     }
 
     /// Prints a line of text, which may contain styles.
-    pub(crate) fn line(&mut self, text: impl fmt::Display) -> Result<(), CliError> {
+    pub fn line(&mut self, text: impl fmt::Display) -> Result<(), CliError> {
         let mut text = printable(&text.to_string());
         let has_styles = text.contains('\x1b');
         if has_styles && !self.styled() {
@@ -112,36 +112,36 @@ impl Output {
 
     /// Prints a line of words. On a terminal it is wrapped, and all lines but the first are
     /// indented by `indent`.
-    pub(crate) fn words(&mut self, text: &str, indent: usize) -> Result<(), CliError> {
+    pub fn words(&mut self, text: &str, indent: usize) -> Result<(), CliError> {
         match self.terminal {
             true => self.line(wrapped(text, indent, self.width)),
             false => self.line(text),
         }
     }
 
-    pub(crate) fn table(&mut self, table: &Table) -> Result<(), CliError> {
+    pub fn table(&mut self, table: &Table) -> Result<(), CliError> {
         table.lines().into_iter().try_for_each(|line| self.line(line))
     }
 
     /// Prints bytes unchanged.
-    pub(crate) fn raw(&mut self, bytes: &[u8]) -> Result<(), CliError> {
+    pub fn raw(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         self.out.write_all(bytes).map_err(CliError::output)
     }
 
     /// Clears the screen, and moves the cursor to its upper left corner. If the terminal can't do
     /// that, an empty line separates what follows.
-    pub(crate) fn clear_screen(&mut self) -> Result<(), CliError> {
+    pub fn clear_screen(&mut self) -> Result<(), CliError> {
         self.raw(if has_cursor() { b"\x1b[H\x1b[2J" } else { b"\n" })
     }
 
     /// Writes out everything that is buffered.
-    pub(crate) fn flush(&mut self) -> Result<(), CliError> {
+    pub fn flush(&mut self) -> Result<(), CliError> {
         self.out.flush().map_err(CliError::output)
     }
 
     /// Waits, or fails as soon as nobody reads standard output any more. Otherwise a command that
     /// runs until it is interrupted would notice that only when it prints its next line.
-    pub(crate) fn pause(&mut self, time: Duration) -> Result<(), CliError> {
+    pub fn pause(&mut self, time: Duration) -> Result<(), CliError> {
         self.flush()?;
         let deadline = Instant::now() + time;
         loop {
@@ -168,7 +168,7 @@ impl Output {
 }
 
 /// Whether the terminal can move its cursor. The one of an editor may not.
-pub(crate) fn has_cursor() -> bool {
+pub fn has_cursor() -> bool {
     env::var_os("TERM").is_none_or(|name| name != "dumb")
 }
 
@@ -185,7 +185,7 @@ fn width_of(terminal: impl AsFd) -> usize {
 }
 
 /// Prints a note beside the answer, on standard error.
-pub(crate) fn note(text: &str) {
+pub fn note(text: &str) {
     // If this can't be printed, the exit code still shows the outcome.
     let _ = writeln!(anstream::stderr(), "{}", printable(text));
 }

@@ -9,15 +9,11 @@ const DARK: &str =
     "text{fill:#9198a1}.title{fill:#f0f6fc}.paper{fill:#0d1117}.grid{stroke:#2f353d}";
 
 /// A picture that is being drawn.
-pub(crate) struct Svg(String);
+pub struct Svg(String);
 
 impl Svg {
     /// An empty picture. The styles, for light and for dark pages, come after the general ones.
-    pub(crate) fn new(
-        (width, height): (f64, f64),
-        title: &str,
-        (style, dark): (&str, &str),
-    ) -> Svg {
+    pub fn new((width, height): (f64, f64), title: &str, (style, dark): (&str, &str)) -> Svg {
         let mut svg = Svg(String::new());
         svg.add(format_args!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" \
@@ -29,16 +25,16 @@ impl Svg {
         svg
     }
 
-    pub(crate) fn add(&mut self, element: Arguments<'_>) {
+    pub fn add(&mut self, element: Arguments<'_>) {
         self.0.write_fmt(element).expect("a string takes everything");
     }
 
-    pub(crate) fn text(&mut self, (x, y): (f64, f64), attributes: &str, text: &str) {
+    pub fn text(&mut self, (x, y): (f64, f64), attributes: &str, text: &str) {
         let text = xml_text(text);
         self.add(format_args!("<text x=\"{x:.1}\" y=\"{y:.1}\" {attributes}>{text}</text>\n"));
     }
 
-    pub(crate) fn line(&mut self, class: &str, from: (f64, f64), to: (f64, f64)) {
+    pub fn line(&mut self, class: &str, from: (f64, f64), to: (f64, f64)) {
         self.add(format_args!(
             "<path class=\"{class}\" d=\"M{:.1} {:.1}L{:.1} {:.1}\"/>\n",
             from.0, from.1, to.0, to.1
@@ -46,7 +42,7 @@ impl Svg {
     }
 
     /// The complete file.
-    pub(crate) fn end(mut self) -> String {
+    pub fn end(mut self) -> String {
         self.0.push_str("</svg>\n");
         self.0
     }

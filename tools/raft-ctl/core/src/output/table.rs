@@ -4,30 +4,30 @@ use anstyle::Style;
 use comfy_table::{CellAlignment, presets};
 
 /// A header and rows of cells.
-pub(crate) struct Table {
+pub struct Table {
     columns: Vec<&'static str>,
     rows: Vec<(Vec<String>, Option<Style>)>,
 }
 
 impl Table {
     /// `>` before a name aligns its column to the right, as in `format!`. That is for numbers.
-    pub(crate) fn new(columns: &[&'static str]) -> Table {
+    pub fn new(columns: &[&'static str]) -> Table {
         Table { columns: columns.to_vec(), rows: Vec::new() }
     }
 
     /// Adds a row; the style applies to all of it.
-    pub(crate) fn row(&mut self, cells: Vec<String>, style: Option<Style>) {
+    pub fn row(&mut self, cells: Vec<String>, style: Option<Style>) {
         assert_eq!(cells.len(), self.columns.len(), "a cell for each column");
         self.rows.push((cells, style));
     }
 
     /// The width of the longest line in columns.
-    pub(crate) fn width(&self) -> usize {
+    pub fn width(&self) -> usize {
         self.lines().iter().map(|line| super::columns(line)).max().unwrap_or(0)
     }
 
     /// Leaves out these columns, one after the other, until the table fits the width.
-    pub(crate) fn fit(&mut self, width: usize, dispensable: &[&str]) {
+    pub fn fit(&mut self, width: usize, dispensable: &[&str]) {
         for name in dispensable {
             if self.width() <= width {
                 return;
@@ -36,7 +36,7 @@ impl Table {
         }
     }
 
-    pub(crate) fn remove(&mut self, name: &str) {
+    pub fn remove(&mut self, name: &str) {
         let place = self.names().position(|other| other == name);
         if let Some(place) = place {
             self.columns.remove(place);
@@ -49,7 +49,7 @@ impl Table {
     }
 
     /// The lines, without trailing spaces.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub fn lines(&self) -> Vec<String> {
         let mut table = comfy_table::Table::new();
         table.load_style(presets::NOTHING);
         table.set_header(self.names());
@@ -72,12 +72,12 @@ impl Table {
 }
 
 /// The cell of a value, or a dash if there is none.
-pub(crate) fn or_dash<T>(value: Option<T>, text: impl FnOnce(T) -> String) -> String {
+pub fn or_dash<T>(value: Option<T>, text: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| "-".to_owned(), text)
 }
 
 /// The cell of a node's number, which may be unknown.
-pub(crate) fn node_cell(number: Option<u16>) -> String {
+pub fn node_cell(number: Option<u16>) -> String {
     number.map_or_else(|| "?".to_owned(), |number| number.to_string())
 }
 

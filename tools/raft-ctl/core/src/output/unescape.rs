@@ -1,11 +1,11 @@
 //! Reads back the escapes with which keys and values are printed.
 
 /// The hint for a text with an invalid escape.
-pub(crate) const ESCAPES_HINT: &str =
+pub const ESCAPES_HINT: &str =
     "write \\\\ for a backslash, \\xff for a byte and \\u{202e} for a character";
 
 /// Decodes the escapes of a text. Returns `None` if a `\` begins no escape.
-pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
+pub fn unescaped(mut text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     while !text.is_empty() {
         text = read_letter(text, &mut bytes)?;
@@ -14,7 +14,7 @@ pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
 }
 
 /// Decodes the quoted string at the start of `text`. Also returns its length with both quotation marks.
-pub(crate) fn unquoted(text: &str) -> Option<(Vec<u8>, usize)> {
+pub fn unquoted(text: &str) -> Option<(Vec<u8>, usize)> {
     let mut bytes = Vec::new();
     let mut rest = text.strip_prefix('"')?;
     while !rest.starts_with('"') {

@@ -9,7 +9,7 @@ use crate::output;
 
 /// Formats a transaction so that [`parse`](super::parse) can read it, unless it has a condition or a
 /// step that `parse` doesn't know.
-pub(crate) fn show(transaction: &Transaction<'_>) -> String {
+pub fn show(transaction: &Transaction<'_>) -> String {
     let mut parts = Vec::new();
     let conditions: Vec<String> =
         transaction.conditions().map(|condition| show_condition(&condition)).collect();
@@ -28,7 +28,7 @@ pub(crate) fn show(transaction: &Transaction<'_>) -> String {
     parts.join("; ")
 }
 
-pub(crate) fn show_condition(condition: &Condition<'_>) -> String {
+pub fn show_condition(condition: &Condition<'_>) -> String {
     let key = output::quoted(condition.key);
     if *condition == Condition::absent(condition.key) {
         return format!("absent({key})");
@@ -67,7 +67,7 @@ fn show_end(to: &[u8]) -> String {
 }
 
 /// Formats a step of any kind.
-pub(crate) fn show_action(action: &Action<'_>) -> String {
+pub fn show_action(action: &Action<'_>) -> String {
     match action {
         Action::Get { key } => format!("get {}", output::quoted(key)),
         Action::Change(operation) => show_operation(operation),
@@ -112,7 +112,7 @@ fn show_operation(operation: &Operation<'_>) -> String {
 }
 
 /// Formats a time to live, as it follows `for` or a key.
-pub(crate) fn show_lifetime(lifetime: Lifetime) -> String {
+pub fn show_lifetime(lifetime: Lifetime) -> String {
     match lifetime {
         Lifetime::Permanent => "ever".to_owned(),
         Lifetime::TimeToLive(time) => {

@@ -4,11 +4,11 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use raft_ctl_core::commands::log;
+use raft_ctl_core::error::CliError;
 use raft_storage::EVENT_FILES;
 
 use super::{Event, Missing};
-use crate::commands::log;
-use crate::error::CliError;
 
 /// Reads the events in a data directory, or says why there are none.
 pub(super) fn read(directory: &Path) -> Result<Result<Vec<Event>, Missing>, CliError> {

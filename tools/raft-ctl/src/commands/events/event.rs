@@ -5,14 +5,13 @@ use std::time::SystemTime;
 
 use anstyle::Style;
 use log::{Level, Record, kv};
+use raft_ctl_core::output::{BAD, BOLD, GOOD, WARN, styled};
 use raft_model::NodeId;
 use raft_ops::daemon::{DETAIL_PREFIX, Speaker, write_event};
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::Value;
-
-use crate::output::{BAD, BOLD, GOOD, WARN, styled};
 
 /// The value of the field `v` in the lines that this version understands.
 const FORMAT_VERSION: u32 = 1;

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::UNIX_EPOCH;
 
+use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::parallel::in_parallel;
+
 use super::source::{self, Source};
 use super::{Event, FullLeader, Missing, Recorded};
-use crate::commands::nodes::{Node, Nodes};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::parallel::in_parallel;
 
 /// At this many events of a node, they are dropped and read again. The node itself keeps far fewer, so
 /// this bounds the memory.

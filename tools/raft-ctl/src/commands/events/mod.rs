@@ -16,6 +16,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use log::Level;
 use raft_client::{AttemptResult, Failure};
+use raft_ctl_args::{EventsArgs, Global};
+use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::explain::one_reason;
+use raft_ctl_core::output::{self, Output};
+use raft_ctl_core::parallel::in_parallel;
+use raft_ctl_core::signals;
 
 pub(crate) use self::event::Event;
 #[cfg(test)]
@@ -23,15 +32,6 @@ pub(crate) use self::event::example;
 pub(super) use self::feed::Feed;
 use self::source::Source;
 pub(super) use self::story::{Step, steps};
-use super::nodes::{Node, Nodes};
-use crate::cli::{EventsArgs, Global};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::explain::one_reason;
-use crate::output::{self, Output};
-use crate::parallel::in_parallel;
-use crate::signals;
 
 /// How often running nodes are asked for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

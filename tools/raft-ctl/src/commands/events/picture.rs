@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use raft_ctl_core::output::Svg;
 use raft_model::NodeId;
 
 use super::Event;
 use super::story::{Role, Row, rows};
-use crate::output::Svg;
 
 // The layout, in pixels.
 const MARGIN: f64 = 16.0;

@@ -5,13 +5,13 @@ use std::thread;
 use std::time::SystemTime;
 
 use raft_client::{Client, Failure, Reason};
+use raft_ctl_core::commands::nodes::Node;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::explain;
 use raft_wire::EventPage;
 
 use super::{Event, Missing};
-use crate::commands::nodes::Node;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::explain;
 
 /// A node whose events are read.
 pub(crate) struct Source {

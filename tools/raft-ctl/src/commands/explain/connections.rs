@@ -1,11 +1,12 @@
 //! Times in which the leader turned new clients away, because its connections were used up.
 
+use raft_ctl_core::output::Seconds;
+
 use super::cause::{Cause, CauseCode};
 use super::pause::Pause;
 use super::span::Span;
 use super::timeline::{TimedEvent, Timeline};
 use super::words::{the_leader, time_of_day, timestamp};
-use crate::output::Seconds;
 
 /// Refusals that are at most this far apart are one incident. A node doesn't record each of them.
 const MAX_GAP_MILLIS: i64 = 30_000;

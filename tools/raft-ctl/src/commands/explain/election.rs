@@ -10,6 +10,7 @@
 //!
 //! Several of them may be equal, as when the events show only one.
 
+use raft_ctl_core::output::{Seconds, counted};
 use serde::Serialize;
 
 use super::cause::{Cause, CauseCode};
@@ -17,7 +18,6 @@ use super::change::LeaderChange;
 use super::silence::SignOfEnd;
 use super::votes::Vote;
 use super::words::{duration, time_of_day, timestamp};
-use crate::output::{Seconds, counted};
 
 /// How many lost elections get a sentence each. Further ones are counted.
 const MAX_NAMED_LOSERS: usize = 3;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use raft_ctl_core::output::Seconds;
 use raft_state::machine::own::SNAPSHOT_CHUNKS;
 
 use super::cause::{Cause, CauseCode};
@@ -10,7 +11,6 @@ use super::pause::Pause;
 use super::span::Span;
 use super::timeline::{TimedEvent, Timeline};
 use super::words::{duration, list, the_leader, timestamp};
-use crate::output::Seconds;
 
 /// Reports that are at most this far apart belong to one incident. During a long series of slow
 /// executions, a node records only one report in ten seconds.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use raft_ctl_core::output::Seconds;
+
 use super::cause::{Cause, CauseCode};
 use super::pause::Pause;
 use super::span::Span;
 use super::timeline::Timeline;
 use super::trouble::end_of_shortage;
 use super::words::{duration, node_list, timestamp};
-use crate::output::Seconds;
 
 /// A time in which the memory of at least one node was full.
 struct Shortage {

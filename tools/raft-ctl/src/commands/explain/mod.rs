@@ -47,6 +47,10 @@ mod words;
 use std::cmp::Reverse;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use raft_ctl_args::{ExplainArgs, Global};
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{BOLD, Output, Seconds, VERSION, styled};
 use serde::Serialize;
 
 use self::cause::Cause;
@@ -56,10 +60,6 @@ use self::pause::Pause;
 use self::ranking::{Group, Severity, groups};
 use self::timeline::{Timeline, millis_since_1970};
 use super::events::{self, Recorded};
-use crate::cli::{ExplainArgs, Global};
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{BOLD, Output, Seconds, VERSION, styled};
 
 /// The indent of all but the first line of a paragraph.
 const INDENT: usize = 2;

@@ -1,6 +1,7 @@
 //! Times in which writes stopped although the leader stayed. This file has their common type, and finds
 //! those that the leader's own trouble has caused.
 
+use raft_ctl_core::output::Seconds;
 use serde::Serialize;
 
 use super::cause::Cause;
@@ -9,7 +10,6 @@ use super::span::Span;
 use super::timeline::{TimedEvent, Timeline};
 use super::trouble::{Trouble, full_disk};
 use super::words::{duration, timestamp};
-use crate::output::Seconds;
 
 /// The loss of a leader within this time after its trouble is taken for the consequence of that.
 const MAX_DELAY_OF_LOSS_MILLIS: i64 = 1000;

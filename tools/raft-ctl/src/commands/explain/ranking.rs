@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
+use raft_ctl_core::output::Seconds;
 use serde::Serialize;
 
 use super::Incident;
 use super::words::{duration, timestamp};
-use crate::output::Seconds;
 
 /// A stop of writes that lasts this long exceeds the default timeout of our clients.
 const MAJOR_MILLIS: i64 = 5000;

@@ -9,6 +9,8 @@
 
 use std::collections::BTreeSet;
 
+use raft_ctl_core::output::Seconds;
+
 use super::cause::{Cause, CauseCode};
 use super::change::{Leadership, leaderships};
 use super::condition::{Condition, describe_all};
@@ -18,7 +20,6 @@ use super::span::{ONGOING, Span};
 use super::timeline::Timeline;
 use super::trouble::full_disk;
 use super::words::{duration, node_list, timestamp};
-use crate::output::Seconds;
 
 /// A shorter stall is ignored. The times of two nodes aren't much more exact.
 const MIN_STALL_MILLIS: i64 = 250;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::output;
+use raft_ctl_core::output;
 
 /// A time in the format of the log: `2026-11-23T13:05:17.204Z`.
 pub(super) fn timestamp(at: i64) -> String {

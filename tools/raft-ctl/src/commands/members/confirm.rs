@@ -1,11 +1,12 @@
 //! Asks for confirmation before a change that removes members or lowers the fault tolerance.
 
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::input;
+
 use super::goal::Goal;
 use super::show::voters;
 use super::tolerated;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::input;
 
 /// Asks whether to go on, if members leave for good or fewer failures will be tolerated.
 pub(super) fn ask(goal: &Goal<'_>, context: &Context) -> Result<(), CliError> {

@@ -4,17 +4,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::Endpoint;
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::nodes::{MAX_ANSWER_TIME, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output::{self, counted};
+use raft_ctl_core::progress::Progress;
 use raft_model::{Index, MemberInfo, MemberRole};
 use raft_server::identity::unfinished_change;
 use raft_wire::StatusReply;
 
 use super::goal::Goal;
-use crate::codes::Code;
-use crate::commands::nodes::{MAX_ANSWER_TIME, Nodes};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::output::{self, counted};
-use crate::progress::Progress;
 
 /// How long to wait for a change without --timeout: a new node may have to receive many GiB.
 const USUAL_TIMEOUT: Duration = Duration::from_secs(60 * 60);

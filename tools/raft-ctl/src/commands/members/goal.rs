@@ -1,15 +1,15 @@
 //! Computes the requested members from the present ones and the command line.
 
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::member_list::members_text;
+use raft_ctl_core::commands::nodes::Nodes;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
 use raft_model::{Index, Member, MemberInfo, MemberRole, NodeId};
 use raft_ops::config::Address;
 use raft_wire::StatusReply;
 
 use super::identify::{Found, identify};
-use crate::codes::Code;
-use crate::commands::member_list::members_text;
-use crate::commands::nodes::Nodes;
-use crate::context::Context;
-use crate::error::CliError;
 
 /// The requested members.
 pub(super) struct Goal<'a> {

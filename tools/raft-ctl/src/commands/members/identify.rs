@@ -4,16 +4,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::{AttemptResult, Client, Endpoint, Failure, Reason, ask_each};
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::nodes::INTERVAL;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::explain::one_reason;
 use raft_model::{Member, MemberInfo};
 use raft_ops::config::Address;
 use raft_server::identity::shares_members;
 use raft_wire::{HelloRefusal, StatusReply};
-
-use crate::codes::Code;
-use crate::commands::nodes::INTERVAL;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::explain::one_reason;
 
 /// How long to wait for an answer before asking again.
 const MAX_ANSWER_TIME: Duration = Duration::from_secs(2);

@@ -1,17 +1,17 @@
 //! `members ls`: list the members, and show the progress of a change.
 
 use anstyle::Style;
+use raft_ctl_core::commands::member_list::member_role_name;
+use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{self, BAD, GOOD, Output, Table, VERSION, WARN, styled};
 use raft_model::{MemberInfo, MemberRole};
 use raft_wire::StatusReply;
 use serde::Serialize;
 
 use super::follow::{describe, lag};
-use crate::commands::member_list::member_role_name;
-use crate::commands::nodes::{Node, Nodes};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, Output, Table, VERSION, WARN, styled};
 
 const COLUMNS: &[&str] =
     &["NODE", "LABEL", "ADDRESS", "STANDING", "STATE", ">BEHIND", "INCARNATION"];

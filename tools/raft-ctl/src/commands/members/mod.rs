@@ -7,18 +7,18 @@ mod identify;
 mod ls;
 mod show;
 
+use raft_ctl_args::{ChangeOptions, MembersCommand};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::dry_run;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::explain;
+use raft_ctl_core::output::Output;
 use raft_model::{Configuration, MemberRole};
 use raft_wire::Intent;
 
 use self::goal::Goal;
 use self::show::ChangeProgress;
-use crate::cli::{ChangeOptions, MembersCommand};
-use crate::context::Context;
-use crate::dry_run;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::explain;
-use crate::output::Output;
 
 pub(super) fn run(
     command: &MembersCommand,

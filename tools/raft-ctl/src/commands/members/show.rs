@@ -1,14 +1,14 @@
 //! Prints a change: the members before and after, and how many failures are tolerated.
 
+use raft_ctl_core::commands::member_list::{member_role_name, members_json};
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output::{self, GOOD, Output, Table, VERSION, WARN, styled};
 use raft_model::{Index, MemberInfo, MemberRole};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::goal::Goal;
 use super::tolerated;
-use crate::commands::member_list::{member_role_name, members_json};
-use crate::error::CliError;
-use crate::output::{self, GOOD, Output, Table, VERSION, WARN, styled};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ChangeProgress {

@@ -12,21 +12,22 @@ use std::env::consts::ARCH;
 use std::fs;
 use std::time::SystemTime;
 
+use raft_ctl_args::{Global, ReportArgs};
+use raft_ctl_core::commands::nodes::Nodes;
+use raft_ctl_core::context::{Context, configuration};
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{Output, VERSION};
+use raft_ctl_core::parallel::in_parallel;
 use raft_ops::config::Loaded;
 use serde::Serialize;
 
 pub(crate) use self::redact::error as redacted_error;
 use super::events::{self, Event, Recorded};
+use super::explain;
 use super::health::{self, Reason};
-use super::nodes::Nodes;
+use super::metrics;
 use super::status::{self, StatusObject};
-use super::{explain, metrics};
-use crate::cli::{Global, ReportArgs};
-use crate::context::{Context, configuration};
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{Output, VERSION};
-use crate::parallel::in_parallel;
 
 /// Wide enough for all columns of the status.
 const WIDTH: usize = 200;

@@ -5,12 +5,12 @@
 
 use std::path::Path;
 
+use raft_ctl_core::error::CliError;
 use raft_ops::daemon::exit::BUG;
 use serde_json::Value;
 
 use super::secrets;
 use crate::commands::events::Event;
-use crate::error::CliError;
 
 /// Takes the place of a text.
 pub(super) const WITHHELD: &str = "(withheld)";

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use clap::Command;
 use raft_client::{Client, Options};
+use raft_ctl_args::Global;
+use raft_ctl_core::context;
+use raft_ctl_core::output::shell_quoted;
 use raft_state::kv::Scan;
 use raft_wire::Consistency;
 use rustyline::completion::Completer;
@@ -14,9 +17,6 @@ use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper};
 
 use super::words::is_complete;
-use crate::cli::{self, Global};
-use crate::context;
-use crate::output::shell_quoted;
 
 /// The commands whose arguments are keys, and those of which only the first one is.
 const WITH_KEYS: &[&str] = &["get", "del", "delete"];
@@ -38,7 +38,7 @@ pub(super) struct Completion {
 
 impl Completion {
     pub(super) fn new(global: &Global) -> Completion {
-        let mut command = cli::command();
+        let mut command = raft_ctl_args::command();
         command.build();
         let client = context::Context::new(global.clone()).ok().map(|context| {
             let options = Options {
@@ -126,9 +126,9 @@ impl Helper for Completion {}
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use raft_ctl_args::Cli;
 
     use super::*;
-    use crate::cli::Cli;
 
     #[test]
     fn commands_and_options_are_completed() {

@@ -18,16 +18,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 
+use raft_ctl_args::{Cli, Command, Global, ShellArgs};
+use raft_ctl_core::commands::child::{self, POLL_INTERVAL, THIS_PROGRAM, cannot_run};
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::kept::Kept;
+use raft_ctl_core::notices;
+use raft_ctl_core::output::{self, Output};
+use raft_ctl_core::signals;
 use signal_hook::consts::SIGINT;
-
-use super::child::{self, POLL_INTERVAL, THIS_PROGRAM, cannot_run};
-use crate::cli::{self, Cli, Command, Global, ShellArgs};
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::kept::Kept;
-use crate::notices;
-use crate::output::{self, Output};
-use crate::signals;
 
 /// The exit code of a command that Ctrl-C has ended.
 const INTERRUPTED: Exit = Exit::Of(130);
@@ -68,7 +67,7 @@ pub(super) fn run(args: &ShellArgs, global: &Global) -> Result<Exit, CliError> {
 /// The options of the shell hold for all of its commands, like variables of the environment. So if
 /// there are any, the program begins anew with these variables.
 fn pass_options_on(args: &ShellArgs) -> Result<(), CliError> {
-    let variables = cli::as_variables(&env::args_os().collect::<Vec<_>>());
+    let variables = crate::arguments::as_variables(&env::args_os().collect::<Vec<_>>());
     if variables.is_empty() {
         return Ok(());
     }
@@ -97,7 +96,7 @@ impl Shell {
         let mut arguments: Vec<OsString> = vec!["raft-ctl".into()];
         // Examples may be pasted as they are.
         arguments.extend(words.into_iter().skip_while(|word| word == "raft-ctl"));
-        let cli = match cli::read(arguments.clone()) {
+        let cli = match crate::arguments::read(arguments.clone()) {
             Ok(cli) => cli,
             Err(error) => return crate::report_unparsed(&error, &arguments),
         };
@@ -108,7 +107,7 @@ impl Shell {
             _ => self.process(&arguments[1..]),
         };
         result.unwrap_or_else(|error| {
-            error.report(format == cli::Format::Json);
+            error.report(format == raft_ctl_args::Format::Json);
             error.exit()
         })
     }

@@ -7,6 +7,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use raft_ctl_args::Global;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output;
 use rustyline::config::Builder;
 use rustyline::error::ReadlineError;
 use rustyline::history::{FileHistory, History, MemHistory};
@@ -15,10 +19,6 @@ use rustyline::{CompletionType, Editor};
 use super::completion::Completion;
 use super::script::Commands;
 use super::{Shell, anew, cannot_run, is_end};
-use crate::cli::Global;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output;
 
 const PROMPT: &str = "raft> ";
 

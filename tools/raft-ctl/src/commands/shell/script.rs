@@ -7,19 +7,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use raft_ctl_args::ShellArgs;
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::input;
+use raft_ctl_core::output;
+use raft_ctl_core::signals;
+use raft_ctl_core::text::{BYTE_ORDER_MARK, NO_LETTER, Text};
 use raft_state::kv::MAX_COMMAND_BYTES;
 use signal_hook::consts::SIGINT;
 
 use super::words::Words;
 use super::{INTERRUPTED, Shell, cannot_run, is_end};
-use crate::cli::ShellArgs;
-use crate::codes::Code;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::input;
-use crate::output;
-use crate::signals;
-use crate::text::{BYTE_ORDER_MARK, NO_LETTER, Text};
 
 /// Runs the commands up to the first one that fails, or all of them with --keep-going. Returns the
 /// exit code of the first one that has failed. Ctrl-C ends them all.

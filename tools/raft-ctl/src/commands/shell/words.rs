@@ -95,11 +95,11 @@ pub(super) fn is_complete(text: &str) -> bool {
 mod tests {
     use std::os::unix::ffi::OsStrExt;
 
+    use raft_ctl_core::output::shell_quoted;
     use rand::rngs::SmallRng;
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::output::shell_quoted;
 
     fn words(text: &str) -> Option<Vec<String>> {
         let mut words = Words::default();

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::output::{self, BAD, GOOD, Table, node_cell, or_dash};
 use raft_model::Index;
 use raft_wire::{StatusReply, StatusRole};
-
-use crate::commands::nodes::{Node, Nodes};
-use crate::output::{self, BAD, GOOD, Table, node_cell, or_dash};
 
 /// A node with a smaller lag is only waiting for the next message.
 const SHOWN_LAG: Duration = Duration::from_secs(1);

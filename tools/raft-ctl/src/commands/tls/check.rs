@@ -12,12 +12,12 @@ use std::time::SystemTime;
 use raft_client::tls::{
     self, CertificateName, Credentials, Holder, LoadError, ServerCertificate, Validity,
 };
+use raft_ctl_core::error::CliError;
 use raft_model::NodeId;
 use serde::Serialize;
 
 use super::Files;
 use super::object::CertificateObject;
-use crate::error::CliError;
 use crate::tls::{AUTHORITY, Certificate, REVOKED, Subject};
 
 /// A certificate, and what is wrong with it.

@@ -5,12 +5,12 @@ use std::slice;
 use std::time::Duration;
 
 use raft_client::tls::Holder;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output::{BOLD, Output, styled};
 use raft_ops::config::TlsMode;
 
 use super::Files;
 use super::object::{self, CertificateObject};
-use crate::error::CliError;
-use crate::output::{BOLD, Output, styled};
 use crate::tls::{AUTHORITY, Authority, CLIENT, IfExists, Subject};
 
 /// The user that gets the first client certificate.

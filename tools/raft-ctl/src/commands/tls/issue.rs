@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use raft_client::tls::Holder;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output::Output;
 use raft_model::NodeId;
 
 use super::{Files, object};
-use crate::error::CliError;
-use crate::output::Output;
 use crate::tls::{Subject, exists};
 
 pub(super) fn run(

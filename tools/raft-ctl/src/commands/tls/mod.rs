@@ -13,15 +13,15 @@ use std::slice;
 use std::time::Duration;
 
 use raft_client::tls::{CertificateName, Holder};
+use raft_ctl_args::{Global, TlsCommand};
+use raft_ctl_core::context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::Output;
 use raft_ops::config::{Config, Tls};
 use raft_ops::daemon::keep_secrets;
 
 use self::object::CertificateObject;
-use crate::cli::{Global, TlsCommand};
-use crate::context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::Output;
 use crate::tls::{Authority, Certificate, Directory, IfExists, Serial, Subject};
 
 pub(crate) fn run(

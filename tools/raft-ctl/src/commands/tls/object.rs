@@ -3,10 +3,10 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use raft_client::tls::{CertificateName, Holder};
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output::{Output, Table, VERSION, wall_time};
 use serde::Serialize;
 
-use crate::error::CliError;
-use crate::output::{Output, Table, VERSION, wall_time};
 use crate::tls::{AUTHORITY, Certificate, Directory, Subject};
 
 #[derive(Clone, Debug, Serialize)]

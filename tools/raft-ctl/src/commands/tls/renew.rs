@@ -3,10 +3,11 @@
 use std::slice;
 use std::time::Duration;
 
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output::Output;
+
 use super::Files;
 use super::object::{self, CertificateObject};
-use crate::error::CliError;
-use crate::output::Output;
 use crate::tls::{AUTHORITY, Authority, Certificate, IfExists, Serial, Subject, new_key};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);

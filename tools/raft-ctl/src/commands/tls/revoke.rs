@@ -2,10 +2,11 @@
 
 use std::slice;
 
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output::{Output, counted};
+
 use super::Files;
 use super::object::Written;
-use crate::error::CliError;
-use crate::output::{Output, counted};
 use crate::tls::{AUTHORITY, IfExists};
 
 pub(super) fn run(names: &[String], files: &Files, out: &mut Output) -> Result<(), CliError> {

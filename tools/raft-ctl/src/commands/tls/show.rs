@@ -1,13 +1,13 @@
 //! `tls show`: for whom each certificate is, until when, and what is wrong with it.
 
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{BAD, Output, Table, VERSION};
 use serde::Serialize;
 
 use super::Files;
 use super::check::{Checked, check};
-use crate::codes::Code;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{BAD, Output, Table, VERSION};
 
 #[derive(Serialize)]
 struct ShowObject<'a> {

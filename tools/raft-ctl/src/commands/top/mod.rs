@@ -7,14 +7,15 @@ mod terminal;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
+use raft_ctl_args::TopArgs;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::Output;
+use raft_ctl_core::signals;
+
 use self::sample::{Load, Sample};
 use self::terminal::Terminal;
-use crate::cli::TopArgs;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::Output;
-use crate::signals;
 
 /// The time from one picture to the next, over which the rates are measured.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -5,14 +5,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_client::Failure;
+use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::explain::one_reason;
+use raft_ctl_core::output::{Seconds, VERSION};
 use raft_model::NodeId;
 use raft_wire::NodeQuestion;
 use serde::Serialize;
-
-use crate::commands::nodes::{Node, Nodes};
-use crate::context::Context;
-use crate::explain::one_reason;
-use crate::output::{Seconds, VERSION};
 
 /// How long a node may take to answer without --timeout.
 const USUAL_TIME: Duration = Duration::from_secs(1);

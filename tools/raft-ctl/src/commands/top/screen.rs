@@ -1,8 +1,9 @@
 //! The screen of `top`, as lines that fit the terminal.
 
+use raft_ctl_core::output::{self, BAD, DIM, GOOD, Table, WARN, node_cell, or_dash, styled};
+
 use super::sample::{ClientLoad, Load, NodeLoad};
 use crate::commands::{health, status};
-use crate::output::{self, BAD, DIM, GOOD, Table, WARN, node_cell, or_dash, styled};
 
 const NODES: &[&str] = &[
     "NODE",

@@ -5,17 +5,16 @@ use std::panic;
 use std::process;
 use std::time::Duration;
 
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output;
+use raft_ctl_core::signals;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
-
-use crate::codes::Code;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output;
-use crate::signals;
 
 /// Shows another screen, without a cursor. Longer lines are cut.
 const OPEN: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[?7l";

@@ -7,18 +7,20 @@ use std::collections::BTreeMap;
 
 use raft_client::{Inspected, Seen};
 use raft_commands::redis::typed_scan::{Collection, Content, Detail, TypedRecord};
+use raft_ctl_args::Consistency;
+use raft_ctl_core::age::Age;
+use raft_ctl_core::commands::collections;
+use raft_ctl_core::commands::du::{self, usage::Usage};
+use raft_ctl_core::commands::reading::Reading;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::input;
+use raft_ctl_core::output::{self, unescaped};
 use raft_state::kv::{Inspection, KeyRange, MapKind, RangeQuery, Scan};
 use serde_json::{Value, json};
 
-use crate::age::Age;
-use crate::cli::Consistency;
-use crate::commands::du::{self, usage::Usage};
-use crate::commands::reading::Reading;
-use crate::commands::{collections, get, ttl};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::input;
-use crate::output::{self, unescaped};
+use crate::commands::get;
+use crate::commands::ttl;
 
 /// How many keys are listed at a time, and how many prefixes.
 const PAGE_KEYS: u64 = 50;

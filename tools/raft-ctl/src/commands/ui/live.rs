@@ -8,19 +8,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::backup;
+use raft_ctl_core::commands::nodes::Nodes;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::explain::one_reason;
+use raft_ctl_core::output::Seconds;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::watch::Sender;
 
-use crate::codes::Code;
 use crate::commands::events::{self, Feed, Recorded, Step};
 use crate::commands::explain::{self, Outage};
-use crate::commands::nodes::Nodes;
+use crate::commands::health;
+use crate::commands::status;
 use crate::commands::top::sample::{Load, NodeLoad, Sample};
-use crate::commands::{backup, health, status};
-use crate::context::Context;
-use crate::explain::one_reason;
-use crate::output::Seconds;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 

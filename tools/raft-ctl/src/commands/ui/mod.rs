@@ -13,18 +13,18 @@ use std::net::TcpListener;
 use std::sync::mpsc::channel;
 use std::thread;
 
+use raft_ctl_args::UiArgs;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{self, Output, VERSION};
+use raft_ctl_core::signals;
 use serde_json::json;
 use tokio::sync::watch;
 
 use self::guard::Guard;
 use self::live::Live;
 use self::server::Server;
-use crate::cli::UiArgs;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::output::{self, Output, VERSION};
-use crate::signals;
 
 pub(super) fn run(args: &UiArgs, context: Context, out: &mut Output) -> Result<Exit, CliError> {
     let cannot_listen = |error| {

@@ -15,6 +15,9 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -25,9 +28,6 @@ use super::guard::{self, Exchange, Guard};
 use super::keys::{self, Query};
 use super::live::Live;
 use super::peer::Peer;
-use crate::codes::Code;
-use crate::context::Context;
-use crate::error::CliError;
 
 /// Beyond this many connections, the oldest is closed. Each carries one request.
 const MAX_CONNECTIONS: usize = 128;

@@ -11,7 +11,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use hashbrown::HashSet;
+use foldhash::HashSet;
 use raft_consensus::{Input, Raft, Token};
 use raft_model::Index;
 
@@ -54,7 +54,7 @@ struct State {
 pub(super) fn search(scope: &Scope, terms: u8, limits: &Limits<'_>) -> Result<Report, Finding> {
     let ignored = fingerprint::ignored(scope);
     let (first, write) = State::after_rollback(terms);
-    let (mut queue, mut seen) = (VecDeque::from([first]), HashSet::new());
+    let (mut queue, mut seen) = (VecDeque::from([first]), HashSet::default());
     let mut report = Report { states: 1, ..Report::default() };
     while let Some(state) = queue.pop_front().filter(|_| report.visited < limits.states) {
         if scope.recovery > 0 && (report.visited as u32).is_multiple_of(scope.recovery) {

@@ -4,13 +4,13 @@ use raft_archive::{Moment, Restored, WallTime};
 use raft_commands::etcd::lease_of;
 use raft_commands::redis::typed_scan::{Detail, TypedRecord};
 use raft_commands::redis::{DATABASES, Database};
+use raft_ctl_args::ArchivedKeysArgs;
 use raft_model::LogTime;
 use raft_state::kv::{KeyEnd, Lifetime, Scan, State};
 
 use super::Archive;
 use super::restore::replay;
 use crate::archive::wall_time;
-use crate::cli::ArchivedKeysArgs;
 use crate::commands::scan::{RecordObject, scan_of};
 use crate::commands::snapshot::state::each_record;
 use crate::error::CliError;

@@ -1,11 +1,11 @@
 //! `backup log`: print archived entries, so that an operator can find the one that did harm.
 
 use raft_archive::{Catalog, Dating, Error, LogReader, Name, Point, Timeline, crosses_outage};
+use raft_ctl_args::{ArchivedLogArgs, warn_of_absent};
 use raft_model::Index;
 
 use super::{Archive, note_choice};
 use crate::archive::{Base, Identities};
-use crate::cli::{ArchivedLogArgs, warn_of_absent};
 use crate::codes::Code;
 use crate::commands::entries::{Date, Filter, Layout, Printer, Replay, Selector};
 use crate::commands::snapshot::state;

@@ -1,10 +1,10 @@
 //! `backup ls`: the moments that can be restored, by the names of the files.
 
 use raft_archive::{Catalog, Error, FIRST_TIMELINE, Timeline, WallTime};
+use raft_ctl_args::TargetArgs;
 use serde::Serialize;
 
 use super::list;
-use crate::cli::TargetArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{Output, Table, VERSION};

@@ -9,10 +9,10 @@ mod restore;
 mod verify;
 
 use raft_archive::Timeline;
+use raft_ctl_args::{BackupCommand, Global, ReadArgs, TargetArgs};
 
-pub(super) use self::follow::archive_age;
+pub use self::follow::archive_age;
 use crate::archive::{Identities, target_at};
-use crate::cli::{BackupCommand, Global, ReadArgs, TargetArgs};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -27,11 +27,7 @@ struct Archive {
     identities: Identities,
 }
 
-pub(super) fn run(
-    command: &BackupCommand,
-    global: Global,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
+pub fn run(command: &BackupCommand, global: Global, out: &mut Output) -> Result<Exit, CliError> {
     match command {
         BackupCommand::Follow(args) => follow::run(args, Context::new(global)?, out),
         BackupCommand::Base(args) => follow::store_base(args, &Context::new(global)?, out),

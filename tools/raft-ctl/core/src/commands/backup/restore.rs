@@ -4,11 +4,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use raft_archive::{Point, Replayable as _, Replayer, Restored, WallTime};
+use raft_ctl_args::{Global, RestoreArgs};
 use serde::Serialize;
 
 use super::machine::ReplayMachine;
 use super::{Archive, note_choice};
-use crate::cli::{Global, RestoreArgs};
 use crate::codes::Code;
 use crate::commands::snapshot::file::{Target, Unfinished};
 use crate::error::CliError;

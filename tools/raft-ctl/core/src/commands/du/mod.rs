@@ -1,15 +1,15 @@
 //! `du`: show which prefixes take the most space.
 
-pub(super) mod usage;
+pub mod usage;
 
 use raft_commands::redis::typed_scan::{Content, Detail};
+use raft_ctl_args::{DuArgs, GroupingArgs};
 use raft_state::kv::Scan;
 use serde::Serialize;
 
 use self::usage::{Largest, Sum, Usage};
 use super::reading::Reading;
 use crate::age::Age;
-use crate::cli::{DuArgs, GroupingArgs};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -44,7 +44,7 @@ struct OthersObject {
     bytes: u64,
 }
 
-pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let prefix = if args.prefix.is_empty() { &[] } else { input::key(&args.prefix)? };
     let scan = Scan { prefix, keys_only: true, ..Scan::ALL };
     let mut reading = Reading::new(context, scan, Detail::Nothing);
@@ -92,7 +92,7 @@ pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<
 }
 
 /// The length of a string, or the memory that the elements of a collection take.
-pub(super) fn value_bytes(content: &Content) -> u64 {
+pub fn value_bytes(content: &Content) -> u64 {
     match content {
         Content::Length(length) => u64::from(*length),
         Content::Value(value) => value.len() as u64,

@@ -6,9 +6,9 @@ use std::ops::AddAssign;
 
 /// Some keys and the bytes that they and their values have.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(crate) struct Sum {
-    pub(crate) bytes: u64,
-    pub(crate) keys: u64,
+pub struct Sum {
+    pub bytes: u64,
+    pub keys: u64,
 }
 
 impl AddAssign for Sum {
@@ -20,17 +20,17 @@ impl AddAssign for Sum {
 
 /// The prefixes with the most bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Largest {
+pub struct Largest {
     /// The largest one first.
-    pub(crate) prefixes: Vec<(Vec<u8>, Sum)>,
+    pub prefixes: Vec<(Vec<u8>, Sum)>,
     /// How many prefixes were left out, and their keys.
-    pub(crate) left_out: u64,
+    pub left_out: u64,
     pub(crate) others: Sum,
 }
 
 impl Largest {
     /// All keys.
-    pub(crate) fn total(&self) -> Sum {
+    pub fn total(&self) -> Sum {
         let mut total = self.others;
         self.prefixes.iter().for_each(|(_, sum)| total += *sum);
         total
@@ -39,7 +39,7 @@ impl Largest {
 
 /// Takes keys in their order. Each counts for the longest prefix that ends with a delimiter and has
 /// at most `depth` parts after the common one.
-pub(crate) struct Usage<'a> {
+pub struct Usage<'a> {
     /// The length of the prefix that all keys have.
     common: usize,
     depth: u32,
@@ -54,7 +54,7 @@ pub(crate) struct Usage<'a> {
 }
 
 impl Usage<'_> {
-    pub(crate) fn new(common: usize, depth: u32, delimiters: &[u8], limit: u32) -> Usage<'_> {
+    pub fn new(common: usize, depth: u32, delimiters: &[u8], limit: u32) -> Usage<'_> {
         Usage {
             common,
             depth,
@@ -68,7 +68,7 @@ impl Usage<'_> {
     }
 
     /// Adds a key, which must be above the one before, and the length of its value.
-    pub(crate) fn add(&mut self, key: &[u8], value_bytes: u64) {
+    pub fn add(&mut self, key: &[u8], value_bytes: u64) {
         while let Some((prefix, sum)) = self.open.pop_if(|(prefix, _)| !key.starts_with(prefix)) {
             self.close(prefix, sum);
         }
@@ -92,7 +92,7 @@ impl Usage<'_> {
         }
     }
 
-    pub(crate) fn finish(mut self) -> Largest {
+    pub fn finish(mut self) -> Largest {
         for (prefix, sum) in std::mem::take(&mut self.open) {
             self.close(prefix, sum);
         }

@@ -4,13 +4,13 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
 
+use raft_ctl_args::{FilterArgs, Point};
 use raft_model::Index;
 use raft_state::kv::KeyRange;
 
 use super::decoded::{Decoded, Write};
 use super::types;
 use crate::archive::WallTime;
-use crate::cli::{FilterArgs, Point};
 use crate::error::CliError;
 
 /// The type of the keys that an entry has deleted because their time had ended.

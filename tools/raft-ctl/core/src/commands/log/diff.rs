@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use raft_ctl_args::{DiffArgs, Global};
 use raft_model::{Batch, BootstrapEntry, ClusterId, Index};
 use raft_storage::{Inspection, LogItem};
 use serde::Serialize;
@@ -9,7 +10,6 @@ use serde::Serialize;
 use super::Range;
 use super::listing::COMPACTED;
 use super::source::{Source, print_object};
-use crate::cli::{DiffArgs, Global};
 use crate::commands::entries::{Filter, Layout, Printer, Selected};
 use crate::error::CliError;
 use crate::exit::Exit;

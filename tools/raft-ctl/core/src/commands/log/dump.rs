@@ -1,8 +1,9 @@
 //! `log dump`: print entries, one per line.
 
+use raft_ctl_args::{DumpArgs, Global};
+
 use super::listing::Listing;
 use super::source::Source;
-use crate::cli::{DumpArgs, Global};
 use crate::commands::entries::{Filter, Layout};
 use crate::error::CliError;
 use crate::exit::Exit;

@@ -1,11 +1,11 @@
 //! Lists the entries of a node's log, for `log dump` and `log tail`.
 
+use raft_ctl_args::ListingArgs;
 use raft_model::{Index, LogId};
 use raft_state::kv::Machine;
 use raft_storage::LogItem;
 
 use super::source::Source;
-use crate::cli::ListingArgs;
 use crate::codes::Code;
 use crate::commands::entries::{Filter, Layout, Printer, Replay, Selector};
 use crate::commands::snapshot::state;

@@ -1,12 +1,12 @@
 //! `log ls`: list the segments.
 
+use raft_ctl_args::{DirArgs, Global};
 use raft_model::Index;
 use raft_storage::SegmentSummary;
 use serde::Serialize;
 
 use super::Range;
 use super::source::{Source, print_object};
-use crate::cli::{DirArgs, Global};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Output, Table, VERSION};

@@ -14,11 +14,11 @@ mod verify;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use raft_ctl_args::{Global, LogCommand};
 use raft_model::Index;
 use raft_storage::{ErrorClass, Inspection, RealDisk, StorageError};
 use serde::Serialize;
 
-use crate::cli::{Global, LogCommand};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -37,11 +37,7 @@ impl Range {
     }
 }
 
-pub(crate) fn run(
-    command: &LogCommand,
-    global: &Global,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
+pub fn run(command: &LogCommand, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
     match command {
         LogCommand::Ls(args) => ls::run(args, global, out),
         LogCommand::Dump(args) => dump::run(args, global, out),
@@ -55,7 +51,7 @@ pub(crate) fn run(
 }
 
 /// Opens a data directory for reading.
-pub(super) fn open(directory: &Path) -> Result<Inspection<RealDisk>, CliError> {
+pub fn open(directory: &Path) -> Result<Inspection<RealDisk>, CliError> {
     Ok(Inspection::open(RealDisk, directory)?)
 }
 

@@ -1,12 +1,12 @@
 //! `log show`: print everything about one entry.
 
+use raft_ctl_args::{Global, ShowArgs};
 use raft_model::Index;
 use raft_storage::{LogItem, PlacedEntry};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::source::{Source, print_object};
-use crate::cli::{Global, ShowArgs};
 use crate::codes::Code;
 use crate::commands::entries::Selected;
 use crate::error::CliError;

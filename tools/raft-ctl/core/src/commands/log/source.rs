@@ -3,13 +3,13 @@
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
 
+use raft_ctl_args::{Global, Point, warn_of_absent};
 use raft_model::{EntryHeader, Index};
 use raft_storage::{Corruption, Finding, Inspection, LogItem, LogView, RealDisk};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::archive::WallTime;
-use crate::cli::{Global, Point, warn_of_absent};
 use crate::codes::Code;
 use crate::commands::entries::{Date, Filter};
 use crate::context::data_directory;

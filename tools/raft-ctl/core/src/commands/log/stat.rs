@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
+use raft_ctl_args::{Global, StatArgs};
 use raft_model::EntryHeader;
 use raft_storage::{LogItem, PlacedEntry};
 use serde::Serialize;
@@ -12,7 +13,6 @@ use super::listing::COMPACTED;
 use super::source::{Source, print_object};
 use super::tally::{Sum, Tally};
 use crate::archive::WallTime;
-use crate::cli::{Global, StatArgs};
 use crate::commands::du::usage::end_of_parts;
 use crate::commands::entries::{BlindSpots, Decoded, Filter, UNDATED_NOTE, Write};
 use crate::error::CliError;

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raft_ctl_args::{Global, TailArgs};
 use raft_model::Index;
 use raft_storage::LogItem;
 
 use super::listing::{COMPACTED, Listing, selector};
 use super::source::Source;
-use crate::cli::{Global, TailArgs};
 use crate::commands::entries::{Filter, Layout};
 use crate::error::CliError;
 use crate::exit::Exit;

@@ -1,12 +1,12 @@
 //! `log verify`: check every byte, and tell damage from a torn end.
 
+use raft_ctl_args::{DirArgs, Global};
 use raft_storage::{Corruption, Finding, SegmentSummary, TornTail, Verdict, Verification};
 use serde::Serialize;
 
 use super::Range;
 use super::ls::SegmentObject;
 use super::source::Source;
-use crate::cli::{DirArgs, Global};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};

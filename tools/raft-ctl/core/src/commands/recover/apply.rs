@@ -4,13 +4,13 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use raft_ctl_args::ApplyArgs;
 use raft_storage::{Directory, EpochBegun, Inspection, NewEpoch, RealDisk};
 use serde::Serialize;
 
 use super::plan::{self, Kept, Plan};
 use super::survivor::{Survivor, explain};
 use super::{reach, show};
-use crate::cli::ApplyArgs;
 use crate::codes::Code;
 use crate::commands::log::failed;
 use crate::error::CliError;

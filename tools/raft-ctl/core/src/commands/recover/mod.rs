@@ -11,21 +11,17 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
+use raft_ctl_args::{Global, PlanArgs, RecoverCommand};
 use serde::Serialize;
 
 use self::plan::Plan;
 use self::survivor::Survivor;
-use crate::cli::{Global, PlanArgs, RecoverCommand};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 
-pub(super) fn run(
-    command: &RecoverCommand,
-    global: &Global,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
+pub fn run(command: &RecoverCommand, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
     match command {
         RecoverCommand::Survey { dir, save } => survey(dir, save.as_deref(), global.dry_run, out),
         RecoverCommand::Plan(args) => plan(args, global.dry_run, out),

@@ -1,8 +1,9 @@
 //! Plans and surveys as text.
 
+use raft_ctl_args::PlanArgs;
+
 use super::plan::{Kept, Plan};
 use super::survivor::{MemberRecord, Survivor};
-use crate::cli::PlanArgs;
 use crate::error::CliError;
 use crate::log_time;
 use crate::output::{self, BAD, BOLD, GOOD, Output, Table, WARN, styled};

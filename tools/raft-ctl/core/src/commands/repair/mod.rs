@@ -4,10 +4,10 @@ mod apply;
 mod plan;
 
 use raft_client::{Client, Options};
+use raft_ctl_args::RepairCommand;
 use raft_server::repair::RepairSource;
 use raft_storage::{RealDisk, Repair, StorageError};
 
-use crate::cli::RepairCommand;
 use crate::codes::Code;
 use crate::commands::log::failed;
 use crate::commands::nodes::Nodes;
@@ -16,11 +16,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 
-pub(super) fn run(
-    command: &RepairCommand,
-    context: &Context,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
+pub fn run(command: &RepairCommand, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     match command {
         RepairCommand::Plan { dir } => plan::run(dir, context, out),
         RepairCommand::Apply { plan, dir } => apply::run(plan, dir, context, out),

@@ -11,17 +11,17 @@ pub(super) mod state;
 pub(super) mod trigger;
 mod verify;
 
-pub(super) use show::run as show;
-pub(super) use verify::run as verify;
+use raft_ctl_args::SnapshotCommand;
+pub use show::run as show;
+pub use verify::run as verify;
 
-use crate::cli::SnapshotCommand;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 
 /// Runs the commands that need the nodes.
-pub(super) fn run(
+pub fn run(
     command: &SnapshotCommand,
     context: &Context,
     out: &mut Output,

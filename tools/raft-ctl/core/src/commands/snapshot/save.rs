@@ -3,6 +3,7 @@
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
+use raft_ctl_args::SaveArgs;
 use raft_model::Index;
 use raft_wire::{Intent, KeptSnapshot};
 use serde::Serialize;
@@ -11,7 +12,6 @@ use super::file::{Target, Unfinished};
 use super::kept::{Kept, Source};
 use super::object::{SnapshotObject, hash, name};
 use super::{chunks, trigger};
-use crate::cli::SaveArgs;
 use crate::codes::Code;
 use crate::commands::nodes::{Node, Nodes};
 use crate::context::Context;

@@ -3,6 +3,7 @@
 use std::os::unix::ffi::OsStrExt;
 
 use raft_commands::redis::typed_scan::Detail;
+use raft_ctl_args::SnapshotShowArgs;
 use raft_model::SnapshotId;
 use raft_state::kv::Scan;
 use raft_storage::SnapshotHead;
@@ -11,7 +12,6 @@ use serde_json::Value;
 
 use super::object::{SnapshotObject, hash, name};
 use super::state;
-use crate::cli::SnapshotShowArgs;
 use crate::commands::member_list::{member_role_name, members_json};
 use crate::commands::{answers, scan};
 use crate::error::CliError;
@@ -43,7 +43,7 @@ struct RestoredObject {
     hash: String,
 }
 
-pub(crate) fn run(args: &SnapshotShowArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(args: &SnapshotShowArgs, out: &mut Output) -> Result<Exit, CliError> {
     if args.keys || args.values || args.prefix.is_some() {
         return list_keys(args, out);
     }

@@ -3,6 +3,7 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use raft_ctl_args::SnapshotFileArgs;
 use raft_model::SnapshotId;
 use raft_state::kv::{LoadError, Loader, Machine};
 use raft_state::machine::own;
@@ -10,7 +11,6 @@ use raft_storage::{RealDisk, Refusal, SnapshotFault, SnapshotFile, SnapshotHead}
 use serde::Serialize;
 
 use super::object::{SnapshotObject, name};
-use crate::cli::SnapshotFileArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, Blob, GOOD, Output, VERSION, styled};
@@ -46,7 +46,7 @@ struct Verified {
     findings: Vec<(Option<u64>, String)>,
 }
 
-pub(crate) fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> {
     let verified = read(&args.file)?;
     if out.is_json() {
         out.json(&object(&args.file, &verified))?;

@@ -17,6 +17,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use bytes::Bytes;
 use prost::Message;
 use raft_commands::etcd::messages::{KeyValue, RangeRequest, RangeResponse};
+use raft_ctl_args::ImportArgs;
 use raft_state::kv::KeyRange;
 
 use self::client::EtcdClient;
@@ -26,7 +27,6 @@ use self::pages::Pages;
 use super::remote::Remote;
 use super::rereadable::spool_failed;
 use super::source::{Follower, Item, Record, Sink, Source, Value};
-use crate::cli::ImportArgs;
 use crate::context::Context;
 use crate::error::CliError;
 

@@ -16,7 +16,7 @@ mod follow;
 mod link;
 mod pipe;
 mod preflight;
-pub(crate) mod rdb;
+pub mod rdb;
 mod replication;
 mod resp;
 mod rewrite;

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use raft_archive::archiver::{Archiver, Event, Settings};
 use raft_archive::{BASES, Error, Timeline};
+use raft_ctl_args::{FollowArgs, WriteArgs};
 
 use self::cluster::Cluster;
 use self::events::Printer;
 use self::leader::Leader;
-pub(in crate::commands) use self::reports::archive_age;
+pub use self::reports::archive_age;
 use crate::archive::{Recipients, target_at};
-use crate::cli::{FollowArgs, WriteArgs};
 use crate::commands::nodes::Nodes;
 use crate::context::Context;
 use crate::error::CliError;

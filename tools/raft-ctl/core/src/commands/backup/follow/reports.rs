@@ -36,7 +36,7 @@ pub(super) fn endpoints_of_members(nodes: &Nodes, known: &[Endpoint]) -> Vec<End
 
 /// How long ago the archive had all entries, as the leader knows it, or else another node. `None` without
 /// a continuous backup.
-pub(in crate::commands) fn archive_age(nodes: &Nodes, context: &Context) -> Option<Duration> {
+pub fn archive_age(nodes: &Nodes, context: &Context) -> Option<Duration> {
     let best = nodes.best()?.node;
     let node =
         nodes.nodes.iter().find(|node| node.status().is_some_and(|status| status.node == best))?;

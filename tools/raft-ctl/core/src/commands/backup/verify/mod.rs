@@ -5,13 +5,13 @@ mod files;
 use std::collections::BTreeSet;
 
 use raft_archive::{Error, Finding, Flaw, Kind, Name, Timeline, WallTime};
+use raft_ctl_args::VerifyArchiveArgs;
 use serde::Serialize;
 
 use super::Archive;
 use super::ls::{self, PeriodObject};
 use super::machine::ReplayMachine;
 use crate::archive::ADD_KEYS;
-use crate::cli::VerifyArchiveArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, styled};

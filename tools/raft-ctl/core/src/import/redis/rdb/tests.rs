@@ -8,10 +8,10 @@ use super::*;
 
 /// What each version has saved after the commands of tests/dumps/commands.txt.
 const DUMPS: [&[u8]; 4] = [
-    include_bytes!("../../../../tests/dumps/redis-6.2.rdb"),
-    include_bytes!("../../../../tests/dumps/redis-7.4.rdb"),
-    include_bytes!("../../../../tests/dumps/redis-8.8.rdb"),
-    include_bytes!("../../../../tests/dumps/valkey-9.1.rdb"),
+    include_bytes!("../../../../../tests/dumps/redis-6.2.rdb"),
+    include_bytes!("../../../../../tests/dumps/redis-7.4.rdb"),
+    include_bytes!("../../../../../tests/dumps/redis-8.8.rdb"),
+    include_bytes!("../../../../../tests/dumps/valkey-9.1.rdb"),
 ];
 
 /// Parses a dump, and describes each key in a line. The lines are sorted.
