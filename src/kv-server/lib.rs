@@ -25,6 +25,7 @@ mod hub;
 mod interests;
 mod polls;
 mod prepared;
+mod roster;
 mod scans;
 mod streams;
 mod summary;
@@ -55,6 +56,7 @@ use self::history::History;
 use self::hub::Hub;
 use self::polls::Polls;
 use self::prepared::PreparedStores;
+use self::roster::Rosters;
 use self::scans::Scans;
 use self::streams::Budget;
 pub use self::summary::describe;
@@ -87,6 +89,8 @@ pub struct StoreService {
     compaction: Compaction,
     /// Redis' blocked clients and subscriptions. It is empty unless this node leads.
     hub: Hub,
+    /// The gates that offer themselves to Sentinel clients.
+    rosters: Rosters,
     /// How much work the streams may still do in this turn.
     budget: Budget,
     /// What runs Lua scripts.
@@ -127,6 +131,7 @@ impl Served for StoreService {
             scans: Scans::default(),
             watches: Watches::default(),
             hub: Hub::default(),
+            rosters: Rosters::default(),
             budget: Budget::default(),
             scripts: executor::scripts(),
             cursors: Cursors::default(),

@@ -14,7 +14,7 @@ use raft_server::driver::{
     AuthorizeError, ClientId, ClientRead, Clients, Host, RequestRefusal, Streams, Watch,
 };
 use raft_state::kv::{Right, WatchQuery};
-use raft_wire::{Reply, ReplyBody};
+use raft_wire::{Announcement, Reply, ReplyBody, Roster};
 
 use super::executor::is_of_etcd;
 use super::hub::{Context, Hub};
@@ -212,6 +212,15 @@ impl Streams for StoreService {
     fn resume(&mut self, client: ClientId, clients: &Clients) {
         self.watches.resume(client, clients);
         self.hub.resume(client);
+    }
+
+    fn roster(
+        &mut self,
+        host: &mut Host<'_>,
+        client: ClientId,
+        announcement: Announcement,
+    ) -> Roster {
+        self.rosters.note_gate(host, self.machine.permissions(), client, announcement)
     }
 
     fn forget(&mut self, host: &mut Host<'_>, gone: ClientId) {

@@ -25,7 +25,7 @@ impl Driver {
             if let Err(halt) = self.apply_batch(&entries) {
                 // No read is answered either: a panic may have left half a change.
                 self.budget = Budget::default();
-                self.core.halt(halt);
+                self.core.outbox().halt(halt);
                 return false;
             }
         }
@@ -151,7 +151,7 @@ impl Driver {
     pub(super) fn install(&mut self, snapshot: SnapshotId, resets_log: bool) {
         let Driver { core, clients, log, replica, access, snapshots, execution, .. } = self;
         if resets_log {
-            log.release_all(core);
+            log.release_all(core.outbox());
             access.truncate(snapshot.last.index);
         }
         let loaded = snapshots.install(core, clients, snapshot);
@@ -160,9 +160,9 @@ impl Driver {
             return self.serve_snapshot(state);
         }
         // Long answers and scans would keep the data alive.
-        execution.end_all_long_answers(core, clients, &RequestRefusal::LoadingSnapshot);
+        execution.end_all_long_answers(core.outbox(), clients, &RequestRefusal::LoadingSnapshot);
         self.end_streams(&RequestRefusal::LoadingSnapshot);
-        self.replica.drop_data(&mut self.core, snapshot);
+        self.replica.drop_data(self.core.outbox(), snapshot);
     }
 
     /// Serves the state of the installed snapshot from now on.

@@ -11,15 +11,15 @@ use super::log::{DiskRead, EntriesFor, Reader, Source};
 impl Driver {
     /// Carries out all outputs of the core, and then what follows from a change of leader.
     pub(super) fn follow_core(&mut self) {
-        while let Some(output) = self.core.raft_mut().poll() {
+        while let Some(output) = self.core.poll_raft() {
             // Proposals that follow each other become one batch.
             if !matches!(output, Output::Proposed { .. }) {
                 self.log.seal();
             }
-            self.access.note_change(&mut self.core, &output);
+            self.access.note_change(self.core.outbox(), &output);
             self.carry_out(output);
         }
-        self.snapshots.drop_uninstalled(&mut self.core);
+        self.snapshots.drop_uninstalled(self.core.outbox());
         self.log.seal();
         self.follow_leadership();
     }
@@ -47,7 +47,7 @@ impl Driver {
             Output::Send(message) => core.send(&message),
             Output::Apply(span) => {
                 log.note_commit(core, span.last);
-                replica.commit(core, span);
+                replica.commit(core.outbox(), span);
             }
             Output::Release(index) => log.release(index),
             Output::ReadAt { token, index } => {
@@ -76,7 +76,7 @@ impl Driver {
                 snapshots.read_chunk_for_peer(log.files(), replica, peer, snapshot, read);
             }
             Output::SendChunk { to, term, snapshot, offset, bytes } => {
-                snapshots.send_chunk(core, to, term, snapshot, offset, bytes);
+                snapshots.send_chunk(core.outbox(), to, term, snapshot, offset, bytes);
             }
             Output::StoreChunk { snapshot, offset, bytes } => {
                 log.files().store(snapshot, offset, bytes);

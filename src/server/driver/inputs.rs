@@ -115,7 +115,7 @@ impl Driver {
             DriverInput::ClientIs { client, identity, address } => {
                 clients.identify(client, Origin { identity, address });
             }
-            DriverInput::LoginFailed(incident) => access.note_incident(core, incident),
+            DriverInput::LoginFailed(incident) => access.note_incident(core.outbox(), incident),
             DriverInput::ClientsFull(is_full) => clients.set_full(is_full),
             DriverInput::FewDescriptors(max_clients) => clients.limit_descriptors(max_clients),
             DriverInput::CertificateEnds(text) => access.note_certificate_end(text),
@@ -154,7 +154,7 @@ impl Driver {
 
     fn client_disconnected(&mut self, client: ClientId) {
         self.clients.remove(client);
-        self.execution.forget_long_answers(&mut self.core, client);
+        self.execution.forget_long_answers(self.core.outbox(), client);
         let (streams, mut host) = self.streams();
         streams.forget(&mut host, client);
     }

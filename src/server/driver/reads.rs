@@ -25,7 +25,7 @@ impl Driver {
             replica.hold_read(core, clients, read);
             return 0;
         }
-        audit_read(core, clients, replica, &read);
+        audit_read(core.outbox(), clients, replica, &read);
         if read.is_scan {
             let heard_ago = core.heard_ago();
             let (streams, mut host) = self.streams();
@@ -69,7 +69,7 @@ impl Driver {
         }
         let is_cut_off = core.is_cut_off();
         if !is_cut_off && replica.machine().watches_all_keys(&watch.keys) {
-            audit_download(core, clients, replica, watch.client, Download::Changes);
+            audit_download(core.outbox(), clients, replica, watch.client, Download::Changes);
         }
         let (streams, mut host) = self.streams();
         streams.watch(&mut host, watch, is_cut_off);

@@ -106,11 +106,11 @@ impl Driver {
                     offset,
                 )?;
                 let download = Download::Snapshot(snapshot.last.index);
-                audit_download_part(core, clients, replica, client, download);
+                audit_download_part(core.outbox(), clients, replica, client, download);
             }
             RequestBody::Log(question) => {
                 if log.read_for_client(core, clients, client, request, &question)? {
-                    audit_download_part(core, clients, replica, client, Download::Log);
+                    audit_download_part(core.outbox(), clients, replica, client, Download::Log);
                 }
             }
         }
@@ -128,7 +128,7 @@ impl Driver {
         let question = NodeQuestion::decode(&query);
         let body = RequestBody::Read { consistency: Consistency::Stale, query };
         access.permit(core, clients, replica, client, &body)?;
-        if core.open_questions() >= TURN_QUESTIONS {
+        if core.outbox().open_questions() >= TURN_QUESTIONS {
             return Err(RequestRefusal::TooManyQuestions);
         }
         let malformed = |error| RequestRefusal::Malformed { what: "question", error };
@@ -137,14 +137,15 @@ impl Driver {
                 access.denial_text(clients, replica, client, &intent)?
             }
             NodeQuestion::Report(incidents) => {
-                access.note_report(core, clients, replica, client, incidents);
+                access.note_report(core.outbox(), clients, replica, client, incidents);
                 Vec::new()
             }
             NodeQuestion::Archive { report } => log.note_archiver(core, report.map(Into::into)),
             NodeQuestion::Archiver(status) => log.note_archiver(core, Some(status)),
-            NodeQuestion::Roster(announcement) => clients
-                .note_gate(core, replica.state().permissions(), client, announcement)
-                .encode(),
+            NodeQuestion::Roster(announcement) => {
+                let (streams, mut host) = self.streams();
+                streams.roster(&mut host, client, announcement).encode()
+            }
             question => {
                 core.output(DriverOutput::Question { client, request, question });
                 return Ok(());

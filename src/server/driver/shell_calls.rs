@@ -45,7 +45,7 @@ impl Driver {
     }
 
     pub(crate) fn note_arrival(&mut self, now: Time) {
-        self.core.raft_mut().note_arrival(now);
+        self.core.note_arrival(now);
     }
 
     pub fn note_memory(&mut self, taken: u64) {

@@ -38,7 +38,7 @@ impl Driver {
     }
 
     pub(super) fn snapshot_job_done(&mut self, report: JobReport) {
-        if let Some(state) = self.snapshots.job_done(&mut self.core, self.log.files(), report) {
+        if let Some(state) = self.snapshots.job_done(self.core.outbox(), self.log.files(), report) {
             self.serve_snapshot(state);
         }
     }
@@ -85,7 +85,7 @@ impl Driver {
     }
 
     fn machine_job_done(&mut self, report: JobReport) {
-        match self.execution.machine_job_done(&mut self.core, &self.replica, report) {
+        match self.execution.machine_job_done(self.core.outbox(), &self.replica, report) {
             Ok(Some(MachineResult::Applied { state, batches, entries })) => {
                 self.adopt_applied(state, &batches, entries);
             }
@@ -96,7 +96,7 @@ impl Driver {
             }
             Ok(Some(MachineResult::Image(image))) => self.snapshots.image_taken(*image),
             Ok(None) => {}
-            Err(halt) => self.core.halt(halt),
+            Err(halt) => self.core.outbox().halt(halt),
         }
     }
 }

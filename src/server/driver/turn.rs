@@ -61,7 +61,7 @@ impl Driver {
                 break;
             }
         }
-        self.core.pop_output()
+        self.core.outbox().pop_output()
     }
 
     /// Takes the first step that has work, in the order in which a write travels. Returns false if none has.
@@ -80,8 +80,8 @@ impl Driver {
             || self.begin_file_work()
             || self.feed_streams()
             // Reply, once to each client.
-            || self.access.note_denials(&mut self.core, &mut self.clients, &self.replica)
-            || self.clients.flush(&mut self.core)
+            || self.access.note_denials(self.core.outbox(), &mut self.clients, &self.replica)
+            || self.clients.flush(self.core.outbox())
     }
 
     /// When the next turn is due at the latest. This is the present time if this turn has left work.
@@ -142,7 +142,7 @@ impl Driver {
         }
         while self.budget.part_bytes > 0
             && let Some(bytes) =
-                self.execution.continue_long_answer(&mut self.core, &mut self.clients)
+                self.execution.continue_long_answer(self.core.outbox(), &mut self.clients)
         {
             self.budget.part_bytes = self.budget.part_bytes.saturating_sub(bytes);
             answered = true;
@@ -157,7 +157,7 @@ impl Driver {
         if self.execution.is_idle() {
             self.snapshots.begin_load_in_place(&self.core, &mut self.log, &self.replica);
         }
-        self.log.begin_file_work(&mut self.core)
+        self.log.begin_file_work(self.core.outbox())
     }
 
     fn feed_streams(&mut self) -> bool {
@@ -174,7 +174,7 @@ impl Driver {
         // Keepalives wait behind a long script, which must not end their leases.
         let is_blocked =
             self.execution.holds_log_for(self.core.now()) > self.core.election_timeout();
-        self.core.raft_mut().note_writes_blocked(is_blocked);
+        self.core.note_writes_blocked(is_blocked);
         self.core.handle(Input::Tick);
         self.expire_requests();
         self.tick_streams();
@@ -183,7 +183,7 @@ impl Driver {
         self.members.handle_arrivals(&mut self.core, &self.replica);
         self.continue_shutdown();
         self.members.check_preference(&mut self.core);
-        self.replica.report_replay(&mut self.core);
+        self.replica.report_replay(self.core.outbox());
         if self.may_propose() {
             let is_snapshot_due = self.snapshots.schedule().is_due(self.core.raft().log_time());
             self.replica.propose_checkpoint(&mut self.core, &self.log, is_snapshot_due);
@@ -214,7 +214,7 @@ impl Driver {
         let Driver { core, log, replica, snapshots, execution, capacity, .. } = self;
         log.check_threads(core);
         execution.check_machine(core, replica);
-        snapshots.check_thread(core, log.files(), replica);
+        snapshots.check_thread(core.outbox(), log.files(), replica);
         capacity.check_volume(core, log, replica, snapshots);
         snapshots.release_unneeded(core, log.files());
         capacity.check_memory(core, replica);

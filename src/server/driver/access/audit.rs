@@ -13,7 +13,7 @@ use raft_state::machine::users::PermissionChange;
 use super::Access;
 use crate::driver::clients::{ClientRead, Clients, Identity, Origin, Requester};
 use crate::driver::core::{
-    AuditedChange, ChangeSubject, ClientId, Core, Download, Notice, earliest,
+    AuditedChange, ChangeSubject, ClientId, Core, Download, Notice, Outbox, earliest,
 };
 use crate::driver::replica::Replica;
 
@@ -72,17 +72,17 @@ impl Access {
     }
 
     /// Counts and logs a refusal of this node.
-    pub(crate) fn note_incident(&mut self, core: &mut Core, incident: Incident) {
+    pub(crate) fn note_incident(&mut self, outbox: &mut Outbox, incident: Incident) {
         self.audit.figures.own_refusals.add(&incident);
-        if let Some(incident) = self.audit.own.admit(core.now(), incident) {
-            core.notice(Notice::Refused(incident));
+        if let Some(incident) = self.audit.own.admit(outbox.now(), incident) {
+            outbox.notice(Notice::Refused(incident));
         }
     }
 
     /// Notes the requests that were refused for lack of a permission. Returns whether there were any.
     pub(crate) fn note_denials(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         clients: &mut Clients,
         replica: &Replica,
     ) -> bool {
@@ -94,7 +94,7 @@ impl Access {
             let kind = if is_failed_login { IncidentKind::Login } else { IncidentKind::Request };
             let reason = denial.audit_reason();
             self.note_incident(
-                core,
+                outbox,
                 Incident { kind, actor: actor(replica, origin), reason, count: 1 },
             );
         }
@@ -104,7 +104,7 @@ impl Access {
     /// Notes what a gate says that it has refused its clients.
     pub(crate) fn note_report(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         clients: &Clients,
         replica: &Replica,
         gate: ClientId,
@@ -115,8 +115,8 @@ impl Access {
         for mut incident in incidents {
             incident.actor.via.clone_from(&via);
             self.audit.figures.reported_refusals.add(&incident);
-            if let Some(incident) = self.audit.reported.admit(core.now(), incident) {
-                core.notice(Notice::Refused(incident));
+            if let Some(incident) = self.audit.reported.admit(outbox.now(), incident) {
+                outbox.notice(Notice::Refused(incident));
             }
         }
     }
@@ -195,7 +195,7 @@ impl Access {
 
     /// Logs a requested change as soon as the core has made it an entry. At its commit, this node
     /// may be gone, and no other one knows the client.
-    pub(crate) fn note_change(&mut self, core: &mut Core, output: &Output) {
+    pub(crate) fn note_change(&mut self, outbox: &mut Outbox, output: &Output) {
         let (token, entry_index) = match output {
             Output::Proposed { token: Some(token), header, .. } => (token, Some(header.id.index)),
             Output::Refused { token, .. } | Output::Unchanged { token, .. } => (token, None),
@@ -212,39 +212,44 @@ impl Access {
             ChangeSubject::Members => self.audit.figures.member_changes += 1,
             ChangeSubject::Permissions => self.audit.figures.permission_changes += 1,
         }
-        core.notice(Notice::Changed(index, change));
+        outbox.notice(Notice::Changed(index, change));
     }
 }
 
 /// Notes that a client is sent a part of a snapshot or of the log.
 pub(crate) fn audit_download_part(
-    core: &mut Core,
+    outbox: &mut Outbox,
     clients: &mut Clients,
     replica: &Replica,
     client: ClientId,
     download: Download,
 ) {
-    if clients.begin_download(core.now(), client, download) {
-        audit_download(core, clients, replica, client, download);
+    if clients.begin_download(outbox.now(), client, download) {
+        audit_download(outbox, clients, replica, client, download);
     }
 }
 
 /// Notes a permitted read, if it asks for the values of all keys.
-pub(crate) fn audit_read(core: &mut Core, clients: &Clients, replica: &Replica, read: &ClientRead) {
+pub(crate) fn audit_read(
+    outbox: &mut Outbox,
+    clients: &Clients,
+    replica: &Replica,
+    read: &ClientRead,
+) {
     if replica.machine().reads_all_keys(&read.query) {
-        audit_download(core, clients, replica, read.client, Download::Keys);
+        audit_download(outbox, clients, replica, read.client, Download::Keys);
     }
 }
 
 pub(crate) fn audit_download(
-    core: &mut Core,
+    outbox: &mut Outbox,
     clients: &Clients,
     replica: &Replica,
     client: ClientId,
     download: Download,
 ) {
     let actor = actor(replica, &clients.origin(client));
-    core.notice(Notice::Downloaded(actor, download));
+    outbox.notice(Notice::Downloaded(actor, download));
 }
 
 fn actor(replica: &Replica, origin: &Origin) -> Actor {

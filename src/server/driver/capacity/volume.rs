@@ -16,7 +16,7 @@ use raft_wire::StorageKind;
 use super::Capacity;
 use super::reserves::{Baseline, headroom};
 use crate::driver::clients::RequestRefusal;
-use crate::driver::core::{Core, Notice, Problem};
+use crate::driver::core::{Core, Notice, Outbox, Problem};
 use crate::driver::log::{Log, WritePacing};
 use crate::driver::replica::Replica;
 use crate::driver::service::SpareBytes;
@@ -109,11 +109,11 @@ impl Capacity {
             LogBudget::new(space.usable_bytes, snapshot_bytes, configured.max_unpersisted_bytes);
         snapshots.set_log_budget(budget);
         let has_room_to_keep = log.disk_bytes() <= budget.interval_bytes;
-        core.raft_mut().set_log_limits(LogLimits {
+        core.set_log_limits(LogLimits {
             max_unpersisted_bytes: budget.unpersisted_bytes,
             keep_entries: if has_room_to_keep { configured.keep_entries } else { 0 },
         });
-        self.report_volume(core, snapshots);
+        self.report_volume(core.outbox(), snapshots);
         if !self.volume_is_full(snapshots) {
             // The baseline outlasts a leadership. Otherwise each transfer would grant another reserve.
             self.volume.baseline = Baseline::Unneeded;
@@ -162,17 +162,17 @@ impl Capacity {
         log.disk_bytes() + budget.unpersisted_bytes >= log_room
     }
 
-    fn report_volume(&mut self, core: &mut Core, snapshots: &Snapshots) {
+    fn report_volume(&mut self, outbox: &mut Outbox, snapshots: &Snapshots) {
         let Some(max_bytes) = self.volume.max_data_bytes() else { return };
         let data_bytes = snapshots.schedule().next_bytes();
         if !self.volume.reported_full && data_bytes >= max_bytes {
             self.volume.reported_full = true;
-            core.notice(Notice::VolumeFull(describe(data_bytes, max_bytes)));
+            outbox.notice(Notice::VolumeFull(describe(data_bytes, max_bytes)));
         } else if self.volume.reported_full && data_bytes < nearly_all(max_bytes) {
             self.volume.reported_full = false;
             self.volume.transfer_backoff = FIRST_TRANSFER_BACKOFF;
-            self.volume.transfer_at = core.now();
-            core.notice(Notice::VolumeHasRoom);
+            self.volume.transfer_at = outbox.now();
+            outbox.notice(Notice::VolumeHasRoom);
         }
     }
 

@@ -7,7 +7,6 @@ mod denial;
 mod outcomes;
 mod refusal;
 mod requester;
-mod roster;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,8 +23,7 @@ use self::outcomes::RequestFigures;
 pub use self::refusal::RequestRefusal;
 pub use self::requester::Identity;
 pub use self::requester::{AuthorizeError, Requester};
-use self::roster::Rosters;
-use super::core::{ClientId, Core, Download, DriverOutput, Problem, Waiter};
+use super::core::{ClientId, Download, DriverOutput, Outbox, Problem, Waiter};
 
 /// A node has few file descriptors left if less than one in so many is free for clients.
 const FREE_PART: u64 = 10;
@@ -83,10 +81,10 @@ impl ClientRead {
 
 /// Where a client's requests come from.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Origin {
+pub struct Origin {
     /// How the client has proved who it is.
     pub(crate) identity: Identity,
-    pub(crate) address: String,
+    pub address: String,
 }
 
 /// The connected clients.
@@ -107,7 +105,6 @@ pub struct Clients {
     held_bytes: usize,
     /// The requests that were denied in this turn, for the audit trail.
     denials: Vec<(Origin, Denial)>,
-    rosters: Rosters,
     figures: RequestFigures,
 }
 
@@ -172,7 +169,7 @@ impl Clients {
         self.by_id.get(&client).is_some_and(|state| state.listens)
     }
 
-    pub(crate) fn is_connected(&self, client: ClientId) -> bool {
+    pub fn is_connected(&self, client: ClientId) -> bool {
         self.by_id.contains_key(&client)
     }
 
@@ -184,11 +181,11 @@ impl Clients {
         }
     }
 
-    pub(crate) fn identity(&self, client: ClientId) -> Identity {
+    pub fn identity(&self, client: ClientId) -> Identity {
         self.by_id.get(&client).map(|state| state.origin.identity.clone()).unwrap_or_default()
     }
 
-    pub(crate) fn origin(&self, client: ClientId) -> Origin {
+    pub fn origin(&self, client: ClientId) -> Origin {
         self.by_id.get(&client).map(|state| state.origin.clone()).unwrap_or_default()
     }
 
@@ -422,9 +419,9 @@ impl Clients {
     }
 
     /// Gives the shell the replies for the next client. Returns whether there were any.
-    pub(crate) fn flush(&mut self, core: &mut Core) -> bool {
+    pub(crate) fn flush(&mut self, outbox: &mut Outbox) -> bool {
         let Some((client, replies)) = self.take_replies() else { return false };
-        core.output(DriverOutput::ToClient { client, replies });
+        outbox.output(DriverOutput::ToClient { client, replies });
         true
     }
 

@@ -26,22 +26,22 @@ impl Core {
     #[inline]
     pub(crate) fn advance_to(&mut self, now: Time) {
         // Most inputs have the time of the one before.
-        if now <= self.now {
+        if now <= self.outbox.now {
             return;
         }
         let timeout = self.election_timeout();
         let is_long_past = |time: Time| now.since(time) > timeout / 2;
         // A long time since the last turn is no pause by itself: there may have been nothing to do.
-        if is_long_past(self.now) && self.raft.deadline().is_some_and(is_long_past) {
+        if is_long_past(self.outbox.now) && self.raft.deadline().is_some_and(is_long_past) {
             self.pause = Some(Pause { last_heard: self.heard_at(), caught_up_at: now + timeout });
         }
-        self.now = now;
+        self.outbox.now = now;
     }
 
     /// How long ago this node heard a leader, not counting messages that waited during a pause. Zero on
     /// a leader, unless it has just been paused: then another one may lead.
     pub(crate) fn heard_ago(&self) -> Option<Duration> {
-        self.heard_at().map(|heard| self.now.since(heard))
+        self.heard_at().map(|heard| self.outbox.now.since(heard))
     }
 
     /// Whether the node has heard no leader for so long that it may miss changes.
@@ -57,9 +57,9 @@ impl Core {
         let (_, configuration) = self.raft.configuration();
         // Nobody can have replaced the only member, however long it has paused.
         if leads && configuration.members().len() == 1 {
-            return Some(self.now);
+            return Some(self.outbox.now);
         }
-        let heard = if leads { self.now } else { self.raft.leader_heard_at()? };
+        let heard = if leads { self.outbox.now } else { self.raft.leader_heard_at()? };
         match self.pause {
             // What was read soon after the pause may have been sent before it.
             Some(pause) if heard <= pause.caught_up_at => pause.last_heard,

@@ -7,18 +7,17 @@
 mod age;
 mod job;
 mod notice;
+mod outbox;
 mod output;
 mod peers;
 mod proposals;
 mod shutdown;
 mod tokens;
 
-use std::any::Any;
-use std::collections::VecDeque;
 use std::mem;
 use std::time::Duration;
 
-use raft_consensus::{Input, Raft};
+use raft_consensus::{Input, LogLimits, Output, Raft};
 use raft_model::{Boot, BootstrapEntry, ClusterId, Epoch, Member, Term, Time};
 use raft_wire::{LeaderHint, StorageKind};
 
@@ -26,6 +25,7 @@ use self::age::Pause;
 pub(crate) use self::job::Stopwatch;
 pub use self::job::{Job, JobReport};
 pub use self::notice::{AuditedChange, ChangeSubject, Download, Notice};
+pub(crate) use self::outbox::Outbox;
 pub use self::output::{ClientId, DriverOutput, Halt};
 pub use self::peers::PeerFigures;
 use self::peers::Peers;
@@ -87,15 +87,12 @@ pub(crate) struct Core {
     /// The cluster's first entry. Snapshots contain it, and nodes that missed it ask for it.
     bootstrap: BootstrapEntry,
     started: Time,
-    now: Time,
     pause: Option<Pause>,
     leading_term: Option<Term>,
     stopping: Stopping,
     proposals: Proposals,
     peers: Peers,
-    outputs: VecDeque<DriverOutput>,
-    /// Values that take long to drop, on their way to the file thread.
-    garbage: VecDeque<Box<dyn Any + Send>>,
+    outbox: Outbox,
 }
 
 impl Core {
@@ -112,23 +109,21 @@ impl Core {
             limits,
             bootstrap,
             started: now,
-            now,
             pause: None,
             leading_term: None,
             stopping: Stopping::No,
             proposals: Proposals::default(),
             peers: Peers::default(),
-            outputs: VecDeque::new(),
-            garbage: VecDeque::new(),
+            outbox: Outbox::new(now),
         }
     }
 
     pub(crate) const fn now(&self) -> Time {
-        self.now
+        self.outbox.now
     }
 
     pub(crate) const fn uptime(&self) -> Duration {
-        self.now.since(self.started)
+        self.outbox.now.since(self.started)
     }
 
     pub(crate) const fn about(&self) -> &About {
@@ -167,12 +162,37 @@ impl Core {
         &self.raft
     }
 
+    /// Only for the rollback protection, which the shell runs. The parts use the methods below.
     pub(crate) const fn raft_mut(&mut self) -> &mut Raft {
         &mut self.raft
     }
 
     pub(crate) fn handle(&mut self, input: Input) {
-        self.raft.handle(self.now, input);
+        self.raft.handle(self.outbox.now, input);
+    }
+
+    pub(crate) fn poll_raft(&mut self) -> Option<Output> {
+        self.raft.poll()
+    }
+
+    pub(crate) fn note_arrival(&mut self, now: Time) {
+        self.raft.note_arrival(now);
+    }
+
+    pub(crate) fn note_backlog(&mut self, has_backlog: bool) {
+        self.raft.note_backlog(has_backlog);
+    }
+
+    pub(crate) fn note_writes_blocked(&mut self, are_blocked: bool) {
+        self.raft.note_writes_blocked(are_blocked);
+    }
+
+    pub(crate) fn set_log_limits(&mut self, limits: LogLimits) {
+        self.raft.set_log_limits(limits);
+    }
+
+    pub(crate) fn compact_again(&mut self) {
+        self.raft.compact_again();
     }
 
     /// The term that this node led when the core's outputs were last carried out. [`Raft::leads`] is ahead of that
@@ -218,44 +238,24 @@ impl Core {
 
 /// Outputs.
 impl Core {
+    pub(crate) const fn outbox(&mut self) -> &mut Outbox {
+        &mut self.outbox
+    }
+
     pub(crate) fn output(&mut self, output: DriverOutput) {
-        self.outputs.push_back(output);
+        self.outbox.output(output);
     }
 
     pub(crate) fn notice(&mut self, notice: Notice) {
-        self.output(DriverOutput::Notice(notice));
-    }
-
-    /// Ends the process at once. [`Core::fail`] transfers leadership first.
-    pub(crate) fn halt(&mut self, halt: Halt) {
-        self.output(DriverOutput::Halt(halt));
+        self.outbox.notice(notice);
     }
 
     pub(crate) fn has_output(&self) -> bool {
-        !self.outputs.is_empty()
-    }
-
-    pub(crate) fn pop_output(&mut self) -> Option<DriverOutput> {
-        self.outputs.pop_front()
-    }
-
-    /// How many questions of clients wait for the shell.
-    pub(crate) fn open_questions(&self) -> usize {
-        let is_question = |output: &&DriverOutput| matches!(output, DriverOutput::Question { .. });
-        self.outputs.iter().filter(is_question).count()
-    }
-
-    /// Lets the file thread drop something large.
-    pub(crate) fn free(&mut self, value: Box<dyn Any + Send>) {
-        self.garbage.push_back(value);
+        self.outbox.has_output()
     }
 
     pub(crate) fn has_garbage(&self) -> bool {
-        !self.garbage.is_empty()
-    }
-
-    pub(crate) fn pop_garbage(&mut self) -> Option<Box<dyn Any + Send>> {
-        self.garbage.pop_front()
+        self.outbox.has_garbage()
     }
 }
 

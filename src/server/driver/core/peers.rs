@@ -96,7 +96,7 @@ impl Core {
             && let Some(begun) = self.raft.round_began(round)
         {
             let figures = self.peers.figures.entry(message.from.id).or_default();
-            figures.round_trips.record(self.now.since(begun));
+            figures.round_trips.record(self.outbox.now.since(begun));
         }
         self.handle(Input::Message(message));
     }

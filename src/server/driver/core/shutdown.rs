@@ -54,22 +54,22 @@ impl Core {
     /// Begins an orderly shutdown that ends at `by` at the latest.
     pub(crate) fn begin_shutdown(&mut self, by: Time) {
         assert!(!self.is_stopping(), "a node shuts down once");
-        let left = by.since(self.now);
+        let left = by.since(self.outbox.now);
         let closing = CLOSING.min(left / 2);
-        let transfer_at = self.now + (left - closing) / 2;
-        self.stopping = Stopping::Answering { transfer_at, by: self.now + (left - closing) };
+        let transfer_at = self.outbox.now + (left - closing) / 2;
+        self.stopping = Stopping::Answering { transfer_at, by: self.outbox.now + (left - closing) };
     }
 
     /// Takes the next step of a shutdown, if it is due.
     pub(crate) fn continue_shutdown(&mut self, is_answered: bool, is_log_closed: bool) {
         if let Stopping::Answering { transfer_at, by } = self.stopping
-            && (is_answered || transfer_at <= self.now)
+            && (is_answered || transfer_at <= self.outbox.now)
         {
             self.stopping = Stopping::Transferring { by };
             self.transfer_away("the node shuts down");
         }
         if let Stopping::Transferring { by } = self.stopping
-            && (by <= self.now || self.peers.connected().next().is_none())
+            && (by <= self.outbox.now || self.peers.connected().next().is_none())
         {
             self.stopping = Stopping::Closing;
         }
@@ -94,11 +94,11 @@ impl Core {
     pub(crate) fn fail(&mut self, halt: Halt) {
         match self.stopping {
             Stopping::Ending { .. } | Stopping::Done => return,
-            Stopping::Closing => return self.halt(halt),
+            Stopping::Closing => return self.outbox.halt(halt),
             Stopping::No | Stopping::Answering { .. } | Stopping::Transferring { .. } => {}
         }
         // One election timeout for the transfer, and one for the election of the next leader.
-        let by = self.now + self.election_timeout() * 2;
+        let by = self.outbox.now + self.election_timeout() * 2;
         self.stopping = Stopping::Ending { halt, by };
         self.transfer_away("the node can't go on");
     }
@@ -107,14 +107,14 @@ impl Core {
     pub(crate) fn halt_if_another_leads(&mut self) {
         let Stopping::Ending { by, .. } = self.stopping else { return };
         let (_, leader) = self.raft.term_and_leader();
-        if by <= self.now || leader.is_some_and(|leader| leader != self.me()) {
+        if by <= self.outbox.now || leader.is_some_and(|leader| leader != self.me()) {
             self.halt_for_failure();
         }
     }
 
     fn halt_for_failure(&mut self) {
         if let Stopping::Ending { halt, .. } = mem::replace(&mut self.stopping, Stopping::Done) {
-            self.halt(halt);
+            self.outbox.halt(halt);
         }
     }
 }

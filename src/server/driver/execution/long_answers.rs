@@ -8,7 +8,7 @@ use raft_wire::open_part;
 
 use super::Execution;
 use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::driver::core::{ClientId, Core};
+use crate::driver::core::{ClientId, Core, Outbox};
 use crate::driver::replica::Replica;
 use crate::driver::service::LongAnswer;
 
@@ -83,7 +83,7 @@ impl Execution {
 
     pub(super) fn begin_long_answer(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         clients: &mut Clients,
         replica: &Replica,
         read: &ClientRead,
@@ -91,14 +91,14 @@ impl Execution {
     ) {
         // The client may have left during the job.
         if !clients.is_connected(read.client) {
-            return core.free(Box::new(answer));
+            return outbox.free(Box::new(answer));
         }
         let ClientRead { client, request, .. } = *read;
         let bytes = answer.parts.left_bytes();
         let is_old = clients.level_if_older(client).is_some_and(|level| level < HUGE_ANSWER_LEVEL);
         if is_old && bytes > HUGE_ANSWER_BYTES {
             clients.refuse(client, request, &RequestRefusal::NoMemory);
-            return core.free(Box::new(answer));
+            return outbox.free(Box::new(answer));
         }
         clients.add_unencoded(client, bytes);
         let copied_before = replica.copied_bytes();
@@ -108,7 +108,7 @@ impl Execution {
     /// Encodes one part for a client that takes it. Returns how much work that was, in bytes of a reply.
     pub(crate) fn continue_long_answer(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         clients: &mut Clients,
     ) -> Option<usize> {
         let at = self.long_answers.next_due(clients)?;
@@ -128,7 +128,7 @@ impl Execution {
             // It may hold the last reference to its collection.
             let finished = self.long_answers.remove(at);
             if finished.answer.parts.shared_bytes() > QUICKLY_FREED_BYTES {
-                core.free(Box::new(finished));
+                outbox.free(Box::new(finished));
             }
         }
         self.long_answers.end_turn_of(client);
@@ -136,9 +136,9 @@ impl Execution {
     }
 
     /// Drops the answers for a client that has disconnected.
-    pub(crate) fn forget_long_answers(&mut self, core: &mut Core, client: ClientId) {
+    pub(crate) fn forget_long_answers(&mut self, outbox: &mut Outbox, client: ClientId) {
         while let Some(open) = self.long_answers.remove_first(|open| open.client == client) {
-            core.free(Box::new(open));
+            outbox.free(Box::new(open));
         }
     }
 
@@ -159,21 +159,26 @@ impl Execution {
             let shared_bytes = open.answer.parts.shared_bytes() as u64;
             shared_bytes.min(copied - open.copied_before) > reserve_bytes
         };
-        self.end_long_answers_if(core, clients, may_keep_much, &RequestRefusal::NoMemoryForNow);
+        self.end_long_answers_if(
+            core.outbox(),
+            clients,
+            may_keep_much,
+            &RequestRefusal::NoMemoryForNow,
+        );
     }
 
     pub(crate) fn end_all_long_answers(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         clients: &mut Clients,
         refusal: &RequestRefusal,
     ) {
-        self.end_long_answers_if(core, clients, |_| true, refusal);
+        self.end_long_answers_if(outbox, clients, |_| true, refusal);
     }
 
     fn end_long_answers_if(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         clients: &mut Clients,
         must_end: impl Fn(&Open) -> bool,
         refusal: &RequestRefusal,
@@ -181,7 +186,7 @@ impl Execution {
         while let Some(open) = self.long_answers.remove_first(&must_end) {
             clients.remove_unencoded(open.client, open.answer.parts.left_bytes());
             clients.refuse(open.client, open.request, refusal);
-            core.free(Box::new(open));
+            outbox.free(Box::new(open));
         }
     }
 }

@@ -45,7 +45,9 @@ use self::slow_jobs::SlowJobs;
 use self::suspects::Suspects;
 use super::access::Access;
 use super::clients::{ClientRead, Clients, RequestRefusal};
-use super::core::{ClientId, Core, DriverOutput, Job, JobReport, Problem, Waiter, earliest};
+use super::core::{
+    ClientId, Core, DriverOutput, Job, JobReport, Outbox, Problem, Waiter, earliest,
+};
 use super::log::{Log, STALLED_COMMIT};
 use super::replica::Replica;
 use super::service::{Allowance, Executor, SpareBytes, Submitted};
@@ -249,7 +251,12 @@ impl Execution {
         self.slow_jobs.begin(core.now());
         if let Some(entry) = replica.unprepared_entry() {
             let job = executor(replica).entry_job(entry.clone());
-            self.start_job(core, job, RunningJob::HeavyEntry(entry.first()), grant.allowance);
+            self.start_job(
+                core.outbox(),
+                job,
+                RunningJob::HeavyEntry(entry.first()),
+                grant.allowance,
+            );
             return true;
         }
         // Reads and writes take turns.
@@ -261,13 +268,19 @@ impl Execution {
             || self.begin_writes(core, clients, log, replica, access, grant)
     }
 
-    fn start_job(&mut self, core: &mut Core, job: Job, running: RunningJob, allowance: Allowance) {
-        core.output(DriverOutput::Execute(job));
+    fn start_job(
+        &mut self,
+        outbox: &mut Outbox,
+        job: Job,
+        running: RunningJob,
+        allowance: Allowance,
+    ) {
+        outbox.output(DriverOutput::Execute(job));
         self.last_job_was_read = matches!(running, RunningJob::Read(_));
         self.running = Some(running);
         self.job_bytes = allowance.bytes;
         self.position_in_job.store(0, Ordering::Relaxed);
-        self.suspects.begin_job(core.now());
+        self.suspects.begin_job(outbox.now());
     }
 
     /// Takes the results of the running job from the executor thread.
@@ -279,20 +292,20 @@ impl Execution {
         report: JobReport,
     ) {
         // The report needs the job, so it comes before the job is taken.
-        self.report_slow_job(core, replica);
+        self.report_slow_job(core.outbox(), replica);
         self.clear_suspects(clients, replica);
         self.job_bytes = 0;
         let results = report.into_result();
         match self.running.take().expect("a job was given") {
             RunningJob::Writes(job) => self.propose_executed(core, clients, replica, job, results),
             RunningJob::Read(read) => self.read_done(core, clients, replica, &read, results),
-            RunningJob::HeavyEntry(id) => replica.entry_prepared(core, id, results),
+            RunningJob::HeavyEntry(id) => replica.entry_prepared(core.outbox(), id, results),
             RunningJob::Machine(job) => unreachable!("{job:?} isn't a job of the store"),
         }
     }
 
     /// Tells the operator if the job that has just ended has kept writes waiting.
-    fn report_slow_job(&mut self, core: &mut Core, replica: &Replica) {
+    fn report_slow_job(&mut self, outbox: &mut Outbox, replica: &Replica) {
         let script = executor(replica).take_slowest_script();
         let Execution { running, writes, held_writes, slow_jobs, .. } = self;
         let first_of_job = match running {
@@ -302,8 +315,8 @@ impl Execution {
         let first_writes =
             [first_of_job, writes.front(), held_writes.front()].into_iter().flatten();
         let oldest_write = first_writes.map(|write| write.waiter.since).min();
-        if let Some(report) = slow_jobs.end(core.now(), script, oldest_write) {
-            core.notice(report);
+        if let Some(report) = slow_jobs.end(outbox.now(), script, oldest_write) {
+            outbox.notice(report);
         }
     }
 }

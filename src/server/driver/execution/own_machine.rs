@@ -14,7 +14,7 @@ use super::machine_jobs::{self, AppliedEntry, MachineReport, Query};
 use super::{Execution, RunningJob};
 use crate::driver::access::Access;
 use crate::driver::clients::{ClientRead, Clients};
-use crate::driver::core::{Core, DriverOutput, Halt, Job, JobReport};
+use crate::driver::core::{Core, DriverOutput, Halt, Job, JobReport, Outbox};
 use crate::driver::log::{Log, STALLED};
 use crate::driver::replica::Replica;
 use crate::driver::service::{MachineState, OwnMachine};
@@ -82,7 +82,7 @@ impl Execution {
         }
         if wants_image {
             let job = machine_jobs::take_image(own_machine(replica).handle());
-            return self.start_machine_job(core, job, MachineJob::TakeImage);
+            return self.start_machine_job(core.outbox(), job, MachineJob::TakeImage);
         }
         if self.last_job_was_read || own_machine(replica).needs_commit() {
             return self.begin_applying(core, log, replica)
@@ -98,7 +98,7 @@ impl Execution {
             return false;
         }
         let job = machine_jobs::apply(own_machine(replica).handle(), batches.clone());
-        self.start_machine_job(core, job, MachineJob::Apply(batches))
+        self.start_machine_job(core.outbox(), job, MachineJob::Apply(batches))
     }
 
     fn begin_queries(
@@ -126,12 +126,12 @@ impl Execution {
             return had_reads;
         }
         let job = machine_jobs::answer(own_machine(replica).handle(), queries);
-        self.start_machine_job(core, job, MachineJob::Answer(reads))
+        self.start_machine_job(core.outbox(), job, MachineJob::Answer(reads))
     }
 
-    fn start_machine_job(&mut self, core: &mut Core, job: Job, running: MachineJob) -> bool {
-        core.output(DriverOutput::Execute(job));
-        self.slow_jobs.begin(core.now());
+    fn start_machine_job(&mut self, outbox: &mut Outbox, job: Job, running: MachineJob) -> bool {
+        outbox.output(DriverOutput::Execute(job));
+        self.slow_jobs.begin(outbox.now());
         self.is_hashing = false;
         self.last_job_was_read = matches!(running, MachineJob::Answer(_));
         self.running = Some(RunningJob::Machine(running));
@@ -143,7 +143,7 @@ impl Execution {
 impl Execution {
     pub(crate) fn machine_job_done(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         replica: &Replica,
         report: JobReport,
     ) -> Result<Option<MachineResult>, Halt> {
@@ -151,10 +151,10 @@ impl Execution {
             unreachable!("a program's own machine has no other jobs")
         };
         // A replay keeps any machine busy, and has events of its own.
-        if let Some(busy) = self.slow_jobs.end_series(core.now())
+        if let Some(busy) = self.slow_jobs.end_series(outbox.now())
             && replica.replay().is_none()
         {
-            core.notice(replica.slow_machine(job.method(self.is_hashing), busy));
+            outbox.notice(replica.slow_machine(job.method(self.is_hashing), busy));
         }
         let report: Result<MachineReport, Halt> = report.into_result();
         let result = match (job, report?) {
@@ -164,7 +164,7 @@ impl Execution {
             }
             // A snapshot was installed meanwhile, and is about to replace this state.
             (_, report) if replica.is_loading_in_place() => {
-                core.free(Box::new(report));
+                outbox.free(Box::new(report));
                 return Ok(None);
             }
             (MachineJob::Apply(batches), MachineReport::Applied { state, entries }) => {

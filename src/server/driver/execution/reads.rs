@@ -71,7 +71,7 @@ impl Execution {
             return true;
         }
         let job = executor(replica).read_job(request);
-        self.start_job(core, job, RunningJob::Read(read), allowance);
+        self.start_job(core.outbox(), job, RunningJob::Read(read), allowance);
         true
     }
 
@@ -85,7 +85,7 @@ impl Execution {
     ) {
         // The data was dropped during the job. A long answer would keep it in memory during the load.
         if replica.is_loading_in_place() {
-            core.free(Box::new(results));
+            core.outbox().free(Box::new(results));
             return clients.refuse_read(read, &RequestRefusal::LoadingSnapshot);
         }
         let Some(Executed::Answered(answered)) = results.into_iter().next() else {
@@ -105,7 +105,7 @@ impl Execution {
     ) -> usize {
         match denial {
             Some(denial) => clients.note_denial(read.client, denial),
-            None => audit_read(core, clients, replica, read),
+            None => audit_read(core.outbox(), clients, replica, read),
         }
         clients.count_answered_read(core.now(), read);
         match reply {
@@ -115,7 +115,7 @@ impl Execution {
                 length
             }
             ReadReply::InParts(answer) => {
-                self.begin_long_answer(core, clients, replica, read, answer);
+                self.begin_long_answer(core.outbox(), clients, replica, read, answer);
                 0
             }
         }

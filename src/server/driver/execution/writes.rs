@@ -108,7 +108,7 @@ impl Execution {
             position: Arc::clone(&self.position_in_job),
         });
         let running = RunningJob::Writes(WriteJob { follows, log_time, began: core.now(), writes });
-        self.start_job(core, job, running, allowance);
+        self.start_job(core.outbox(), job, running, allowance);
         true
     }
 
@@ -166,7 +166,7 @@ impl Execution {
             if !is_next || core.is_stopping() {
                 // The results may hold the last references to a large state, so another thread
                 // drops them.
-                core.free(Box::new((result, results)));
+                core.outbox().free(Box::new((result, results)));
                 break;
             }
             let waiter = writes.pop_front().expect("each result has its write").waiter;

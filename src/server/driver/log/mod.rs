@@ -36,7 +36,7 @@ pub(crate) use self::replication::EntriesFor;
 use self::replication::Replication;
 pub(crate) use self::reports::FileResult;
 use self::wall_clock::WallClock;
-use super::core::{About, Core, DriverOutput, earliest};
+use super::core::{About, Core, DriverOutput, Outbox, earliest};
 
 #[derive(Debug)]
 pub(crate) struct Log {
@@ -130,8 +130,8 @@ impl Log {
     }
 
     /// Drops all entries from memory, since the log restarts after a snapshot.
-    pub(crate) fn release_all(&mut self, core: &mut Core) {
-        core.free(Box::new(mem::take(&mut self.recent)));
+    pub(crate) fn release_all(&mut self, outbox: &mut Outbox) {
+        outbox.free(Box::new(mem::take(&mut self.recent)));
     }
 }
 
@@ -182,12 +182,12 @@ impl Log {
     }
 
     /// Gives the file thread its next work, if it is idle. Returns whether it has got any.
-    pub(crate) fn begin_file_work(&mut self, core: &mut Core) -> bool {
-        while let Some(value) = core.pop_garbage() {
+    pub(crate) fn begin_file_work(&mut self, outbox: &mut Outbox) -> bool {
+        while let Some(value) = outbox.pop_garbage() {
             self.files.free(value);
         }
-        let Some(work) = self.files.next_work(core.now()) else { return false };
-        core.output(DriverOutput::File(work));
+        let Some(work) = self.files.next_work(outbox.now()) else { return false };
+        outbox.output(DriverOutput::File(work));
         true
     }
 }

@@ -10,7 +10,7 @@ use raft_wire::StorageKind;
 
 use super::Log;
 use super::log_queue::{SLOW_SYNC, STALLED};
-use crate::driver::core::{Core, Halt, Notice, Problem, earliest};
+use crate::driver::core::{Core, Halt, Notice, Outbox, Problem, earliest};
 
 /// A leader's commits are stalled after this time without one, or after an election timeout if that is longer.
 pub(crate) const STALLED_COMMIT: Duration = Duration::from_secs(2);
@@ -76,9 +76,9 @@ impl DiskMonitor {
         }
     }
 
-    pub(super) fn found_full(&mut self, core: &mut Core, text: String) {
+    pub(super) fn found_full(&mut self, outbox: &mut Outbox, text: String) {
         if !mem::replace(&mut self.reported_full, true) {
-            core.notice(Notice::DiskFull(text));
+            outbox.notice(Notice::DiskFull(text));
         }
     }
 
@@ -100,7 +100,7 @@ impl DiskMonitor {
 impl Log {
     pub(crate) fn check_threads(&mut self, core: &mut Core) {
         self.check_log_thread(core);
-        self.check_file_thread(core);
+        self.check_file_thread(core.outbox());
     }
 
     /// Tells the core how long the log thread has been busy, and ends the node if its disk is
@@ -114,7 +114,7 @@ impl Log {
         core.handle(Input::DiskWaiting(age));
         let Some(age) = self.writes.busy_for(core.now()) else { return };
         if age >= STALLED {
-            core.halt(Halt::DiskStill(age));
+            core.outbox().halt(Halt::DiskStill(age));
         } else if age >= self.monitor.log_waits
             && !mem::replace(&mut self.monitor.reported_log, true)
         {
@@ -124,12 +124,12 @@ impl Log {
 
     /// Ends the node if the file thread is stalled while its result is needed. Its work may take
     /// long, but a disk that can't be read is no better than one that can't be written.
-    fn check_file_thread(&mut self, core: &mut Core) {
-        let Some(age) = self.files.busy_for(core.now()) else { return };
+    fn check_file_thread(&mut self, outbox: &mut Outbox) {
+        let Some(age) = self.files.busy_for(outbox.now()) else { return };
         if age >= STALLED && self.files.is_waited_for() {
-            core.halt(Halt::DiskStill(age));
+            outbox.halt(Halt::DiskStill(age));
         } else if age >= WAITS && !mem::replace(&mut self.monitor.reported_files, true) {
-            core.notice(Notice::DiskWaits(age));
+            outbox.notice(Notice::DiskWaits(age));
         }
     }
 

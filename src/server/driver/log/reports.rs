@@ -65,7 +65,7 @@ impl Log {
             core.handle(Input::VotePersisted(seq));
         }
         self.monitor.log_ended();
-        self.monitor.found_full(core, text);
+        self.monitor.found_full(core.outbox(), text);
     }
 
     pub(crate) fn file_done(

@@ -8,7 +8,7 @@ use raft_state::machine::apply::Applied;
 
 use super::Replica;
 use super::pending_writes::DecidedWrite;
-use crate::driver::core::{Core, Halt};
+use crate::driver::core::{Core, Halt, Outbox};
 use crate::driver::log::Log;
 use crate::driver::service::MachineState;
 
@@ -44,8 +44,8 @@ impl Replica {
     }
 
     /// The entries of `span` are committed.
-    pub(crate) fn commit(&mut self, core: &mut Core, span: Span) {
-        self.record_commit_times(core, span);
+    pub(crate) fn commit(&mut self, outbox: &mut Outbox, span: Span) {
+        self.record_commit_times(outbox, span);
         self.applying.commit(span);
     }
 

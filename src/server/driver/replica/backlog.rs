@@ -12,7 +12,7 @@ use std::time::Duration;
 use raft_model::{Append, Body, Index, Message, Time};
 
 use super::Replica;
-use crate::driver::core::{Core, Notice, Problem};
+use crate::driver::core::{Core, Notice, Outbox, Problem};
 
 /// A replay that lasts longer is logged at this interval.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -150,34 +150,34 @@ impl Replica {
     /// Tells the core whether there is a backlog, after a turn has applied what it could.
     pub(crate) fn check_backlog(&mut self, core: &mut Core) {
         self.applying.log_ends_at(core.raft().last().index);
-        self.report_end_of_replay(core);
+        self.report_end_of_replay(core.outbox());
         let applied = self.applied();
         let announced = self.announced_commit(core);
         let patience = core.election_timeout();
         self.backlog.own_laps.count(applied, core.raft().commit(), core.now(), patience);
         self.backlog.announced_laps.count(applied, announced, core.now(), patience);
         let has_backlog = self.replay().is_some() || self.is_loading_in_place() || self.lags(core);
-        core.raft_mut().note_backlog(has_backlog);
+        core.note_backlog(has_backlog);
     }
 
     /// Logs how far the replay is, if that is due. A replay that waits for a leader isn't logged.
-    pub(crate) fn report_replay(&mut self, core: &mut Core) {
-        if self.backlog.report_at <= core.now()
+    pub(crate) fn report_replay(&mut self, outbox: &mut Outbox) {
+        if self.backlog.report_at <= outbox.now()
             && self.backlog.own_laps.lap.is_some()
             && let Some(ReplayProgress { applied, entries }) = self.replay()
         {
-            self.backlog.report_at = core.now() + REPORT_INTERVAL;
-            core.notice(Notice::Replaying { applied, entries });
+            self.backlog.report_at = outbox.now() + REPORT_INTERVAL;
+            outbox.notice(Notice::Replaying { applied, entries });
         }
     }
 
     /// Logs that the replay has ended: its entries are applied, replaced, or covered by a received snapshot.
-    fn report_end_of_replay(&mut self, core: &mut Core) {
+    fn report_end_of_replay(&mut self, outbox: &mut Outbox) {
         let is_replaying = self.replay().is_some();
         if self.backlog.was_replaying && !is_replaying {
             let last = self.applying.last_at_start();
             let entries = entries_to_replay(self.backlog.replay_after, last);
-            core.notice(Notice::CaughtUp { entries });
+            outbox.notice(Notice::CaughtUp { entries });
         }
         self.backlog.was_replaying = is_replaying;
     }

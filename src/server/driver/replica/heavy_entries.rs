@@ -7,7 +7,7 @@
 use raft_model::{Batch, EntryRef, LogId};
 
 use super::Replica;
-use crate::driver::core::Core;
+use crate::driver::core::Outbox;
 use crate::driver::service::Executed;
 
 /// So many effects take 10 to 50 ms. Fewer aren't worth the pages that a clone must copy.
@@ -55,7 +55,7 @@ impl Replica {
     /// The job for this entry has ended. Without a result, the event loop applies the effects itself.
     pub(crate) fn entry_prepared(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         id: LogId,
         mut results: Vec<Executed>,
     ) {
@@ -67,7 +67,7 @@ impl Replica {
                 }
             }
             // A snapshot was installed meanwhile.
-            None => core.free(Box::new(results)),
+            None => outbox.free(Box::new(results)),
         }
     }
 

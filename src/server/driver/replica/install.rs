@@ -5,7 +5,7 @@ use raft_state::machine::checkpoint::CheckpointReport;
 
 use super::Replica;
 use crate::driver::clients::Clients;
-use crate::driver::core::{Core, Notice};
+use crate::driver::core::{Core, Notice, Outbox};
 use crate::driver::log::FileQueue;
 use crate::driver::service::MachineState;
 
@@ -32,20 +32,20 @@ impl Replica {
     }
 
     /// Makes room for a snapshot that is loaded in place.
-    pub(crate) fn drop_data(&mut self, core: &mut Core, snapshot: SnapshotId) {
+    pub(crate) fn drop_data(&mut self, outbox: &mut Outbox, snapshot: SnapshotId) {
         // The users stay: without them, the node would admit everybody.
         let without_data = self.machine.machine_type().without_data(self.state().clone());
-        self.replace_state(core, without_data);
+        self.replace_state(outbox, without_data);
         self.is_loading_in_place = true;
         // The event blames a lack of memory.
         if !self.runs_own_machine() {
-            core.notice(Notice::LoadingInPlace(snapshot));
+            outbox.notice(Notice::LoadingInPlace(snapshot));
         }
     }
 
     /// Serves the state of the snapshot from now on.
     pub(crate) fn install(&mut self, core: &mut Core, loaded: MachineState) {
-        self.replace_state(core, loaded);
+        self.replace_state(core.outbox(), loaded);
         self.is_loading_in_place = false;
         // The last entry of a snapshot is a checkpoint.
         let index = self.state().applied().index;
@@ -54,8 +54,8 @@ impl Replica {
         self.release_reads(index);
     }
 
-    fn replace_state(&mut self, core: &mut Core, MachineState(mut swapped): MachineState) {
+    fn replace_state(&mut self, outbox: &mut Outbox, MachineState(mut swapped): MachineState) {
         self.machine.install(&mut *swapped);
-        core.free(swapped);
+        outbox.free(swapped);
     }
 }

@@ -9,7 +9,7 @@ use raft_state::machine::users::PermissionChange;
 
 use super::Replica;
 use crate::driver::clients::{Clients, RequestRefusal};
-use crate::driver::core::{Core, Notice, Waiter};
+use crate::driver::core::{Core, Notice, Outbox, Waiter};
 
 /// A write that isn't committed sooner is reported.
 const SLOW_COMMIT: Duration = Duration::from_millis(250);
@@ -48,15 +48,15 @@ impl Replica {
         &self.commit_times
     }
 
-    pub(super) fn record_commit_times(&mut self, core: &mut Core, span: Span) {
+    pub(super) fn record_commit_times(&mut self, outbox: &mut Outbox, span: Span) {
         let mut longest = Duration::ZERO;
         for since in self.writes.waiting_in(span) {
-            let waited = core.now().since(since);
+            let waited = outbox.now().since(since);
             self.commit_times.record(waited);
             longest = longest.max(waited);
         }
         if longest >= SLOW_COMMIT {
-            core.notice(Notice::SlowCommit(longest));
+            outbox.notice(Notice::SlowCommit(longest));
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::{Batch, Index, Time};
+use raft_wire::{Announcement, Roster};
 
 use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
 use crate::driver::core::{ClientId, Core};
@@ -57,6 +58,11 @@ pub trait Streams {
     /// A client has read some of its replies.
     fn resume(&mut self, _: ClientId, _: &Clients) {}
 
+    /// Takes the announcement of a gate, and returns the gates of its group.
+    fn roster(&mut self, _: &mut Host<'_>, _: ClientId, _: Announcement) -> Roster {
+        Roster { is_complete: true, gates: Vec::new() }
+    }
+
     /// A client has disconnected.
     fn forget(&mut self, _: &mut Host<'_>, _: ClientId) {}
 
@@ -108,8 +114,15 @@ impl<'a> Host<'a> {
         }
     }
 
+    /// This node's address in the configuration, if it leads. It is empty for a leader that was removed.
+    pub fn address_if_leader(&self) -> Option<&str> {
+        self.core.raft().leads()?;
+        let (_, configuration) = self.core.raft().configuration();
+        Some(configuration.member(self.core.me()).map_or("", |me| me.address.as_str()))
+    }
+
     /// Lets the file thread drop something large.
     pub fn free(&mut self, value: impl Any + Send) {
-        self.core.free(Box::new(value));
+        self.core.outbox().free(Box::new(value));
     }
 }

@@ -101,11 +101,11 @@ impl Snapshots {
         let files = log.files();
         match report {
             FileReport::SnapshotWritten { used, .. } => {
-                self.continue_writing(core, files, used, is_log_in_use)
+                self.continue_writing(core.outbox(), files, used, is_log_in_use)
             }
             FileReport::SnapshotSaved { snapshot } => self.saved(core, clients, files, snapshot),
             FileReport::NoRoomForSnapshot(error) => {
-                self.found_no_space(core, clients, files, &error)
+                self.found_no_space(core.outbox(), clients, files, &error)
             }
             FileReport::Chunk { ticket, bytes } => {
                 self.chunk_read(core, clients, files, ticket, bytes)
@@ -121,12 +121,12 @@ impl Snapshots {
                 core.notice(Notice::NoRoomForChunk(error.to_string()));
                 core.handle(Input::ChunkStored { snapshot, has });
             }
-            FileReport::Loading { .. } => self.continue_loading(core, files),
+            FileReport::Loading { .. } => self.continue_loading(core.outbox(), files),
             FileReport::Received { snapshot, head, sink } => {
                 self.received(core, files, snapshot, head, sink)
             }
             FileReport::KeptLoaded { head, sink } => {
-                return self.kept_snapshot_read(core, files, head, sink);
+                return self.kept_snapshot_read(core.outbox(), files, head, sink);
             }
             FileReport::ReceivedBad { snapshot, reason, has } => {
                 files.other_done();

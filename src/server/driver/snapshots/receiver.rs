@@ -15,7 +15,7 @@ use raft_wire::KeptSnapshot;
 
 use super::Snapshots;
 use crate::driver::clients::Clients;
-use crate::driver::core::{Core, Halt};
+use crate::driver::core::{Core, Halt, Outbox};
 use crate::driver::log::{FileQueue, Log};
 use crate::driver::replica::Replica;
 use crate::driver::service::{Loading, MachineState, check_end};
@@ -74,7 +74,7 @@ impl Snapshots {
         if let Some(machine) = &machine
             && let Err(text) = check_end(machine, id.last, log_time)
         {
-            return core.halt(Halt::Corrupt(text));
+            return core.outbox().halt(Halt::Corrupt(text));
         }
         self.schedule.keep(KeptSnapshot { id, log_time });
         self.received = Some(ReceivedSnapshot { id, machine });
@@ -98,9 +98,9 @@ impl Snapshots {
     }
 
     /// The core has decided by now. If it hasn't installed the received snapshot, it never will.
-    pub(crate) fn drop_uninstalled(&mut self, core: &mut Core) {
+    pub(crate) fn drop_uninstalled(&mut self, outbox: &mut Outbox) {
         if let Some(received) = self.received.take() {
-            core.free(Box::new(received));
+            outbox.free(Box::new(received));
         }
     }
 
@@ -134,13 +134,13 @@ impl Snapshots {
 
 /// The state that was loaded in place. If it isn't the one that `head` promises, the node ends.
 pub(super) fn loaded_state(
-    core: &mut Core,
+    outbox: &mut Outbox,
     head: &SnapshotHead,
     sink: Box<dyn SnapshotSink>,
 ) -> Option<MachineState> {
     let machine = Loading::machine(sink);
     if let Err(text) = check_end(&machine, head.last, head.time) {
-        core.halt(Halt::Corrupt(text));
+        outbox.halt(Halt::Corrupt(text));
         return None;
     }
     Some(machine)

@@ -13,7 +13,7 @@ use raft_storage::{Refusal, SnapshotHead, SnapshotSink, SnapshotSource};
 use super::Snapshots;
 use super::jobs::{Dump, Restore, SnapshotReport};
 use super::receiver::loaded_state;
-use crate::driver::core::{Core, DriverOutput, Halt, Job, JobReport};
+use crate::driver::core::{DriverOutput, Halt, Job, JobReport, Outbox};
 use crate::driver::log::{FileQueue, Held, STALLED};
 use crate::driver::replica::Replica;
 use crate::driver::service::MachineState;
@@ -43,15 +43,15 @@ impl Snapshots {
         source
     }
 
-    pub(super) fn continue_dump(&mut self, core: &mut Core, files: &mut FileQueue) {
+    pub(super) fn continue_dump(&mut self, outbox: &mut Outbox, files: &mut FileQueue) {
         if let Some(dump) = self.thread.dump.take() {
-            self.start_job(core, files, dump.step(), Held::Writing);
+            self.start_job(outbox, files, dump.step(), Held::Writing);
         }
     }
 
-    pub(super) fn abandon_dump(&mut self, core: &mut Core) {
+    pub(super) fn abandon_dump(&mut self, outbox: &mut Outbox) {
         if let Some(dump) = self.thread.dump.take() {
-            core.free(Box::new(dump));
+            outbox.free(Box::new(dump));
         }
     }
 }
@@ -65,33 +65,33 @@ impl Snapshots {
         sink
     }
 
-    pub(super) fn continue_loading(&mut self, core: &mut Core, files: &mut FileQueue) {
+    pub(super) fn continue_loading(&mut self, outbox: &mut Outbox, files: &mut FileQueue) {
         files.continue_loading();
         if let Some(restore) = self.thread.restore.take() {
-            self.start_job(core, files, restore.step(), Held::Loading);
+            self.start_job(outbox, files, restore.step(), Held::Loading);
         }
     }
 
     /// Returns the state, unless a last job has to complete it.
     pub(super) fn kept_snapshot_read(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         files: &mut FileQueue,
         head: SnapshotHead,
         sink: Box<dyn SnapshotSink>,
     ) -> Option<MachineState> {
         files.other_done();
         let Some(restore) = self.thread.restore.take() else {
-            return loaded_state(core, &head, sink);
+            return loaded_state(outbox, &head, sink);
         };
-        self.start_job(core, files, restore.last_step(head), Held::Loading);
+        self.start_job(outbox, files, restore.last_step(head), Held::Loading);
         None
     }
 
-    fn restore_refused(&self, core: &mut Core, refusal: &Refusal) {
+    fn restore_refused(&self, outbox: &mut Outbox, refusal: &Refusal) {
         let (index, _) = self.newest();
         let text = format!("the snapshot of entry {index} is kept, but can't be loaded: {refusal}");
-        core.halt(match refusal {
+        outbox.halt(match refusal {
             Refusal::Malformed(_) => {
                 Halt::Corrupt(format!("{text}; start the node again, and it repairs itself"))
             }
@@ -103,11 +103,11 @@ impl Snapshots {
 }
 
 impl Snapshots {
-    fn start_job(&mut self, core: &mut Core, files: &mut FileQueue, job: Job, held: Held) {
+    fn start_job(&mut self, outbox: &mut Outbox, files: &mut FileQueue, job: Job, held: Held) {
         assert!(files.held().is_none(), "the snapshot thread has one job at a time");
         files.set_held(Some(held));
-        self.restart_clock(core.now());
-        core.output(DriverOutput::SnapshotJob(job));
+        self.restart_clock(outbox.now());
+        outbox.output(DriverOutput::SnapshotJob(job));
     }
 
     /// Counts the time of the running job from now.
@@ -119,7 +119,7 @@ impl Snapshots {
     /// Returns the state, if a load in place has ended.
     pub(crate) fn job_done(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         files: &mut FileQueue,
         report: JobReport,
     ) -> Option<MachineState> {
@@ -131,22 +131,27 @@ impl Snapshots {
         match report {
             SnapshotReport::Dumped(dump) => self.thread.dump = dump,
             SnapshotReport::Fed(restore) => self.thread.restore = Some(restore),
-            SnapshotReport::Restored { head, sink } => return loaded_state(core, &head, sink),
-            SnapshotReport::Refused(refusal) => self.restore_refused(core, &refusal),
+            SnapshotReport::Restored { head, sink } => return loaded_state(outbox, &head, sink),
+            SnapshotReport::Refused(refusal) => self.restore_refused(outbox, &refusal),
         }
         None
     }
 
-    pub(crate) fn check_thread(&mut self, core: &mut Core, files: &FileQueue, replica: &Replica) {
+    pub(crate) fn check_thread(
+        &mut self,
+        outbox: &mut Outbox,
+        files: &FileQueue,
+        replica: &Replica,
+    ) {
         let method = match files.held() {
             Some(Held::Writing) => SNAPSHOT_CHUNKS,
             Some(Held::Loading) => "restore",
             None => return,
         };
-        if self.thread.report_at <= core.now() {
-            self.thread.report_at = core.now() + STALLED;
-            let busy = core.now().since(self.thread.began);
-            core.notice(replica.slow_machine(method, busy));
+        if self.thread.report_at <= outbox.now() {
+            self.thread.report_at = outbox.now() + STALLED;
+            let busy = outbox.now().since(self.thread.began);
+            outbox.notice(replica.slow_machine(method, busy));
         }
     }
 }

@@ -10,7 +10,7 @@ use raft_wire::{ReplyBody, encode_message};
 
 use super::Snapshots;
 use crate::driver::clients::{Clients, RequestRefusal};
-use crate::driver::core::{Core, DriverOutput};
+use crate::driver::core::{Core, DriverOutput, Outbox};
 use crate::driver::log::{DiskRead, FileQueue, Reader, Source};
 use crate::driver::replica::Replica;
 
@@ -84,7 +84,7 @@ impl Snapshots {
     /// Sends the chunk that was read for a member.
     pub(crate) fn send_chunk(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         to: Member,
         term: Term,
         snapshot: SnapshotId,
@@ -97,7 +97,7 @@ impl Snapshots {
         };
         let mut frame = BytesMut::new();
         encode_message(term, &Body::Piece(chunk), &mut frame);
-        core.output(DriverOutput::EntriesToPeer {
+        outbox.output(DriverOutput::EntriesToPeer {
             peer: to,
             head: frame.freeze(),
             entries: Bytes::new(),
@@ -138,7 +138,7 @@ impl Snapshots {
         let until = self.catch_up_until;
         if until != Time::ZERO && until <= core.now() {
             self.catch_up_until = Time::ZERO;
-            core.raft_mut().compact_again();
+            core.compact_again();
         }
     }
 

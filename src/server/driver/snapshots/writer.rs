@@ -9,7 +9,7 @@ use raft_wire::ReplyBody;
 use super::Snapshots;
 use super::schedule::Taking;
 use crate::driver::clients::{Clients, RequestRefusal};
-use crate::driver::core::{Core, Notice};
+use crate::driver::core::{Core, Notice, Outbox};
 use crate::driver::log::FileQueue;
 use crate::driver::replica::Replica;
 
@@ -93,7 +93,7 @@ impl Snapshots {
     /// A part of the snapshot is written. With the last one, the image comes back as `used`.
     pub(super) fn continue_writing(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         files: &mut FileQueue,
         used: Option<Box<dyn SnapshotSource>>,
         is_log_in_use: bool,
@@ -102,17 +102,17 @@ impl Snapshots {
         // or a load waits for the end of this snapshot.
         let mut is_paced = is_log_in_use && self.in_place.is_none();
         if let Some(pace) = &mut self.schedule.pace {
-            pace.stepped(core.now());
+            pace.stepped(outbox.now());
             if used.is_some() {
                 pace.end_copies();
             }
             is_paced &= pace.snapshot_may_pause();
         }
         if let Some(used) = used {
-            core.free(Box::new(used));
+            outbox.free(Box::new(used));
         }
-        files.continue_writing(core.now(), is_paced);
-        self.continue_dump(core, files);
+        files.continue_writing(outbox.now(), is_paced);
+        self.continue_dump(outbox, files);
     }
 
     pub(super) fn saved(
@@ -134,22 +134,22 @@ impl Snapshots {
 
     pub(super) fn found_no_space(
         &mut self,
-        core: &mut Core,
+        outbox: &mut Outbox,
         clients: &mut Clients,
         files: &mut FileQueue,
         error: &StorageError,
     ) {
         files.other_done();
-        self.abandon_dump(core);
-        let (Taking { index, .. }, waiters) = self.schedule.found_no_space(core.now());
-        core.notice(Notice::NoRoomForSnapshot { index, text: error.to_string() });
+        self.abandon_dump(outbox);
+        let (Taking { index, .. }, waiters) = self.schedule.found_no_space(outbox.now());
+        outbox.notice(Notice::NoRoomForSnapshot { index, text: error.to_string() });
         clients.refuse_all(waiters, &RequestRefusal::NoSpaceForSnapshot);
     }
 
     /// Drops the pending snapshot, because a newer state was installed.
     pub(super) fn drop_pending(&mut self, core: &mut Core, clients: &mut Clients) {
         let Some(pending) = self.pending.take() else { return };
-        core.free(Box::new(pending));
+        core.outbox().free(Box::new(pending));
         let waiters = self.schedule.given_up();
         clients.refuse_all(waiters, &RequestRefusal::leadership_lost(core));
     }

@@ -7,12 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use raft_model::Time;
+use raft_server::driver::{ClientId, Clients, Host, Identity};
 use raft_state::machine::users::Permissions;
 use raft_wire::{Announcement, ListedGate, Roster};
-
-use super::Clients;
-use super::requester::Identity;
-use crate::driver::core::{ClientId, Core};
 
 /// A gate that is silent for this long is dropped. A new leader waits as long for all gates to arrive.
 const MAX_SILENCE: Duration = Duration::from_secs(3);
@@ -74,42 +71,42 @@ impl Rosters {
             self.0.insert(index, new);
         }
     }
-}
 
-impl Clients {
     /// Notes that a gate is present, and returns the roster of its group.
     pub(crate) fn note_gate(
         &mut self,
-        core: &Core,
+        host: &mut Host<'_>,
         permissions: &Permissions,
         client: ClientId,
         mut announcement: Announcement,
     ) -> Roster {
-        if core.raft().leads().is_none() {
+        let Some(own_address) = host.address_if_leader() else {
             return Roster { is_complete: false, gates: Vec::new() };
+        };
+        if let Some(public) = public_host(&host.clients.origin(client).address, own_address) {
+            fill_in_hosts(&mut announcement.gate, &public);
         }
-        let Some(owner) = self.owner_of_gate(permissions, client) else {
+        let Some(owner) = owner_of_gate(host.clients, permissions, client) else {
             return Roster { is_complete: true, gates: Vec::new() };
         };
-        let (_, configuration) = core.raft().configuration();
-        let own_address = configuration.member(core.me()).map_or("", |me| me.address.as_str());
-        if let Some(host) = public_host(&self.origin(client).address, own_address) {
-            fill_in_hosts(&mut announcement.gate, &host);
-        }
-        self.rosters.drop_absent(core.now(), |client| self.by_id.contains_key(&client));
-        self.rosters.note(client, owner, announcement, core.now())
+        self.drop_absent(host.now, |client| host.clients.is_connected(client));
+        self.note(client, owner, announcement, host.now)
     }
+}
 
-    /// The name that a gate has proved. Without permissions, all clients are trusted, and share the empty name.
-    fn owner_of_gate(&mut self, permissions: &Permissions, client: ClientId) -> Option<String> {
-        if !permissions.is_enabled() {
-            return Some(String::new());
-        }
-        match self.identity(client) {
-            // A gate whose clients must log in may have the certificate of a user who doesn't exist.
-            Identity::User(name) => Some(name),
-            _ => self.requester(client, permissions).user().map(str::to_owned),
-        }
+/// The name that a gate has proved. Without permissions, all clients are trusted, and share the empty name.
+fn owner_of_gate(
+    clients: &mut Clients,
+    permissions: &Permissions,
+    client: ClientId,
+) -> Option<String> {
+    if !permissions.is_enabled() {
+        return Some(String::new());
+    }
+    match clients.identity(client) {
+        // A gate whose clients must log in may have the certificate of a user who doesn't exist.
+        Identity::User(name) => Some(name),
+        _ => clients.requester(client, permissions).user().map(str::to_owned),
     }
 }
 
