@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use raft_model::Time;
+use raft_model::{Index, Time};
 use raft_ops::config::Address;
 
 use super::connection::{Callee, ConnectionId};
@@ -46,6 +46,8 @@ pub(crate) struct Calls {
     calls: BTreeMap<Callee, Call>,
     /// The state of the random generator for the pauses.
     jitter_state: u64,
+    /// The index of the configuration whose members are called.
+    configuration: Option<Index>,
 }
 
 #[derive(Debug)]
@@ -114,7 +116,17 @@ enum State {
 
 impl Calls {
     pub(crate) fn new(seed: u64) -> Calls {
-        Calls { calls: BTreeMap::new(), jitter_state: seed | 1 }
+        Calls { jitter_state: seed | 1, ..Calls::default() }
+    }
+
+    /// Notes the configuration in force. Returns whether the calls must be updated for it.
+    pub(crate) fn follow_configuration(&mut self, index: Index) -> bool {
+        self.configuration.replace(index) != Some(index)
+    }
+
+    /// Makes the next configuration count as new.
+    pub(crate) const fn forget_configuration(&mut self) {
+        self.configuration = None;
     }
 
     /// Sets the address that `source` reports for a node, and calls it from now on. If the sources

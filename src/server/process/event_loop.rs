@@ -179,7 +179,7 @@ impl EventLoop {
     /// Lets go of a program's own machine, so that it is dropped before the process ends. A job may still hold it,
     /// and gets the rest of `ShutdownTimeout`.
     fn release_machine(self) {
-        let timeout = self.server.config.cluster.shutdown_timeout;
+        let timeout = self.server.config().cluster.shutdown_timeout;
         let spent = self.server.leaves_for().unwrap_or_default();
         let deadline = since_boot() + timeout.saturating_sub(spent);
         drop(self.server);
@@ -193,7 +193,7 @@ impl EventLoop {
             (self.parts.reload.tls.settings.mode != TlsMode::Off).then_some(CHECK_INTERVAL);
         let http = self.parts.http.timeout(self.server.now);
         // A pause is noticed only if it lasts beyond the wait. One that can cost a leader must be.
-        let awake = Some(self.server.config.cluster.election_timeout / 4);
+        let awake = Some(self.server.config().cluster.election_timeout / 4);
         let timeouts =
             [self.server.timeout(), file_check, http, awake, self.parts.manager.max_wait()];
         let timeout = timeouts.into_iter().flatten().min();
@@ -203,7 +203,7 @@ impl EventLoop {
             return Err(Exit::System { what: "to wait for events", error });
         }
         if let Some(directory) = &self.directory
-            && let Some(folders) = directory.check(self.server.auto_join)?
+            && let Some(folders) = directory.check(self.server.join_policy().auto_join())?
         {
             self.server.note_set_aside(folders);
         }
@@ -263,7 +263,9 @@ impl EventLoop {
             manager.watch(self.server.driver().is_some());
             manager.status(&match self.server.driver() {
                 Some(_) => format!("{} in term {term}", role.replace('_', "-")),
-                None if self.server.plan.joins => "waiting for a cluster to add it".to_owned(),
+                None if self.server.join_policy().plan().joins => {
+                    "waiting for a cluster to add it".to_owned()
+                }
                 None => "waiting for the other nodes of a new cluster".to_owned(),
             });
         }
@@ -304,7 +306,7 @@ impl EventLoop {
     fn reload(&mut self) {
         let Reload { path, overrides, me, http, nodes_here, .. } = &self.parts.reload;
         // A reload doesn't change the name.
-        let name = &self.server.config.cluster.name;
+        let name = &self.server.config().cluster.name;
         let loaded = config::load(path, overrides, env::vars_os());
         let refused = |mistakes: Diagnostics| {
             format!("{}\nthe previous settings stay in force", mistakes.listing())
@@ -364,7 +366,7 @@ impl EventLoop {
             }
             self.server.note_unloaded_certificates(tls.problem.clone());
         } else if file_check.is_none() && tls.is_due(self.server.now) {
-            *file_check = tls.spawn_check(self.server.config.cluster.name.clone(), *me);
+            *file_check = tls.spawn_check(self.server.config().cluster.name.clone(), *me);
             self.server.watch_certificate();
         }
     }

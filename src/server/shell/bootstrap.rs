@@ -9,7 +9,7 @@ use raft_storage::LogWork;
 use raft_wire::{BootstrapReply, Incoming, encode_bootstrap};
 
 use super::Server;
-use super::phase::{Phase, Rebootstrap, Rival, Serving};
+use super::parts::phase::{Phase, Rebootstrap, Rival, Serving};
 use crate::bootstrap::{absent_initial_members, may_be_undecided, may_change_to};
 use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::connections::handshake::Relation;
@@ -33,7 +33,7 @@ impl<O: Outside> Server<O> {
             self.journal.warn("founders_absent", &warning);
         }
         self.store_bootstrap(&offer, offer.bootstrap().epoch, true)?;
-        for id in self.connections_in(|stage| matches!(stage, ConnectionStage::Node { .. })) {
+        for id in self.connections.in_stage(|stage| matches!(stage, ConnectionStage::Node { .. })) {
             self.offer_bootstrap(id);
         }
         Ok(())
@@ -54,8 +54,9 @@ impl<O: Outside> Server<O> {
         is_founder: bool,
     ) -> Result<(), Exit> {
         // Before the entry is stored, so that no crash can hide it.
-        if self.is_applying() {
-            self.report_auto_join(offer.bootstrap());
+        if self.joining.is_applying(&self.phase) {
+            let at = self.system_time();
+            self.joining.report_auto_join(&mut self.journal, offer.bootstrap(), at);
         }
         let Phase::Forming(node) = mem::replace(&mut self.phase, Phase::Between) else {
             unreachable!("only a node without a log stores a bootstrap")
@@ -90,7 +91,7 @@ impl<O: Outside> Server<O> {
     ) -> Result<(), Exit> {
         match incoming {
             Incoming::Founding(offer) => {
-                let is_probe = self.takes_probes(id);
+                let is_probe = self.connections.takes_probes(id);
                 let reply = self.answer_offer(id, offer)?;
                 self.send(id, |out| reply.encode(out));
                 if matches!(reply, BootstrapReply::Stored { .. }) && !is_probe {
@@ -110,7 +111,7 @@ impl<O: Outside> Server<O> {
             }
             Incoming::FoundingReply(BootstrapReply::Refused { text }) => {
                 let reason = format!("the other node doesn't store the bootstrap entry: {text}");
-                let remote = self.state.connections.get(&id).map(|one| one.remote);
+                let remote = self.connections.get(id).map(|one| one.remote);
                 self.journal.dropped(Level::Warn, self.now, remote, Some(from.id), &reason);
                 Ok(())
             }
@@ -123,7 +124,7 @@ impl<O: Outside> Server<O> {
         id: ConnectionId,
         offer: BootstrapEntry,
     ) -> Result<BootstrapReply, Exit> {
-        let stage = self.state.connections.get(&id).map(|connection| connection.stage);
+        let stage = self.connections.get(id).map(|connection| connection.stage);
         let Some(ConnectionStage::Node { member, epoch, last, .. }) = stage else {
             unreachable!("only a node with a complete handshake offers a bootstrap")
         };
@@ -147,7 +148,7 @@ impl<O: Outside> Server<O> {
             }
             Phase::Serving(serving) => {
                 let (me, is_decided) = (self.handshake.me().member, !may_be_undecided(last));
-                let may = may_change_to(me, &self.plan, offer.bootstrap(), is_decided);
+                let may = may_change_to(me, self.joining.plan(), offer.bootstrap(), is_decided);
                 let rival = Rival { offer, last_term: last.term };
                 match (serving.gives_way_to(&rival), may) {
                     (true, Ok(())) => {
@@ -176,7 +177,7 @@ impl<O: Outside> Server<O> {
         let is_rival = |stage| {
             matches!(stage, ConnectionStage::Node { relation: Relation::Bootstrapping, .. })
         };
-        for id in self.connections_in(is_rival) {
+        for id in self.connections.in_stage(is_rival) {
             self.close(id, "this node's log has a later term; it reconnects to say so");
         }
     }
@@ -184,7 +185,7 @@ impl<O: Outside> Server<O> {
     /// Gives up this node's bootstrap entry for another one, once the disk threads are idle.
     pub(super) fn rebootstrap(&mut self) {
         // Its log may be closed already. It meets the rival again after its next start.
-        if self.state.is_stopping() {
+        if self.is_stopping() {
             return;
         }
         let Phase::Serving(serving) = &mut self.phase else { return };
@@ -205,7 +206,7 @@ impl<O: Outside> Server<O> {
         self.journal.info("founding_given_up_for", &text);
         self.outside.log(LogWork::Rebootstrap { bootstrap: rival.offer.clone() });
         self.phase = Phase::Rebootstrap(Box::new(Rebootstrap { hard_state, rival }));
-        for id in self.connections_in(|_| true) {
+        for id in self.connections.in_stage(|_| true) {
             self.close_at(Level::Debug, id, "this node changes to another cluster");
         }
     }
@@ -230,7 +231,7 @@ impl<O: Outside> Server<O> {
         self.handshake.forget_matches();
         let cluster = offer.bootstrap().cluster;
         let epoch = offer.bootstrap().epoch;
-        let about = self.about(cluster, epoch, restored.boot, (0, 1));
+        let about = self.settings.about(self.handshake.me(), cluster, epoch, restored.boot, (0, 1));
         self.begin(
             (restored, Provenance::default()),
             (self.machine.empty(), Vec::new()),
@@ -249,7 +250,7 @@ impl<O: Outside> Server<O> {
     fn reconnect_as_member(&mut self, but: ConnectionId) {
         let is_greeted =
             |stage| matches!(stage, ConnectionStage::Calling(_) | ConnectionStage::Node { .. });
-        for id in self.connections_in(is_greeted).into_iter().filter(|id| *id != but) {
+        for id in self.connections.in_stage(is_greeted).into_iter().filter(|id| *id != but) {
             let reason = "this node is now a member; it reconnects to say so";
             self.close_at(Level::Debug, id, reason);
         }

@@ -4,14 +4,14 @@
 //! it answers, and is disconnected if it is silent for an election timeout. The probe is an offer of the bootstrap
 //! entry, which a member has already.
 
-use raft_model::{MAX_MEMBERS, Member, NodeId, StartNumber};
-use raft_wire::{HelloRefusal, IdentityTags, Party, PeerState, Seat};
+use raft_model::{Member, NodeId, StartNumber};
+use raft_wire::{HelloRefusal, Party, Seat};
 
-use super::phase::Phase;
-use super::{Due, Server};
-use crate::bootstrap::Begin;
+use super::Server;
+use super::parts::phase::Phase;
+use super::parts::timers::Due;
 use crate::connections::connection::{ConnectionId, ConnectionStage};
-use crate::connections::handshake::{Rejection, Relation, reject};
+use crate::connections::handshake::{Rejection, reject};
 use crate::driver::Loss;
 use crate::identity::claimants::Claim;
 use crate::identity::loss::{describe_loss, lost_state};
@@ -28,19 +28,10 @@ enum Incumbent {
 }
 
 impl<O: Outside> Server<O> {
-    /// What the other side of a connection has said about its identity and this node's.
-    pub(super) fn identity_on(&self, id: ConnectionId) -> Option<&IdentityTags> {
-        Some(self.state.connections.get(&id)?.reader.identity())
-    }
-
-    pub(super) fn state_in_handshake(&self, id: ConnectionId) -> Option<&PeerState> {
-        self.identity_on(id)?.state.as_ref()
-    }
-
     /// Whether the other side has this cluster's id and bootstrap entry. Earlier versions tell only the id.
     pub(super) fn shares_history(&self, id: ConnectionId, party: &Party) -> bool {
         let Phase::Serving(serving) = &self.phase else { return false };
-        let theirs = self.identity_on(id).and_then(|tags| tags.history);
+        let theirs = self.connections.identity_on(id).and_then(|tags| tags.history);
         party.cluster == Some(serving.cluster)
             && theirs.is_none_or(|theirs| theirs.hash == serving.history.hash)
     }
@@ -73,13 +64,13 @@ impl<O: Outside> Server<O> {
             // A clone's evidence must not count, so this check comes first.
             self.check_incumbent(id, member, party.start)?;
             self.check_evidence(id, (member, party), None)?;
-            if self.identity_on(id).is_some_and(|tags| tags.is_regressed) {
+            if self.connections.identity_on(id).is_some_and(|tags| tags.is_regressed) {
                 let text = describe_loss(member.id, "it lacks what it has acknowledged");
                 return Err(reject(HelloRefusal::REGRESSED, text));
             }
         }
         if party.cluster.is_none() {
-            self.check_may_form()?;
+            self.joining.check_may_form(&self.phase)?;
             self.check_is_no_stranger(id, party)?;
         }
         if self.phase.is_withdrawn() {
@@ -98,6 +89,7 @@ impl<O: Outside> Server<O> {
         // A clone that has reached this node first must not keep it from a leader that the others follow.
         if let Phase::Serving(serving) = &self.phase
             && self
+                .connections
                 .state_in_handshake(id)
                 .is_some_and(|state| serving.protection.can_evict(member, state))
         {
@@ -127,88 +119,47 @@ impl<O: Outside> Server<O> {
     /// Probes the chosen members on all connections that don't lead to the process `rival`.
     fn probe(&mut self, rival: StartNumber, is_chosen: impl Fn(Member) -> bool) -> Incumbent {
         let is_incumbent = |stage| matches!(stage, ConnectionStage::Node { member, start, .. } if is_chosen(member) && start != rival);
-        let mut connections = self.connections_in(is_incumbent);
-        connections.retain(|id| self.takes_probes(*id));
+        let mut connections = self.connections.in_stage(is_incumbent);
+        connections.retain(|id| self.connections.takes_probes(*id));
         let mut incumbent = Incumbent::Absent;
         for id in connections {
-            let Some(connection) = self.state.connections.get_mut(&id) else { continue };
+            let Some(connection) = self.connections.get_mut(id) else { continue };
             let has_answered = connection.outlived == Some(rival);
             incumbent =
                 incumbent.max(if has_answered { Incumbent::Answers } else { Incumbent::Probed });
             if connection.probed_for.is_none() {
                 connection.probed_for = Some(rival);
-                let silent_at = self.now + self.config.cluster.election_timeout;
-                self.state.deadlines.set(Due::Probe(id), silent_at);
+                let silent_at = self.now + self.settings.config().cluster.election_timeout;
+                self.deadlines.set(Due::Probe(id), silent_at);
                 self.offer_bootstrap(id);
             }
         }
         incumbent
     }
 
-    /// Whether a connection leads to a member that knows probes. Earlier versions disconnect after their answer.
-    pub(super) fn takes_probes(&self, id: ConnectionId) -> bool {
-        self.state.connections.get(&id).is_some_and(|connection| {
-            matches!(connection.stage, ConnectionStage::Node { relation: Relation::Members, .. })
-                && connection.reader.identity().history.is_some()
-                && !connection.has_greeted_as_empty
-        })
-    }
-
     /// Takes the answer to an offer of the bootstrap entry. Returns whether that was a probe.
     pub(super) fn take_probe_answer(&mut self, id: ConnectionId) -> bool {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return false };
-        self.state.deadlines.clear(Due::Probe(id));
+        let Some(connection) = self.connections.get_mut(id) else { return false };
+        self.deadlines.clear(Due::Probe(id));
         connection.outlived = connection.probed_for.take();
         connection.outlived.is_some()
     }
 
-    /// Keeps this empty node from counting towards a new cluster, if raft.ini forbids one.
-    fn check_may_form(&self) -> Result<(), Rejection> {
-        if self.may_form || !self.phase.is_forming() {
-            return Ok(());
-        }
-        let text = format!(
-            "both nodes are empty, and FormCluster is off at node {}: mount the volumes and restart \
-             the nodes, or start all with --restore",
-            self.me
-        );
-        Err(reject(HelloRefusal::WRONG_NODES, text))
-    }
-
-    /// Sets `FormCluster`. Call it before [`Server::start`].
-    pub fn set_form_cluster(&mut self, is_on: bool) {
-        self.may_form = is_on || self.plan.restores.is_some();
-        self.plan.joins |= !self.may_form;
-    }
-
-    /// The addresses by which an empty node shows which cluster it is meant for. Its own alone says nothing.
-    pub(super) fn configured_addresses(&self) -> Vec<u64> {
-        if !self.phase.is_forming() || self.config.nodes.len() == 1 {
-            return Vec::new();
-        }
-        let nodes = self.config.nodes.iter().take(MAX_MEMBERS as usize);
-        let mut addresses: Vec<_> = nodes.map(|node| node.address()).collect();
-        if let Begin::Join(Some(contact)) = &self.begin {
-            addresses.push(contact.clone());
-        }
-        addresses.iter().map(|address| address_hash(&address.to_string())).collect()
-    }
-
     fn check_is_no_stranger(&self, id: ConnectionId, party: &Party) -> Result<(), Rejection> {
         let (Some(driver), Some(member)) = (self.driver(), party.member) else { return Ok(()) };
-        let Some(connection) = self.state.connections.get(&id) else { return Ok(()) };
+        let Some(connection) = self.connections.get(id) else { return Ok(()) };
         let (_, present) = driver.raft().configuration();
         let is_known = present.member(member).is_some() || connection.transport.has_certificate();
-        if is_known || party.cluster_name != self.config.cluster.name {
+        if is_known || party.cluster_name != self.settings.config().cluster.name {
             return Ok(());
         }
         let initial = &driver.bootstrap().bootstrap().configuration;
         let listed = [present, initial].into_iter().flat_map(|members| members.members());
-        let configured = self.config.nodes.iter().map(|node| node.address().to_string());
+        let configured = self.settings.config().nodes.iter().map(|node| node.address().to_string());
         let addresses = listed.map(|info| info.address.clone()).chain(configured);
         let home = Home {
-            name: &self.config.cluster.name,
-            configured_id: self.plan.cluster,
+            name: &self.settings.config().cluster.name,
+            configured_id: self.joining.plan().cluster,
             addresses: addresses.map(|address| address_hash(&address)).collect(),
         };
         let reader = &connection.reader;
@@ -249,7 +200,7 @@ impl<O: Outside> Server<O> {
         let lost =
             lost_state(&self.handshake.known_progress(party.member?), party.term, party.last.index);
         // A node of a later release than 0.10 reports its loss itself, and recovers.
-        let tags = self.identity_on(id)?;
+        let tags = self.connections.identity_on(id)?;
         let is_regressed = tags.is_regressed || tags.state.is_none() && lost.is_some();
         let Phase::Serving(serving) = &mut self.phase else { return None };
         if code == HelloRefusal::REGRESSED && is_regressed {
@@ -264,7 +215,7 @@ impl<O: Outside> Server<O> {
 
     fn report_claimant(&mut self, id: ConnectionId, node: NodeId, party: &Party, claim: Claim) {
         let Phase::Serving(serving) = &mut self.phase else { return };
-        let Some(connection) = self.state.connections.get(&id) else { return };
+        let Some(connection) = self.connections.get(id) else { return };
         // A clone has the original's raft.ini, so only its connection may show where it is.
         let place = format!("at {} (connected from {})", party.address, connection.remote.ip());
         if let Some(new) = serving.driver.note_claimant(self.now, node, claim, &place) {

@@ -1,10 +1,10 @@
 //! Writing to the connections, once in each turn.
 
-use std::mem;
-
 use bytes::BytesMut;
 
-use super::{Due, STALLED, Server};
+use super::parts::timers::Due;
+use super::parts::trace::trace_sent;
+use super::{STALLED, Server};
 use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::driver::DriverInput;
 use crate::outside::Outside;
@@ -23,7 +23,7 @@ pub struct Unsent {
 impl<O: Outside> Server<O> {
     /// The waiting data of each connection.
     pub fn unsent(&self) -> impl Iterator<Item = Unsent> {
-        self.state.connections.values().map(|connection| Unsent {
+        self.connections.values().map(|connection| Unsent {
             is_node: connection.stage.is_node(),
             urgent_bytes: connection.out.urgent_bytes(),
             entry_bytes: connection.out.bulk_bytes(),
@@ -32,20 +32,11 @@ impl<O: Outside> Server<O> {
 
     /// Queues the whole frames that `encode` appends, to be sent before all entries.
     pub(super) fn send(&mut self, id: ConnectionId, encode: impl FnOnce(&mut BytesMut)) {
-        encode(&mut self.state.scratch);
-        let frames = self.state.scratch.split().freeze();
-        self.trace_sent(Some(id), &frames, &[]);
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        let frames = self.connections.encode(encode);
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        trace_sent(&self.journal, connection, self.machine.describe, &frames, &[]);
         connection.out.push_urgent(frames);
-        self.mark_dirty(id);
-    }
-
-    pub(super) fn mark_dirty(&mut self, id: ConnectionId) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
-        if !connection.is_dirty {
-            connection.is_dirty = true;
-            self.state.dirty.push(id);
-        }
+        self.connections.mark_dirty(id);
     }
 
     /// Writes to all connections with waiting data.
@@ -58,21 +49,18 @@ impl<O: Outside> Server<O> {
     }
 
     fn write_where(&mut self, is_chosen: impl Fn(&ConnectionStage) -> bool) {
-        let mut dirty = mem::take(&mut self.state.dirty);
+        let mut dirty = self.connections.take_dirty();
         dirty.retain(|id| {
-            let connection = self.state.connections.get(id);
+            let connection = self.connections.get(*id);
             let is_due = connection.is_none_or(|connection| is_chosen(&connection.stage));
             !is_due || self.write(*id)
         });
-        // Connections that got data meanwhile are added to the old list, so that it isn't allocated
-        // again.
-        dirty.append(&mut self.state.dirty);
-        self.state.dirty = dirty;
+        self.connections.requeue_dirty(dirty);
     }
 
     /// Writes once. Returns whether more can be written at once.
     fn write(&mut self, id: ConnectionId) -> bool {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return false };
+        let Some(connection) = self.connections.get_mut(id) else { return false };
         connection.is_dirty = false;
         if !connection.is_writable || matches!(connection.stage, ConnectionStage::Connecting(_)) {
             return false;
@@ -91,12 +79,12 @@ impl<O: Outside> Server<O> {
             return false;
         }
         let waits = !is_empty && !written.has_more;
-        if waits && (written.bytes > 0 || !self.state.deadlines.is_set(Due::Stalled(id))) {
-            self.state.deadlines.set(Due::Stalled(id), self.now + STALLED);
+        if waits && (written.bytes > 0 || !self.deadlines.is_set(Due::Stalled(id))) {
+            self.deadlines.set(Due::Stalled(id), self.now + STALLED);
         } else if is_empty {
-            self.state.deadlines.clear(Due::Stalled(id));
+            self.deadlines.clear(Due::Stalled(id));
         }
-        if let ConnectionStage::Client(client) = self.state.connections[&id].stage
+        if let ConnectionStage::Client(client) = connection.stage
             && written.bytes > 0
         {
             self.tell_driver(DriverInput::ClientSent { client, bytes: written.bytes });

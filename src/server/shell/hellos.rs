@@ -10,15 +10,17 @@ use raft_model::{
 use raft_state::machine::own::describe;
 use raft_wire::{Hello, HelloAnswer, HelloRefusal, IdentityTags, Party, Purpose, Tags, Verdict};
 
-use super::phase::Phase;
-use super::{Due, STALLED, Server};
+use super::inbound::client_id;
+use super::parts::phase::Phase;
+use super::parts::sightings::{sightings, take_sightings};
+use super::parts::timers::Due;
+use super::{STALLED, Server};
 use crate::connections::connection::{Callee, ConnectionId, ConnectionStage};
 use crate::connections::handshake::{Rejection, Relation, reject};
 use crate::connections::links::Link;
 use crate::driver::{Driver, DriverInput, Identity};
 use crate::exit::Exit;
 use crate::outside::Outside;
-use crate::shell::inbound::client_id;
 
 /// The most connections to other nodes: two for each member that a cluster may have, and as many
 /// again for nodes that are joining or leaving.
@@ -30,7 +32,7 @@ const REPLACED: &str = "a newer connection to the same node replaces it";
 impl<O: Outside> Server<O> {
     /// Sends the hello once a connection is established, or closes it if that has failed.
     pub(super) fn connected(&mut self, id: ConnectionId) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(id) else { return };
         let ConnectionStage::Connecting(to) = connection.stage else { return };
         match self.outside.has_connected(&connection.stream) {
             Ok(true) => {}
@@ -44,9 +46,8 @@ impl<O: Outside> Server<O> {
         }
         connection.stage = ConnectionStage::Calling(to);
         connection.has_greeted_as_empty = self.phase.is_forming();
-        self.encrypt_call(id, to);
-        let hello =
-            self.handshake.hello(to.node(), &self.phase.local_state(self.state.is_stopping()));
+        self.tls.encrypt_call(connection, &self.settings.config().cluster.name, to);
+        let hello = self.handshake.hello(to.node(), &self.phase.local_state(self.is_stopping()));
         let members = self.driver().map(|driver| driver.raft().configuration().1.members());
         let mut members = members.into_iter().flatten().filter_map(MemberInfo::identity);
         let expected = members.find(|member| Some(member.id) == to.node());
@@ -59,22 +60,23 @@ impl<O: Outside> Server<O> {
         id: ConnectionId,
         hello: &Hello,
     ) -> Result<(Relation, Identity), Rejection> {
-        let identity = self.identify(id, hello)?;
+        let identity = self.authenticator(id).identify(hello)?;
         match hello.purpose {
             Purpose::Peer => self.check_node(id, &hello.party)?,
             _ => self.check_history(id, &hello.party)?,
         }
-        let mut local = self.phase.local_state(self.state.is_stopping());
-        local.is_peer_in_doubt = self.state_in_handshake(id).is_some_and(|state| state.is_in_doubt);
+        let mut local = self.phase.local_state(self.is_stopping());
+        local.is_peer_in_doubt =
+            self.connections.state_in_handshake(id).is_some_and(|state| state.is_in_doubt);
         let relation = self.handshake.check(hello, &local)?;
         self.check_addition_is_committed(id, &hello.party)?;
         let is_client = hello.purpose == Purpose::Client;
         if is_client && !self.takes_clients() {
-            let most = self.config.client.max_connections;
+            let most = self.settings.config().client.max_connections;
             let text = format!("this node has {most} clients, as many as it may have");
             return Err(reject(HelloRefusal::TOO_MANY, text));
         }
-        if !is_client && self.count_nodes() >= MAX_NODES {
+        if !is_client && self.connections.count_nodes() >= MAX_NODES {
             let text = format!("this node has {MAX_NODES} connections to nodes, the most");
             return Err(reject(HelloRefusal::TOO_MANY, text));
         }
@@ -103,13 +105,13 @@ impl<O: Outside> Server<O> {
             tags.leader = driver.and_then(Driver::followed_leader);
             self.consider_empty_node(id, &hello.party, rejection);
         }
-        let local = self.phase.local_state(self.state.is_stopping());
+        let local = self.phase.local_state(self.is_stopping());
         let mut answer = self.handshake.answer(hello, &local, checked.as_ref().err());
         // Nothing that an unidentified sender says is believed, and it learns nothing.
         let is_unidentified =
             matches!(&checked, Err(refused) if refused.code == HelloRefusal::AUTHENTICATION);
         if checked.is_ok() {
-            tags.sightings = self.sightings();
+            tags.sightings = sightings(&self.connections, &self.links);
         }
         if is_unidentified {
             (answer.party.cluster, answer.party.member) = (None, None);
@@ -137,15 +139,15 @@ impl<O: Outside> Server<O> {
             // A cluster in memory is expected to form again, and its clients to go on with it.
             let history = self.phase.history().filter(|_| !self.handshake.me().keeps_nothing);
             let identity = IdentityTags { history, ..IdentityTags::default() };
-            let max_feature_level = self.held_level();
+            let max_feature_level = self.settings.held_level(self.handshake.me(), &self.phase);
             return Tags { machine, max_feature_level, identity, ..Tags::default() };
         }
         Tags {
             machine,
-            max_memory: self.memory.advertised_limit(),
-            priority: self.priority.told,
-            max_feature_level: self.max_feature_level,
-            application: self.own_application(),
+            max_memory: self.settings.memory().advertised_limit(),
+            priority: self.priority.told(),
+            max_feature_level: self.settings.max_feature_level(),
+            application: self.joining.own_application(&self.phase, self.settings.config()),
             identity: self.identity_tags(to),
             ..Tags::default()
         }
@@ -153,8 +155,7 @@ impl<O: Outside> Server<O> {
 
     /// Refuses a node that runs another state machine.
     fn check_machine(&self, id: ConnectionId) -> Result<(), Rejection> {
-        let theirs =
-            self.state.connections.get(&id).and_then(|connection| connection.reader.machine());
+        let theirs = self.connections.get(id).and_then(|connection| connection.reader.machine());
         if theirs == self.machine.name {
             return Ok(());
         }
@@ -166,12 +167,12 @@ impl<O: Outside> Server<O> {
 
     /// Admits a node, or a client that has proved this identity.
     fn admit(&mut self, id: ConnectionId, hello: &Hello, relation: Relation, identity: Identity) {
-        self.state.deadlines.clear(Due::Hello(id));
+        self.deadlines.clear(Due::Hello(id));
         if let Some(member) = hello.party.member.filter(|_| hello.purpose == Purpose::Peer) {
             return self.node_connected(id, member, false, relation, &hello.party);
         }
         let is_over_limit = self.is_full();
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(id) else { return };
         connection.stage = ConnectionStage::Client(client_id(id));
         connection.is_over_limit = is_over_limit;
         connection.supports = hello.party.features.highest;
@@ -187,8 +188,8 @@ impl<O: Outside> Server<O> {
 
     /// Disconnects the clients of other clusters. The node has admitted them while it was in none.
     pub(super) fn close_clients_of_others(&mut self, cluster: ClusterId, history: History) {
-        for id in self.connections_in(|stage| matches!(stage, ConnectionStage::Client(_))) {
-            let client = &self.state.connections[&id];
+        for id in self.connections.in_stage(|stage| matches!(stage, ConnectionStage::Client(_))) {
+            let Some(client) = self.connections.get(id) else { continue };
             if client.cluster.is_some_and(|named| named != cluster)
                 || client.reader.identity().history.is_some_and(|named| named.hash != history.hash)
             {
@@ -199,7 +200,7 @@ impl<O: Outside> Server<O> {
 
     /// Tells the driver about a client that was admitted.
     pub(super) fn introduce_client(&mut self, id: ConnectionId) {
-        let Some(connection) = self.state.connections.get(&id) else { return };
+        let Some(connection) = self.connections.get(id) else { return };
         let client = client_id(id);
         let level = connection.supports;
         let identity = connection.identity.clone();
@@ -219,7 +220,7 @@ impl<O: Outside> Server<O> {
 
     fn reject_hello(&mut self, id: ConnectionId, hello: &Hello, refused: &Rejection) {
         let node = hello.party.member.map(|member| member.id);
-        let remote = self.state.connections.get(&id).map(|connection| connection.remote);
+        let remote = self.connections.get(id).map(|connection| connection.remote);
         let name = refused.code.name().unwrap_or("refused");
         let reason = format!("refused, {name}: {}", refused.text);
         let level = refusal_level(refused.code);
@@ -247,8 +248,8 @@ impl<O: Outside> Server<O> {
         }
         match self.check_answer(id, to, answer) {
             Ok((member, relation)) => {
-                self.state.deadlines.clear(Due::Hello(id));
-                if let Some(connection) = self.state.connections.get(&id) {
+                self.deadlines.clear(Due::Hello(id));
+                if let Some(connection) = self.connections.get(id) {
                     self.calls.accepted(to, connection.remote);
                 }
                 let earlier = self.earlier_call(id).filter(|_| relation == Relation::Bootstrapping);
@@ -281,7 +282,7 @@ impl<O: Outside> Server<O> {
         to: Callee,
         answer: &HelloAnswer,
     ) -> Result<(Member, Relation), Rejection> {
-        self.identify_called(id, answer.party.member)?;
+        self.authenticator(id).identify_called(answer.party.member)?;
         if let (Some(by), Phase::Serving(serving)) =
             (self.fellow_member(id, &answer.party), &mut self.phase)
         {
@@ -290,8 +291,9 @@ impl<O: Outside> Server<O> {
         }
         self.check_node(id, &answer.party)?;
         self.check_addition_is_committed(id, &answer.party)?;
-        let mut local = self.phase.local_state(self.state.is_stopping());
-        local.is_peer_in_doubt = self.state_in_handshake(id).is_some_and(|state| state.is_in_doubt);
+        let mut local = self.phase.local_state(self.is_stopping());
+        local.is_peer_in_doubt =
+            self.connections.state_in_handshake(id).is_some_and(|state| state.is_in_doubt);
         self.handshake.check_answer(to.node(), answer, &local)
     }
 
@@ -303,12 +305,13 @@ impl<O: Outside> Server<O> {
         code: HelloRefusal,
         text: &str,
     ) -> Result<(), Exit> {
-        let is_identified = self.identify_called(id, answer.party.member).is_ok();
+        let is_identified = self.authenticator(id).identify_called(answer.party.member).is_ok();
         let is_related = self.shares_history(id, &answer.party);
         // A member's objection counts also if it has answered at the former address of another.
         let expected = to.node().filter(|_| self.fellow_member(id, &answer.party).is_none());
         let mut is_guard = self.handshake.is_guard_refusal(expected, answer);
-        let tags = self.identity_on(id).filter(|_| is_identified).cloned().unwrap_or_default();
+        let tags =
+            self.connections.identity_on(id).filter(|_| is_identified).cloned().unwrap_or_default();
         if let Some(member) = self.fellow_member(id, &answer.party).filter(|_| is_identified) {
             // The verdict of a clone, or of a node on another branch, doesn't count.
             let checked = self.check_incumbent(id, member, answer.party.start).and_then(|()| {
@@ -320,8 +323,7 @@ impl<O: Outside> Server<O> {
         if is_guard || code == HelloRefusal::FORKED {
             self.call_named_leader(id);
         }
-        if let (HelloRefusal::CONTESTED, Some(connection)) = (code, self.state.connections.get(&id))
-        {
+        if let (HelloRefusal::CONTESTED, Some(connection)) = (code, self.connections.get(id)) {
             // That ends within an election timeout, so the pauses stay short.
             self.calls.accepted(to, connection.remote);
         }
@@ -338,11 +340,11 @@ impl<O: Outside> Server<O> {
     /// a majority of the old epoch. While it has a leader it keeps serving: then the majority
     /// wasn't lost, and only an operator can decide which side stays.
     fn stop_if_superseded(&mut self, by: &Party) -> Result<(), Exit> {
-        let local = self.phase.local_state(self.state.is_stopping());
+        let local = self.phase.local_state(self.is_stopping());
         let Phase::Serving(serving) = &self.phase else { return Ok(()) };
         let has_leader = serving.driver.raft().status().leader.is_some();
         // The member is still connected in this epoch, so the sender runs on a copy of its directory.
-        let is_clone = by.member.is_some_and(|member| self.state.links.to(member).is_some());
+        let is_clone = by.member.is_some_and(|member| self.links.to(member).is_some());
         if has_leader || is_clone || !self.handshake.is_superseded_by(by, &local) {
             return Ok(());
         }
@@ -366,7 +368,7 @@ impl<O: Outside> Server<O> {
         relation: Relation,
         party: &Party,
     ) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(id) else { return };
         let Party { epoch, last, start, .. } = *party;
         connection.stage =
             ConnectionStage::Node { member, is_called, relation, epoch, last, start };
@@ -382,10 +384,10 @@ impl<O: Outside> Server<O> {
             return self.offer_bootstrap(id);
         }
         self.heard_address(member.id, &party.address);
-        self.take_sightings(id, member.id);
+        take_sightings(&mut self.calls, &self.links, self.connections.get(id), member.id, self.now);
         let (boot, address, supports) = (party.boot, party.address.clone(), party.features.highest);
         let link = Link { connection: id, is_called, boot, address, supports, max_memory };
-        for old in self.state.links.add(member, link.clone()) {
+        for old in self.links.add(member, link.clone()) {
             self.close_at(Level::Debug, old, REPLACED);
         }
         self.tell_driver(connected(member, link));
@@ -398,7 +400,7 @@ impl<O: Outside> Server<O> {
     pub(super) fn node_disconnected(&mut self, id: ConnectionId, member: Member, reason: &str) {
         self.calls.ended(id, self.now);
         self.note_missing(Some(member.id), reason);
-        match self.state.links.remove(member, id) {
+        match self.links.remove(member, id) {
             None => {}
             Some(Some(next)) => self.tell_driver(connected(member, next)),
             Some(None) => {
@@ -414,11 +416,6 @@ impl<O: Outside> Server<O> {
                 self.call_lost_leader(member);
             }
         }
-    }
-
-    fn count_nodes(&self) -> usize {
-        let connections = self.state.connections.values();
-        connections.filter(|one| matches!(one.stage, ConnectionStage::Node { .. })).count()
     }
 }
 

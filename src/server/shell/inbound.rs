@@ -1,22 +1,23 @@
 //! Reading from the connections, within budgets, and handling the frames.
 
 use std::io;
-use std::mem;
 
 use log::Level;
 use raft_client::tls::Failure;
 use raft_model::{Body, Index, Member, Message, StartNumber};
 use raft_state::machine::checkpoint::CheckpointReport;
-use raft_wire::{FillEnd, Foreign, Incoming, Summary, WireError};
+use raft_wire::{
+    FillEnd, Foreign, Incoming, NodeQuestion, Request, RequestBody, Summary, WireError,
+    encode_goodbye,
+};
 
 use super::Server;
-use super::over_limit::is_about_data;
-use super::phase::Phase;
-use super::trace::next_frame;
+use super::parts::phase::Phase;
+use super::parts::trace::{next_frame, trace_handshake};
 use crate::connections::connection::{Connection, ConnectionId, ConnectionStage};
 use crate::connections::handshake::Relation;
 use crate::connections::transport::Transport;
-use crate::driver::{ClientId, DriverInput};
+use crate::driver::{ClientId, DriverInput, RequestRefusal};
 use crate::exit::Exit;
 use crate::identity::PeerVerdict;
 use crate::outside::Outside;
@@ -28,124 +29,92 @@ const READ_BYTES: usize = 256 << 10;
 /// it.
 const TURN_BYTES: usize = 4 << 20;
 
-/// The most requests that one turn takes from all clients.
-const TURN_REQUESTS: usize = 4096;
-
-/// The most requests that one turn takes from one client.
-const CLIENT_REQUESTS: usize = 1024;
-
 /// While the node is in no cluster: how many bytes of replies may wait for a client before no more
 /// of its requests are taken.
 const NOT_FORMED_BYTES: usize = 64 << 10;
+
+/// The most clients beyond `MaxConnections`, so that an operator, or a node that repairs its log, still gets through.
+/// They may ask about the cluster, but not read or write its data.
+pub(super) const MAX_OVER_LIMIT: usize = 16;
 
 impl<O: Outside> Server<O> {
     /// Reads from all ready connections. Other nodes come first, so that a flood of requests can't
     /// separate a leader from its followers. Clients that had no turn are first in the next one.
     pub(super) fn read_ready(&mut self) -> Result<(), Exit> {
-        let mut ready = mem::take(&mut self.state.ready);
+        let mut ready = self.connections.take_ready();
         for id in &ready {
-            if self.is_node(*id) {
+            if self.connections.is_node(*id) {
                 self.read(*id, READ_BYTES)?;
             }
         }
-        self.state.requests_left = TURN_REQUESTS;
+        self.budget.begin_turn();
         let mut budget = TURN_BYTES;
         let mut next = 0;
         while budget > 0
-            && self.state.requests_left > 0
+            && !self.budget.is_exhausted()
             && let Some(id) = ready.get(next)
         {
-            if !self.is_node(*id) && !self.postpones_handshake(*id) {
+            if !self.connections.is_node(*id) && !self.postpones_handshake(*id) {
                 let read = self.read(*id, READ_BYTES.min(budget))?;
                 budget = budget.saturating_sub(read);
             }
             next += 1;
         }
-        let connections = &self.state.connections;
-        let is_left = |id: &ConnectionId| {
-            connections.get(id).is_some_and(|connection| !connection.stage.is_node())
-        };
         ready.drain(..next);
-        ready.retain(is_left);
-        // Connections with more data come last in the next turn. The old list is reused, so that it
-        // isn't allocated again.
-        ready.append(&mut self.state.ready);
-        self.state.ready = ready;
+        self.connections.requeue_ready(ready);
         Ok(())
     }
 
     /// Leaves a new connection for the next turn if this one has taken enough steps of TLS
     /// handshakes.
     fn postpones_handshake(&mut self, id: ConnectionId) -> bool {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return false };
-        let is_postponed = connection.transport.is_in_handshake() && self.state.tls.is_busy();
+        let Some(connection) = self.connections.get_mut(id) else { return false };
+        let is_postponed = connection.transport.is_in_handshake() && self.tls.is_busy();
         if is_postponed {
             connection.is_ready = false;
-            self.mark_ready(id);
+            self.connections.mark_ready(id);
         }
         is_postponed
     }
 
-    /// Has the connection read in the next turn. It is in the list only once, so a busy client gets
-    /// no more turns than others.
-    pub(super) fn mark_ready(&mut self, id: ConnectionId) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
-        if !connection.is_ready {
-            connection.is_ready = true;
-            self.state.ready.push(id);
-        }
-    }
-
-    fn is_node(&self, id: ConnectionId) -> bool {
-        self.state.connections.get(&id).is_some_and(|connection| connection.stage.is_node())
-    }
-
     /// Reads from paused clients again if their replies were read.
     pub(super) fn resume_paused(&mut self) {
-        let phase = &self.phase;
-        let (ready, connections) = (&mut self.state.ready, &mut self.state.connections);
-        self.state.paused.retain(|id| {
-            let Some(connection) = connections.get_mut(id) else { return false };
-            connection.is_paused = match phase {
-                Phase::Serving(serving) => !serving.driver.has_room(client_id(*id)),
-                _ => connection.out.urgent_bytes() >= NOT_FORMED_BYTES,
-            };
-            if !connection.is_paused && !connection.is_ready {
-                connection.is_ready = true;
-                ready.push(*id);
-            }
-            connection.is_paused
+        self.connections.resume(|id, connection| match &self.phase {
+            Phase::Serving(serving) => !serving.driver.has_room(client_id(id)),
+            _ => connection.out.urgent_bytes() >= NOT_FORMED_BYTES,
         });
     }
 
     /// Reads from a connection until it would block or the budget is used up. Returns the number of
     /// bytes.
     fn read(&mut self, id: ConnectionId, most: usize) -> Result<usize, Exit> {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return Ok(0) };
+        let Some(connection) = self.connections.get_mut(id) else { return Ok(0) };
         connection.is_ready = false;
-        self.state.requests_least = self.state.requests_left.saturating_sub(CLIENT_REQUESTS);
+        self.budget.begin_client();
         let mut left = most;
         // First the frames that are still in the buffer.
         while self.take(id)? {
-            let Some(connection) = self.state.connections.get_mut(&id) else { break };
+            let Some(connection) = self.connections.get_mut(id) else { break };
             if !connection.is_readable || matches!(connection.stage, ConnectionStage::Connecting(_))
             {
                 break;
             }
             if left == 0 {
-                self.mark_ready(id);
+                self.connections.mark_ready(id);
                 break;
             }
             let was_in_handshake = connection.transport.is_in_handshake();
-            let filled = connection.fill(left, self.state.tls.credentials());
+            let filled = connection.fill(left, self.tls.credentials());
+            if filled.as_ref().is_ok_and(|filled| filled.end == FillEnd::Blocked) {
+                connection.is_readable = false;
+            }
             if !matches!(connection.transport, Transport::Plain) {
                 if was_in_handshake {
-                    self.state.tls.took_step();
+                    self.tls.took_step();
                 }
                 // The other side may need an answer, or now take what has waited for the handshake.
-                if !connection.is_flushed() && !connection.is_dirty {
-                    connection.is_dirty = true;
-                    self.state.dirty.push(id);
+                if !connection.is_flushed() {
+                    self.connections.mark_dirty(id);
                 }
             }
             let filled = match filled {
@@ -160,8 +129,7 @@ impl<O: Outside> Server<O> {
                 serving.driver.note_arrival(self.outside.now());
             }
             match filled.end {
-                FillEnd::Budget => {}
-                FillEnd::Blocked => connection.is_readable = false,
+                FillEnd::Budget | FillEnd::Blocked => {}
                 FillEnd::Closed => {
                     // If some frames must wait, the end of the stream is read again after them.
                     if self.take(id)? {
@@ -173,7 +141,7 @@ impl<O: Outside> Server<O> {
         }
         let is_closing =
             |connection: &Connection<O::Stream>| connection.stage == ConnectionStage::Closing;
-        if self.state.connections.get(&id).is_some_and(is_closing) {
+        if self.connections.get(id).is_some_and(is_closing) {
             left -= self.discard_input(id, left).min(left);
         }
         Ok(most - left)
@@ -187,7 +155,7 @@ impl<O: Outside> Server<O> {
     }
 
     fn closed_by_the_other(&mut self, id: ConnectionId) {
-        let Some(connection) = self.state.connections.get(&id) else { return };
+        let Some(connection) = self.connections.get(id) else { return };
         match connection.reader.at_end() {
             Ok(()) => self.close(id, "the other side has closed the connection"),
             Err(error) => self.close_for_violation(id, &error),
@@ -197,14 +165,14 @@ impl<O: Outside> Server<O> {
     /// Handles the frames in the buffer. Returns whether more may be read.
     fn take(&mut self, id: ConnectionId) -> Result<bool, Exit> {
         loop {
-            let Some(connection) = self.state.connections.get_mut(&id) else { return Ok(false) };
+            let Some(connection) = self.connections.get_mut(id) else { return Ok(false) };
             let closed: Closed = match connection.stage {
                 ConnectionStage::Connecting(_) => return Ok(true),
                 // Further data is discarded.
                 ConnectionStage::Closing => return Ok(false),
                 ConnectionStage::Calling(to) => match connection.reader.answer() {
                     Ok(Some(answer)) => {
-                        self.trace_handshake(id, || Summary::of_answer(&answer));
+                        trace_handshake(&self.journal, connection, || Summary::of_answer(&answer));
                         self.answer_received(id, to, &answer)?;
                         continue;
                     }
@@ -213,7 +181,7 @@ impl<O: Outside> Server<O> {
                 },
                 ConnectionStage::Accepted => match connection.reader.hello() {
                     Ok(Some(hello)) => {
-                        self.trace_handshake(id, || Summary::of_hello(&hello));
+                        trace_handshake(&self.journal, connection, || Summary::of_hello(&hello));
                         self.hello_received(id, &hello)?;
                         continue;
                     }
@@ -260,7 +228,7 @@ impl<O: Outside> Server<O> {
         relation: Relation,
     ) -> Result<Option<Incoming>, Closed> {
         let to = self.handshake.me().member;
-        while let Some(connection) = self.state.connections.get_mut(&id)
+        while let Some(connection) = self.connections.get_mut(id)
             && let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)?
         {
             let incoming = frame.decode()?;
@@ -312,19 +280,19 @@ impl<O: Outside> Server<O> {
         id: ConnectionId,
         client: ClientId,
     ) -> Result<bool, Closed> {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return Ok(false) };
+        let Some(connection) = self.connections.get_mut(id) else { return Ok(false) };
         let Phase::Serving(serving) = &mut self.phase else {
             return self.take_before_forming(id);
         };
         while serving.driver.has_room(client) {
-            if self.state.requests_left == self.state.requests_least {
-                self.mark_ready(id);
+            if self.budget.is_exhausted_for_client() {
+                self.connections.mark_ready(id);
                 return Ok(false);
             }
             let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)? else {
                 return Ok(true);
             };
-            self.state.requests_left -= 1;
+            self.budget.count_request();
             connection.traffic.requests += 1;
             match frame.decode()? {
                 Incoming::Request(request) => {
@@ -337,35 +305,26 @@ impl<O: Outside> Server<O> {
                 _ => {}
             }
         }
-        self.pause(id);
+        self.connections.pause(id);
         Ok(false)
-    }
-
-    /// Takes no more requests from this client until it has read its replies.
-    fn pause(&mut self, id: ConnectionId) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
-        if !connection.is_paused {
-            connection.is_paused = true;
-            self.state.paused.push(id);
-        }
     }
 
     /// Handles a client's requests while the node is in no cluster, within the same bounds.
     fn take_before_forming(&mut self, id: ConnectionId) -> Result<bool, Closed> {
         loop {
-            let Some(connection) = self.state.connections.get_mut(&id) else { return Ok(false) };
+            let Some(connection) = self.connections.get_mut(id) else { return Ok(false) };
             if connection.out.urgent_bytes() >= NOT_FORMED_BYTES {
-                self.pause(id);
+                self.connections.pause(id);
                 return Ok(false);
             }
-            if self.state.requests_left == self.state.requests_least {
-                self.mark_ready(id);
+            if self.budget.is_exhausted_for_client() {
+                self.connections.mark_ready(id);
                 return Ok(false);
             }
             let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)? else {
                 return Ok(true);
             };
-            self.state.requests_left -= 1;
+            self.budget.count_request();
             match frame.decode()? {
                 Incoming::Request(request) => {
                     let reply = self.not_formed_reply(id, &request);
@@ -375,6 +334,46 @@ impl<O: Outside> Server<O> {
                 _ => {}
             }
         }
+    }
+
+    /// Whether the node has `MaxConnections` clients, without those beyond the limit.
+    pub(super) fn is_full(&self) -> bool {
+        self.connections.count_clients(false) as u64
+            >= self.settings.config().client.max_connections
+    }
+
+    /// Whether another client is admitted, within the limit or beyond it.
+    pub(super) fn takes_clients(&self) -> bool {
+        !self.is_full() || self.connections.count_clients(true) < MAX_OVER_LIMIT
+    }
+
+    /// A client beyond the limit wants to read or write. It may if another client has disconnected;
+    /// otherwise it is refused and disconnected. Returns whether more may be read from it.
+    pub(super) fn take_data_request(
+        &mut self,
+        id: ConnectionId,
+        client: ClientId,
+        request: Request,
+    ) -> Result<bool, Closed> {
+        if self.is_full() {
+            self.journal.clients_full(self.now);
+            let refusal = RequestRefusal::TooManyClients {
+                max: self.settings.config().client.max_connections,
+            };
+            self.send(id, |out| {
+                refusal.encode(request.id, out);
+                // Both are sent together. Otherwise the client might send another request into the
+                // closing connection, and not know its outcome.
+                encode_goodbye("it has too many clients", out);
+            });
+            self.close_after_sending(id);
+            return Ok(false);
+        }
+        if let Some(connection) = self.connections.get_mut(id) {
+            connection.is_over_limit = false;
+        }
+        self.tell_driver(DriverInput::Request { client, request });
+        self.take_from_client(id, client)
     }
 }
 
@@ -392,4 +391,15 @@ pub(super) enum Closed {
     /// The other side has said that it closes the connection.
     #[error("the other side says: {0}")]
     Goodbye(String),
+}
+
+/// Whether a request reads or writes the cluster's data.
+pub(super) fn is_about_data(body: &RequestBody) -> bool {
+    match body {
+        RequestBody::Read { query, .. } => !NodeQuestion::is_kind_of(query),
+        _ => matches!(
+            body,
+            RequestBody::Write(_) | RequestBody::Scan { .. } | RequestBody::Watch { .. }
+        ),
+    }
 }

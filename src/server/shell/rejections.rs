@@ -1,11 +1,12 @@
 //! Acts when peers reject this node as removed, replaced or cloned: see [`crate::identity::rejections`].
 
-use raft_model::{Index, NodeId};
+use raft_model::Index;
 use raft_storage::Judgement;
 use raft_wire::{HelloAnswer, HelloRefusal, IdentityTags, Seat, Verdict};
 
 use super::Server;
-use super::phase::Phase;
+use super::parts::joining::refused;
+use super::parts::phase::Phase;
 use crate::exit::Exit;
 use crate::identity::rejections::{Consequence, RejectionContext};
 use crate::outside::Outside;
@@ -20,7 +21,7 @@ impl<O: Outside> Server<O> {
         let Verdict::Refused { code, index, text } = &answer.verdict else { return Ok(()) };
         let Some(by) = answer.party.member.map(|member| member.id) else { return Ok(()) };
         if self.phase.is_forming() {
-            return self.refused_while_empty(by, *code, text, tags);
+            return self.joining.refused_while_empty(&mut self.phase, by, *code, text, tags);
         }
         let is_listed = !self.is_not_listed_yet();
         let is_lagging = !is_listed || self.is_in_newer_configuration(*index);
@@ -43,7 +44,8 @@ impl<O: Outside> Server<O> {
         let members = raft.configuration().1.members().iter();
         let voters = members.filter(|member| is_listed && member.standing.votes());
         let voters = &Vec::from_iter(voters.map(|member| member.id));
-        let context = RejectionContext { by, seat, is_decisive, auto_join: self.auto_join, voters };
+        let context =
+            RejectionContext { by, seat, is_decisive, auto_join: self.joining.auto_join(), voters };
         match serving.rejections.on_rejected(self.now, context) {
             Consequence::Wait => {}
             Consequence::Exit => self.exit_when_durable(None, refused(by, text)),
@@ -53,27 +55,6 @@ impl<O: Outside> Server<O> {
             }
         }
         Ok(())
-    }
-
-    /// An empty node stops at the first refusal, unless it waits to be added.
-    fn refused_while_empty(
-        &mut self,
-        by: NodeId,
-        code: HelloRefusal,
-        text: &str,
-        tags: &IdentityTags,
-    ) -> Result<(), Exit> {
-        let restored = tags.history.and_then(|history| history.restored);
-        self.has_met_restored_cluster |= restored.is_some() && restored == self.plan.restores;
-        let is_applying = self.is_applying();
-        match &mut self.phase {
-            Phase::Forming(node) if node.forming.joins() || is_applying => {
-                node.forming.refused(by, code, text);
-                Ok(())
-            }
-            _ if self.auto_join => Err(refused(by, OTHER_BACKUP)),
-            _ => Err(refused(by, text)),
-        }
     }
 
     /// Whether this node follows a leader but isn't in the configuration that it knows. Then a
@@ -95,12 +76,4 @@ impl<O: Outside> Server<O> {
         let (own_index, configuration) = serving.driver.raft().configuration();
         own_index > index && configuration.member(self.handshake.me().member).is_some()
     }
-}
-
-/// Why a node with `--restore` doesn't join by `AutoJoin`.
-pub(super) const OTHER_BACKUP: &str = "its cluster isn't known to be restored from the file of --restore. To join \
-                            it all the same, start without --restore";
-
-fn refused(by: NodeId, text: &str) -> Exit {
-    Exit::Refused(format!("node {by} refuses this node: {text}. Nothing was changed here"))
 }

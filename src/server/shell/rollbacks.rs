@@ -9,8 +9,9 @@ use raft_ops::config::SyncPolicy;
 use raft_storage::{Judgement, Memo, SetAside};
 use raft_wire::{HelloRefusal, IdentityTags, Party, PeerState, Seat};
 
-use super::phase::{Phase, Serving};
-use super::{Due, Server};
+use super::Server;
+use super::parts::phase::{Phase, Serving};
+use super::parts::timers::Due;
 use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::connections::handshake::{Rejection, Relation, reject};
 use crate::exit::Exit;
@@ -27,7 +28,7 @@ const COMMIT_SYNC_DELAY: Duration = Duration::from_secs(1);
 impl<O: Outside> Server<O> {
     /// What this node tells the node `to`, which may not be known yet, about both of them.
     pub(super) fn identity_tags(&mut self, to: Option<Member>) -> IdentityTags {
-        let addresses = self.configured_addresses();
+        let addresses = self.joining.configured_addresses(&self.phase, self.settings.config());
         let Phase::Serving(serving) = &mut self.phase else {
             return IdentityTags { addresses, ..IdentityTags::default() };
         };
@@ -81,7 +82,7 @@ impl<O: Outside> Server<O> {
         (peer, party): (Member, &Party),
         refusal: Option<HelloRefusal>,
     ) -> Result<(), Rejection> {
-        let Some(connection) = self.state.connections.get(&id) else { return Ok(()) };
+        let Some(connection) = self.connections.get(id) else { return Ok(()) };
         let Phase::Serving(serving) = &mut self.phase else { return Ok(()) };
         let (tags, me) = (connection.reader.identity(), self.handshake.me());
         let about_me =
@@ -96,7 +97,7 @@ impl<O: Outside> Server<O> {
             // Releases up to 0.9 send no evidence with their verdict.
             Some(HelloRefusal::CLONE | HelloRefusal::REGRESSED) if about_me.is_none() => true,
             // Another incarnation has this node's number.
-            Some(HelloRefusal::REMOVED) if self.auto_join && tags.seat.is_some() => true,
+            Some(HelloRefusal::REMOVED) if self.joining.auto_join() && tags.seat.is_some() => true,
             _ if progress.boot == me.boot => {
                 tags.admitted_start.is_some_and(|start| start != me.start)
             }
@@ -122,7 +123,7 @@ impl<O: Outside> Server<O> {
 
     /// Both sides of a new connection between members begin with their state.
     pub(super) fn exchange_states(&mut self, id: ConnectionId, peer: Member, party: &Party) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(id) else { return };
         let Phase::Serving(serving) = &mut self.phase else { return };
         let tags = connection.reader.identity();
         if tags.state.is_some() {
@@ -135,7 +136,7 @@ impl<O: Outside> Server<O> {
     }
 
     pub(super) fn take_peer_state(&mut self, id: ConnectionId, peer: Member, state: PeerState) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(id) else { return };
         let Phase::Serving(serving) = &mut self.phase else { return };
         if serving.protection.outdates_progress(serving.driver.raft(), peer, &state) {
             self.handshake.forget_match(peer, &state);
@@ -152,7 +153,7 @@ impl<O: Outside> Server<O> {
     }
 
     pub(super) fn disconnect(&mut self, peer: Member, reason: &str) {
-        for id in Vec::from_iter(self.state.links.all_to(peer)) {
+        for id in Vec::from_iter(self.links.all_to(peer)) {
             self.close(id, reason);
         }
     }
@@ -208,18 +209,18 @@ impl<O: Outside> Server<O> {
             driver.remember(Memo::Provenance(provenance));
         }
         if *written_commit != protection.provenance().committed
-            && !self.state.deadlines.is_set(Due::CommitWrite)
+            && !self.deadlines.is_set(Due::CommitWrite)
         {
-            self.state.deadlines.set(Due::CommitWrite, self.now + COMMIT_WRITE_DELAY);
+            self.deadlines.set(Due::CommitWrite, self.now + COMMIT_WRITE_DELAY);
         }
         if update.has_recovered {
             self.journal.info("vote_restored", "this node has caught up with the other voters");
         }
         let Some(state) = update.report else { return };
-        for id in self.connections_in(|stage| {
+        for id in self.connections.in_stage(|stage| {
             matches!(stage, ConnectionStage::Node { relation: Relation::Members, .. })
         }) {
-            if self.identity_on(id).is_some_and(|tags| tags.state.is_some()) {
+            if self.connections.identity_on(id).is_some_and(|tags| tags.state.is_some()) {
                 self.send(id, |out| state.encode_frame(out));
             }
         }
@@ -230,10 +231,10 @@ impl<O: Outside> Server<O> {
         let lineage = serving.protection.lineage(serving.driver.raft());
         serving.written_commit = lineage.committed();
         serving.driver.remember(Memo::Lineage(lineage));
-        if self.config.storage.sync == SyncPolicy::Always
-            && !self.state.deadlines.is_set(Due::CommitSync)
+        if self.settings.config().storage.sync == SyncPolicy::Always
+            && !self.deadlines.is_set(Due::CommitSync)
         {
-            self.state.deadlines.set(Due::CommitSync, self.now + COMMIT_SYNC_DELAY);
+            self.deadlines.set(Due::CommitSync, self.now + COMMIT_SYNC_DELAY);
         }
     }
 
@@ -259,14 +260,14 @@ impl<O: Outside> Server<O> {
     pub(super) fn exit_if_due(&mut self) -> Result<(), Exit> {
         let Phase::Serving(serving) = &mut self.phase else { return Ok(()) };
         match serving.exit.take_if(|_| !serving.driver.has_unwritten_memos()) {
-            Some(Exit::Restart(_)) if self.state.is_stopping() => Err(Exit::Clean),
+            Some(Exit::Restart(_)) if self.is_stopping() => Err(Exit::Clean),
             Some(exit) => Err(exit),
             None => Ok(()),
         }
     }
 
     fn disconnect_peers(&mut self, reason: &str) {
-        for id in self.connections_in(|stage| matches!(stage, ConnectionStage::Node { .. })) {
+        for id in self.connections.in_stage(|stage| matches!(stage, ConnectionStage::Node { .. })) {
             self.close_at(Level::Debug, id, reason);
         }
     }

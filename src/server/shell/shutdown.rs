@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use raft_wire::encode_goodbye;
 
-use super::phase::Phase;
-use super::{Due, Server};
+use super::Server;
+use super::parts::phase::Phase;
+use super::parts::timers::Due;
 use crate::connections::connection::ConnectionStage;
 use crate::driver::DriverInput;
 use crate::exit::Exit;
@@ -16,18 +17,18 @@ impl<O: Outside> Server<O> {
     /// How long ago the node was told to stop, if it was.
     #[must_use]
     pub fn leaves_for(&self) -> Option<Duration> {
-        self.state.stopping_since.map(|since| self.now.since(since))
+        self.stopping_since.map(|since| self.now.since(since))
     }
 
     /// Begins to shut down in good order.
     pub fn begin_to_leave(&mut self) -> Result<(), Exit> {
-        self.state.stopping_since = Some(self.now);
+        self.stopping_since = Some(self.now);
         self.write_commit();
         self.sync_commit();
-        let by = self.now + self.config.cluster.shutdown_timeout;
+        let by = self.now + self.settings.config().cluster.shutdown_timeout;
         let Phase::Serving(serving) = &mut self.phase else { return Err(Exit::Clean) };
         self.journal.info("stopping", "the process got a signal to stop");
-        self.state.deadlines.set(Due::Shutdown, by);
+        self.deadlines.set(Due::Shutdown, by);
         serving.driver.handle(self.now, DriverInput::Stop { by });
         Ok(())
     }
@@ -40,10 +41,10 @@ impl<O: Outside> Server<O> {
         };
         let takes_frames =
             |stage| matches!(stage, ConnectionStage::Node { .. } | ConnectionStage::Client(_));
-        for id in self.connections_in(takes_frames) {
+        for id in self.connections.in_stage(takes_frames) {
             self.send(id, |out| encode_goodbye(text, out));
         }
-        for connection in self.state.connections.values_mut() {
+        for (_, connection) in self.connections.iter_mut() {
             // Sends what the sockets accept at once, and doesn't wait for the rest.
             let _ = connection.write();
         }

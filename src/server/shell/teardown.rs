@@ -1,14 +1,15 @@
 //! Closing connections, at once or after their last frames, and at which level that is logged.
 
-use std::io::{self, Read};
-use std::mem;
+use std::io::Read;
 use std::time::Duration;
+use std::{io, mem};
 
 use log::Level;
 use raft_model::{NodeId, Time};
 use raft_wire::{WireError, encode_goodbye};
 
-use super::{Due, Server};
+use super::Server;
+use super::parts::timers::Due;
 use crate::connections::connection::{Callee, ConnectionId, ConnectionStage};
 use crate::connections::handshake::Relation;
 use crate::driver::{ClientId, DriverInput};
@@ -24,9 +25,6 @@ const PIPELINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// too.
 const STARTING: Duration = Duration::from_secs(3);
 
-/// The most connections that are closing.
-pub(super) const MAX_CLOSING: usize = 64;
-
 /// The most bytes that a refused connection may still send. They are read and discarded.
 const DROPPED_BYTES: usize = 1 << 20;
 
@@ -40,7 +38,7 @@ impl<O: Outside> Server<O> {
     /// Whether connections like this one are expected to end now: the node is shutting down, or the
     /// cluster is forming. In that case other events say which nodes this one waits for.
     fn is_end_expected(&self, id: ConnectionId) -> bool {
-        let Some(connection) = self.state.connections.get(&id) else { return true };
+        let Some(connection) = self.connections.get(id) else { return true };
         let is_about_forming = match connection.stage {
             // No other event says whether the address given with `--join` leads to the cluster.
             ConnectionStage::Connecting(Callee::Contact)
@@ -51,7 +49,7 @@ impl<O: Outside> Server<O> {
                 false
             }
         };
-        is_about_forming || self.state.is_stopping()
+        is_about_forming || self.is_stopping()
     }
 
     /// Whether the other nodes may still be starting.
@@ -61,7 +59,7 @@ impl<O: Outside> Server<O> {
 
     /// Closes a connection at once. If it was to a node, logs that at this level.
     pub(super) fn close_at(&mut self, level: Level, id: ConnectionId, reason: &str) {
-        let Some(mut connection) = self.state.connections.remove(&id) else { return };
+        let Some(mut connection) = self.connections.remove(id) else { return };
         self.outside.deregister(&mut connection.stream);
         for due in [
             Due::Hello(id),
@@ -70,7 +68,7 @@ impl<O: Outside> Server<O> {
             Due::Encrypting(id),
             Due::Probe(id),
         ] {
-            self.state.deadlines.clear(due);
+            self.deadlines.clear(due);
         }
         let remote = connection.remote;
         match connection.stage {
@@ -106,7 +104,7 @@ impl<O: Outside> Server<O> {
     pub(super) fn call_failed(&mut self, callee: Callee, reason: &str) {
         self.calls.failed(callee, self.now);
         let is_known = callee != Callee::Contact;
-        let is_expected = self.state.is_stopping() || (is_known && self.is_starting());
+        let is_expected = self.is_stopping() || (is_known && self.is_starting());
         let level = if is_expected { Level::Debug } else { Level::Warn };
         self.journal.dropped(level, self.now, None, callee.node(), reason);
         self.note_missing(callee.node(), reason);
@@ -115,7 +113,7 @@ impl<O: Outside> Server<O> {
     /// Records why a node isn't connected, unless it has another connection.
     pub(super) fn note_missing(&mut self, id: Option<NodeId>, reason: &str) {
         let Some(id) = id else { return };
-        let is_there = self.state.connections.values().any(
+        let is_there = self.connections.values().any(
             |other| matches!(other.stage, ConnectionStage::Node { member, .. } if member.id == id),
         );
         if !is_there {
@@ -125,7 +123,7 @@ impl<O: Outside> Server<O> {
 
     /// Closes a connection whose other side has violated the protocol. A client is told its mistake.
     pub(super) fn close_for_violation(&mut self, id: ConnectionId, error: &WireError) {
-        let Some(connection) = self.state.connections.get(&id) else { return };
+        let Some(connection) = self.connections.get(id) else { return };
         let reason = error.to_string();
         if !matches!(connection.stage, ConnectionStage::Client(_)) {
             return self.close(id, &reason);
@@ -142,7 +140,7 @@ impl<O: Outside> Server<O> {
     }
 
     fn begin_to_close(&mut self, id: ConnectionId, timeout: Duration, droppable_bytes: usize) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(id) else { return };
         connection.droppable_bytes = droppable_bytes;
         let is_over_limit = connection.is_over_limit;
         let stage = mem::replace(&mut connection.stage, ConnectionStage::Closing);
@@ -153,18 +151,9 @@ impl<O: Outside> Server<O> {
         if let ConnectionStage::Client(client) = stage {
             self.client_gone(client, is_over_limit);
         }
-        self.state.deadlines.clear(Due::Hello(id));
-        self.state.deadlines.set(Due::Closing(id), self.now + timeout);
-        self.mark_ready(id);
-        self.mark_dirty(id);
-        self.state.closing.push_back(id);
-        if self.state.closing.len() > MAX_CLOSING {
-            let connections = &self.state.connections;
-            self.state.closing.retain(|id| connections.contains_key(id));
-        }
-        if self.state.closing.len() > MAX_CLOSING
-            && let Some(oldest) = self.state.closing.pop_front()
-        {
+        self.deadlines.clear(Due::Hello(id));
+        self.deadlines.set(Due::Closing(id), self.now + timeout);
+        if let Some(oldest) = self.connections.mark_closing(id) {
             self.close(oldest, "too many refused connections are still open");
         }
     }
@@ -173,21 +162,21 @@ impl<O: Outside> Server<O> {
     /// closing the socket would reset the connection, and the frames might be lost. So it stays
     /// open until the other side closes it.
     pub(super) fn finish_sending(&mut self, id: ConnectionId) {
-        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(id) else { return };
         if self.outside.finish(&mut connection.stream).is_err() {
             return self.close(id, "the last frames are sent");
         }
         // The other side may have closed the connection already.
-        self.mark_ready(id);
+        self.connections.mark_ready(id);
     }
 
     /// Discards what a closing connection still sends. Returns the number of bytes.
     pub(super) fn discard_input(&mut self, id: ConnectionId, budget: usize) -> usize {
         let mut scratch = [0; 16 << 10];
         let mut dropped = 0;
-        while let Some(connection) = self.state.connections.get_mut(&id) {
+        while let Some(connection) = self.connections.get_mut(id) {
             if dropped >= budget {
-                self.mark_ready(id);
+                self.connections.mark_ready(id);
                 return dropped;
             }
             match connection.stream.read(&mut scratch) {

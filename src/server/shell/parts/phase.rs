@@ -4,7 +4,8 @@
 use raft_model::{
     BootstrapEntry, ClusterId, Epoch, HardState, History, Index, LogId, Member, NodeId, Term, Time,
 };
-use raft_wire::Party;
+use raft_state::machine::users::TokenHash;
+use raft_wire::{Awaited, HealthReason, Party};
 
 use crate::bootstrap::{Claim, Forming};
 use crate::connections::handshake::LocalState;
@@ -34,69 +35,74 @@ pub(crate) struct FormingNode {
 
 /// A member of a cluster.
 pub(crate) struct Serving {
-    pub(super) driver: Driver,
-    pub(super) cluster: ClusterId,
-    pub(super) epoch: Epoch,
-    pub(super) history: History,
-    pub(super) protection: RollbackProtection,
-    pub(super) rejections: Rejections,
+    pub(crate) driver: Driver,
+    pub(crate) cluster: ClusterId,
+    pub(crate) epoch: Epoch,
+    pub(crate) history: History,
+    pub(crate) protection: RollbackProtection,
+    pub(crate) rejections: Rejections,
     /// The committed entry that was last written to disk.
-    pub(super) written_commit: LogId,
+    pub(crate) written_commit: LogId,
     /// How the node exits as soon as its memos are durable.
-    pub(super) exit: Option<Exit>,
+    pub(crate) exit: Option<Exit>,
     /// The term of the last entry, as this node's latest hellos to nodes of other bootstrap entries
     /// said.
-    pub(super) announced_term: Term,
+    pub(crate) announced_term: Term,
     /// The last term of the node from which this one took over the bootstrap entry, if it gave up
     /// its own.
-    pub(super) adopted_term: Term,
+    pub(crate) adopted_term: Term,
     /// The bootstrap entry for which this node gives up its own as soon as its disk threads are
     /// idle.
-    pub(super) gives_way_to: Option<Rival>,
+    pub(crate) gives_way_to: Option<Rival>,
     /// The index of the configuration by which removed members were last disconnected.
-    pub(super) removals_checked: Index,
+    pub(crate) removals_checked: Index,
     /// Whether this node has just bootstrapped the cluster, and stands for election as soon as a
     /// quorum is connected.
-    pub(super) is_founder: bool,
+    pub(crate) is_founder: bool,
 }
 
 /// Another node's bootstrap entry, for which this node may give up its own.
 pub(crate) struct Rival {
-    pub(super) offer: BootstrapEntry,
+    pub(crate) offer: BootstrapEntry,
     /// The term of the other node's last entry.
-    pub(super) last_term: Term,
+    pub(crate) last_term: Term,
 }
 
 /// What must be kept while the bootstrap entry is replaced.
 pub(crate) struct Rebootstrap {
-    pub(super) hard_state: HardState,
-    pub(super) rival: Rival,
+    pub(crate) hard_state: HardState,
+    pub(crate) rival: Rival,
 }
 
 impl Phase {
-    pub(super) const fn is_forming(&self) -> bool {
+    pub(crate) fn driver(&self) -> Option<&Driver> {
+        let Phase::Serving(serving) = self else { return None };
+        Some(&serving.driver)
+    }
+
+    pub(crate) const fn is_forming(&self) -> bool {
         matches!(self, Phase::Forming(_))
     }
 
-    pub(super) const fn is_serving(&self) -> bool {
+    pub(crate) const fn is_serving(&self) -> bool {
         matches!(self, Phase::Serving(_))
     }
 
     /// Whether the node is changing from one bootstrap entry to another.
-    pub(super) const fn is_changing(&self) -> bool {
+    pub(crate) const fn is_changing(&self) -> bool {
         matches!(self, Phase::Rebootstrap(_) | Phase::Between)
     }
 
-    pub(super) fn is_withdrawn(&self) -> bool {
+    pub(crate) fn is_withdrawn(&self) -> bool {
         matches!(self, Phase::Serving(serving) if serving.exit.is_some())
     }
 
-    pub(super) fn history(&self) -> Option<History> {
+    pub(crate) fn history(&self) -> Option<History> {
         let Phase::Serving(serving) = self else { return None };
         Some(serving.history)
     }
 
-    pub(super) fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         match self {
             Phase::Forming(node) => node.forming.deadline(),
             Phase::Serving(serving) => {
@@ -108,7 +114,7 @@ impl Phase {
     }
 
     /// The node's state, as its hellos say it and other nodes' hellos are judged by it.
-    pub(super) fn local_state(&self, is_stopping: bool) -> LocalState<'_> {
+    pub(crate) fn local_state(&self, is_stopping: bool) -> LocalState<'_> {
         let Phase::Serving(serving) = self else {
             // While it changes its cluster, the node refuses connections as if it were stopping.
             let is_stopping = is_stopping || !self.is_forming();
@@ -128,22 +134,63 @@ impl Phase {
         }
     }
 
-    pub(super) fn connected(&mut self, member: Member, party: &Party, now: Time) {
+    pub(crate) fn connected(&mut self, member: Member, party: &Party, now: Time) {
         if let Phase::Forming(node) = self {
             node.forming.connected(member, party.cluster.is_some(), now);
         }
     }
 
-    pub(super) fn is_missing(&mut self, id: NodeId, why: &str, now: Time) {
+    pub(crate) fn is_missing(&mut self, id: NodeId, why: &str, now: Time) {
         if let Phase::Forming(node) = self {
             node.forming.is_missing(id, why.to_owned(), now);
         }
+    }
+
+    /// Why the node is in no cluster yet.
+    pub(crate) fn missing_nodes(&self) -> String {
+        let missing = self.waits_for().into_iter();
+        let missing = missing.map(|node| format!("node {} ({})", node.id, node.why));
+        let missing: Vec<String> = missing.collect();
+        match missing.is_empty() {
+            true => "the cluster is forming".to_owned(),
+            false => format!("the cluster waits for {}", missing.join(", ")),
+        }
+    }
+
+    pub(crate) fn waits_for(&self) -> Vec<Awaited> {
+        match self {
+            Phase::Forming(node) => node.forming.waits_for(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Tells Prometheus, which asks each node only about itself, that this one isn't the member with
+    /// its number.
+    pub(crate) fn lost_data(&self, id: NodeId) -> Option<HealthReason> {
+        let Phase::Forming(node) = self else { return None };
+        node.forming.has_lost_data().then(|| HealthReason {
+            code: "data_lost".to_owned(),
+            node: Some(id),
+            message: "it has lost its data or is new, so it has no vote".to_owned(),
+        })
+    }
+
+    /// Whether the node waits for `raft-ctl members` to add it. That command must ask it for its
+    /// incarnation, and the node knows no users yet, so any token is enough for its status. It has no data.
+    pub(crate) fn waits_to_be_added(&self) -> bool {
+        matches!(self, Phase::Forming(node) if node.forming.waits_to_join())
+    }
+
+    /// Whether a user has this token, as far as this node knows.
+    pub(crate) fn knows_token(&self, token: &TokenHash) -> bool {
+        let driver = self.driver();
+        driver.is_some_and(|driver| driver.state().permissions().owner(token).is_some())
     }
 }
 
 impl Serving {
     /// Whether this node gives up its bootstrap entry for another node's.
-    pub(super) fn gives_way_to(&self, rival: &Rival) -> bool {
+    pub(crate) fn gives_way_to(&self, rival: &Rival) -> bool {
         let raft = self.driver.raft();
         let other = Claim { bootstrap: rival.offer.bootstrap(), last_term: rival.last_term };
         let bootstrap = self.driver.bootstrap().bootstrap();

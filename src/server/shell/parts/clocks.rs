@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use raft_model::{LogTime, Time};
 
-use super::Server;
 use super::phase::Phase;
+use crate::monitoring::journal::Journal;
 use crate::outside::{Outside, ThreadTime};
 
 /// The wall clock was set if it differs by this much from the time that has passed. NTP corrects
@@ -17,14 +17,74 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the clocks said last.
 #[derive(Debug, Default)]
-pub(super) struct Clocks {
+pub(crate) struct Clocks {
     /// The time since the start, and the wall time.
     wall: Option<(Time, LogTime)>,
     /// What the thread had done, and when that was noted.
     spent: Option<(Time, ThreadTime)>,
+    was_away: bool,
 }
 
 impl Clocks {
+    /// Reads the clocks once a turn, and notes whether far more time has passed than expected.
+    /// The last turn began at `before`, and its timeout was `waited`.
+    pub(crate) fn read(
+        &mut self,
+        outside: &mut impl Outside,
+        phase: &mut Phase,
+        journal: &mut Journal,
+        (before, waited): (Time, Option<Duration>),
+        patience: Duration,
+    ) -> Time {
+        let now = outside.now();
+        let passed = now.since(before);
+        let is_late = waited.is_some_and(|waited| passed > waited + patience);
+        let spent = if is_late || self.is_due(now) {
+            let total = outside.thread_time();
+            total.and_then(|total| self.spent(now, total))
+        } else {
+            None
+        };
+        // Never twice in a row: a process that is always late must check its deadlines too.
+        self.was_away = is_late && !self.was_away;
+        if is_late {
+            journal.note_process_pause(now, passed, spent);
+        }
+        if self.was_away
+            && let Phase::Serving(serving) = phase
+        {
+            serving.driver.note_process_pause(now);
+        }
+        self.watch_wall_clock(outside, phase, journal, now);
+        now
+    }
+
+    /// Tells the driver the wall clock, and logs if that was set. Only dates depend on it.
+    fn watch_wall_clock(
+        &mut self,
+        outside: &impl Outside,
+        phase: &mut Phase,
+        journal: &mut Journal,
+        now: Time,
+    ) {
+        let wall = outside.wall_time();
+        // The thread may have been interrupted after it has read the first clock.
+        if outside.now().since(now) >= SET / 4 {
+            return;
+        }
+        if let Phase::Serving(serving) = phase {
+            serving.driver.set_wall_clock(now, wall);
+        }
+        if let Some(seconds) = self.set_by(now, wall) {
+            journal.clock_set(now, seconds);
+        }
+    }
+
+    /// Whether the process was suspended or starved for long before this turn.
+    pub(crate) const fn was_away(&self) -> bool {
+        self.was_away
+    }
+
     /// By how many seconds the wall clock was set since the last call, if it was.
     fn set_by(&mut self, now: Time, wall: LogTime) -> Option<f64> {
         let (then, wall_then) = self.wall.replace((now, wall))?;
@@ -44,50 +104,6 @@ impl Clocks {
 
     fn is_due(&self, now: Time) -> bool {
         self.spent.is_none_or(|(noted, _)| noted + INTERVAL <= now)
-    }
-}
-
-impl<O: Outside> Server<O> {
-    /// Reads the clocks once a turn, and notes whether far more time has passed than expected.
-    pub(super) fn read_clocks(&mut self, waited: Option<Duration>) {
-        let now = self.outside.now();
-        let before = std::mem::replace(&mut self.now, now);
-        self.handshake.set_time(now);
-        let passed = self.now.since(before);
-        let patience = self.config.cluster.election_timeout / 2;
-        let is_late = waited.is_some_and(|waited| passed > waited + patience);
-        let spent = if is_late || self.state.clocks.is_due(now) {
-            let total = self.outside.thread_time();
-            total.and_then(|total| self.state.clocks.spent(now, total))
-        } else {
-            None
-        };
-        // Never twice in a row: a process that is always late must check its deadlines too.
-        self.state.was_away = is_late && !self.state.was_away;
-        if is_late {
-            self.journal.note_process_pause(self.now, passed, spent);
-        }
-        if self.state.was_away
-            && let Phase::Serving(serving) = &mut self.phase
-        {
-            serving.driver.note_process_pause(self.now);
-        }
-        self.watch_wall_clock();
-    }
-
-    /// Tells the driver the wall clock, and logs if that was set. Only dates depend on it.
-    fn watch_wall_clock(&mut self) {
-        let wall = self.outside.wall_time();
-        // The thread may have been interrupted after it has read the first clock.
-        if self.outside.now().since(self.now) >= SET / 4 {
-            return;
-        }
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.set_wall_clock(self.now, wall);
-        }
-        if let Some(seconds) = self.state.clocks.set_by(self.now, wall) {
-            self.journal.clock_set(self.now, seconds);
-        }
     }
 }
 

@@ -10,10 +10,8 @@ use log::{Level, Record, log_enabled};
 use raft_model::log_target::WIRE;
 use raft_wire::{Capture, Describe, Field, Frame, Summary, WireError};
 
-use super::Server;
-use crate::connections::connection::{Connection, ConnectionId};
+use crate::connections::connection::Connection;
 use crate::monitoring::journal::Journal;
-use crate::outside::Outside;
 
 const SENT: &str = "sent";
 const RECEIVED: &str = "received";
@@ -25,7 +23,7 @@ fn is_on() -> bool {
 
 /// Takes the next frame that has arrived on a connection, and traces it.
 #[inline(always)]
-pub(super) fn next_frame<S: Read + Write>(
+pub(crate) fn next_frame<S: Read + Write>(
     connection: &mut Connection<S>,
     journal: &Journal,
     describe: Describe,
@@ -39,26 +37,31 @@ pub(super) fn next_frame<S: Read + Write>(
     Ok(frame)
 }
 
-impl<O: Outside> Server<O> {
-    /// Traces the hello or answer that has arrived.
-    pub(super) fn trace_handshake(&self, id: ConnectionId, summary: impl FnOnce() -> Summary) {
-        if is_on()
-            && let Some(connection) = self.state.connections.get(&id)
-        {
-            write(&self.journal, RECEIVED, connection, &summary());
-        }
+/// Traces the hello or answer that has arrived.
+pub(crate) fn trace_handshake<S: Read + Write>(
+    journal: &Journal,
+    connection: &Connection<S>,
+    summary: impl FnOnce() -> Summary,
+) {
+    if is_on() {
+        write(journal, RECEIVED, connection, &summary());
     }
+}
 
-    /// Traces messages that are about to be queued. If there are `entries`, they complete the last one.
-    #[inline]
-    pub(super) fn trace_sent(&self, id: Option<ConnectionId>, messages: &[u8], entries: &[u8]) {
-        if is_on()
-            && let Some(connection) = id.and_then(|id| self.state.connections.get(&id))
-            && let Ok(mut capture) = Capture::open(messages.chain(entries), self.machine.describe)
-        {
-            while let Ok(Some((_, summary))) = capture.next_message() {
-                write(&self.journal, SENT, connection, &summary);
-            }
+/// Traces messages that are about to be queued. If there are `entries`, they complete the last one.
+#[inline]
+pub(crate) fn trace_sent<S: Read + Write>(
+    journal: &Journal,
+    connection: &Connection<S>,
+    describe: Describe,
+    messages: &[u8],
+    entries: &[u8],
+) {
+    if is_on()
+        && let Ok(mut capture) = Capture::open(messages.chain(entries), describe)
+    {
+        while let Ok(Some((_, summary))) = capture.next_message() {
+            write(journal, SENT, connection, &summary);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which nodes this node connects to, and at which addresses.
+//! Opens connections: calls the other nodes, and accepts peers and clients.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,22 +8,26 @@ use log::Level;
 use raft_model::{Member, NodeId};
 use raft_ops::config::Address;
 
-use super::phase::Phase;
-use super::{Due, HELLO_TIMEOUT, Server};
-use crate::bootstrap::Begin;
+use super::parts::listener::ACCEPTS;
+use super::parts::phase::Phase;
+use super::parts::timers::Due;
+use super::{HELLO_TIMEOUT, Server};
 use crate::connections::calls::Source;
 use crate::connections::connection::{Callee, Connection, ConnectionId, ConnectionStage};
 use crate::driver::DriverInput;
 use crate::outside::Outside;
 
+/// How long the node waits when it has run out of file descriptors or memory.
+const NO_DESCRIPTOR: Duration = Duration::from_millis(100);
+
 impl<O: Outside> Server<O> {
     /// Calls the nodes of raft.ini and the address given with `--join`. That is how a cluster
     /// forms, and how a new node finds an existing one.
     pub(super) fn call_configured_nodes(&mut self) {
-        for other in self.config.nodes.iter().filter(|other| other.id != self.me) {
+        for other in self.settings.config().nodes.iter().filter(|other| other.id != self.me) {
             self.calls.set(Callee::Node(other.id), Source::File, &other.address(), self.now);
         }
-        if let Begin::Join(Some(contact)) = &self.begin
+        if let Some(contact) = self.joining.contact()
             && !self.phase.is_serving()
         {
             self.calls.set(Callee::Contact, Source::File, contact, self.now);
@@ -37,7 +41,7 @@ impl<O: Outside> Server<O> {
     pub(super) fn call_members(&mut self) {
         let Phase::Serving(serving) = &self.phase else { return };
         let (index, configuration) = serving.driver.raft().configuration();
-        if self.state.called_as_of.replace(index) == Some(index) {
+        if !self.calls.follow_configuration(index) {
             return;
         }
         let me = self.handshake.me();
@@ -71,7 +75,7 @@ impl<O: Outside> Server<O> {
     pub(super) fn heard_of_leader(&mut self, leader: Member, address: &str) {
         if let Ok(address) = address.parse()
             && leader.id != self.me
-            && self.state.links.to(leader).is_none()
+            && self.links.to(leader).is_none()
         {
             self.calls.set(Callee::Node(leader.id), Source::Follower, &address, self.now);
         }
@@ -86,7 +90,7 @@ impl<O: Outside> Server<O> {
             self.outside.look_up(callee, &address)
         });
         let Some(found) = found else { return };
-        let patience = self.patience();
+        let patience = self.settings.patience();
         match self.outside.connect(found, patience) {
             Ok(stream) => {
                 let connection = Connection::called(stream, found, callee);
@@ -123,19 +127,12 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    /// How long sent data may stay unacknowledged before the connection is dropped.
-    pub(super) fn patience(&self) -> Duration {
-        (2 * self.config.cluster.election_timeout)
-            .clamp(Duration::from_secs(2), Duration::from_secs(30))
-    }
-
     /// Registers a new connection. Its handshake must be complete within [`HELLO_TIMEOUT`].
     pub(super) fn register(
         &mut self,
         mut connection: Connection<O::Stream>,
     ) -> Option<ConnectionId> {
-        let id = ConnectionId(self.state.next_id);
-        self.state.next_id += 1;
+        let id = self.connections.allocate_id();
         if let Err(error) = self.outside.register(&mut connection.stream, id) {
             let (remote, node) = (connection.remote, connection.node());
             self.journal.dropped(Level::Warn, self.now, Some(remote), node, &error.to_string());
@@ -144,8 +141,64 @@ impl<O: Outside> Server<O> {
             }
             return None;
         }
-        self.state.connections.insert(id, connection);
-        self.state.deadlines.set(Due::Hello(id), self.now + HELLO_TIMEOUT);
+        self.connections.insert(id, connection);
+        self.deadlines.set(Due::Hello(id), self.now + HELLO_TIMEOUT);
         Some(id)
     }
+
+    /// Accepts connections until none is waiting or the turn has accepted enough.
+    pub(super) fn accept(&mut self) {
+        for _ in 0..ACCEPTS {
+            if !self.listener.is_ready() || self.tls.is_busy() {
+                return;
+            }
+            match self.outside.accept() {
+                Ok((stream, remote)) => {
+                    let patience = self.settings.patience();
+                    if let Err(error) = self.outside.prepare(&stream, patience) {
+                        let (level, reason) = (Level::Warn, error.to_string());
+                        self.journal.rejected(level, self.now, Some(remote), None, &reason);
+                        continue;
+                    }
+                    if let Some(id) =
+                        self.listener.evict(&self.connections, || self.outside.random())
+                    {
+                        self.close(id, "too many connections haven't sent a hello");
+                    }
+                    let transport = self.tls.accepted();
+                    let connection = Connection::accepted(stream, remote, transport);
+                    if let Some(id) = self.register(connection) {
+                        self.listener.on_accepted(id);
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.listener.set_ready(false);
+                }
+                Err(error) if is_about_one_connection(&error) => {}
+                Err(error) => {
+                    // The listener stays ready, and no event would say when descriptors or memory
+                    // are available again. So the node tries again after a while.
+                    self.listener.set_ready(false);
+                    self.deadlines.set(Due::Accepting, self.now + NO_DESCRIPTOR);
+                    self.journal.accept_failed(self.now, &error.to_string());
+                    let reason = format!("a connection couldn't be accepted: {error}");
+                    self.journal.dropped(Level::Warn, self.now, None, None, &reason);
+                }
+            }
+        }
+    }
+}
+
+/// Whether accept has failed because of the new connection, not because of the listener.
+fn is_about_one_connection(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::Interrupted
+            | io::ErrorKind::TimedOut
+            | io::ErrorKind::NetworkUnreachable
+            | io::ErrorKind::HostUnreachable
+            | io::ErrorKind::PermissionDenied
+    )
 }
