@@ -87,8 +87,12 @@
 //! # Stability
 //!
 //! Programs that use [`client`], [`machine`], `embedded` and `cli`, and the types of their calls in [`kv`],
-//! [`model`], [`wire`], `tls` and [`config`], work with every later version. What this documentation doesn't
-//! show is public only for this project's programs and tests.
+//! [`model`], [`wire`], `tls` and [`config`], work with every later version. The inner crates may change in any version.
+//!
+//! # Inside the node
+//!
+//! This crate is the program `raft`, and a facade. Raft itself is in `raft-consensus`, the protocol in `raft-wire`, the
+//! log in `raft-storage`, and the event loop in `raft-server`. `cargo doc --no-deps --open` shows them all.
 
 mod api;
 mod released;

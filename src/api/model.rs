@@ -1,10 +1,10 @@
-//! The types that all modules share. This module depends on none of the others.
+//! The basic types of a cluster.
 //!
 //! - identifiers and numbers: [`NodeId`], [`Member`], [`Term`], [`Index`], [`LogId`] and others;
 //! - time: [`Time`] is measured by one process, [`LogTime`] is carried by the log;
 //! - the cluster: [`Configuration`] lists its members, and [`SnapshotId`] names a snapshot.
 //!
-//! Log entries and the messages between members are here too, hidden because no client needs them.
+//! Log entries and the messages between members are in the crate `raft-model`.
 
 #[doc(hidden)]
 pub use raft_model::{

@@ -1,12 +1,6 @@
-//! The network protocol: the handshake, frames, messages between members, and client requests.
+//! The types of the wire protocol that clients see: the handshake, [`Request`]s, [`Reply`]s and error codes.
 //!
-//! A connection begins with a [`Hello`] and its [`HelloAnswer`], whose layout is the same in all
-//! versions. Then frames follow: messages between members ([`Kind::Append`] and others), or a
-//! client's [`Request`]s and their [`Reply`]s. docs/wire-protocol.md describes every byte.
-//!
-//! Encoders append to a buffer that the caller reuses, and decoded frames share the reader's
-//! buffer. Anything that violates the protocol is a [`WireError`], after which the caller must
-//! close that connection.
+//! Frames and the messages between members are in the crate `raft-wire`.
 
 #[doc(hidden)]
 pub use raft_wire::{

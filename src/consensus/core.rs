@@ -234,6 +234,7 @@ impl Raft {
     }
 
     /// The next output to carry out, or `None` if there is none.
+    #[inline]
     #[must_use]
     pub fn poll(&mut self) -> Option<Output> {
         if self.outputs.is_empty() && self.unsettled {
@@ -306,6 +307,7 @@ impl Raft {
     }
 
     /// Why an entry of this size would be refused now.
+    #[inline]
     #[must_use]
     pub fn proposal_refusal(&self, bytes: u64) -> Option<Refusal> {
         let Role::Leader(leading) = &self.role else {

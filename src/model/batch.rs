@@ -91,18 +91,21 @@ impl Batch {
     }
 
     /// The id of the first entry.
+    #[inline]
     #[must_use]
     pub fn first(&self) -> LogId {
         self.marks[self.range.start].id
     }
 
     /// The id of the last entry.
+    #[inline]
     #[must_use]
     pub fn last(&self) -> LogId {
         self.marks[self.range.end - 1].id
     }
 
     /// Id and kind of each entry, in order.
+    #[inline]
     #[must_use]
     pub fn marks(&self) -> &[EntryMark] {
         &self.marks[self.range.clone()]
@@ -156,6 +159,7 @@ impl Batch {
     }
 
     /// The entries, in order.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
         self.range.clone().map(|at| {
             let bytes = &self.buffer[self.offset(at)..self.marks[at].end as usize];
@@ -164,6 +168,7 @@ impl Batch {
     }
 
     /// The entry at `index`, if the batch holds it.
+    #[inline]
     #[must_use]
     pub fn entry(&self, index: Index) -> Option<EntryRef<'_>> {
         let position = index.0.checked_sub(self.first().index.0)? as usize;
@@ -203,7 +208,7 @@ fn follows(previous: LogId, next: LogId) -> bool {
 /// Encodes entries one after the other and makes a [`Batch`] of them.
 ///
 /// ```
-/// use raft_node::model::{BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term};
+/// use raft_model::{BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term};
 /// let mut builder = BatchBuilder::default();
 /// for index in 1..=3 {
 ///     let id = LogId::new(Term(1), Index(index));
@@ -231,6 +236,7 @@ const LONG_ENTRY_BYTES: usize = ALLOCATED_BYTES / 8;
 impl BatchBuilder {
     /// Whether one more entry with this payload fits without moving the entries that were pushed so
     /// far. If not, it is cheaper to [`take`](BatchBuilder::take) those first.
+    #[inline]
     #[must_use]
     pub fn has_room(&self, payload: &[u8]) -> bool {
         let room = self.buffer.capacity() - self.buffer.len();

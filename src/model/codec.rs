@@ -70,6 +70,7 @@ impl Malformed {
 /// Reads fields from a slice, in order. Reading past the end is an error, never a panic.
 ///
 /// ```
+/// # mod raft_node { pub use raft_model as model; }
 /// use raft_node::model::ByteReader;
 /// let mut reader = ByteReader::new(&[7, 0, 2, b'h', b'i']);
 /// assert_eq!(reader.u16("number").unwrap(), 7);
@@ -149,6 +150,7 @@ impl<'a> ByteReader<'a> {
     }
 
     /// Eight bytes with a value of at most `bound`.
+    #[inline]
     #[doc(hidden)]
     pub fn u64_up_to(&mut self, field: &'static str, bound: u64) -> Result<u64, Malformed> {
         let found = self.u64(field)?;

@@ -240,6 +240,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// The bytes after the header.
+    #[inline]
     #[must_use]
     pub fn payload(&self) -> &'a [u8] {
         &self.bytes[ENTRY_HEADER_BYTES..]

@@ -11,7 +11,7 @@ const C2: u64 = 0x4cf5_ad43_2745_937f;
 /// detects faults, not forgery.
 ///
 /// ```
-/// use raft_node::model::Hash128;
+/// use raft_model::Hash128;
 /// let whole = Hash128::new().bytes(b"one and two").finish();
 /// assert_eq!(Hash128::new().bytes(b"one and").bytes(b" two").finish(), whole);
 /// ```

@@ -15,6 +15,7 @@ impl NodeId {
     /// The id `number`, or `None` for 0, which names no node.
     ///
     /// ```
+    /// # mod raft_node { pub use raft_model as model; }
     /// use raft_node::model::NodeId;
     /// assert_eq!(NodeId::new(3).unwrap().number(), 3);
     /// assert!(NodeId::new(0).is_none());
@@ -179,6 +180,7 @@ impl Add<u64> for Index {
 /// which a voter decides whose log is more up-to-date (paper, section 5.4.1).
 ///
 /// ```
+/// # mod raft_node { pub use raft_model as model; }
 /// use raft_node::model::{Index, LogId, Term};
 /// let long = LogId::new(Term(2), Index(90));
 /// let new = LogId::new(Term(3), Index(7));

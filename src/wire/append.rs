@@ -21,10 +21,10 @@ const HEADS_BYTES: usize = 4 << 10;
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use raft_node::model::{
+/// use raft_model::{
 ///     BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term,
 /// };
-/// use raft_node::wire::{encode_append_head, split_append};
+/// use raft_wire::{encode_append_head, split_append};
 ///
 /// let mut builder = BatchBuilder::default();
 /// let id = LogId::new(Term(1), Index(1));

@@ -96,6 +96,7 @@ impl VersionRange {
     /// The highest version that is in both ranges, which is the one to use.
     ///
     /// ```
+    /// # mod raft_node { pub use raft_wire as wire; }
     /// use raft_node::wire::VersionRange;
     /// let old = VersionRange { lowest: 1, highest: 2 };
     /// let new = VersionRange { lowest: 2, highest: 5 };

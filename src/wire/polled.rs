@@ -10,7 +10,7 @@ use std::io::{self, Read};
 ///
 /// ```
 /// use std::io::{ErrorKind, Read};
-/// use raft_node::wire::Polled;
+/// use raft_wire::Polled;
 ///
 /// let mut stream = &b"all of it"[..];
 /// let mut polled = Polled::new(&mut stream, false);

@@ -30,7 +30,7 @@ const LEAST_READ_BYTES: usize = 2 << 10;
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use raft_node::wire::{FillEnd, FrameReader, Incoming, Request, RequestBody, Traffic};
+/// use raft_wire::{FillEnd, FrameReader, Incoming, Request, RequestBody, Traffic};
 ///
 /// let mut stream = BytesMut::new();
 /// Request { id: 7, timeout_ms: 0, body: RequestBody::Ping }.encode(&mut stream);

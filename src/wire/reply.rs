@@ -234,8 +234,8 @@ pub fn encode_done(id: u64, at: LogId, answer: &[u8], out: &mut BytesMut) {
 ///
 /// ```
 /// use bytes::{BufMut, BytesMut};
-/// use raft_node::model::{Index, LogId, Term};
-/// use raft_node::wire::{encode_done, open_done};
+/// use raft_model::{Index, LogId, Term};
+/// use raft_wire::{encode_done, open_done};
 ///
 /// let at = LogId::new(Term(7), Index(812));
 /// let mut out = BytesMut::new();

@@ -1,10 +1,4 @@
-//! Encrypted connections between nodes, and between a client and a node.
-//!
-//! [`Credentials`] are loaded from [`Files`]: the certificates of the CAs, and the own certificate
-//! with its key.
-//!
-//! A [`CertificateName`] says for whom a certificate is, unless raft.ini has other
-//! [`Names`](raft_ops::config::Names). The address at which a node is called doesn't matter.
+//! TLS for nodes and clients: credentials, the verification of names, and sessions without I/O.
 
 mod certificate;
 mod credentials;

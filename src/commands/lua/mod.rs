@@ -2,7 +2,7 @@
 //! no script can crash or block a node. Their commands come back through shared memory.
 //!
 //! `runner`, `timed`, `placement` and `pinning` are the node's side. `link` has the messages, which `mailbox`
-//! carries in `shared` memory. The other modules are the child's. `strings.c` replaces Lua's hash of long strings.
+//! carries in `shared` memory. The other modules are the child's. `src/lua_strings.c` replaces Lua's hash of long strings.
 //!
 //! The child is also called the *interpreter*. A *call* is a client's single command or transaction; it may run
 //! several scripts, which share one time limit.

@@ -9,6 +9,7 @@ use raft_model::{ClusterId, NodeId};
 /// A checked configuration.
 ///
 /// ```
+/// # mod raft_node { pub use raft_ops::config; }
 /// use raft_node::config::{self, Overrides};
 ///
 /// let file = "[Nodes]\nNode1 = A\n[Node.A]\nHost = 10.0.0.1\nPort = 3111\n";
@@ -250,6 +251,7 @@ impl fmt::Display for Listen {
 /// A host and a port, shown as `host:port`, with brackets around an IPv6 address.
 ///
 /// ```
+/// # mod raft_node { pub use raft_ops::config; }
 /// use raft_node::config::Address;
 /// let address: Address = "[::1]:3111".parse()?;
 /// assert_eq!(address, Address { host: "::1".to_owned(), port: 3111 });

@@ -18,6 +18,7 @@ const TRANSACTION: u8 = 8;
 /// A change of the replicated state, borrowed from its encoding.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; }
 /// use raft_node::kv::{Command, Operation};
 ///
 /// let command = Command::Change {

@@ -18,6 +18,7 @@ const UNCHANGED: u8 = 3;
 /// Which changes a watch reports, and in which form.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; }
 /// use raft_node::kv::{KeyRange, WatchQuery};
 ///
 /// let query = WatchQuery { keys: KeyRange::prefix(b"user:"), is_detailed: true };

@@ -283,6 +283,7 @@ pub struct EffectLog {
 
 impl EffectLog {
     /// The length of the encoded effects, in bytes.
+    #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
     pub const fn len(&self) -> usize {
         self.bytes.len()
     }

@@ -56,6 +56,7 @@ impl<'a> Event<'a> {
     /// answer doesn't name them: [`DetailedEvent::add`](super::DetailedEvent::add) has them.
     ///
     /// ```
+    /// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
     /// use std::borrow::Cow;
     /// use bytes::BytesMut;
     /// use raft_node::kv::{Answer, Command, Event, EventKind, Operation};

@@ -31,6 +31,7 @@ const SESSION: u8 = 6;
 /// much that is. The answer comes in pages, like that to a [`Scan`](super::Scan) for all keys.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
 /// use bytes::BytesMut;
 /// use raft_node::kv::{
 ///     InspectedPart, InspectedPage, Inspection, InspectionPosition, Machine, RangeQuery,

@@ -21,6 +21,7 @@ const WITH_VALUE: u8 = 2;
 /// [`MAX_ANSWER_BYTES`](super::MAX_ANSWER_BYTES), and at least one. Ask again for the others.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
 /// use bytes::BytesMut;
 /// use raft_node::kv::{KeyState, Lookup, Machine};
 ///

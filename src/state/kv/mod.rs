@@ -1,8 +1,4 @@
-//! The key-value store: an ordered map that is changed only by committed entries. It is the
-//! [state machine](crate::machine) of `raft`.
-//!
-//! Commands, queries and answers have one encoding each; docs/state-machine.md describes them. The types of
-//! sessions and users are here too, although every machine has them.
+//! The key-value store, with the encodings of its commands, queries and answers. docs/state-machine.md describes them.
 
 mod action;
 mod answer;

@@ -19,6 +19,7 @@ const BACKWARD: u8 = 2;
 /// A question about the state at one index, borrowed from its encoding.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; }
 /// use raft_node::kv::Query;
 ///
 /// let query = Query::Get { keys: vec![b"user:1", b"user:2"] };

@@ -183,6 +183,7 @@ impl State {
 /// else changes it, so the same entries give the same state and the same answers on every node.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
 /// use bytes::BytesMut;
 /// use raft_node::kv::{Answer, Command, Machine, Operation};
 /// use raft_node::model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};

@@ -253,6 +253,7 @@ impl Store {
     }
 
     /// The number of keys.
+    #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
     pub fn len(&self) -> u64 {
         self.map.len() as u64
     }

@@ -23,6 +23,7 @@ pub struct Transaction<'a> {
 /// Builds a [`Transaction`].
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
 /// use raft_node::kv::{Action, Condition, Operation, TransactionBuilder};
 ///
 /// let mut builder = TransactionBuilder::default();

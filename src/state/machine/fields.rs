@@ -42,6 +42,7 @@ pub fn reader_after<'a>(
 }
 
 /// One byte that is at most `most`.
+#[inline]
 pub fn read_up_to(
     most: u8,
     field: &'static str,

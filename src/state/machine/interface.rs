@@ -25,6 +25,7 @@ use super::{Chunks, Context, Error, encoding};
 /// [`bookmark`](Machine::bookmark) returns them at the next start. The node then applies only what follows.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::machine; }
 /// use std::sync::mpsc::Sender;
 ///
 /// use raft_node::machine::{BytesMut, Chunks, Context, Error, Machine};

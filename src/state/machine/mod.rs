@@ -1,8 +1,4 @@
-//! Replicated state machines: implement [`Machine`] or [`SerdeMachine`], and a node does the rest.
-//! The [front page](crate) has a whole example.
-//!
-//! Around every machine, this module keeps what they all share: sessions, which make a command take
-//! effect exactly once, users and roles, the settings, the feature level, and the state hash.
+//! The state machine traits, and the state that every state machine has: sessions, users, settings and its hash.
 
 pub mod apply;
 pub mod checkpoint;

@@ -14,6 +14,7 @@ use super::{Chunks, Context, Error, StateMachine};
 /// up to a few megabytes. Use `BTreeMap` and `BTreeSet`: the order of a `HashMap` differs between nodes.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::machine; }
 /// use raft_node::machine::{Context, SerdeMachine};
 ///
 /// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]

@@ -30,6 +30,7 @@ const MAX_ANSWER_BYTES: u64 = 16 << 30;
 /// only a later entry changes them.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; }
 /// use raft_node::kv::Settings;
 /// let bytes = Settings::default().encode();
 /// assert_eq!(Settings::decode(&bytes).unwrap(), Settings::default());

@@ -163,6 +163,7 @@ impl<K, V> Clone for Node<K, V> {
 
 impl<K: Ord + Clone, V: Value> Tree<K, V> {
     /// The total weight of its items.
+    #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
     pub const fn len(&self) -> usize {
         if let Some(root) = &self.root { root.total_weight() as usize } else { 0 }
     }

@@ -1,18 +1,18 @@
 #!/usr/bin/env python3
 """Records the promised library of a release as Rust code, which tests/suites/library/lib.rs compiles.
 
-    record_library.py RUSTDOC.json tests/data/versions/VERSION
+    record_library.py RUSTDOC_FOLDER tests/data/versions/VERSION
 
 Each line uses one item as a program could: by each of its paths, with its types, with all of its
 fields or variants, or by implementing it. Lines that another release has are left out.
 """
 
-import json
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from rust_syntax import Json, Syntax, as_static, kind_of
+from rustdoc_crates import merge_crates
 
 # src/lib.rs promises these modules. Of `tls`, a client needs only the types in these files.
 MODULES = {"cli", "client", "config", "embedded", "kv", "machine", "model", "tls", "wire"}
@@ -54,7 +54,7 @@ class Library:
             is_hidden = has_attribute(entry, "doc(hidden)") or has_attribute(item, "doc(hidden)")
             if "module" not in item["inner"]:
                 yield path, item, is_hidden
-            elif not is_hidden and path.split("::")[0] in MODULES:
+            elif not is_hidden and (path.split("::")[0] in MODULES or path == "api"):
                 yield from self.walk(item, prefix if use and use["is_glob"] else f"{path}::")
 
     def lines(self) -> Iterator[str]:
@@ -169,12 +169,12 @@ class Library:
 
 
 def main() -> None:
-    description, folder = map(Path, sys.argv[1:])
+    rustdoc_folder, folder = map(Path, sys.argv[1:])
     file = folder / "library.txt"
     others = [other for other in folder.parent.glob(f"*/{file.name}") if other != file]
     known = {line for other in others for line in other.read_text().splitlines()}
     lines = []
-    for code in dict.fromkeys(Library(json.loads(description.read_text())).lines()):
+    for code in dict.fromkeys(Library(merge_crates(rustdoc_folder)).lines()):
         line = f"const _: () = {{ {code} }};"
         if Syntax.NAMELESS in code:
             print(f"left out, since a type has no promised path: {code}")

@@ -11,6 +11,7 @@ pub fn command() -> Command {
         if text.starts_with("CARGO_MANIFEST_")
             || text.starts_with("CARGO_PKG_")
             || text == "OUT_DIR"
+            || text == "RUSTC_BOOTSTRAP"
         {
             cargo.env_remove(&name);
         }

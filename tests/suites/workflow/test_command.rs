@@ -38,7 +38,7 @@ fn checkout_without(missing: &[&str]) -> Checkout {
         let real = candidates.find(|file| file.exists()).unwrap();
         symlink(real, checkout.path("bin").join(name)).unwrap();
     }
-    mock(&checkout, "bin/cargo", "echo ${FULL_TESTS:+full} cargo \"$@\"");
+    mock(&checkout, "bin/cargo", "echo ${FULL_TESTS:+full} ${TESTS_AS_ROOT:+sudo} cargo \"$@\"");
     mock(&checkout, "bin/id", "echo 0");
     mock(&checkout, "bin/sudo", "echo \"$@\" >>sudo.log; SUDO_USER=ann \"$@\"");
     mock(&checkout, "bin/unshare", "[ $(id) = 0 ] || [ $SUDO_USER ]");
@@ -149,4 +149,23 @@ fn no_new_service_starts_or_stays_enabled_even_if_the_installation_fails() {
     );
     let left = checkout.expect("find etc/rc2.d etc/systemd usr ! -type d", 0);
     assert_eq!(left, format!("etc/rc2.d/K01etcd\n{wants}/ssh.service\n"));
+}
+
+#[test]
+fn the_number_of_test_threads_follows_the_machine() {
+    let checkout = Checkout::with_scripts(&[".cargo/runner"]);
+    let command = ".cargo/runner printenv RUST_TEST_THREADS";
+    for (cpus, threads) in [(1, "3\n"), (4, "12\n"), (64, "16\n")] {
+        mock(&checkout, "bin/nproc", &format!("echo {cpus}"));
+        assert_eq!(checkout.expect(command, 0), threads);
+    }
+    assert_eq!(checkout.expect(&format!("RUST_TEST_THREADS=1 {command}"), 0), "1\n");
+}
+
+#[test]
+fn the_runner_uses_sudo_only_on_request() {
+    let checkout = Checkout::with_scripts(&[".cargo/runner"]);
+    mock(&checkout, "bin/sudo", "echo sudo; shift; exec \"$@\"");
+    assert_eq!(checkout.expect(".cargo/runner echo test", 0), "test\n");
+    assert_eq!(checkout.expect("TESTS_AS_ROOT=1 .cargo/runner echo test", 0), "sudo\ntest\n");
 }

@@ -20,6 +20,7 @@ use crate::machine::{Chunks, Native, users};
 /// [`State`](crate::kv::State).
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; }
 /// use bytes::BytesMut;
 /// use raft_node::kv::{Loader, Machine};
 ///

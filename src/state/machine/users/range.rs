@@ -7,6 +7,7 @@ use crate::machine::fields::MAX_KEY_BYTES;
 /// A range of keys in order. It includes its first key and excludes its end.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; }
 /// use raft_node::kv::KeyRange;
 ///
 /// let users = KeyRange::prefix(b"user:");

@@ -55,6 +55,7 @@ impl Privilege {
 /// What a role permits: reading or writing the keys with some prefixes, monitoring, backups, or everything.
 ///
 /// ```
+/// # mod raft_node { pub use raft_state::kv; }
 /// use raft_node::kv::{Right, Role};
 ///
 /// let mut billing = Role::default();

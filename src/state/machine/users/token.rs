@@ -15,6 +15,7 @@ impl TokenHash {
     /// The hash of a token, which is the text that its user has, without a line break.
     ///
     /// ```
+    /// # mod raft_node { pub use raft_state::kv; }
     /// use raft_node::kv::TokenHash;
     /// assert_eq!(TokenHash::of(b"abc").id(), "ba7816bf");
     /// ```

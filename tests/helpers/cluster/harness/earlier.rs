@@ -158,8 +158,14 @@ impl Earlier {
         cargo.arg("--manifest-path").arg(self.folder.join(sources).join("Cargo.toml"));
         cargo.args(["--quiet", "--target-dir"]).arg(&self.folder);
         cargo.env("CARGO_BUILD_BUILD_DIR", target());
-        // Must match Cargo.toml, or cargo builds the dependencies again.
-        cargo.args(["--config", "profile.dev.lto='off'", "--config", "profile.dev.debug=false"]);
+        // With another profile, cargo would build the dependencies again.
+        let manifest = fs::read_to_string(in_project("Cargo.toml")).expect("it is there");
+        for section in manifest.split("\n[").filter(|section| section.starts_with("profile.dev")) {
+            let (name, lines) = section.split_once("]\n").expect("the header ends");
+            for setting in lines.lines().filter(|line| line.contains(" = ")) {
+                cargo.args(["--config", &format!("{name}.{setting}")]);
+            }
+        }
         cargo.env("CARGO_INCREMENTAL", "0");
         // Cargo tells builds apart by version and profile, not by folder. Without a profile for each
         // release, it would take the build of other sources for an up-to-date one of these.

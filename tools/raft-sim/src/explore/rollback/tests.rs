@@ -63,8 +63,7 @@ fn quarantined_founder_ignores_its_bootstrap_configuration() {
 fn leader_of_an_earlier_release_cannot_replace_a_commit_from_before_the_restart() {
     let (state, write) = State::after_rollback(0);
     let (host, mut protection) = restart(&state, WITNESS);
-    let mut leader = PeerState::default();
-    leader.is_of_earlier_release = true;
+    let leader = PeerState { is_of_earlier_release: true, ..PeerState::default() };
     let index = write.header.id.index;
     for (prev, verdict) in [
         (write.header.id, PeerVerdict::Accept),
