@@ -4,6 +4,7 @@
 //! in `_bytes` leaves the encoding to the caller. The node wraps the machine's reply, to tell it from its own
 //! answers, and `own::decode_reply` unwraps it.
 
+#[cfg(feature = "serde")]
 use raft_model::log_target;
 use raft_model::{Malformed, Term};
 use raft_state::kv::{self, Answer, Query};

@@ -7,7 +7,7 @@
 //! # Guarantees
 //!
 //! - A write is acknowledged only after it is committed and applied.
-//! - Once the node serves, the event loop never waits for the disk.
+//! - Once the node serves, the event loop never waits for the log or a snapshot file.
 //! - Each client and peer takes bounded memory, and a bounded share of each loop iteration.
 //! - The shell reaches the operating system only through [`Outside`], so the simulator runs the real code.
 

@@ -18,8 +18,8 @@ use raft_model::{Batch, ByteReader, Configuration, EntryKind, LogTime};
 use raft_state::machine::Error;
 use raft_storage::{RealDisk, SnapshotFile, SnapshotHead, write_snapshot};
 
-use crate::driver::{Loading, MachineState, check_end};
-use crate::{Exit, MachineType};
+use crate::driver::{Loading, MachineState, MachineType, check_end};
+use crate::exit::Exit;
 
 /// The only argument of a program that is to replay. Its standard input is then a socket.
 pub const OPTION: &str = "--replay";

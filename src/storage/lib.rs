@@ -19,6 +19,7 @@
 //! - Recovery discards a torn write at the end of the log. Damage to entries that are known to have been durable is
 //!   reported as [`Corruption`], and never truncated silently.
 //! - After a failed write or sync, the writer rejects all further work, because the content of the disk is unknown.
+//!   Only a write that found no free space may be retried.
 //!
 //! # Example: read a segment
 //!

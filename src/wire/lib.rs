@@ -10,7 +10,6 @@
 //!   connection.
 //! - A frame's length is checked against the limit for its [`Kind`] before its body is buffered.
 //! - A frame is decoded only if its checksums match.
-//! - Entries and commands aren't copied: they share the buffer of the [`FrameReader`].
 //!
 //! # Example: decode a frame
 //!

@@ -24,7 +24,7 @@ pub struct Sighting {
 }
 
 impl Sighting {
-    /// Encodes as many as fit into [`MAX_LIST_BYTES`].
+    /// Encodes as many as fit into `MAX_LIST_BYTES`.
     pub fn encode_list(sightings: &[Sighting]) -> BytesMut {
         let mut out = BytesMut::new();
         for sighting in sightings {

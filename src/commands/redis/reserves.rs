@@ -1,6 +1,6 @@
 //! Which calls may make a full store larger.
 //!
-//! A *call* is a client's command, script or transaction. It is judged by its [`Footprint`] after it has run, and
+//! A *call* is a client's command, script or transaction. It is judged by its `Footprint` after it has run, and
 //! rolled back if it has passed the limit for its kind:
 //!
 //! | Kind | What it does | Example |

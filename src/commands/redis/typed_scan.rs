@@ -1,4 +1,4 @@
-//! A scan that tells the type and size of each key, and the [elements](super::elements) of collections.
+//! A scan that tells the type and size of each key, and the [elements] of collections.
 //! docs/state-machine.md has the encodings.
 //!
 //! The answer is a series of *pages*, and a page is a list of *records*. A string is one record. A large collection

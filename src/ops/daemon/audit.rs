@@ -91,6 +91,7 @@ impl Throttle {
 
     /// When [`Throttle::take_sums`] is due.
     #[must_use]
+    #[inline]
     pub const fn deadline(&self) -> Option<Time> {
         self.period_end
     }

@@ -108,6 +108,7 @@ impl ServiceManager {
     }
 
     /// Feeds the watchdog if that is due. The main loop calls this in each turn.
+    #[inline]
     pub fn feed(&mut self) {
         if self.feeding_due().is_some_and(|due| due.is_zero()) {
             self.fed = Instant::now();
@@ -118,12 +119,14 @@ impl ServiceManager {
 
     /// How long the main loop may wait before it calls [`ServiceManager::feed`].
     #[must_use]
+    #[inline]
     pub fn max_wait(&self) -> Option<Duration> {
         let retry = (!self.unsent.is_empty()).then_some(RETRY);
         self.feeding_due().into_iter().chain(retry).min()
     }
 
     /// Feeding twice in each timeout leaves room for a slow turn.
+    #[inline]
     fn feeding_due(&self) -> Option<Duration> {
         let timeout = self.watchdog.filter(|_| self.is_watching)?;
         Some((timeout / 2).saturating_sub(self.fed.elapsed()))
@@ -139,12 +142,16 @@ impl ServiceManager {
         self.unsent.push((name, value.to_owned()));
     }
 
+    #[inline]
+    fn send(&mut self) {
+        if !self.unsent.is_empty() {
+            self.send_datagram();
+        }
+    }
+
     /// Sends everything in one datagram. If the socket takes nothing at the moment, a later call
     /// tries again: the caller must not wait.
-    fn send(&mut self) {
-        if self.unsent.is_empty() {
-            return;
-        }
+    fn send_datagram(&mut self) {
         let mut text = String::new();
         for (name, value) in &self.unsent {
             writeln!(text, "{name}={value}").expect("a string takes any text");

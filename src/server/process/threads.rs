@@ -160,7 +160,7 @@ mod tests {
             thread::sleep(Duration::from_secs(60));
             return;
         }
-        let name = "node::process::threads::tests::a_panic_on_a_disk_thread_ends_the_process";
+        let name = "process::threads::tests::a_panic_on_a_disk_thread_ends_the_process";
         let mut child = Command::new(env::current_exe().unwrap());
         let output = child.args(["--exact", name]).env(CHILD, "1").output().unwrap();
         assert_eq!(output.status.signal(), Some(6), "{:?}", output.status);

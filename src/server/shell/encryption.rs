@@ -1,7 +1,7 @@
 //! Applies TLS settings to open connections, and handles failures of TLS.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use log::Level;
 use raft_client::tls::{Credentials, Failure};
@@ -164,7 +164,8 @@ impl<O: Outside> Server<O> {
         self.close(id, &reason);
     }
 
-    /// Disconnects such clients. Call this before the node gets any data: until it has applied the users,
+    /// Disconnects the clients whose token couldn't be checked.
+    /// Call this before the node gets any data: until it has applied the users,
     /// it would serve them.
     pub(super) fn close_unverified(&mut self) {
         let connections = self.connections.iter();
@@ -209,10 +210,6 @@ impl<O: Outside> Server<O> {
         if self.tls.set_load_problem(problem) {
             self.tell_certificate_warnings();
         }
-    }
-
-    pub(super) fn system_time(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_nanos(self.outside.wall_time().0)
     }
 
     /// Gives the driver the warnings about certificates, which `health` shows.

@@ -55,6 +55,28 @@ impl<O: Outside> Server<O> {
         self.send(id, |out| hello.encode_tagged(&tags, out));
     }
 
+    /// Tells the other nodes of a change in the hello with new calls, which replace the connections to them.
+    pub(super) fn repeat_hellos(&mut self, reason: &str) {
+        let mut outdated = Vec::new();
+        for (id, connection) in self.connections.iter() {
+            match connection.stage {
+                ConnectionStage::Node { member, is_called: true, .. } => {
+                    self.calls.again(Callee::Node(member.id), self.now);
+                }
+                // Its hello has the old value.
+                ConnectionStage::Calling(_) => outdated.push(*id),
+                // This node can't call that one, which calls again and gets a new answer.
+                ConnectionStage::Node { member, .. } if self.links.all_to(member).count() == 1 => {
+                    outdated.push(*id);
+                }
+                _ => {}
+            }
+        }
+        for id in outdated {
+            self.close_at(Level::Debug, id, reason);
+        }
+    }
+
     fn check_hello(
         &mut self,
         id: ConnectionId,

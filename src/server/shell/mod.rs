@@ -29,7 +29,7 @@ mod rollbacks;
 mod shutdown;
 mod teardown;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft_model::{NodeId, StartNumber, Time};
 use raft_ops::config::{Config, StorageClass};
@@ -191,6 +191,10 @@ impl<O: Outside> Server<O> {
 
     const fn is_stopping(&self) -> bool {
         self.stopping_since.is_some()
+    }
+
+    fn system_time(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_nanos(self.outside.wall_time().0)
     }
 
     /// Gives the driver an input, if there is a driver.

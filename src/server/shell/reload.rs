@@ -1,15 +1,13 @@
-//! Changes of settings, at the start and on a reload: each reaches its part, the driver and the peers.
+//! Changes of settings and of the values that this node advertises: each reaches its part, the driver and the peers.
 
 use std::time::Duration;
 
-use log::Level;
 use raft_model::Member;
 use raft_ops::config::{Config, MaxArchiveAge};
 
 use super::Server;
 use super::parts::phase::Phase;
 use super::parts::timers::Due;
-use crate::connections::connection::{Callee, ConnectionStage};
 use crate::driver::{Driver, DriverInput};
 use crate::outside::Outside;
 
@@ -175,28 +173,6 @@ impl<O: Outside> Server<O> {
         let limits = self.settings.limits();
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.set_limits(limits);
-        }
-    }
-
-    /// Tells the other nodes of a change in the hello with new calls, which replace the connections to them.
-    pub(super) fn repeat_hellos(&mut self, reason: &str) {
-        let mut outdated = Vec::new();
-        for (id, connection) in self.connections.iter() {
-            match connection.stage {
-                ConnectionStage::Node { member, is_called: true, .. } => {
-                    self.calls.again(Callee::Node(member.id), self.now);
-                }
-                // Its hello has the old value.
-                ConnectionStage::Calling(_) => outdated.push(*id),
-                // This node can't call that one, which calls again and gets a new answer.
-                ConnectionStage::Node { member, .. } if self.links.all_to(member).count() == 1 => {
-                    outdated.push(*id);
-                }
-                _ => {}
-            }
-        }
-        for id in outdated {
-            self.close_at(Level::Debug, id, reason);
         }
     }
 }

@@ -1,5 +1,5 @@
 //! A view of the store without its *hidden* keys. A key is hidden if it has expired by the log time of the last
-//! applied entry, but is still stored, because it is part of a [backlog](super::backlog). Log time never
+//! applied entry, but is still stored, because it is part of a backlog. Log time never
 //! decreases, so a hidden key never becomes visible again.
 //!
 //! The store has all keys in one tree. Its `expirations` have those that aren't permanent, ordered both by key
@@ -93,7 +93,7 @@ impl<'a> Living<'a> {
         self.skipping_long_runs(walk(from), Direction::Ascending, walk)
     }
 
-    /// Like [`Living::stored`], but without creation indexes.
+    /// Like `Living::stored`, but without creation indexes.
     pub fn from(self, from: &[u8]) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> + use<'a> {
         self.stored(from).map(|(key, stored)| (key, stored.map(|stored| stored.item)))
     }

@@ -77,7 +77,7 @@ pub(crate) fn put_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     out.put_u64_le(u64::try_from(nanoseconds).unwrap_or(u64::MAX));
 }
 
-/// Like [`put_timeout`], for an answer to a client. The timeout is capped at [`MAX_SESSION_TIMEOUT`], because
+/// Like `put_timeout`, for an answer to a client. The timeout is capped at `MAX_SESSION_TIMEOUT`, because
 /// clients of earlier versions reject a longer one, which a lease may have.
 pub fn put_capped_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     put_timeout(timeout.min(Some(MAX_SESSION_TIMEOUT)), out);

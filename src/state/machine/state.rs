@@ -21,16 +21,22 @@ const FEATURE_LEVEL_ELEMENT: u8 = 6;
 #[derive(Clone, Debug, Default)]
 pub struct Common {
     /// The open sessions, with their stored replies.
+    #[doc(hidden)]
     pub sessions: Sessions,
     /// The replicated settings.
+    #[doc(hidden)]
     pub settings: Settings,
     /// The users and roles.
+    #[doc(hidden)]
     pub permissions: Arc<Permissions>,
     /// The feature level of the cluster.
+    #[doc(hidden)]
     pub feature_level: u32,
     /// The last applied entry.
+    #[doc(hidden)]
     pub applied: LogId,
     /// The log time of that entry.
+    #[doc(hidden)]
     pub log_time: LogTime,
 }
 
@@ -38,10 +44,13 @@ pub struct Common {
 #[derive(Clone, Debug, Default)]
 pub struct Replicated<M> {
     /// What every state machine has.
+    #[doc(hidden)]
     pub common: Common,
     /// The state machine itself.
+    #[doc(hidden)]
     pub machine: M,
     /// How much work applying that entry was, in the steps of [`Context::count_steps`].
+    #[doc(hidden)]
     pub steps: usize,
 }
 
@@ -56,6 +65,7 @@ impl<M> Deref for Replicated<M> {
 
 impl<M: Native> Replicated<M> {
     /// The state before the first entry.
+    #[doc(hidden)]
     pub fn new(machine: M) -> Replicated<M> {
         Replicated { common: Common::default(), machine, steps: 0 }
     }
@@ -67,6 +77,7 @@ impl<M: Native> Replicated<M> {
     }
 
     /// The same, by [`Native::try_hash`].
+    #[doc(hidden)]
     pub fn try_state_hash(&mut self) -> Result<u128, Error> {
         Ok(self.machine.try_hash()?.wrapping_add(self.sum()))
     }
@@ -80,6 +91,7 @@ impl<M: Native> Replicated<M> {
     }
 
     /// Appends the answer to a query of this user. After an error, `out` may have a part of it.
+    #[doc(hidden)]
     pub fn query_as(
         &self,
         user: Option<&str>,
@@ -168,6 +180,7 @@ impl Common {
     }
 
     /// Whether a query is about sessions or users, and so not for the machine.
+    #[doc(hidden)]
     pub fn answers(query: &[u8]) -> bool {
         SessionQuery::is_kind_of(query)
             || Permissions::is_query(query)

@@ -5,7 +5,7 @@
 //! leave full leaves instead of half-empty ones.
 //!
 //! Each value has a *weight*, which is 1 unless it stands for several items, as a page of the store's
-//! keys does. Each node knows the weight below it, which gives lengths and [`ranks`].
+//! keys does. Each node knows the weight below it, which gives lengths and `ranks`.
 
 mod builder;
 mod difference;

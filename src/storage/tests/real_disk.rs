@@ -171,7 +171,7 @@ fn a_bus_error_ends_the_process_with_one_line_and_the_exit_code_of_the_disk() {
     }
     let folder = tempfile::tempdir().unwrap();
     raft_test_support::deadline::start();
-    let name = "storage::tests::real_disk::a_bus_error_ends_the_process_with_one_line_and_the_exit_code_of_the_disk";
+    let name = "tests::real_disk::a_bus_error_ends_the_process_with_one_line_and_the_exit_code_of_the_disk";
     let output = Command::new(std::env::current_exe().unwrap())
         .args([name, "--exact", "--nocapture", "--test-threads=1"])
         .env(CHILD, folder.path().join("file"))

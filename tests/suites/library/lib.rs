@@ -13,6 +13,7 @@ const fn any<T>() -> T {
     unreachable!()
 }
 
+#[cfg(feature = "client")]
 include!("../../data/versions/0.1/library.txt");
 #[cfg(feature = "tls")]
 include!("../../data/versions/0.4-released/library.txt");

@@ -16,7 +16,10 @@ const LAYERS: &[(&str, &str)] = &[
         "src/server/",
         "identity repair advice bootstrap memory driver connections exit outside monitoring data shell process replay lib",
     ),
-    ("src/state/", "machine kv etcd lib"),
+    // `messages` and `enumerations` are the exported macros of `etcd`.
+    ("src/state/", "machine kv messages enumerations etcd lib"),
+    ("src/commands/", "redis lua etcd lib"),
+    ("src/ops/", "allocator config metrics daemon lib"),
     (DRIVER, "core clients service log replica access members snapshots execution capacity mod"),
     (
         "tools/raft-gate/src/",
@@ -213,6 +216,20 @@ fn the_parts_of_the_node_and_of_the_gate_use_only_those_below_them() {
     sources.retain(|source| !source.path.contains("/tests"));
     let findings: Vec<String> = sources.iter().flat_map(upward_imports).collect();
     report(&findings);
+}
+
+#[test]
+fn no_part_of_the_shell_sees_the_whole_server() {
+    let folder = "src/server/shell/parts/";
+    let parts =
+        Vec::from_iter(sources().into_iter().filter(|source| source.path.starts_with(folder)));
+    assert!(!parts.is_empty());
+    for part in parts {
+        for Import { line, path } in part.imports() {
+            let is_in_shell = path.starts_with(&module_of("src/server/shell/"));
+            assert!(!is_in_shell || path.starts_with(&module_of(folder)), "{}:{line}", part.path);
+        }
+    }
 }
 
 #[test]

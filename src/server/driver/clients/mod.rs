@@ -217,7 +217,7 @@ impl Clients {
     }
 
     /// The client as a user with roles. `permissions` are the same as in all calls since the last
-    /// [`Clients::forget_requesters`].
+    /// `Clients::forget_requesters`.
     pub fn requester(&mut self, client: ClientId, permissions: &Permissions) -> Arc<Requester> {
         let Some(state) = self.by_id.get_mut(&client) else {
             return Arc::new(Requester::new(&Identity::Unknown, permissions));

@@ -59,8 +59,8 @@ pub trait Streams {
     fn resume(&mut self, _: ClientId, _: &Clients) {}
 
     /// Takes the announcement of a gate, and returns the gates of its group.
-    fn roster(&mut self, _: &mut Host<'_>, _: ClientId, _: Announcement) -> Roster {
-        Roster { is_complete: true, gates: Vec::new() }
+    fn roster(&mut self, host: &mut Host<'_>, _: ClientId, _: Announcement) -> Roster {
+        Roster { is_complete: host.leads, gates: Vec::new() }
     }
 
     /// A client has disconnected.

@@ -94,7 +94,7 @@ impl NodeSettings {
     }
 }
 
-/// Queries.
+/// What follows from the settings.
 impl NodeSettings {
     pub(crate) const fn config(&self) -> &Config {
         &self.config

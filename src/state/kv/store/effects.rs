@@ -6,7 +6,7 @@
 //!
 //! 1. [`Store::remember_before`] saves the key's old version. It must come before the key changes.
 //! 2. [`Store::touch`] notes what has happened to the key.
-//! 3. After the entry's last effect, [`Store::record_effects`] records the result for each touched key.
+//! 3. After the entry's last effect, `Store::record_effects` records the result for each touched key.
 //!
 //! The effects of etcd, and expiries, are recorded at once.
 //!
@@ -118,7 +118,7 @@ impl Store {
         self.record_effects();
     }
 
-    /// Applies an effect of the entry at `index`. [`Store::record_effects`] must follow the last one.
+    /// Applies an effect of the entry at `index`. `Store::record_effects` must follow the last one.
     pub fn apply_effect(&mut self, key: &[u8], effect: Effect<'_>, index: Index) {
         match effect {
             Effect::Put(value) => self.rewrite(key, index, |_| Value::new(value)),

@@ -1,7 +1,7 @@
 //! A leader has applied an entry's effects once already, to the clone on which it executed the commands. So it
 //! adopts that clone, instead of applying them again:
 //!
-//! 1. On the executor thread, [`Store::prepare`] keeps the store as it is after the entry.
+//! 1. On the executor thread, `Store::prepare` keeps the store as it is after the entry.
 //! 2. Just before the node applies that very entry, it puts this [`Prepared`] into `Store::prepared`.
 //! 3. [`Store::adopt`] takes it from there, and replaces the node's store with it.
 //!
@@ -36,7 +36,7 @@ impl Machine {
 }
 
 impl Store {
-    /// Whether [`Store::prepare`] is worth a try. Effects that begin with a key of the journal add to that.
+    /// Whether `Store::prepare` is worth a try. Effects that begin with a key of the journal add to that.
     pub fn may_prepare(&self, executed: &Executed<'_>) -> bool {
         executed.effects().next().is_some_and(|(key, _)| !self.journal.covers(key))
     }

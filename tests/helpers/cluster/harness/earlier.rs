@@ -170,7 +170,8 @@ impl Earlier {
         // Cargo tells builds apart by version and profile, not by folder. Without a profile for each
         // release, it would take the build of other sources for an up-to-date one of these.
         let units = 200 + self.release as u32;
-        for package in ["raft-node", "raft-ctl"] {
+        let crates = manifest.lines().filter(|line| line.contains(" = { path = "));
+        for package in crates.filter_map(|line| line.split(' ').next()) {
             cargo.args([
                 "--config",
                 &format!("profile.dev.package.{package}.codegen-units={units}"),
