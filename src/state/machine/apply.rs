@@ -5,7 +5,7 @@
 //! around it. [`Replicated::apply`] takes an entry through these stages:
 //!
 //! 1. Decode it. If that fails, nothing has changed yet. Later, only the hash at a checkpoint can fail.
-//! 2. [Begin](Replicated::begin) it: advance log time, and remove what has expired.
+//! 2. Begin it: advance log time, and remove what has expired.
 //! 3. Carry it out. For a command, its [`Envelope`] comes first: the part that names the client's
 //!    session. The session may refuse the command, or recognise a retry and repeat the earlier
 //!    answer. Otherwise the machine runs it, and the session remembers the answer.

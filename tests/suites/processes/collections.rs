@@ -147,6 +147,7 @@ fn lines_that_would_give_another_collection_are_refused() {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn an_export_continues_a_collection_after_a_failure_unless_it_has_changed() {
     let mut cluster = start();
     // More than the buffers between the node and this test hold.

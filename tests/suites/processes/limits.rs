@@ -179,6 +179,7 @@ fn gets() -> BytesMut {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn a_client_that_reads_no_reply_for_half_a_minute_is_dropped_and_others_go_on() {
     let cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
@@ -204,6 +205,7 @@ fn a_client_that_reads_no_reply_for_half_a_minute_is_dropped_and_others_go_on() 
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn a_client_that_reads_no_replies_is_not_read_either_before_there_is_a_cluster() {
     let mut cluster = Cluster::new(&Shape::default());
     cluster.start_node(1);

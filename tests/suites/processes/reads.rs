@@ -31,6 +31,7 @@ fn leader(cluster: &Cluster) -> u16 {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn no_leader_that_stood_still_ever_answers_from_its_past() {
     thread::scope(|scope| {
         for _ in 0..CLUSTERS {

@@ -107,7 +107,8 @@ fn a_test_that_needs_something_is_ignored_for_that_reason_and_none_skips_itself(
 fn tools_test_can_select_every_ignored_test_and_knows_what_it_needs() {
     let table = read("tools/setup/test-needs");
     let rows = table.lines().filter_map(|line| line.split_once(" | "));
-    let known: BTreeSet<&str> = rows.map(|(need, _)| need.trim_end()).chain(["--full"]).collect();
+    let known: BTreeSet<&str> =
+        rows.map(|(need, _)| need.trim_end()).chain(["tools/test", "--full"]).collect();
     let files = files(&["src", "tests", "tools"]);
     let mut tests = Vec::new();
     for (file, text) in &files {

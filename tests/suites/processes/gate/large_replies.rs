@@ -23,6 +23,7 @@ fn ticks(process: Pid) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn short_requests_for_huge_replies_leave_a_node_within_its_memory() {
     let mut cluster = Cluster::new(&Shape::LONE);
     cluster.reconfigure("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 128MiB");

@@ -72,6 +72,7 @@ fn a_lease_has_any_length_that_etcd_grants() {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn a_full_lease_refuses_another_key_and_takes_all_keys_with_it() {
     const KEYS: u32 = 131_072;
     let (cluster, gate) = cluster_with_gate(&Shape::LONE);

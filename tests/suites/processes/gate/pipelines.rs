@@ -71,6 +71,7 @@ fn all_commands_of_a_client_that_closes_without_reading_are_carried_out() {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn clients_that_ask_for_long_replies_and_never_read_stay_within_the_memory_limit() {
     const CLIENTS: u64 = 40;
     let (_cluster, gate) = cluster_with_gate(&Shape::LONE);

@@ -69,6 +69,7 @@ fn jobs_also_flow_through_the_two_fail_overs_of_redis() {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn a_transaction_adds_as_many_jobs_as_a_call_may_make_changes() {
     const CHANGES: usize = 150_000;
     let _alone = PROCESSORS.write();

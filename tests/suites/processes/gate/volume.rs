@@ -50,6 +50,7 @@ fn replace_all(connection: &mut Connection, round: usize) {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn one_long_key_takes_less_than_512_mib_also_while_a_member_is_down() {
     let mut cluster = with_default_storage(&Shape::STEADY);
     cluster.start_all();

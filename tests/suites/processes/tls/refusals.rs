@@ -237,6 +237,7 @@ fn codes(client: &mut Client) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn health_warns_while_changed_certificates_cannot_be_loaded() {
     let authority = Authority::new("CA");
     let mut cluster = lone_node(&authority);

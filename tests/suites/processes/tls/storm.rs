@@ -46,6 +46,7 @@ fn wait_for_all(connected: &AtomicUsize) {
 }
 
 #[test]
+#[ignore = "needs tools/test"]
 fn many_clients_at_once_cost_no_leader_its_office() {
     raise_file_limit();
     let mut cluster = certified(&Shape::STEADY, &Authority::new("CA"), "require");
