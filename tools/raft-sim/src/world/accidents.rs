@@ -103,7 +103,11 @@ impl World {
             self.pass(VIGIL);
         } else {
             // The other two could elect a leader sooner than this one answers.
-            self.hosts[witness].paused_until = self.now + self.faults.random.below(SECOND);
+            let pause = self.faults.random.below(SECOND);
+            self.hosts[witness].paused_until = self.now + pause;
+            self.start(absentee);
+            // Recovery would end the pause.
+            self.pass(pause);
         }
         self.start(absentee);
         self.start(witness);
