@@ -103,11 +103,7 @@ impl World {
             self.pass(VIGIL);
         } else {
             // The other two could elect a leader sooner than this one answers.
-            let pause = self.faults.random.below(SECOND);
-            self.hosts[witness].paused_until = self.now + pause;
-            self.start(absentee);
-            // Recovery would end the pause.
-            self.pass(pause);
+            self.hosts[witness].paused_until = self.now + self.faults.random.below(SECOND);
         }
         self.start(absentee);
         self.start(witness);
